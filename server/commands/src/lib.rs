@@ -16,6 +16,8 @@ pub mod echo;
 pub mod indexes;
 /// Keys that a command names several times.
 mod distinct;
+/// Large results within the memory margin.
+mod results;
 /// Random choice of members.
 pub mod sampling;
 /// What the commands of the SCAN family share.

@@ -311,6 +311,9 @@ settings! {
     busy_reply_threshold: u64 = "busy-reply-threshold",
     /// Milliseconds of processor time after which a script that has written is ended and rolled back.
     script_rollback_threshold: u64 = "script-rollback-threshold",
+    /// Milliseconds of processor time up to which a script on a master gets more time for the data that it
+    /// touches.
+    script_time_max: u64 = "script-time-max",
     /// Milliseconds from which an event's latency is remembered; 0 for none.
     latency_monitor_threshold: u64 = "latency-monitor-threshold",
     /// Whether INFO latencystats tells how long commands take.
@@ -395,6 +398,7 @@ impl Config {
     /// LFU. These settings are global in the process.
     pub fn apply_global_limits(&self) {
         let all = [
+            (&limits::MAXMEMORY, i64::try_from(self.maxmemory).unwrap_or(i64::MAX)),
             (&limits::HASH_MAX_LISTPACK_ENTRIES, self.hash_max_listpack_entries),
             (&limits::HASH_MAX_LISTPACK_VALUE, self.hash_max_listpack_value),
             (&limits::LIST_MAX_LISTPACK_SIZE, self.list_max_listpack_size),

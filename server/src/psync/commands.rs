@@ -19,7 +19,7 @@ use holdfast_storage::log::{RecordView, view_checked_record};
 use holdfast_storage::mutation::{Bin, Expiry, ListEnd, Mutation, decode_body};
 use holdfast_storage::rdb::{self, Dialect};
 use holdfast_storage::types::stream::{Counters, StreamId};
-use holdfast_storage::types::{ValueRef, value_format};
+use holdfast_storage::types::{Value, ValueRef, value_format};
 use holdfast_storage::{MOVING, is_note};
 
 use crate::acl::lines::STORED_KEY;
@@ -48,6 +48,9 @@ const SET_GROUP: &str = "local k,g=KEYS[1],ARGV[1] \
 const DELIVER: &str = "local k,g=KEYS[1],ARGV[1] for _,i in ipairs(redis.call('XINFO','GROUPS',k)) do if i[2]==g then \
     for _,e in ipairs(redis.call('XRANGE',k,'('..i[8],ARGV[4])) do \
     redis.call('XCLAIM',k,g,ARGV[2],0,e[1],'TIME',ARGV[3],'RETRYCOUNT',1,'FORCE','JUSTID') end end end";
+/// ARGV: group, last ID.
+const ACKNOWLEDGE: &str = "local k,g=KEYS[1],ARGV[1] repeat local p=redis.call('XPENDING',k,g,'-',ARGV[2],1000) \
+    for _,e in ipairs(p) do redis.call('XACK',k,g,e[1]) end until #p==0";
 /// ARGV: group, ID, deliveries. A server without XNACK gives the entry to a consumer with an empty name.
 const RELEASE: &str = "local k,g=KEYS[1],ARGV[1] \
     if type(redis.pcall('XNACK',k,g,'FAIL','IDS',1,ARGV[2],'RETRYCOUNT',ARGV[3],'FORCE'))=='table' then \
@@ -58,7 +61,7 @@ const FIELDS_AT_ONCE: usize = 1000;
 
 /// Limit on the bytes of commands for one group, or for one key of a file. Commands can be many times larger
 /// than their records, because the key is repeated for each element that is removed or claimed.
-const BYTES_MAX: usize = 256 << 20;
+pub const BYTES_MAX: usize = 256 << 20;
 
 /// Why a psync replica needs a new file: no commands can replay a group.
 pub type NeedsFile = &'static str;
@@ -70,6 +73,8 @@ pub const PARTITIONED: NeedsFile =
 /// A value or a library is in a format that this version cannot decode.
 pub const UNREADABLE: NeedsFile = "a newer version has written a value or a library";
 
+const IN_PIECES: NeedsFile = "a large value was written in pieces";
+
 /// Commands that are being written.
 #[derive(Default)]
 pub struct Commands {
@@ -78,8 +83,11 @@ pub struct Commands {
     /// The psync replica's database, and that of the next command.
     selected: DatabaseId,
     database: DatabaseId,
-    /// Commands were left out, because of [`BYTES_MAX`].
+    /// Commands were left out, because there would be more than `bytes_max`.
     is_cut: bool,
+    bytes_max: usize,
+    /// The key, value and expiry of a `Restore` of which further parts may follow.
+    restoring: Option<(DatabaseId, Vec<u8>, Value, Expiry)>,
 }
 
 fn digits(number: impl ToString) -> Vec<u8> {
@@ -92,6 +100,11 @@ fn deliveries(count: u32) -> Vec<u8> {
 }
 
 impl Commands {
+    /// A buffer for about this many bytes.
+    pub fn up_to(bytes_max: usize) -> Self {
+        Self { bytes_max, ..Self::default() }
+    }
+
     fn select(&mut self) {
         if std::mem::replace(&mut self.selected, self.database) != self.database {
             write_request(&mut self.bytes, &[b"SELECT", &digits(self.database.0)[..]]);
@@ -100,7 +113,7 @@ impl Commands {
     }
 
     fn add(&mut self, args: &[&[u8]]) {
-        self.is_cut |= self.bytes.len() > BYTES_MAX;
+        self.is_cut |= self.bytes.len() > self.bytes_max;
         if self.is_cut {
             return;
         }
@@ -120,10 +133,10 @@ impl Commands {
     /// Returns the buffered commands and empties the buffer. They leave database 0 selected.
     ///
     /// # Errors
-    /// When commands were left out because of `BYTES_MAX`.
+    /// When commands were left out because they were too long.
     pub fn take(&mut self) -> Result<Vec<u8>, NeedsFile> {
         if self.is_cut {
-            return Err("one change takes more than 256 MB of commands");
+            return Err("one change takes too many bytes of commands");
         }
         self.database = DatabaseId::ZERO;
         self.select();
@@ -180,8 +193,10 @@ impl Commands {
         self.run(SET_GROUP, key, &[group, &digits(last_id), &entries_read.map_or(digits(-1), digits)]);
     }
 
-    fn restore(&mut self, key: &[u8], value: &[u8], expiry: Expiry) -> Result<(), NeedsFile> {
-        let value = value_format::decode(value).map_err(|_| UNREADABLE)?;
+    /// Adds the commands for the value whose parts were collected, if there is one.
+    fn finish_restore(&mut self) -> Result<(), NeedsFile> {
+        let Some((database, ref key, value, expiry)) = self.restoring.take() else { return Ok(()) };
+        let next = std::mem::replace(&mut self.database, database);
         if is_partitioned(Some(value.as_ref())) {
             return Err(PARTITIONED);
         }
@@ -192,7 +207,8 @@ impl Commands {
         };
         let payload = rdb::write_as(value.as_ref(), 0, Dialect::Oldest).unwrap_or_default();
         self.add(&[b"RESTORE", key, &digits(at_ms), &payload, b"REPLACE", b"ABSTTL"]);
-        self.complete(self.database, key, value.as_ref());
+        self.complete(database, key, value.as_ref());
+        self.database = next;
         Ok(())
     }
 
@@ -204,6 +220,9 @@ impl Commands {
         let texts = |ids: &[StreamId]| ids.iter().map(digits).collect::<Vec<_>>();
         // A placeholder that the list cannot already contain, because it is a hash of this record.
         let mark = || format!("holdfast:{:032x}", xxhash_rust::xxh3::xxh3_128(record.bytes)).into_bytes();
+        if !matches!(mutation, Mutation::RestoreMore { .. } | Mutation::Database { .. }) {
+            self.finish_restore()?;
+        }
         match mutation {
             Mutation::SetString { key, value, expiry } => match expiry {
                 Expiry::Clear => self.add(&[b"SET", key, value]),
@@ -233,7 +252,10 @@ impl Commands {
                 self.database = here;
                 self.add(&[b"MOVE", key, &digits(database.0)]);
             }
-            Mutation::Restore { key, value, expiry } => self.restore(key, value, *expiry)?,
+            Mutation::Restore { key, value, expiry } => {
+                let value = value_format::decode(value).map_err(|_| UNREADABLE)?;
+                self.restoring = Some((self.database, key.to_vec(), value, *expiry));
+            }
             Mutation::HashSet { key, pairs } => self.add_with(&[b"HSET", key], &flat(pairs)),
             Mutation::HashDelete { key, fields } | Mutation::FieldsExpired { key, fields } => {
                 self.add_with(&[b"HDEL", key], fields);
@@ -255,6 +277,20 @@ impl Commands {
                 let mark = mark();
                 indexes.iter().for_each(|index| self.add(&[b"LSET", key, &digits(index), &mark]));
                 self.add(&[b"LREM", key, &digits(indexes.len()), &mark]);
+            }
+            // For LREM a count of 0 means all.
+            Mutation::ListRemoveEqual { count: 0, .. } | Mutation::SortedSetRemoveRange { count: 0, .. } => {}
+            Mutation::ListRemoveEqual { key, end, count, value } => {
+                let sign = if *end == ListEnd::Left { "" } else { "-" };
+                self.add(&[b"LREM", key, format!("{sign}{count}").as_bytes(), value]);
+            }
+            Mutation::SortedSetRemoveRange { key, start, count } => {
+                self.add(&[
+                    b"ZREMRANGEBYRANK",
+                    key,
+                    &digits(start),
+                    &digits(start.saturating_add(count - 1)),
+                ]);
             }
             Mutation::ListTrim { key, length: 0, .. } => self.add(&[b"UNLINK", key]),
             Mutation::ListTrim { key, start, length } => {
@@ -299,6 +335,11 @@ impl Commands {
                 }
             }
             Mutation::Acknowledge { key, group, ids } => self.add_with(&[b"XACK", key, group], &texts(ids)),
+            Mutation::AcknowledgeBefore { key, group, first } => {
+                if let Some(last) = first.previous() {
+                    self.run(ACKNOWLEDGE, key, &[&**group, &digits(last)]);
+                }
+            }
             Mutation::Release { key, group, entries } => {
                 for (id, count) in entries {
                     self.run(RELEASE, key, &[&**group, &digits(id), &deliveries(*count)]);
@@ -313,8 +354,11 @@ impl Commands {
             Mutation::FlushSlot | Mutation::SwapDatabases { .. } => {
                 return Err("keys were flushed, or databases swapped");
             }
-            Mutation::RestoreMore { .. } => {
-                return Err("a value was written that is too large for one record");
+            Mutation::RestoreMore { key, value: part } => {
+                let begun = self.restoring.take().filter(|(_, name, ..)| **name == **key);
+                let (database, key, value, expiry) = begun.ok_or(IN_PIECES)?;
+                let value = value_format::append_part(value, part).map_err(|_| UNREADABLE)?;
+                self.restoring = Some((database, key, value, expiry));
             }
             Mutation::Database { database } => self.database = *database,
         }
@@ -347,9 +391,14 @@ impl Commands {
 /// Appends the commands for one group of checked records, which begins at `lsn`.
 ///
 /// # Errors
-/// When no commands can replay the group. Nothing is appended then.
-pub fn translate(group: &[u8], lsn: holdfast_ids::Lsn, out: &mut Vec<u8>) -> Result<(), NeedsFile> {
-    let (mut commands, mut libraries, mut at) = (Commands::default(), Vec::new(), 0);
+/// When no commands of about `bytes_max` can replay the group. Nothing is appended then.
+pub fn translate(
+    group: &[u8],
+    lsn: holdfast_ids::Lsn,
+    bytes_max: usize,
+    out: &mut Vec<u8>,
+) -> Result<(), NeedsFile> {
+    let (mut commands, mut libraries, mut at) = (Commands::up_to(bytes_max), Vec::new(), 0);
     while at < group.len() {
         let record = view_checked_record(&group[at..], lsn.advance(at as u64));
         at += record.bytes.len();
@@ -360,12 +409,14 @@ pub fn translate(group: &[u8], lsn: holdfast_ids::Lsn, out: &mut Vec<u8>) -> Res
                 _ if matches!(mutation, Mutation::Database { .. }) => commands.change(&mutation, &record),
                 DatabaseId::SYSTEM => commands.change_system(&mutation, &mut libraries),
                 DatabaseId::PARTS => Err(PARTITIONED),
-                DatabaseId::IN_FLIGHT => Ok(()),
+                DatabaseId::UNFINISHED if matches!(mutation, Mutation::Move { .. }) => Err(IN_PIECES),
+                DatabaseId::IN_FLIGHT | DatabaseId::UNFINISHED => Ok(()),
                 _ => commands.change(&mutation, &record),
             });
         });
         read.map_err(|_| UNREADABLE).and(done)?;
     }
+    commands.finish_restore()?;
     commands.database = DatabaseId::ZERO;
     libraries.iter().for_each(|code| commands.load_library(code));
     let bytes = commands.take()?;
@@ -399,7 +450,7 @@ mod tests {
             client.call(request);
             log.write_up_to(log.end().lsn).unwrap();
             log.read_chunk(from, 1 << 20, &mut group).unwrap();
-            translate(&group, from, &mut out)?;
+            translate(&group, from, 16 << 20, &mut out)?;
             let (mut rest, mut args) = (&out[..], Vec::new());
             while let Some(Answer::Array(command)) = Answer::read(&mut rest) {
                 let text =
@@ -416,9 +467,20 @@ mod tests {
         ] {
             assert_eq!(commands_of(request).as_deref(), Ok(expected));
         }
+        assert!(commands_of(&format!("RPUSH long{}", format!(" {:x<1000}", 0).repeat(3000))).is_ok());
+        assert!(commands_of("RENAME long other").is_ok_and(|commands| commands.contains("RESTORE other")));
         assert!(commands_of("FLUSHDB").is_err());
-        let key = "k".repeat(1 << 20);
-        assert!(commands_of(&format!("RPUSH {key} y{}", " x".repeat(300))).is_ok());
-        assert!(commands_of(&format!("LREM {key} 0 x")).is_err(), "it would be 300 MB");
+        assert!(commands_of(&format!("RPUSH l y{}", " x".repeat(300))).is_ok());
+        assert!(commands_of("LREM l -200 x").is_ok_and(|commands| commands.contains("LREM l -200 x")));
+        let key = format!("{{s}}{}", "k".repeat(1 << 20));
+        let filling = ["XADD s * f v"; 300].into_iter();
+        for request in filling.chain([
+            "XGROUP CREATE s g 0",
+            "XREADGROUP GROUP g c STREAMS s >",
+            &format!("RENAME s {key}"),
+        ]) {
+            assert!(commands_of(request).is_ok());
+        }
+        assert!(commands_of(&format!("XAUTOCLAIM {key} g d 0 0 COUNT 300")).is_err(), "it would be 300 MB");
     }
 }

@@ -21,7 +21,7 @@ use crate::mutations_of;
 use crate::types::entry::{HeaderValue, STRING_MAX};
 use crate::types::sorted_set::Added;
 use crate::types::value_format;
-use crate::types::{Hash, List, Set, SortedSet, StringRef, Value, ValueRef};
+use crate::types::{Hash, List, Set, SortedSet, StringRef, ValueRef};
 pub use outcome::{Applied, ApplyError};
 
 /// Changes the collection of the given type at a key. A missing key is created only with `$create`.
@@ -69,13 +69,8 @@ pub fn apply(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Result<Applied, Ap
         Mutation::Copy { from, to } => {
             let value = keys.peek(from, 0).ok_or(ApplyError::Missing("Copy"))?;
             let expiry = keys.expiry_ms(from).map_or(Expiry::Clear, Expiry::At);
-            if let ValueRef::List(list) = value {
-                keys.put_value(to, Value::List(list.copy()), expiry);
-                return Ok(Applied::ONE);
-            }
-            let mut bytes = Vec::new();
-            value_format::encode(value, &mut bytes);
-            restore(keys, to, &bytes, expiry)
+            keys.put_value(to, value_format::copy(value), expiry);
+            Ok(Applied::ONE)
         }
         Mutation::Restore { key, value, expiry } => restore(keys, key, value, *expiry),
         Mutation::FlushSlot => {
@@ -100,6 +95,9 @@ pub fn apply(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Result<Applied, Ap
         Mutation::SetRemove { key, members } => set_remove(keys, key, members),
         Mutation::SortedSetAdd { key, entries } => sorted_set_add(keys, key, entries),
         Mutation::SortedSetRemove { key, members } => sorted_set_remove(keys, key, members),
+        Mutation::SortedSetRemoveRange { key, start, count } => {
+            sorted_set_remove_range(keys, key, *start, *count)
+        }
         Mutation::RestoreMore { key, value } => {
             let expires_at_ms = keys.expiry_ms(key);
             keys.load(key, value, expires_at_ms, true)?;
@@ -192,7 +190,7 @@ fn fits(mutation: &Mutation<'_>, length: u64) -> bool {
         Mutation::ListTrim { start, length: kept, .. } => {
             start.checked_add(*kept).is_some_and(|end| end <= length)
         }
-        Mutation::ListPush { .. } => true,
+        Mutation::ListPush { .. } | Mutation::ListRemoveEqual { .. } => true,
         mutations_of!(
             Replacing, Expiry, TwoKeys, MoreItems, Databases, String, Hash, Set, SortedSet, Stream
         ) => false,
@@ -220,6 +218,9 @@ fn change_list(list: &mut List, mutation: &Mutation<'_>) -> Applied {
         Mutation::ListRemove { indexes, .. } => {
             list.remove(indexes);
             indexes.len()
+        }
+        Mutation::ListRemoveEqual { end, count, value, .. } => {
+            list.remove_equal(*end, *count as usize, value)
         }
         Mutation::ListTrim { start, length, .. } => {
             let tail = list.len() - (*start + *length) as usize;
@@ -280,6 +281,21 @@ fn sorted_set_remove(keys: &mut Keyspace, key: &[u8], members: &[Bin<'_>]) -> Re
         Applied { changed: members.iter().filter(|member| set.remove(member)).count(), added: 0 }
     })?;
     Ok(applied.unwrap_or_default())
+}
+
+fn sorted_set_remove_range(
+    keys: &mut Keyspace,
+    key: &[u8],
+    start: u64,
+    count: u64,
+) -> Result<Applied, ApplyError> {
+    const WHAT: &str = "SortedSetRemoveRange";
+    let applied = change!(keys, key, SortedSet, None, "SortedSetRemoveRange", |set| {
+        let end = start.checked_add(count).filter(|end| *end <= set.len() as u64);
+        set.remove_range(start as usize..end.ok_or(ApplyError::Index(WHAT))? as usize);
+        Applied { changed: count as usize, added: 0 }
+    })?;
+    applied.ok_or(ApplyError::Missing(WHAT))
 }
 
 #[cfg(test)]

@@ -64,6 +64,9 @@ pub(super) fn apply(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Result<Appl
         Mutation::Acknowledge { key, group, ids } => change(keys, key, false, |stream| {
             stream.acknowledge(group, ids).map(all).ok_or(ApplyError::Missing("Acknowledge"))
         }),
+        Mutation::AcknowledgeBefore { key, group, first } => change(keys, key, false, |stream| {
+            stream.acknowledge_before(group, *first).map(all).ok_or(ApplyError::Missing("AcknowledgeBefore"))
+        }),
         Mutation::Release { key, group, entries } => change(keys, key, false, |stream| {
             stream.release(group, entries).map(|()| all(entries.len())).ok_or(ApplyError::Missing("Release"))
         }),

@@ -11,9 +11,11 @@ use crate::slots::{Slot, Slots};
 use crate::types::value_format::{self, VALUE_FORMAT_VERSION};
 
 /// A slot that takes at most this many bytes of memory is copied in one step.
-const COPY_WHOLE_BYTES: usize = 128 << 10;
+pub(crate) const COPY_WHOLE_BYTES: usize = 128 << 10;
 /// A larger slot is copied in steps of this many bytes; its lock is released between the steps.
 pub(crate) const COPY_STEP_BYTES: usize = 64 << 10;
+/// An image begins anew at most this often to spare a command the saving of data, so it cannot starve.
+const GIVING_WAY_MAX: u32 = 2;
 
 /// Makes images of slots.
 pub(crate) struct SlotImages<'s> {
@@ -78,10 +80,16 @@ impl SlotImages<'_> {
         image: &mut ImageBuilder,
         store: &mut dyn FnMut(&mut ImageBuilder) -> Result<(), E>,
     ) -> Result<(), E> {
+        let mut attempts = 0;
         loop {
+            attempts += 1;
             let copy = self.slots.with(id, |slot| {
                 self.begin(id, slot, image);
-                slot.begin_copy()
+                let copy = slot.begin_copy();
+                if attempts <= GIVING_WAY_MAX {
+                    slot.let_copy_give_way(copy);
+                }
+                copy
             });
             let _end = EndCopy(self.slots, id, copy);
             loop {
@@ -95,10 +103,8 @@ impl SlotImages<'_> {
                         }
                     })
                 });
-                // The slot was emptied or loaded anew meanwhile, which ended the copy: begin again.
-                let Some(stepped) = stepped else { break };
-                let Stepped { is_done, garbage, .. } = stepped;
-                drop(garbage);
+                // The slot has lost many or all of its data meanwhile, which ended the copy: begin again.
+                let Some(Stepped { is_done, .. }) = stepped else { break };
                 store(image)?;
                 if is_done {
                     return Ok(());

@@ -486,14 +486,18 @@ impl Keyspace {
         (next, found.len())
     }
 
-    /// Takes the key's value out and leaves an empty one of the same type. `None` for a string that is stored
-    /// inline with its key.
-    pub(crate) fn detach(&mut self, key: &[u8]) -> Option<HeaderValue> {
+    /// Takes the key's value out and leaves what `substitute` makes of it. `None` for a string that is
+    /// stored inline with its key.
+    pub(crate) fn detach(
+        &mut self,
+        key: &[u8],
+        substitute: fn(&HeaderValue) -> HeaderValue,
+    ) -> Option<HeaderValue> {
         let mut detached = None;
         self.change_entry(hash_of(key), key, |entry| {
             detached = entry.header_value_mut().map(|value| {
-                let empty = value.empty();
-                std::mem::replace(value, empty)
+                let left = substitute(value);
+                std::mem::replace(value, left)
             });
         });
         detached

@@ -15,12 +15,14 @@ macro_rules! mutations_of {
     (Databases) => { $crate::mutations_of!(@ FlushSlot Database SwapDatabases) };
     (String) => { $crate::mutations_of!(@ SpliceString) };
     (Hash) => { $crate::mutations_of!(@ HashSet HashDelete FieldsExpireAt FieldsExpired) };
-    (List) => { $crate::mutations_of!(@ ListPush ListPop ListSet ListInsert ListRemove ListTrim) };
+    (List) => {
+        $crate::mutations_of!(@ ListPush ListPop ListSet ListInsert ListRemove ListRemoveEqual ListTrim)
+    };
     (Set) => { $crate::mutations_of!(@ SetAdd SetRemove) };
-    (SortedSet) => { $crate::mutations_of!(@ SortedSetAdd SortedSetRemove) };
+    (SortedSet) => { $crate::mutations_of!(@ SortedSetAdd SortedSetRemove SortedSetRemoveRange) };
     (Stream) => {
         $crate::mutations_of!(@ StreamAdd StreamDelete StreamTrim StreamSet GroupSet GroupDelete
-            ConsumerSet ConsumerDelete Deliver Claim Acknowledge Release
+            ConsumerSet ConsumerDelete Deliver Claim Acknowledge AcknowledgeBefore Release
             IdempotencySet IdempotencyAdd IdempotencyExpired)
     };
     (@ $($name:ident)+) => { $($crate::mutation::Mutation::$name { .. })|+ };

@@ -226,6 +226,12 @@ mutations! {
         IdempotencyExpired { key: Bin<'a>, count: u64 } = 42,
         /// Moves the key, with its value and expiry, to that database, and replaces what it held there.
         Move { key: Bin<'a>, to_database: DatabaseId } = 43,
+        /// Removes `count` members of a sorted set, from the rank `start` on (the lowest member has 0).
+        SortedSetRemoveRange { key: Bin<'a>, start: u64, count: u64 } = 44,
+        /// Removes up to `count` elements that equal `value`: those nearest to this end of a list.
+        ListRemoveEqual { key: Bin<'a>, end: ListEnd, count: u64, value: Bin<'a> } = 45,
+        /// Removes all entries with a lower ID than `first` from the group's pending ones.
+        AcknowledgeBefore { key: Bin<'a>, group: Bin<'a>, first: StreamId } = 46,
     }
 }
 
@@ -234,15 +240,25 @@ impl Mutation<'_> {
     pub(crate) fn may_take_long(&self) -> bool {
         match self {
             Self::Copy { .. }
+            | Self::Move { .. }
+            | Self::ListRemoveEqual { .. }
+            | Self::AcknowledgeBefore { .. }
             | Self::Deliver { .. }
             | Self::GroupDelete { .. }
             | Self::ConsumerDelete { .. } => true,
             Self::ListPop { count, .. }
             | Self::StreamTrim { count, .. }
             | Self::IdempotencyExpired { count, .. } => *count > 10_000,
+            Self::SortedSetRemoveRange { count, .. } => *count > 1000,
             Self::SpliceString { offset, .. } => *offset > 16 << 20,
             _ => false,
         }
+    }
+
+    /// Whether a mutation of the database `here` changes a database that clients can select.
+    #[inline]
+    pub fn is_seen_by_clients(&self, here: DatabaseId) -> bool {
+        here.is_selectable() || matches!(self, Self::Move { .. })
     }
 
     /// Where a mutation of the database `here` moves or copies its value to.

@@ -128,6 +128,9 @@ pub(crate) fn split_mutation(mutation: &Mutation<'_>, bytes_max: usize, each: Ea
         | Mutation::ListSet { .. }
         | Mutation::ListInsert { .. }
         | Mutation::ListTrim { .. }
+        | Mutation::ListRemoveEqual { .. }
+        | Mutation::SortedSetRemoveRange { .. }
+        | Mutation::AcknowledgeBefore { .. }
         | Mutation::StreamAdd { .. }
         | Mutation::StreamTrim { .. }
         | Mutation::StreamSet { .. }

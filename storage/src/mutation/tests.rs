@@ -93,7 +93,10 @@ fn one_of_each() -> Vec<Mutation<'static>> {
         },
         Mutation::IdempotencyExpired { key: key.clone(), count: 3 },
         Mutation::Acknowledge { key: key.clone(), group: value, ids: vec![] },
-        Mutation::Move { key, to_database: DatabaseId(7) },
+        Mutation::Move { key: key.clone(), to_database: DatabaseId(7) },
+        Mutation::SortedSetRemoveRange { key: key.clone(), start: 1, count: 3 },
+        Mutation::ListRemoveEqual { key: key.clone(), end: ListEnd::Right, count: 3, value: bin("v") },
+        Mutation::AcknowledgeBefore { key, group: bin("g"), first: ID },
     ]
 }
 

@@ -101,6 +101,11 @@ impl Slots {
         self.with_locked(id, self.slots[id.index()].lock(), work)
     }
 
+    /// As [`Self::with`]; `None` when the slot is locked.
+    pub fn try_with<R>(&self, id: SlotId, work: impl FnOnce(&mut Slot) -> R) -> Option<R> {
+        Some(self.with_locked(id, self.slots[id.index()].try_lock()?, work))
+    }
+
     fn with_locked<R>(
         &self,
         id: SlotId,
@@ -183,6 +188,12 @@ impl Slots {
         }
     }
 
+    /// Calls `work` with the slot, unless the slot stays locked for `timeout`.
+    pub fn with_timeout<R>(&self, id: SlotId, timeout: Duration, work: impl FnOnce(&Slot) -> R) -> Option<R> {
+        let lock = &self.slots[id.index()];
+        if timeout.is_zero() { lock.try_lock() } else { lock.try_lock_for(timeout) }.map(|slot| work(&slot))
+    }
+
     /// Prefetches the entries that the table has for this hash, unless the slot is locked.
     pub(crate) fn prefetch_entry(&self, id: SlotId, hash: u64) {
         self.with_if_unlocked(id, |slot| {
@@ -249,6 +260,11 @@ impl Slots {
     /// Bytes of memory of all keys and values.
     pub fn memory_bytes(&self) -> u64 {
         self.memory_bytes.load(Ordering::Relaxed).max(0) as u64
+    }
+
+    /// Bytes of memory of the values that are arriving in pieces. They are not in [`Self::memory_bytes`].
+    pub fn unfinished_bytes(&self) -> u64 {
+        self.totals.unfinished.lock().values().sum::<usize>() as u64
     }
 
     /// Forbids commands to change the slots until [`Slots::open_to_commands`]. When this returns, every
@@ -412,8 +428,7 @@ impl Slots {
         self.with(SlotId::from_key(key), dequeue_client);
     }
 
-    /// The slots in which a key or a field has expired by `now_ms`, ascending. Locks no slot. Only one thread
-    /// may call this at a time.
+    /// The slots in which a key or a field has expired by `now_ms`, ascending. Locks no slot.
     pub fn due_slots(&self, now_ms: u64) -> Vec<SlotId> {
         self.next_expiries.due(now_ms)
     }

@@ -5,9 +5,8 @@ use holdfast_ids::DatabaseId;
 use super::slot::Slot;
 use crate::apply::{Applied, ApplyError};
 use crate::keyspace::Keyspace;
-use crate::mutation::{DeleteReason, Expiry, Mutation};
+use crate::mutation::{DeleteReason, Mutation};
 use crate::types::entry::Entry;
-use crate::types::{ValueRef, value_format};
 
 impl Slot {
     /// Applies [`Mutation::Move`].
@@ -18,26 +17,20 @@ impl Slot {
         key: &[u8],
         there: DatabaseId,
     ) -> Result<Applied, ApplyError> {
-        let is_valid = here != there && here.is_selectable() && there.is_selectable();
-        let keys = self.keyspace(here);
-        let value = keys.peek(key, 0).filter(|_| is_valid).ok_or(ApplyError::Missing("Move"))?;
-        if !self.is_being_copied() {
-            let entry = self.take_entry(here, key)?.expect("the key exists, and no copy needs its value");
-            return self.put_entry(there, key, entry);
-        }
-        let restoring = restoring(key, value, keys.expiry_ms(key));
-        self.apply(here, &deletion(key))?;
-        self.apply(there, &restoring)
+        let is_valid = here != there && here <= DatabaseId::UNFINISHED && there.is_selectable();
+        let entry = if is_valid { self.take_entry(here, key)? } else { None };
+        self.put_entry(there, key, entry.ok_or(ApplyError::Missing("Move"))?)
     }
 
-    /// Deletes a key, and returns its entry. `None`: it is missing, or a copy of the slot may still need it.
+    /// Deletes a key, and returns its entry. `None`: it is missing.
     pub(super) fn take_entry(
         &mut self,
         database: DatabaseId,
         key: &[u8],
     ) -> Result<Option<Entry>, ApplyError> {
-        let (mut taken, is_copied) = (None, self.is_being_copied());
-        self.apply_by(database, &deletion(key), |keys| Ok(delete_or_take(keys, key, is_copied, &mut taken)))?;
+        let mut taken = None;
+        self.release_from_copies(database, key);
+        self.apply_by(database, &deletion(key), |keys| Ok(take_into(keys, key, &mut taken)))?;
         Ok(taken)
     }
 
@@ -61,27 +54,9 @@ pub(super) fn deletion(key: &[u8]) -> Mutation<'_> {
     Mutation::Delete { key: key.into(), reason: DeleteReason::Command }
 }
 
-/// The mutation that gives `key` this value and expiry.
-pub(super) fn restoring<'k>(key: &'k [u8], value: ValueRef<'_>, expiry_ms: Option<u64>) -> Mutation<'k> {
-    let mut bytes = Vec::new();
-    value_format::encode(value, &mut bytes);
-    Mutation::Restore {
-        key: key.into(),
-        value: bytes.into(),
-        expiry: expiry_ms.map_or(Expiry::Clear, Expiry::At),
-    }
-}
-
-/// Deletes a key. Its entry goes to `taken`, unless the slot `is_copied`: the copy may have taken the value.
-pub(super) fn delete_or_take(
-    keys: &mut Keyspace,
-    key: &[u8],
-    is_copied: bool,
-    taken: &mut Option<Entry>,
-) -> Applied {
-    if is_copied {
-        return Applied::one_if(keys.remove(key));
-    }
+/// Deletes a key, and gives its entry to `taken`. Call [`Slot::release_from_copies`] before the deletion, or
+/// a copy may have taken the value.
+pub(super) fn take_into(keys: &mut Keyspace, key: &[u8], taken: &mut Option<Entry>) -> Applied {
     *taken = keys.take(key);
     Applied::one_if(taken.is_some())
 }

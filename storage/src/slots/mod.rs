@@ -15,6 +15,8 @@ mod counts;
 mod pops;
 /// Clients that watch the keys of one slot or are blocked on them.
 mod watch;
+/// Tells these clients what a mutation changes.
+mod watched_changes;
 /// Copies a slot as of one moment, step by step, while commands change it.
 pub(crate) mod copy;
 /// FORMAT: the notes that a slot has because it migrates between shards.
@@ -65,7 +67,7 @@ pub use lookups::Lookups;
 pub use observer::{ChangeObserver, KeyEventListener};
 pub use pops::Pop;
 pub use replay_error::ReplayError;
-pub use set::{LockedSlots, NotHeld, Refusal, Scratch, SlotSize, held_slots_walked};
+pub use set::{LockedSlots, NotHeld, Refusal, Scratch, SlotSize, held_slots_walked, pieces};
 pub use slot::{MigrationPhase, Slot};
 pub use survey::{DatabaseSurvey, ExpiryEstimate, WatcherSurvey};
 pub use waiting_clients::DatabaseKey;

@@ -9,6 +9,7 @@ use holdfast_ids::{DatabaseId, Epoch};
 
 use crate::mutation::ListEnd;
 use crate::platform::locks::Mutex;
+use crate::types::List;
 use crate::types::key_hash::hash_of;
 
 /// This many of a sorted set's newest additions are remembered. An older one prevents an undo only while its
@@ -25,8 +26,10 @@ pub struct Pop {
     /// The log's epoch and era, and the number of the database's flushes and swaps. Under others the pop may
     /// have been rolled back, and the key may have changed unseen.
     pub(super) made_in: (Epoch, u64, u64),
-    /// For each element: a length as u32, and that many bytes of [`Self::entries`].
+    /// For each element: a length as u32, and that many bytes of [`read_entry`].
     pub(super) bytes: Vec<u8>,
+    /// In place of `bytes` for many elements of a list: its expiry time, and the nodes that it has dropped.
+    pub(super) taken: Option<Box<(u64, List)>>,
 }
 
 impl Pop {
@@ -54,20 +57,36 @@ impl Pop {
         bytes.extend_from_slice(element);
     }
 
-    /// The elements in the order of the pop, each behind a u64: the bits of a member's score, or the list's
+    /// The elements in the order of the pop, each with a u64: the bits of a member's score, or the list's
     /// expiry time.
-    pub(super) fn entries(&self) -> impl Iterator<Item = &[u8]> {
+    pub(super) fn entries(&self) -> impl Iterator<Item = (u64, &[u8])> {
         let mut rest = &self.bytes[..];
-        std::iter::from_fn(move || {
+        let written = std::iter::from_fn(move || {
             let (length, after) = rest.split_first_chunk()?;
             let entry;
             (entry, rest) = after.split_at(u32::from_le_bytes(*length) as usize);
-            Some(entry)
+            read_entry(entry)
+        });
+        written.chain(self.taken_entries(self.end == Some(ListEnd::Left)))
+    }
+
+    /// The elements of a list, the last popped one first.
+    pub(super) fn elements_to_return(&self) -> impl Iterator<Item = &[u8]> {
+        let written: Vec<_> = self.entries().take_while(|_| self.taken.is_none()).collect();
+        let taken = self.taken_entries(self.end == Some(ListEnd::Right));
+        written.into_iter().rev().chain(taken).map(|(_, element)| element)
+    }
+
+    fn taken_entries(&self, from_head: bool) -> impl Iterator<Item = (u64, &[u8])> {
+        self.taken.as_deref().into_iter().flat_map(move |(expiry_ms, list)| {
+            let elements: Box<dyn Iterator<Item = &[u8]>> =
+                if from_head { Box::new(list.iter()) } else { Box::new(list.iter_rev()) };
+            elements.map(|element| (*expiry_ms, element))
         })
     }
 }
 
-/// Splits one of [`Pop::entries`].
+/// Reads one of [`Pop::entries`]: the u64, then the element.
 pub(super) fn read_entry(entry: &[u8]) -> Option<(u64, &[u8])> {
     entry.split_first_chunk().map(|(head, element)| (u64::from_le_bytes(*head), element))
 }

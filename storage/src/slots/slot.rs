@@ -11,12 +11,16 @@ use super::observer::ChangeObserver;
 use super::recent_changes::RecentChanges;
 use super::replay_error::ReplayError;
 use super::watch::{WatchFlag, Watchers};
+use super::watched_changes::apply_watched;
 use crate::apply::{Applied, ApplyError, apply};
 use crate::keyspace::{Keyspace, expiry_as_logged};
 use crate::log::{RecordHeader, RecordView};
 use crate::mutation::{Mutation, decode_body};
-use crate::mutations_of;
 use crate::platform::sabotage::{self, Switch};
+use crate::types::ValueRef;
+
+/// See [`Slot::remove_in_pieces`].
+const RANKS_PER_PIECE: u64 = 256;
 
 /// A slot's migration phase. Only the masters know it, in memory. State that replicas need, or that must
 /// survive a master, is kept as a note among the slot's data ([`crate::slots::notes`]).
@@ -270,8 +274,17 @@ impl Slot {
         let changed = self.others.iter().chain([&self.first]).filter(|part| counts_of(part) != part.counted);
         let _together = totals.change_together(changed.count());
         self.databases_mut().for_each(recount);
+        self.unfinished().inspect(|keys| totals.recount_unfinished(id, keys));
         self.free_empty_databases();
         self.lone_note_bytes = self.lone_note().filter(|_| are_counted).unwrap_or(0);
+    }
+
+    #[inline]
+    fn unfinished(&self) -> Option<&Keyspace> {
+        if self.others.is_empty() || self.lone_note_bytes > 0 {
+            return None;
+        }
+        self.known_database(DatabaseId::UNFINISHED).map(|known| &known.keys)
     }
 
     /// See [`Self::lone_note_bytes`].
@@ -282,9 +295,14 @@ impl Slot {
         system.keys.memory_bytes().try_into().ok().filter(|_| is_lone)
     }
 
-    /// By how many bytes the slot has grown since the last call. An image counts once it is loaded.
+    /// By how many bytes the slot has grown since the last call. An image counts once it is loaded, and a
+    /// value once all its pieces are there.
     pub(super) fn recount_bytes(&mut self) -> i64 {
-        let bytes = if self.is_loading { 0 } else { self.memory_bytes() };
+        let bytes = if self.is_loading {
+            0
+        } else {
+            self.memory_bytes() - self.unfinished().map_or(0, Keyspace::memory_bytes)
+        };
         bytes as i64 - std::mem::replace(&mut self.counted_bytes, bytes) as i64
     }
 
@@ -297,12 +315,8 @@ impl Slot {
 
     /// A number that depends only on what the databases hold. Equal slots have equal digests.
     pub fn digest(&self) -> u64 {
-        digest_of(self.databases())
-    }
-
-    /// As [`Self::digest`], without [`DatabaseId::SYSTEM`], which differs between clusters.
-    pub fn digest_of_clients(&self) -> u64 {
-        digest_of(self.databases().filter(|(id, _)| *id != DatabaseId::SYSTEM))
+        let each = self.databases().map(|(id, keys)| keys.digest().wrapping_mul(2 * u64::from(id.0) + 1));
+        each.fold(0, u64::wrapping_add)
     }
 
     /// The slot's newest image is damaged: the next checkpoint makes a new one.
@@ -393,9 +407,46 @@ impl Slot {
         stepped
     }
 
-    /// Whether a copy is being made.
-    pub(super) fn is_being_copied(&self) -> bool {
-        self.copies.are_running()
+    /// See [`SlotCopies::let_give_way`].
+    pub(crate) fn let_copy_give_way(&mut self, copy: CopyNumber) {
+        self.copies.let_give_way(copy);
+    }
+
+    /// See [`SlotCopies::release`].
+    pub(super) fn release_from_copies(&mut self, database: DatabaseId, key: &[u8]) {
+        if self.copies.are_running() {
+            let mut copies = std::mem::take(&mut self.copies);
+            copies.release(database, &mut self.database(database).keys, key);
+            self.copies = copies;
+        }
+    }
+
+    /// Removes a long range of a sorted set during a copy. Each piece frees the memory in which the copy
+    /// saves the next one.
+    #[cold]
+    fn remove_in_pieces(
+        &mut self,
+        database: DatabaseId,
+        key: &[u8],
+        start: u64,
+        count: u64,
+    ) -> Result<Applied, ApplyError> {
+        let mut copies = std::mem::take(&mut self.copies);
+        let keys = self.keyspace(database);
+        if let Some(ValueRef::SortedSet(set)) = keys.peek(key, 0) {
+            let bytes = set.memory_bytes() / set.len() * set.len().min(count as usize);
+            copies.give_way(database, keys, key, bytes);
+        }
+        self.copies = copies;
+        // From the end, so that a range beyond the set fails before anything has changed.
+        let mut left = count;
+        while left > 0 {
+            let count = if self.copies.are_running() { left.min(RANKS_PER_PIECE) } else { left };
+            left -= count;
+            let start = start.saturating_add(left);
+            self.apply(database, &Mutation::SortedSetRemoveRange { key: key.into(), start, count })?;
+        }
+        Ok(Applied { changed: count as usize, added: 0 })
     }
 
     /// Ends all copies; they must begin anew.
@@ -435,6 +486,11 @@ impl Slot {
         match mutation {
             Mutation::SwapDatabases { one, other } => return Ok(self.swap_databases(*one, *other)),
             Mutation::Move { key, to_database: there } => return self.move_key(database, key, *there),
+            Mutation::SortedSetRemoveRange { key, start, count }
+                if *count > RANKS_PER_PIECE && self.copies.are_running() =>
+            {
+                return self.remove_in_pieces(database, key, *start, *count);
+            }
             _ => {}
         }
         self.has_system_change |= database == DatabaseId::SYSTEM && !is_note(mutation);
@@ -550,7 +606,9 @@ impl Slot {
                 database = next;
             } else if failed.is_none() {
                 failed = apply(self, database, &mutation).err();
-                observer.filter(|_| database.is_selectable()).inspect(|it| it.changed(id, &mutation));
+                observer
+                    .filter(|_| mutation.is_seen_by_clients(database))
+                    .inspect(|it| it.changed(id, &mutation));
             }
         })
         .map_err(|source| ReplayError::Body { slot: id, lsn: record.lsn, source })?;
@@ -626,60 +684,4 @@ fn is_note(mutation: &Mutation<'_>) -> bool {
     mutation.key().is_some_and(|key| {
         notes::is_note(key) && ![notes::IMPORT_NOTE, notes::SCRIPTS, notes::SCRIPTS_FLUSHED].contains(&key)
     })
-}
-
-/// Applies a mutation to a keyspace that has watched keys or blocked clients.
-fn apply_watched(
-    keys: &mut Keyspace,
-    watchers: &mut Watchers,
-    mutation: &Mutation<'_>,
-    change: impl FnOnce(&mut Keyspace) -> Result<Applied, ApplyError>,
-) -> Result<Applied, ApplyError> {
-    if let Mutation::FlushSlot = mutation {
-        watchers.touch_all(|key| keys.entry_and_size(key).is_some());
-    }
-    let applied = change(keys)?;
-    if applied.changed > 0 {
-        touch(watchers, mutation);
-    }
-    Ok(applied)
-}
-
-#[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
-fn touch(watchers: &mut Watchers, mutation: &Mutation<'_>) {
-    match mutation {
-        Mutation::Rename { from, to } => {
-            watchers.touch(from);
-            watchers.touch(to);
-        }
-        Mutation::Copy { to, .. } => watchers.touch(to),
-        // As in Redis, WATCH notices changes of a stream's entries, but not deliveries to consumers.
-        Mutation::GroupSet { key, .. }
-        | Mutation::GroupDelete { key, .. }
-        | Mutation::ConsumerSet { key, .. }
-        | Mutation::ConsumerDelete { key, .. }
-        | Mutation::Deliver { key, .. }
-        | Mutation::Claim { key, .. }
-        | Mutation::Release { key, .. }
-        | Mutation::IdempotencySet { key, .. }
-        | Mutation::IdempotencyAdd { key, .. }
-        | Mutation::IdempotencyExpired { key, .. }
-        | Mutation::Acknowledge { key, .. } => watchers.touch_for_blocked(key),
-        Mutation::StreamAdd { .. }
-        | Mutation::StreamDelete { .. }
-        | Mutation::StreamTrim { .. }
-        | Mutation::StreamSet { .. }
-        | mutations_of!(Replacing, Expiry, MoreItems, String, Hash, List, Set, SortedSet) => {
-            if let Some(key) = mutation.key() {
-                watchers.touch(key);
-            }
-        }
-        // A flush, a swap and a move notify watchers elsewhere. `Database` changes no key.
-        Mutation::Move { .. } | mutations_of!(Databases) => {}
-    }
-}
-
-fn digest_of<'s>(databases: impl Iterator<Item = (DatabaseId, &'s Keyspace)>) -> u64 {
-    let each = databases.map(|(id, keys)| keys.digest().wrapping_mul(2 * u64::from(id.0) + 1));
-    each.fold(0, u64::wrapping_add)
 }

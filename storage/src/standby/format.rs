@@ -472,7 +472,7 @@ pub struct SlotDigest {
     pub slot: u16,
     /// The data are as of this LSN.
     pub lsn: u64,
-    /// See [`crate::slots::Slot::digest_of_clients`].
+    /// See [`super::digest`].
     pub digest: u64,
     /// The memory of the data, bytes.
     pub bytes: u64,

@@ -4,6 +4,8 @@
 
 /// FORMAT: the notes of source and standby, and what they exchange with the service.
 pub mod format;
+/// The digest of a slot.
+pub mod digest;
 /// Reads and writes the notes, and applies steps.
 pub mod steps;
 /// A copy of the role, for a salvage.

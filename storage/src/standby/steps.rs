@@ -7,14 +7,15 @@ use holdfast_ids::{DatabaseId, ShardId, SlotId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::digest::BegunDigest;
 use super::format::{
     Id, Needs, Opened, Phase, Progress, Role, SlotState, Step, UnknownFormat, decode, encode, take_item,
 };
 use crate::keyspace::Keyspace;
 use crate::migration::{MigrationError, apply_body};
 use crate::mutation::{DecodeError, DeleteReason, Expiry, ListEnd, Mutation, SmallList, decode_body};
-use crate::slots::LockedSlots;
 use crate::slots::notes::{ARRIVAL_TOKEN, IMPORT_NOTE, MOVING, MigrationNote, STANDBY_MARK};
+use crate::slots::{LockedSlots, Slots};
 use crate::types::ValueRef;
 
 const PREFIX: &[u8] = b":standby ";
@@ -228,20 +229,42 @@ fn flush(data: &mut LockedSlots<'_>, slot: SlotId) {
     }
 }
 
-/// Applies steps to the slots of [`slots_of`]. Returns the slots that [`Step::Compare`] has found to differ.
+/// The comparisons that [`Step::Compare`] has begun: the slot, its digest, and that of the source.
+#[derive(Default)]
+pub struct Comparisons(Vec<(SlotId, BegunDigest, u64)>);
+
+impl Comparisons {
+    /// Whether [`Self::differing`] returns at once.
+    pub fn are_known(&self) -> bool {
+        self.0.iter().all(|(_, digest, _)| digest.is_known())
+    }
+
+    /// Finishes them, and returns the numbers of the slots that differ. The caller must hold no slot.
+    pub fn differing(self, slots: &Slots) -> Vec<u16> {
+        let each = self.0.into_iter();
+        each.filter_map(|(id, own, source)| (own.finish(slots)? != source).then_some(id.number())).collect()
+    }
+}
+
+/// Applies steps to the slots of [`slots_of`]. Without `comparisons`, [`Step::Compare`] does nothing. The
+/// caller must finish them, also after an error.
 ///
 /// # Errors
 /// At the first step that fails. The caller must roll back those before it.
-pub fn apply(data: &mut LockedSlots<'_>, steps: &[u8]) -> Result<Vec<SlotId>, StepError> {
-    apply_within(data, steps, 0)
+pub fn apply(
+    data: &mut LockedSlots<'_>,
+    steps: &[u8],
+    mut comparisons: Option<&mut Comparisons>,
+) -> Result<(), StepError> {
+    apply_within(data, steps, 0, &mut comparisons)
 }
 
 fn apply_within(
     data: &mut LockedSlots<'_>,
     mut steps: &[u8],
     depth: usize,
-) -> Result<Vec<SlotId>, StepError> {
-    let mut differing = Vec::new();
+    comparisons: &mut Option<&mut Comparisons>,
+) -> Result<(), StepError> {
     while !steps.is_empty() {
         let (step, slot, bytes) = take_step(&mut steps)?;
         let staged = || {
@@ -253,8 +276,10 @@ fn apply_within(
             Step::Apply => apply_body(data, slot, bytes)?,
             Step::Flush => flush(data, slot),
             Step::Compare => {
-                differing
-                    .extend((data.slot(slot).digest_of_clients().to_le_bytes() != bytes).then_some(slot));
+                let source = u64::from_le_bytes(bytes.try_into().map_err(|_| UnknownFormat)?);
+                if let Some(Comparisons(all)) = comparisons {
+                    all.push((slot, BegunDigest::of(slot, data.slot_to_copy(slot)), source));
+                }
             }
             Step::Stage => {
                 let (key, piece) = staged()?;
@@ -262,7 +287,7 @@ fn apply_within(
                 note(data, &Mutation::ListPush { key: key.into(), end: ListEnd::Right, values });
             }
             Step::Unstage if depth == UNSTAGE_DEPTH_MAX => return Err(UnknownFormat.into()),
-            Step::Unstage => differing.extend(unstage(data, &staged()?.0, depth + 1)?),
+            Step::Unstage => unstage(data, &staged()?.0, depth + 1, comparisons)?,
             Step::Discard => delete(data, &staged()?.0),
             Step::SetSlot => {
                 decode::<SlotState>(bytes)?;
@@ -275,13 +300,18 @@ fn apply_within(
             Step::Reset => delete_all(data, |key| key.starts_with(PREFIX) && key != ROLE),
         }
     }
-    Ok(differing)
+    Ok(())
 }
 
-/// Applies the steps that are staged in the list `key`. Each piece is removed first, so that a large value is not
-/// in memory twice.
-fn unstage(data: &mut LockedSlots<'_>, key: &[u8], depth: usize) -> Result<Vec<SlotId>, StepError> {
-    let (mut steps, mut differing) = (Vec::new(), Vec::new());
+/// Applies the steps that are staged in the list `key`. Each piece is removed first, so that a large value is
+/// not in memory twice.
+fn unstage(
+    data: &mut LockedSlots<'_>,
+    key: &[u8],
+    depth: usize,
+    comparisons: &mut Option<&mut Comparisons>,
+) -> Result<(), StepError> {
+    let mut steps = Vec::new();
     let count = if let Some(ValueRef::List(pieces)) = data.notes(SlotId::default()).peek(key, 0) {
         pieces.len()
     } else {
@@ -298,10 +328,10 @@ fn unstage(data: &mut LockedSlots<'_>, key: &[u8], depth: usize) -> Result<Vec<S
         let mut rest = &steps[..];
         while take_item(&mut rest).is_ok() {}
         let whole = steps.len() - rest.len();
-        differing.extend(apply_within(data, &steps[..whole], depth)?);
+        apply_within(data, &steps[..whole], depth, comparisons)?;
         steps.drain(..whole);
     }
-    if steps.is_empty() { Ok(differing) } else { Err(UnknownFormat.into()) }
+    if steps.is_empty() { Ok(()) } else { Err(UnknownFormat.into()) }
 }
 
 /// What a record of a migration says about its slot.

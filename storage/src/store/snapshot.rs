@@ -1,17 +1,18 @@
 //! All data as of one moment, read while commands go on; and a file to keep them in until they are sent.
 
+use std::collections::BTreeMap;
 use std::io;
 
 use holdfast_ids::{DatabaseId, SlotId};
 
 use super::state::Store;
-use crate::apply::ApplyError;
 use crate::checkpoint::slot_images::COPY_STEP_BYTES;
 use crate::log::{AppendError, ReplyPoint};
 use crate::platform::files;
+use crate::slots::Scratch;
 use crate::slots::copy::CopyNumber;
-use crate::slots::{Scratch, Slot};
-use crate::types::ValueRef;
+use crate::types::value_format::{self, ValueFault};
+use crate::types::{Value, ValueRef};
 
 /// Why there is no snapshot now.
 #[derive(Debug, thiserror::Error)]
@@ -30,7 +31,7 @@ pub enum SnapshotError {
     Log(#[from] AppendError),
     /// A part of a value cannot be read. That is a bug.
     #[error(transparent)]
-    Value(#[from] ApplyError),
+    Value(#[from] ValueFault),
     /// The temporary file cannot be written.
     #[error("a temporary file in the node's directory: {0}")]
     File(#[from] io::Error),
@@ -97,10 +98,12 @@ impl Snapshot<'_> {
     /// The first error of `each`, or when a slot was emptied before it was read.
     pub fn read<E: From<SnapshotError>>(
         mut self,
-        mut each: impl FnMut(DatabaseId, &[u8], ValueRef<'_>, Option<u64>) -> Result<(), E>,
+        mut each: impl FnMut(DatabaseId, &[u8], &SnapshotValue<'_>, Option<u64>) -> Result<(), E>,
     ) -> Result<(), E> {
-        // Large values arrive in parts, interleaved with other values, and are reassembled here.
-        let (mut gathered, mut parts) = (Slot::default(), Vec::new());
+        // Large values arrive in parts, interleaved with other values. The parts wait in a file until no
+        // value is open.
+        let mut file = self.store.temporary_file().map_err(SnapshotError::File)?;
+        let (mut waiting, mut parts) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
         while let Some(&(id, copy)) = self.copies.last() {
             let stepped = self.store.slots.with_fairly(id, |slot| {
                 slot.copy_more(copy, COPY_STEP_BYTES, &mut |database, key, expiry_ms, value, is_more| {
@@ -108,27 +111,71 @@ impl Snapshot<'_> {
                 })
             });
             let stepped = stepped.ok_or(SnapshotError::Replaced)?;
-            for (database, key, value, expiry_ms, is_more) in parts.drain(..) {
-                gathered
-                    .load_entry(database, &key, &value, expiry_ms, is_more)
-                    .map_err(SnapshotError::from)?;
+            let closed = parts.len().saturating_sub(stepped.has_open_values.into());
+            for (index, (database, key, part, expiry_ms, is_more)) in parts.drain(..).enumerate() {
+                if index < closed && !is_more {
+                    let value = value_format::decode(&part).map_err(SnapshotError::from)?;
+                    each(database, &key, &SnapshotValue::Whole(value), expiry_ms)?;
+                } else {
+                    waiting.entry((database, key, expiry_ms)).or_default().push((file.length, part.len()));
+                    file.append(self.store, &part).map_err(SnapshotError::File)?;
+                }
             }
             if !stepped.has_open_values {
-                let mut done = Ok(());
-                for (database, keys) in std::mem::take(&mut gathered).databases() {
-                    keys.for_each(|key, value, expiry_ms| {
-                        if done.is_ok() {
-                            done = each(database, key, value, expiry_ms);
-                        }
-                    });
+                for ((database, key, expiry_ms), places) in std::mem::take(&mut waiting) {
+                    each(database, &key, &SnapshotValue::of(database, &file, &places)?, expiry_ms)?;
                 }
-                done?;
+                file.length = 0;
             }
             if stepped.is_done {
                 self.copies.pop();
             }
         }
         Ok(())
+    }
+}
+
+/// A value of a snapshot.
+pub enum SnapshotValue<'f> {
+    /// A small value, one of the system's database, or a stream, whose parts are no values by themselves.
+    Whole(Value),
+    /// The offsets and lengths of the parts in a file.
+    Parts(&'f TemporaryFile, &'f [(u64, usize)]),
+}
+
+impl<'f> SnapshotValue<'f> {
+    fn of(
+        database: DatabaseId,
+        file: &'f TemporaryFile,
+        places: &'f [(u64, usize)],
+    ) -> Result<Self, SnapshotError> {
+        let read = |&(offset, length)| file.read(offset, length);
+        let mut value = value_format::decode(&read(&places[0])?)?;
+        if places.len() > 1 && database != DatabaseId::SYSTEM && !matches!(value, Value::Stream(_)) {
+            return Ok(Self::Parts(file, places));
+        }
+        for place in &places[1..] {
+            value = value_format::append_part(value, &read(place)?)?;
+        }
+        Ok(Self::Whole(value))
+    }
+
+    /// The value, if it is in memory.
+    pub fn whole(&self) -> Option<ValueRef<'_>> {
+        if let Self::Whole(value) = self { Some(value.as_ref()) } else { None }
+    }
+
+    /// Calls `each` with values of this type that have all items together.
+    ///
+    /// # Errors
+    /// The first error of `each`, or when the file cannot be read.
+    pub fn for_each_part(&self, mut each: impl FnMut(ValueRef<'_>) -> io::Result<()>) -> io::Result<()> {
+        match self {
+            Self::Whole(value) => each(value.as_ref()),
+            Self::Parts(file, places) => places.iter().try_for_each(|&(offset, length)| {
+                each(value_format::decode(&file.read(offset, length)?).map_err(io::Error::other)?.as_ref())
+            }),
+        }
     }
 }
 

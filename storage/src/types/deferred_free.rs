@@ -7,11 +7,15 @@
 //! freed at once, so that commands that produce garbage slow down. The keys of an emptied slot are handed
 //! over even then, unless they are very few, because FLUSHALL empties all slots while it holds all their
 //! locks.
+//!
+//! Garbage counts for the memory margin. So a backlog does not grow beyond `maxmemory`: the caller then frees
+//! its collection itself.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 
+use super::limits::MAXMEMORY;
 use crate::platform::threads;
 
 /// Collections that take less memory are freed at once, which takes some ten microseconds at most.
@@ -38,6 +42,11 @@ pub fn deferred_free_counts() -> (usize, usize) {
     (PENDING.load(Ordering::Relaxed), FREED.load(Ordering::Relaxed))
 }
 
+/// Bytes that wait to be freed.
+pub(crate) fn backlog_bytes() -> usize {
+    BACKLOG.load(Ordering::Relaxed)
+}
+
 /// Resets the count of freed collections (CONFIG RESETSTAT).
 pub fn reset_deferred_free_counts() {
     FREED.store(0, Ordering::Relaxed);
@@ -54,20 +63,29 @@ thread_local! {
 
 /// Frees a collection of about `bytes` bytes: at once when it is small, else on another thread.
 pub fn free_later<T: Send + 'static>(value: T, bytes: usize) {
-    let is_much = BACKLOG.load(Ordering::Relaxed) >= BACKLOG_BYTES;
-    free_on_thread(value, bytes, if is_much { BACKLOG_DEFER_BYTES_MIN } else { DEFER_BYTES_MIN });
+    if bytes >= DEFER_BYTES_MIN && may_wait(bytes, backlog_bytes(), MAXMEMORY.get()) {
+        free_on_thread(value, bytes);
+    }
+}
+
+/// Whether a collection of `bytes` bytes may be added to the backlog.
+fn may_wait(bytes: usize, backlog: usize, maxmemory: usize) -> bool {
+    backlog < BACKLOG_BYTES
+        || bytes >= BACKLOG_DEFER_BYTES_MIN && (maxmemory == 0 || backlog + bytes <= maxmemory)
 }
 
 /// Frees all keys of a slot, about `bytes` bytes: at once when they are few, else on another thread.
 pub fn free_slot_later<T: Send + 'static>(keys: T, bytes: usize) {
-    free_on_thread(keys, bytes, SLOT_BYTES);
+    if bytes >= SLOT_BYTES {
+        free_on_thread(keys, bytes);
+    }
 }
 
-fn free_on_thread<T: Send + 'static>(value: T, bytes: usize, bytes_min: usize) {
-    if bytes < bytes_min || !threads::are_real() {
+fn free_on_thread<T: Send + 'static>(value: T, bytes: usize) {
+    if !threads::are_real() {
         return;
     }
-    let is_low_priority = BACKLOG.load(Ordering::Relaxed) < BACKLOG_BYTES;
+    let is_low_priority = backlog_bytes() < BACKLOG_BYTES && bytes <= BACKLOG_BYTES;
     if let Some(thread) = thread(is_low_priority) {
         #[cfg(test)]
         DEFERRED.set(DEFERRED.get() + 1);
@@ -159,6 +177,13 @@ mod tests {
         }
         free_later(Witness(sender), DEFER_BYTES_MIN);
         assert_eq!(freed.recv().unwrap().as_deref(), Some("free"));
+    }
+
+    #[test]
+    fn the_backlog_does_not_grow_beyond_maxmemory() {
+        let large = 800 << 20;
+        assert!(may_wait(large, 0, 1 << 30) && may_wait(large, large, 0));
+        assert!(!may_wait(large, large, 1 << 30));
     }
 
     #[test]

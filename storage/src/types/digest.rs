@@ -7,15 +7,15 @@ use super::stream::{Counters, Stream, StreamId};
 
 /// The state of a digest. Each mixing step is invertible, so every input bit affects the result.
 #[derive(Clone, Copy)]
-struct Mix(u64);
+pub(crate) struct Mix(pub(crate) u64);
 
 impl Mix {
-    fn word(self, word: u64) -> Self {
+    pub(crate) fn word(self, word: u64) -> Self {
         Self((self.0.rotate_left(27) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(0x52dc_e729))
     }
 
     /// Mixes in the length, then the bytes.
-    fn bytes(self, bytes: &[u8]) -> Self {
+    pub(crate) fn bytes(self, bytes: &[u8]) -> Self {
         let (words, rest) = bytes.as_chunks::<8>();
         let mut mix = self.word(bytes.len() as u64);
         for word in words {
@@ -27,7 +27,7 @@ impl Mix {
     }
 
     /// Spreads the last words over all bits.
-    fn finish(self) -> u64 {
+    pub(crate) fn finish(self) -> u64 {
         let mut sum = self.0;
         for factor in [0xff51_afd7_ed55_8ccd, 0xc4ce_b9fe_1a85_ec53] {
             sum = (sum ^ (sum >> 33)).wrapping_mul(factor);

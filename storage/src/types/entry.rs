@@ -14,7 +14,7 @@ use std::ops::Range;
 use super::heap_block::{HEAP_BLOCK_MAX, HeapBlock, Kind, ShortBlockWord, SmallOrLarge, Word};
 use super::packed::{Integer, Length, take_length};
 use super::table::Keyed;
-use super::{Hash, List, Set, SortedSet, Stream, StringRef, Value, ValueRef};
+use super::{Hash, List, Set, SortedSet, Stream, StringRef, Value, ValueRef, long_string};
 
 /// Longest string, in bytes, that is stored in the bytes of its key's block. A longer one has a vector of its
 /// own, which can grow without being moved each time.
@@ -49,6 +49,19 @@ pub(crate) enum HeaderValue {
 const _: () = assert!(size_of::<HeaderValue>() == 16 && size_of::<Entry>() == 8);
 
 impl HeaderValue {
+    /// Takes over a value.
+    pub(crate) fn of(value: Value) -> Self {
+        match value {
+            Value::Int(number) => Self::Text(Box::new(number.to_string().into_bytes())),
+            Value::Bytes(bytes) => Self::Text(Box::new(bytes)),
+            Value::Hash(hash) => Self::Hash(hash),
+            Value::List(list) => Self::List(list),
+            Value::Set(set) => Self::Set(set),
+            Value::SortedSet(set) => Self::SortedSet(set),
+            Value::Stream(stream) => Self::Stream(stream),
+        }
+    }
+
     /// An empty value of the same type.
     pub(crate) fn empty(&self) -> Self {
         match self {
@@ -73,9 +86,10 @@ impl HeaderValue {
         }
     }
 
-    fn memory_bytes(&self) -> usize {
+    /// Memory of the value in bytes.
+    pub(crate) fn memory_bytes(&self) -> usize {
         match self {
-            Self::Text(text) => size_of::<Vec<u8>>() + text.capacity(),
+            Self::Text(text) => size_of::<Vec<u8>>() + long_string::memory_bytes(text),
             Self::Hash(hash) => hash.memory_bytes(),
             Self::List(list) => list.memory_bytes(),
             Self::Set(set) => set.memory_bytes(),
@@ -210,12 +224,7 @@ impl Entry {
             Value::Bytes(bytes) if bytes.len() <= INLINE_MAX => {
                 return Self::with_string(key, StringRef::Bytes(&bytes), expires_at_ms, last_use);
             }
-            Value::Bytes(bytes) => HeaderValue::Text(Box::new(bytes)),
-            Value::Hash(hash) => HeaderValue::Hash(hash),
-            Value::List(list) => HeaderValue::List(list),
-            Value::Set(set) => HeaderValue::Set(set),
-            Value::SortedSet(set) => HeaderValue::SortedSet(set),
-            Value::Stream(stream) => HeaderValue::Stream(stream),
+            value => HeaderValue::of(value),
         };
         Self::with_header_value(key, value, expires_at_ms, last_use)
     }
@@ -413,6 +422,7 @@ impl Entry {
             unreachable!("only strings are spliced")
         };
         if text.len() < end {
+            long_string::reserve(text, end);
             text.resize(end, 0);
         }
         text[offset..end].copy_from_slice(bytes);

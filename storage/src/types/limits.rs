@@ -31,6 +31,8 @@ impl Limit {
     }
 }
 
+/// `maxmemory`, bytes; 0: no limit
+pub static MAXMEMORY: Limit = Limit::new(0);
 /// `hash-max-listpack-entries`
 pub static HASH_MAX_LISTPACK_ENTRIES: Limit = Limit::new(512);
 /// `hash-max-listpack-value`, bytes

@@ -153,6 +153,23 @@ impl MemberStore {
         }
     }
 
+    /// Moves all members to the lowest places. `renumber` must call its argument once with each member's
+    /// number, which that updates.
+    pub(crate) fn compact(&mut self, renumber: impl FnOnce(&mut dyn FnMut(&mut u32))) {
+        let (length, mut to) = (self.places.len() - self.free, 0);
+        renumber(&mut |number| {
+            if *number as usize >= length {
+                while matches!(self.places[to], Place::Taken { .. }) {
+                    to += 1;
+                }
+                let free = Place::Free { before: NONE, after: NONE };
+                self.places[to] = std::mem::replace(&mut self.places[*number as usize], free);
+                *number = to as u32;
+            }
+        });
+        (0..std::mem::take(&mut self.free)).for_each(|_| drop(self.places.pop()));
+    }
+
     /// Memory in bytes, known without a walk.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.bytes + self.places.memory_bytes()

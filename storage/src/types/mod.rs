@@ -4,6 +4,8 @@
 
 /// Directives that data types and data commands read, such as the sizes of small collections.
 pub mod limits;
+/// Frees the memory of huge collections on threads of their own.
+pub(crate) mod deferred_free;
 /// When a key was last used, and how often.
 pub mod last_use;
 /// Prefetch hints for the processor.
@@ -26,6 +28,8 @@ pub(crate) mod rank_tree;
 pub(crate) mod expiries;
 /// Storage for the members of a large sorted set; each has a number.
 mod member_store;
+/// How a long string grows.
+mod long_string;
 /// Hashes: field → value.
 pub(crate) mod hash;
 /// Byte offsets of the last elements of a list, which make RPOP cheap.
@@ -36,8 +40,6 @@ pub(crate) mod list;
 pub(crate) mod set;
 /// Sorted sets: members ordered by score.
 pub(crate) mod sorted_set;
-/// Frees the memory of huge collections on threads of their own.
-pub(crate) mod deferred_free;
 /// Streams: entries ordered by ID, and the consumer groups that read them.
 pub mod stream;
 /// A value of any type, owned or borrowed.

@@ -3,6 +3,11 @@
 //!
 //! The tree does not compare elements itself. Callers pass a function `before`, which must be true for a
 //! prefix of the sequence and false for the rest.
+//!
+//! A clone shares all nodes below the root. A shared node is copied before it is changed.
+
+use std::ops::Range;
+use std::sync::Arc;
 
 /// Most elements of a leaf before it splits.
 const LEAF_MAX: usize = 128;
@@ -28,7 +33,13 @@ struct Child<T> {
     first: T,
     /// Number of elements below this child.
     count: u32,
-    node: Box<Node<T>>,
+    node: Arc<Node<T>>,
+}
+
+impl<T: Copy> Child<T> {
+    fn node_mut(&mut self) -> &mut Node<T> {
+        Arc::make_mut(&mut self.node)
+    }
 }
 
 impl<T> Default for RankTree<T> {
@@ -55,7 +66,7 @@ impl<T: Copy> Node<T> {
 
     fn into_child(self, count: usize) -> Child<T> {
         let first = self.first().expect("no node but the root is empty");
-        Child { first, count: u32::try_from(count).expect("fewer than 2^32 elements"), node: Box::new(self) }
+        Child { first, count: u32::try_from(count).expect("fewer than 2^32 elements"), node: Arc::new(self) }
     }
 
     /// Inserts an element. When the node splits, returns the new node to its right. `is_last`: there is
@@ -93,7 +104,7 @@ impl<T: Copy> Node<T> {
                 if !before(&child.first) {
                     child.first = element;
                 }
-                let split = child.node.insert(element, before, is_last)?;
+                let split = child.node_mut().insert(element, before, is_last)?;
                 child.count -= split.count;
                 children.insert(index + 1, split);
                 if children.len() <= INNER_MAX {
@@ -115,9 +126,43 @@ impl<T: Copy> Node<T> {
             }
             Self::Inner(children) => {
                 let index = children[1..].partition_point(|child| upto(&child.first));
-                let element = children[index].node.remove_last_where(upto);
+                let element = children[index].node_mut().remove_last_where(upto);
                 one_less(children, index);
                 element
+            }
+        }
+    }
+
+    fn remove_range(&mut self, ranks: Range<usize>, each: &mut impl FnMut(T)) {
+        let children = match self {
+            Self::Leaf(elements) => return elements.drain(ranks).for_each(each),
+            Self::Inner(children) => children,
+        };
+        let (mut start, mut untouched) = (0, 0);
+        children.retain_mut(|child| {
+            let end = start + child.count as usize;
+            let own = ranks.start.clamp(start, end) - start..ranks.end.clamp(start, end) - start;
+            (start, untouched) = (end, untouched + usize::from(end <= ranks.start));
+            if !own.is_empty() {
+                child.count -= own.len() as u32;
+                child.node_mut().remove_range(own, each);
+                child.first = child.node.first().unwrap_or(child.first);
+            }
+            child.count > 0
+        });
+        if untouched < children.len() {
+            merge_with_neighbour(children, untouched);
+        }
+    }
+
+    fn change_all(&mut self, change: &mut impl FnMut(&mut T)) {
+        match self {
+            Self::Leaf(elements) => elements.iter_mut().for_each(change),
+            Self::Inner(children) => {
+                for child in children {
+                    child.node_mut().change_all(change);
+                    child.first = child.node.first().expect("no node but the root is empty");
+                }
             }
         }
     }
@@ -133,7 +178,7 @@ impl<T: Copy> Node<T> {
             Self::Inner(children) => {
                 let index = children[1..].partition_point(|child| upto(&child.first));
                 let child = &mut children[index];
-                let gone = child.node.replace_last_where(upto, element);
+                let gone = child.node_mut().replace_last_where(upto, element);
                 child.first = child.node.first().expect("no node but the root is empty");
                 gone
             }
@@ -177,7 +222,7 @@ fn merge_with_neighbour<T: Copy>(children: &mut Vec<Child<T>>, index: usize) {
     }
     let right = children.remove(left + 1);
     children[left].count += right.count;
-    match (&mut *children[left].node, *right.node) {
+    match (children[left].node_mut(), Arc::unwrap_or_clone(right.node)) {
         (Node::Leaf(elements), Node::Leaf(more)) => elements.extend(more),
         (Node::Inner(grandchildren), Node::Inner(more)) => grandchildren.extend(more),
         _ => unreachable!("neighbours are of one height"),
@@ -246,18 +291,29 @@ impl<T: Copy> RankTree<T> {
     /// When `upto` is true for no element.
     pub fn remove_last_where(&mut self, upto: impl Fn(&T) -> bool) -> T {
         let element = self.root.remove_last_where(&upto);
-        self.lower();
+        self.lower(1);
         element
     }
 
-    /// Updates the root after an element was removed: a root with one child is replaced by that child.
-    fn lower(&mut self) {
-        self.length -= 1;
+    /// Removes the elements with these ranks, which must exist, and calls `each` with them in order.
+    pub fn remove_range(&mut self, ranks: Range<usize>, mut each: impl FnMut(T)) {
+        self.root.remove_range(ranks.clone(), &mut each);
+        self.lower(ranks.len());
+    }
+
+    /// Changes all elements. Their order must stay the same.
+    pub fn change_all(&mut self, mut change: impl FnMut(&mut T)) {
+        self.root.change_all(&mut change);
+    }
+
+    /// Updates the root after elements were removed: a root with one child is replaced by that child.
+    fn lower(&mut self, removed: usize) {
+        self.length -= removed;
         while let Node::Inner(children) = &mut self.root
             && children.len() == 1
             && let Some(only) = children.pop()
         {
-            self.root = *only.node;
+            self.root = Arc::unwrap_or_clone(only.node);
         }
         if self.length == 0 {
             self.root = Node::Leaf(Vec::new());
@@ -419,6 +475,24 @@ mod tests {
         }
         check(&tree.root, true);
         assert!((0..5_000).all(|rank| tree.rank(|known| *known < rank * 2 + 1) == rank as usize));
+    }
+
+    #[test]
+    fn ranges_are_removed_and_a_clone_keeps_them() {
+        let (mut rng, length) = (fastrand::Rng::with_seed(2), if cfg!(miri) { 300 } else { 30_000 });
+        let mut whole = RankTree::default();
+        (0..length).for_each(|number| whole.insert(number, |known| *known < number));
+        for _ in 0..10 {
+            let (mut tree, mut model) = (whole.clone(), Vec::from_iter(0..length));
+            while !model.is_empty() {
+                let (start, mut removed) = (rng.usize(..model.len()), Vec::new());
+                let ranks = start..rng.usize(start..=model.len());
+                tree.remove_range(ranks.clone(), |number| removed.push(number));
+                assert!(model.drain(ranks).eq(removed));
+                assert_eq!(check(&tree.root, true).0, model.len());
+            }
+        }
+        assert!(whole.iter_from(0).eq(0..length));
     }
 
     #[test]

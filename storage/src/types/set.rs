@@ -103,6 +103,11 @@ fn integer_text<'a>(number: i64) -> Cow<'a, [u8]> {
 }
 
 impl Set {
+    /// An empty set in the large form, whose lookups never walk the members.
+    pub(crate) fn table() -> Self {
+        Self(SmallOrLarge::large(HeapBlock::new(Members::default(), (), &[])))
+    }
+
     /// Moves the packed form to newly allocated memory.
     pub(crate) fn relocate(&mut self) {
         self.0.relocate_small();

@@ -25,6 +25,30 @@ fn the_limits_of_small_sets_can_be_configured() {
     }
 }
 
+#[test]
+fn work_beyond_the_memory_margin_is_refused_and_changes_nothing() {
+    let node = Node::temporary(BINARY, &["--maxmemory", "16mb"]);
+    let mut client = node.client();
+    let filling = "for i = 1, 10000 do redis.call('XADD', 's', i, 'f', 1) redis.call('RPUSH', 'l', 1) end";
+    client.call(&["EVAL", filling, "0"]);
+    client.run_all(&["SETRANGE value1 20000 x", "XGROUP CREATE s g 0"]);
+    let streams: Vec<_> = (0..90).map(|number| format!("{{s}}{number}")).collect();
+    streams.iter().for_each(|key| assert_eq!(client.call(&["COPY", "s", key]).integer(), 1));
+    let reading = format!("XREADGROUP GROUP g c STREAMS {}{}", streams.join(" "), " >".repeat(streams.len()));
+    for command in [
+        "SETRANGE new 400000000 x",
+        "SETBIT new 4000000000 1",
+        "BITFIELD new SET u8 4000000000 1",
+        "SORT l GET value* STORE new",
+        &reading,
+    ] {
+        let reply = client.call(&Vec::from_iter(command.split(' ')));
+        assert!(matches!(&reply, Reply::Error(text) if text.starts_with("OOM")), "{command}");
+    }
+    assert_eq!(client.call(&["XACK", &streams[0], "g", "1"]).integer(), 0);
+    assert_eq!(client.call(&["SETRANGE", "new", "9000000", "x"]).integer(), 9_000_001);
+}
+
 fn fill(client: &mut Client) {
     for number in 0..300 {
         assert!(client.call(&["SET", &format!("s:{number}"), &format!("value {number}")]).is_ok());

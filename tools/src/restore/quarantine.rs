@@ -66,12 +66,18 @@ impl Known {
     }
 }
 
-/// Whether the mutation would hit other elements in a list that lacks its older ones.
+/// Whether the mutation would hit other elements in a collection that lacks its older ones.
 fn is_by_position(mutation: &Mutation<'_>) -> bool {
     use Mutation::*;
     matches!(
         mutation,
-        ListPop { .. } | ListTrim { .. } | ListSet { .. } | ListInsert { .. } | ListRemove { .. }
+        ListPop { .. }
+            | ListTrim { .. }
+            | ListSet { .. }
+            | ListInsert { .. }
+            | ListRemove { .. }
+            | ListRemoveEqual { .. }
+            | SortedSetRemoveRange { .. }
     )
 }
 
@@ -308,7 +314,7 @@ impl Quarantine {
         let cannot = || format!("cannot write {}", path.display());
         let (mut file, mut keys, mut sets, mut locks) =
             (FileWriter::create(path).with_context(cannot)?, 0, 0, 0);
-        self.libraries.values().for_each(|code| file.parts.library(code));
+        self.libraries.values().try_for_each(|code| file.parts.library(code)).with_context(cannot)?;
         self.for_each_key(&mut |key| {
             if Directory::from_value(Some(key.value)).is_some() {
                 sets += 1;
@@ -319,8 +325,7 @@ impl Quarantine {
                 return Ok(());
             }
             keys += 1;
-            file.parts.key(key.database.0, key.name, key.value, key.expiry_ms);
-            file.flush().with_context(cannot)
+            file.parts.key(key.database.0, key.name, key.value, key.expiry_ms).with_context(cannot)
         })?;
         file.finish().with_context(cannot)?;
         print_line(format!("{} written to {}", counted(keys, "key"), path.display()));

@@ -10,6 +10,7 @@ use holdfast_storage::types::StringRef;
 use super::bitfield_integer::{Field, IntegerType, Overflow};
 use super::{offset, offset_in_units};
 use crate::context::{CommandResult, DataContext, TypedValues};
+use crate::results::check_growth;
 
 #[derive(Clone, Copy)]
 enum Action {
@@ -140,6 +141,7 @@ fn run(context: &mut DataContext<'_, '_>, steps: &[Step]) -> CommandResult {
     let end_of_writes = steps.iter().filter(|step| step.writes()).map(|step| step.field.bytes().end).max();
     let mut buffer = itoa::Buffer::new();
     let string = data.string(key)?.unwrap_or(StringRef::Bytes(b"")).bytes(&mut buffer);
+    check_growth(data, string.len(), end_of_writes.unwrap_or(0))?;
     let length = string.len() as u64;
     // Each logged mutation repeats the key. So two fields share a mutation when the gap between them is no
     // longer than the key.

@@ -9,6 +9,10 @@ use holdfast_storage::types::StringRef;
 
 use crate::context::{CommandResult, DataContext, TypedValues};
 use crate::distinct::{distinct, first_and_distinct};
+use crate::results::{PIECE_BYTES, check_memory};
+
+/// A longer result is stored in pieces.
+const WHOLE_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Operation {
@@ -105,14 +109,28 @@ pub fn bitop(context: &mut DataContext<'_, '_>) -> CommandResult {
     let mut buffers = vec![itoa::Buffer::new(); strings.len()];
     let sources: Vec<&[u8]> =
         strings.iter().zip(&mut buffers).map(|(string, buffer)| string.bytes(buffer)).collect();
-    let result = result(operation, &sources);
-    if !result.is_empty() {
-        let value = result.as_slice().into();
-        data.mutate(&Mutation::SetString { key: destination.into(), value, expiry: Expiry::Clear });
-    } else if data.get(destination).is_some() {
+    let length = sources.iter().map(|source| source.len()).max().unwrap_or(0);
+    check_memory(data, length)?;
+    // Each piece is freed as it is stored, so a long result is in memory only once.
+    let piece_bytes =
+        if length > WHOLE_BYTES_MAX { PIECE_BYTES.max(destination.len()) } else { WHOLE_BYTES_MAX };
+    let piece_at = |start: usize| {
+        let parts = sources.iter().map(|it| &it[start.min(it.len())..(start + piece_bytes).min(it.len())]);
+        (start as u64, result(operation, &parts.collect::<Vec<_>>()))
+    };
+    let pieces: Vec<_> = (0..length).step_by(piece_bytes).map(piece_at).collect();
+    if length > 0 && data.has_room_for(length + pieces.len() * (destination.len() + 32)) {
+        for (offset, piece) in pieces {
+            let (key, bytes) = (destination.into(), piece.into());
+            data.mutate(&match offset {
+                0 => Mutation::SetString { key, value: bytes, expiry: Expiry::Clear },
+                _ => Mutation::SpliceString { key, offset, bytes },
+            });
+        }
+    } else if length == 0 && data.get(destination).is_some() {
         data.mutate(&Mutation::Delete { key: destination.into(), reason: DeleteReason::Command });
     }
-    reply.count(result.len());
+    reply.count(length);
     Ok(())
 }
 

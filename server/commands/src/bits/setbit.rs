@@ -6,6 +6,7 @@ use holdfast_storage::mutation::Mutation;
 
 use super::offset;
 use crate::context::{CommandResult, DataContext, TypedValues};
+use crate::results::check_growth;
 
 /// The mask for the bit at `offset` within its byte.
 fn mask(offset: u64) -> u8 {
@@ -25,7 +26,9 @@ pub fn setbit(context: &mut DataContext<'_, '_>) -> CommandResult {
     };
     let (place, mask) = (offset / 8, mask(offset));
     let mut buffer = itoa::Buffer::new();
-    let known = data.string(key)?.and_then(|string| string.bytes(&mut buffer).get(place as usize).copied());
+    let string = data.string(key)?.map_or(&[][..], |string| string.bytes(&mut buffer));
+    check_growth(data, string.len(), place)?;
+    let known = string.get(place as usize).copied();
     let byte = known.unwrap_or(0);
     let was_set = byte & mask != 0;
     // A bit beyond the string's end makes the string longer, even if the bit is 0.

@@ -3,7 +3,7 @@
 
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::ReplyWriter;
-use holdfast_storage::mutation::Bin;
+use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::{ScoreBound, SortedSet};
 
 use super::cell::GeoPosition;
@@ -11,7 +11,8 @@ use super::members::{reply_distance, reply_position};
 use super::query::{Around, GeoQuery, SearchVariant, Target};
 use super::shape::{Form, Shape};
 use crate::context::{CommandResult, DataContext, TypedValues};
-use crate::sorted_sets::replace;
+use crate::results::check_memory;
+use crate::sorted_sets::range::gather;
 
 /// `GEOSEARCH key FROMMEMBER member|FROMLONLAT longitude latitude BYRADIUS radius unit|BYBOX width height
 /// unit [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]`. `BYPOLYGON count longitude
@@ -51,25 +52,21 @@ fn search(context: &mut DataContext<'_, '_>, variant: SearchVariant) -> CommandR
     let set = data.sorted_set(arguments[variant.source()])?;
     let mut query = GeoQuery::parse(arguments, variant, set)?;
     let shape = query.take_shape();
-    let found = match set.zip(shape.as_ref()) {
-        Some((set, shape)) => {
-            check_work(set, shape)?;
-            find(set, shape, &query)
-        }
-        None => Vec::new(),
-    };
-    let unit_m = shape.map_or(1.0, |shape| shape.unit_m);
+    let area = set.zip(shape.as_ref());
+    area.map_or(Ok(()), |(set, shape)| check_work(set, shape))?;
+    let found = area.into_iter().flat_map(|(set, shape)| find(set, shape, &query));
+    let unit_m = shape.as_ref().map_or(1.0, |shape| shape.unit_m);
     let Some(Target { key, with_distances }) = query.target else {
-        show(reply, &found, &query, unit_m);
+        show(reply, &select(data, found, &query)?, &query, unit_m);
         return Ok(());
     };
-    let entry = |found: &Found<'_>| {
-        let score = if with_distances { found.distance_m / unit_m } else { found.score };
-        (score, Bin::Owned(found.member.to_vec()))
+    let score = |found: &Found<'_>| if with_distances { found.distance_m / unit_m } else { found.score };
+    // A stored result needs an order only to find the nearest members.
+    let result = match query.count.is_some_and(|count| !query.any && count < set.map_or(0, SortedSet::len)) {
+        true => gather(data, select(data, found, &query)?.iter().map(|it| (score(it), it.member)))?,
+        false => gather(data, found.map(|it| (score(&it), it.member)))?,
     };
-    let entries: Vec<_> = found.iter().map(entry).collect();
-    reply.count(entries.len());
-    replace(data, key, entries);
+    reply.count(result.store(data, key));
     Ok(())
 }
 
@@ -108,15 +105,32 @@ fn check_work(set: &SortedSet, shape: &Shape) -> CommandResult {
     Ok(())
 }
 
-/// The members that the client asked for, in the requested order.
-fn find<'s>(set: &'s SortedSet, shape: &Shape, query: &GeoQuery<'_>) -> Vec<Found<'s>> {
+/// The members within the area.
+fn find<'s>(set: &'s SortedSet, shape: &Shape, query: &GeoQuery<'_>) -> impl Iterator<Item = Found<'s>> {
     let enough = query.count.filter(|_| query.any).unwrap_or(usize::MAX);
     let found = candidates(set, shape).filter_map(|(member, score)| {
         let position = GeoPosition::from_score(score);
         shape.distance_to(position).map(|distance_m| Found { member, score, position, distance_m, number: 0 })
     });
-    let numbered = found.take(enough).enumerate().map(|(number, found)| Found { number, ..found });
-    in_order(numbered.collect(), query)
+    found.take(enough).enumerate().map(|(number, found)| Found { number, ..found })
+}
+
+/// The members that the client asked for, in the requested order.
+fn select<'s>(
+    data: &LockedSlots<'_>,
+    found: impl Iterator<Item = Found<'s>>,
+    query: &GeoQuery<'_>,
+) -> CommandResult<Vec<Found<'s>>> {
+    let (mut kept, most) = (Vec::new(), query.count.unwrap_or(usize::MAX).saturating_mul(2).max(4096));
+    for member in found {
+        if kept.len() == most {
+            kept = in_order(kept, query);
+        } else if kept.len() == kept.capacity() {
+            check_memory(data, 2 * size_of_val(&kept[..]))?;
+        }
+        kept.push(member);
+    }
+    Ok(in_order(kept, query))
 }
 
 fn in_order<'s>(mut found: Vec<Found<'s>>, query: &GeoQuery<'_>) -> Vec<Found<'s>> {

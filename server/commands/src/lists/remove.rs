@@ -115,6 +115,8 @@ pub fn ltrim(context: &mut DataContext<'_, '_>) -> CommandResult {
 
 /// LREM key count element
 pub fn lrem(context: &mut DataContext<'_, '_>) -> CommandResult {
+    /// Up to this many elements are logged by their indexes, which spares a replica the search.
+    const NAMED_MAX: usize = 64;
     let DataContext { arguments, data, reply, .. } = context;
     let (key, wanted) = (arguments[1], arguments[3]);
     let count = within(arguments[2], -i64::MAX..=i64::MAX)?;
@@ -129,16 +131,22 @@ pub fn lrem(context: &mut DataContext<'_, '_>) -> CommandResult {
     let mut indexes: Vec<u64> = if count < 0 {
         let last = list.len() - 1;
         let found = list.iter_rev().enumerate().filter(|(_, element)| *element == wanted);
-        found.map(|(index, _)| (last - index) as u64).take(limit).collect()
+        found.map(|(index, _)| (last - index) as u64).take(limit.min(NAMED_MAX + 1)).collect()
     } else {
         let found = list.iter().enumerate().filter(|(_, element)| *element == wanted);
-        found.map(|(index, _)| index as u64).take(limit).collect()
+        found.map(|(index, _)| index as u64).take(limit.min(NAMED_MAX + 1)).collect()
     };
     if count < 0 {
         indexes.reverse();
     }
-    let removed = indexes.len();
-    if removed > 0 {
+    let mut removed = indexes.len();
+    if removed > NAMED_MAX {
+        let (end, count) =
+            (if count < 0 { ListEnd::Right } else { ListEnd::Left }, limit.min(list.len()) as u64);
+        removed = data
+            .mutate(&Mutation::ListRemoveEqual { key: key.into(), end, count, value: wanted.into() })
+            .changed;
+    } else if removed > 0 {
         data.mutate(&Mutation::ListRemove { key: key.into(), indexes });
     }
     reply.integer(removed as i64);

@@ -3,13 +3,14 @@
 use foldhash::{HashSet, HashSetExt};
 use holdfast_protocol::command_table::arguments::{at_least, is};
 use holdfast_protocol::command_table::errors::CommandError;
-use holdfast_storage::mutation::{Bin, Mutation, SmallList};
+use holdfast_storage::mutation::Bin;
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::Set;
 
 use super::in_others::in_others;
 use crate::context::{CommandResult, DataContext, TypedValues};
 use crate::distinct::first_and_distinct;
+use crate::results::{Collection, Gathered, Share};
 
 /// How sets are combined. A missing key is an empty set.
 #[derive(Clone, Copy)]
@@ -52,22 +53,17 @@ pub fn sdiffstore(context: &mut DataContext<'_, '_>) -> CommandResult {
 
 fn show(context: &mut DataContext<'_, '_>, operation: Operation) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let members = combine(&sets(data, &arguments[1..])?, operation, usize::MAX);
-    reply.set(members.len());
-    members.iter().for_each(|member| reply.bulk(member));
-    Ok(())
+    let members = combine(data, &arguments[1..], operation)?;
+    reply.set(members.count());
+    members.consume(|member| {
+        reply.bulk(member);
+        Ok(())
+    })
 }
 
 fn store(context: &mut DataContext<'_, '_>, operation: Operation) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let destination = arguments[1];
-    let members = combine(&sets(data, &arguments[2..])?, operation, usize::MAX);
-    // The destination may be one of the sources, so the members must not be borrowed from them any more.
-    let members: Vec<Bin<'_>> = members.into_iter().map(|member| member.into_owned().into()).collect();
-    let length = members.len();
-    let creating = Mutation::SetAdd { key: destination.into(), members: SmallList::of(members) };
-    data.replace_value(destination, (length > 0).then_some(creating));
-    reply.count(length);
+    reply.count(combine(data, &arguments[2..], operation)?.store(data, arguments[1]));
     Ok(())
 }
 
@@ -90,8 +86,7 @@ pub fn sintercard(context: &mut DataContext<'_, '_>) -> CommandResult {
         }
     }
     let limit = if limit == 0 { usize::MAX } else { usize::try_from(limit).unwrap_or(usize::MAX) };
-    let members = combine(&sets(data, keys)?, Operation::Intersection, limit);
-    reply.count(members.len());
+    reply.count(intersection(&sets(data, keys)?).take(limit).count());
     Ok(())
 }
 
@@ -100,28 +95,37 @@ fn sets<'d>(data: &'d LockedSlots<'_>, keys: &[&[u8]]) -> CommandResult<Vec<Opti
     first_and_distinct(keys).into_iter().map(|key| data.set(key)).collect()
 }
 
-/// At most `limit` members of the combined set.
-fn combine<'s>(sets: &[Option<&'s Set>], operation: Operation, limit: usize) -> Vec<Bin<'s>> {
+/// The combined set.
+fn combine(data: &LockedSlots<'_>, keys: &[&[u8]], operation: Operation) -> CommandResult<Gathered> {
+    let sets = &sets(data, keys)?;
+    let shares = || Share::all(data, sets.iter().flatten().map(|set| set.len()).sum());
     match operation {
-        Operation::Intersection => intersection(sets, limit),
+        Operation::Intersection => Gathered::of(data, Collection::Set, intersection(sets)),
         Operation::Union => {
-            let mut seen = HashSet::new();
-            let all = sets.iter().flatten().flat_map(|set| set.iter());
-            all.filter(|member| seen.insert(member.clone())).take(limit).collect()
+            let members = shares().flat_map(|share| {
+                let mut seen = HashSet::new();
+                let all = sets.iter().flatten().flat_map(|set| set.iter());
+                all.filter(move |member| share.has(member) && seen.insert(member.clone()))
+            });
+            Gathered::of(data, Collection::Set, members)
         }
         Operation::Difference => {
-            let Some((Some(first), others)) = sets.split_first() else { return Vec::new() };
+            let Some((Some(first), others)) = sets.split_first() else {
+                return Ok(Gathered::new(Collection::Set));
+            };
             let others: Vec<&Set> = others.iter().flatten().copied().collect();
-            let removed = in_others(first, &others);
-            first.iter().filter(|member| !removed.contains(member)).take(limit).collect()
+            let members = shares().flat_map(|share| {
+                let removed = in_others(first, &others, share);
+                first.iter().filter(move |member| share.has(member) && !removed.contains(member))
+            });
+            Gathered::of(data, Collection::Set, members)
         }
     }
 }
 
-fn intersection<'s>(sets: &[Option<&'s Set>], limit: usize) -> Vec<Bin<'s>> {
-    let Some(mut sets) = sets.iter().copied().collect::<Option<Vec<_>>>() else { return Vec::new() };
+fn intersection<'s>(sets: &[Option<&'s Set>]) -> impl Iterator<Item = Bin<'s>> {
+    let mut sets = sets.iter().copied().collect::<Option<Vec<_>>>().unwrap_or_default();
     sets.sort_by_key(|set| set.len());
-    let Some((smallest, others)) = sets.split_first() else { return Vec::new() };
-    let in_all = |member: &[u8]| others.iter().all(|other| other.contains(member));
-    smallest.iter().filter(|member| in_all(member)).take(limit).collect()
+    let smallest = sets.first().copied().into_iter().flat_map(Set::iter);
+    smallest.filter(move |member| sets[1..].iter().all(|other| other.contains(member)))
 }

@@ -4,6 +4,8 @@ use foldhash::{HashSet, HashSetExt};
 use holdfast_storage::mutation::Bin;
 use holdfast_storage::types::Set;
 
+use crate::results::Share;
+
 /// The members of a set or a sorted set.
 pub trait Members<'s> {
     /// Number of members.
@@ -32,11 +34,12 @@ impl<'s> Members<'s> for &'s Set {
 /// The members of `first` that at least one of the `others` has, too. Each other set is compared with `first`
 /// by looking up the members of the smaller one in the larger one. So the time depends on the size of the
 /// other sets, not on their number: clients subtract hundreds of small sets from a large one.
-pub fn in_others<'s, M: Members<'s>>(first: &M, others: &[M]) -> HashSet<Bin<'s>> {
+/// Only the members of `share` are found.
+pub(crate) fn in_others<'s, M: Members<'s>>(first: &M, others: &[M], share: Share) -> HashSet<Bin<'s>> {
     let mut found = HashSet::new();
     for other in others {
         let (smaller, larger) = if other.count() < first.count() { (other, first) } else { (first, other) };
-        found.extend(smaller.all().filter(|member| larger.has(member)));
+        found.extend(smaller.all().filter(|member| share.has(member) && larger.has(member)));
     }
     found
 }
@@ -75,12 +78,14 @@ mod tests {
     fn very_many_small_sets_need_as_many_lookups_as_they_have_members() {
         let first = Counted::of(0..1000);
         let others: Vec<Counted> = (0..500).map(|number| Counted::of(number * 4..number * 4 + 1)).collect();
-        assert_eq!(in_others(&first, &others).len(), 250);
+        let found =
+            |others: &[Counted]| Share::each_of(4).flat_map(|share| in_others(&first, others, share)).count();
+        assert_eq!(found(&others), 250);
         let lookups = first.1.get() + others.iter().map(|other| other.1.get()).sum::<usize>();
         assert_eq!(lookups, 500);
 
         let large = [Counted::of(990..5000)];
-        assert_eq!(in_others(&first, &large).len(), 10);
+        assert_eq!(found(&large), 10);
         assert_eq!((first.1.get(), large[0].1.get()), (500, 1000));
     }
 }

@@ -9,6 +9,9 @@ use holdfast_storage::types::Set;
 use crate::context::{CommandResult, DataContext, TypedValues};
 use crate::sampling::{distinct_indexes, sample_size};
 
+/// The most members that [`pop_many`] holds at a time.
+const PIECE_LEN: usize = 1024;
+
 /// `SPOP key [count]`
 pub fn spop(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, rng, .. } = context;
@@ -38,6 +41,13 @@ pub fn spop(context: &mut DataContext<'_, '_>) -> CommandResult {
         data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
         return Ok(());
     }
+    if count as usize > PIECE_LEN.max(set.len() / 16) {
+        let (length, bytes) = (set.len(), set.memory_bytes() / set.len() * count as usize);
+        return match data.has_room_for(bytes + length / PIECE_LEN * key.len()) {
+            true => pop_many(context, count as usize, length),
+            false => Ok(()),
+        };
+    }
     let members: Vec<Bin<'_>> = distinct_members(set, count as usize, rng)
         .into_iter()
         .map(|member| member.into_owned().into())
@@ -46,6 +56,28 @@ pub fn spop(context: &mut DataContext<'_, '_>) -> CommandResult {
     members.iter().for_each(|member| reply.bulk(member));
     if !members.is_empty() {
         data.mutate(&Mutation::SetRemove { key: key.into(), members: SmallList::of(members) });
+    }
+    Ok(())
+}
+
+/// Pops `wanted` of a set's `unseen` members in one scan, piece by piece. Every choice is equally likely.
+fn pop_many(context: &mut DataContext<'_, '_>, mut wanted: usize, mut unseen: usize) -> CommandResult {
+    let DataContext { arguments, data, reply, rng, .. } = context;
+    let (key, mut cursor) = (arguments[1], 0);
+    reply.set(wanted);
+    while wanted > 0
+        && let Some(set) = data.set(key)?
+    {
+        let mut members = SmallList::default();
+        cursor = set.scan(cursor, PIECE_LEN, |member| {
+            if rng.usize(..unseen) < wanted {
+                wanted -= 1;
+                reply.bulk(member);
+                members.push(member.to_vec().into());
+            }
+            unseen -= 1;
+        });
+        data.mutate(&Mutation::SetRemove { key: key.into(), members });
     }
     Ok(())
 }

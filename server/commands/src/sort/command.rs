@@ -1,17 +1,16 @@
 //! SORT: loads the elements, sorts them, and replies with the result or stores it.
 
 use std::borrow::Cow;
-use std::ops::Range;
 
 use holdfast_protocol::command_table::errors::CommandError;
-use holdfast_storage::mutation::{Bin, ListEnd, Mutation, SmallList};
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::ValueRef;
 
-use super::order::sorted;
-use super::pattern::{Pattern, hold_slots};
+use super::order::{Elements, sorted};
+use super::pattern::{Pattern, hold_slots, slots_of};
 use super::query::SortQuery;
 use crate::context::{CommandResult, DataContext, whole};
+use crate::results::{Collection, Gathered};
 
 /// Maximum number of values that one command may return or store. Many elements times many GET options would
 /// take too long.
@@ -34,78 +33,88 @@ fn run(context: &mut DataContext<'_, '_>, may_store: bool) -> CommandResult {
     let mut query = SortQuery::parse(context, may_store)?;
     let DataContext { arguments, data, reply, .. } = context;
     let elements = wanted(data, arguments[1], &mut query)?;
-    let count = elements.len().saturating_mul(query.gets.len().max(1));
+    let count = elements.count().saturating_mul(query.gets.len().max(1));
     if query.gets.len() > 1 && count > VALUES_MAX {
         let text = format!("ERR SORT with several GET options finds no more than {VALUES_MAX} values");
         return Err(CommandError::Text(text.into()));
     }
-    hold_slots(data, &query.gets, &elements);
+    hold_slots(data, slots_of(&query.gets, elements.elements()));
     let gets = if query.gets.is_empty() { &[Pattern::Element][..] } else { &query.gets[..] };
-    let values = elements.iter().flat_map(|element| gets.iter().map(move |get| (get, element)));
     let Some(destination) = query.store else {
         reply.array(count);
-        values.for_each(|(get, element)| reply.bulk_or_null(get.value(data, element).as_deref()));
-        return Ok(());
+        return elements.consume(|element| {
+            gets.iter().for_each(|get| reply.bulk_or_null(get.value(data, element).as_deref()));
+            Ok(())
+        });
     };
-    let (mut stored, mut bytes) = (Vec::with_capacity(count), 0);
-    for (get, element) in values {
-        // As in Redis, a missing value is stored as an empty string.
-        let value = get.value(data, element).map_or(Vec::new(), Cow::into_owned);
-        bytes += if *get == Pattern::Element { 0 } else { value.len() };
-        if bytes > STORED_BYTES_MAX {
-            let text = format!("ERR SORT stores no more than {STORED_BYTES_MAX} bytes that GET finds");
-            return Err(CommandError::Text(text.into()));
-        }
-        stored.push(Bin::Owned(value));
-    }
-    let creating =
-        Mutation::ListPush { key: destination.into(), end: ListEnd::Right, values: SmallList::of(stored) };
-    data.replace_value(destination, (count > 0).then_some(creating));
-    reply.count(count);
+    let (mut stored, mut bytes) = (Gathered::new(Collection::List), 0);
+    elements.consume(|element| {
+        gets.iter().try_for_each(|get| {
+            // As in Redis, a missing value is stored as an empty string.
+            let value = get.value(data, element).unwrap_or_default();
+            bytes += if *get == Pattern::Element { 0 } else { value.len() };
+            if bytes > STORED_BYTES_MAX {
+                let text = format!("ERR SORT stores no more than {STORED_BYTES_MAX} bytes that GET finds");
+                return Err(CommandError::Text(text.into()));
+            }
+            stored.push(data, &[&value])
+        })
+    })?;
+    reply.count(stored.store(data, destination));
     Ok(())
 }
 
 /// The elements that remain after LIMIT, in the requested order.
-fn wanted(data: &mut LockedSlots<'_>, key: &[u8], query: &mut SortQuery<'_>) -> CommandResult<Vec<Vec<u8>>> {
-    let mut elements: Vec<Vec<u8>> = match whole(data.get(key))? {
-        None => return Ok(Vec::new()),
-        Some(ValueRef::Set(set)) => {
-            if !query.is_sorted() {
-                // A set has no order, so sort it alphabetically. Redis does so only for STORE and in scripts.
-                (query.by, query.alpha) = (None, true);
-            }
-            set.iter().map(Cow::into_owned).collect()
+fn wanted(data: &mut LockedSlots<'_>, key: &[u8], query: &mut SortQuery<'_>) -> CommandResult<Gathered> {
+    let Some(value) = whole(data.get(key))? else { return Ok(Gathered::new(Collection::List)) };
+    let mut integers = Vec::new();
+    if let ValueRef::Set(set) = value {
+        if !query.is_sorted() {
+            // A set has no order, so sort it alphabetically. Redis does so only for STORE and in scripts.
+            (query.by, query.alpha) = (None, true);
         }
-        Some(ValueRef::List(list)) => {
-            let range = needed(query, list.len());
-            list.range(range.start, range.len()).map(<[u8]>::to_vec).collect()
-        }
-        Some(ValueRef::SortedSet(set)) => {
-            let range = needed(query, set.len());
-            let members = set.iter_from(range.start).take(range.len());
-            members.map(|(member, _)| member.to_vec()).collect()
-        }
-        Some(_) => return Err(CommandError::WrongType),
-    };
-    if query.is_sorted() {
-        hold_slots(data, query.by.as_slice(), &elements);
-        elements = sorted(data, elements, query)?;
-        let range = query.range(elements.len());
-        elements.truncate(range.end);
-        elements.drain(..range.start);
-    } else if query.descending {
-        elements.reverse();
+        integers.extend(set.iter().take_while(|member| matches!(member, Cow::Owned(_))).map(Cow::into_owned));
     }
-    Ok(elements)
+    let (_, elements) = elements_of(value, &integers, query)?;
+    if !query.is_sorted() {
+        return Gathered::of(data, Collection::List, elements);
+    }
+    let slots = slots_of(query.by.as_slice(), elements);
+    hold_slots(data, slots);
+    let value = data.keyspace(key).peek(key, data.now_ms()).expect("the key's slot is held");
+    sorted(data, elements_of(value, &integers, query)?, query)
 }
 
-/// The positions of the elements to load: all if they must be sorted, otherwise those that remain after
-/// LIMIT. With DESC, LIMIT counts from the last element.
-fn needed(query: &SortQuery<'_>, length: usize) -> Range<usize> {
-    let range = query.range(length);
-    match (query.is_sorted(), query.descending) {
-        (true, _) => 0..length,
-        (false, true) => length - range.end..length - range.start,
-        (false, false) => range,
-    }
+/// All elements if they must be sorted, otherwise those that remain after LIMIT, in the requested order.
+/// `integers` has the members of a set that stores no text of them.
+fn elements_of<'d>(
+    value: ValueRef<'d>,
+    integers: &'d [Vec<u8>],
+    query: &SortQuery<'_>,
+) -> CommandResult<Elements<'d>> {
+    let is_reversed = query.descending && !query.is_sorted();
+    let needed = |length| {
+        let range = if query.is_sorted() { 0..length } else { query.range(length) };
+        (range.start, range.len())
+    };
+    Ok(match value {
+        ValueRef::Set(set) => {
+            let texts = set
+                .iter()
+                .filter_map(|member| if let Cow::Borrowed(text) = member { Some(text) } else { None });
+            (set.len(), Box::new(texts.chain(integers.iter().map(Vec::as_slice))))
+        }
+        ValueRef::List(list) => match needed(list.len()) {
+            (start, count) if is_reversed => (count, Box::new(list.iter_rev().skip(start).take(count))),
+            (start, count) => (count, Box::new(list.range(start, count))),
+        },
+        ValueRef::SortedSet(set) => match needed(set.len()) {
+            (start, count) if is_reversed => {
+                let members = set.iter_rev_from(set.len().saturating_sub(start + 1));
+                (count, Box::new(members.take(count).map(|(member, _)| member)))
+            }
+            (start, count) => (count, Box::new(set.iter_from(start).take(count).map(|(member, _)| member))),
+        },
+        _ => return Err(CommandError::WrongType),
+    })
 }

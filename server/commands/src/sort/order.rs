@@ -1,6 +1,5 @@
 //! Sorts the elements for SORT.
 
-use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use holdfast_protocol::command_table::errors::CommandError;
@@ -9,49 +8,63 @@ use holdfast_storage::slots::LockedSlots;
 
 use super::query::SortQuery;
 use crate::context::CommandResult;
+use crate::results::{Collection, Gathered, check_memory};
+
+/// The number of elements, and the elements.
+pub type Elements<'d> = (usize, Box<dyn Iterator<Item = &'d [u8]> + 'd>);
 
 /// Sorts the elements. Elements with equal numeric weights are ordered by their bytes. With ALPHA, elements
 /// with equal weights keep their order.
 ///
 /// # Errors
-/// When a weight is not a number.
-pub fn sorted(
-    data: &LockedSlots<'_>,
-    elements: Vec<Vec<u8>>,
+/// When a weight is not a number, or the work does not fit into the memory margin.
+pub fn sorted<'d>(
+    data: &'d LockedSlots<'_>,
+    elements: Elements<'d>,
     query: &SortQuery<'_>,
-) -> CommandResult<Vec<Vec<u8>>> {
+) -> CommandResult<Gathered> {
     match (query.alpha, query.by) {
-        (true, None) => by_weight(elements, query, |_| Ok(()), |one, other| one.1.cmp(&other.1)),
+        (true, None) => by_weight(data, elements, query, |_, _| Ok(()), |one, other| one.1.cmp(other.1)),
         (true, Some(pattern)) => {
-            let weight = |element: &[u8]| Ok(pattern.value(data, element).map(Cow::into_owned));
-            by_weight(elements, query, weight, |one, other| one.0.cmp(&other.0))
+            let weight = |index, element| {
+                Ok((pattern.value(data, element), if query.descending { usize::MAX - index } else { index }))
+            };
+            by_weight(data, elements, query, weight, |one, other| one.0.cmp(&other.0))
         }
         (false, pattern) => {
-            let weight = |element: &[u8]| match pattern {
+            let weight = |_, element| match pattern {
                 Some(pattern) => pattern.value(data, element).map_or(Ok(0.0), |weight| number(&weight)),
                 None => number(element),
             };
-            by_weight(elements, query, weight, |one, other| {
-                one.0.partial_cmp(&other.0).unwrap_or(Ordering::Equal).then_with(|| one.1.cmp(&other.1))
+            by_weight(data, elements, query, weight, |one, other| {
+                one.0.partial_cmp(&other.0).unwrap_or(Ordering::Equal).then_with(|| one.1.cmp(other.1))
             })
         }
     }
 }
 
-/// Finds the weight of each element once, then sorts the elements.
-fn by_weight<W>(
-    elements: Vec<Vec<u8>>,
+/// Finds the weight of each element once, sorts the elements, and gathers those that remain after LIMIT.
+fn by_weight<'d, W>(
+    data: &LockedSlots<'_>,
+    (length, elements): Elements<'d>,
     query: &SortQuery<'_>,
-    weight: impl Fn(&[u8]) -> CommandResult<W>,
-    compare: impl Fn(&(W, Vec<u8>), &(W, Vec<u8>)) -> Ordering,
-) -> CommandResult<Vec<Vec<u8>>> {
-    let weighed = elements.into_iter().map(|element| Ok((weight(&element)?, element)));
-    let mut weighed = weighed.collect::<CommandResult<Vec<_>>>()?;
-    weighed.sort_by(|one, other| {
+    weight: impl Fn(usize, &'d [u8]) -> CommandResult<W>,
+    compare: impl Fn(&(W, &[u8]), &(W, &[u8])) -> Ordering,
+) -> CommandResult<Gathered> {
+    let table_bytes = length * size_of::<(W, &[u8])>();
+    check_memory(data, table_bytes)?;
+    let mut weighed = Vec::with_capacity(length);
+    for (index, element) in elements.enumerate() {
+        weighed.push((weight(index, element)?, element));
+    }
+    // A stable sort would need more memory.
+    weighed.sort_unstable_by(|one, other| {
         let order = compare(one, other);
         if query.descending { order.reverse() } else { order }
     });
-    Ok(weighed.into_iter().map(|(_, element)| element).collect())
+    let wanted = weighed[query.range(length)].iter().map(|(_, element)| *element);
+    check_memory(data, table_bytes + wanted.clone().map(<[u8]>::len).sum::<usize>())?;
+    Gathered::of(data, Collection::List, wanted)
 }
 
 /// Reads a weight as C does: it ends at a zero byte, space in front is skipped, and an empty one is 0.

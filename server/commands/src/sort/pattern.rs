@@ -2,6 +2,7 @@
 //! pattern names a key, and perhaps a field of the hash at that key.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use holdfast_ids::SlotId;
 use holdfast_protocol::resp::Arguments;
@@ -73,16 +74,24 @@ pub fn may_read_other_keys(arguments: Arguments<'_>) -> bool {
     arguments.iter().skip(2).any(|word| word.contains(&b'*'))
 }
 
-/// Locks the slots of the keys that the patterns name for these elements, so that none of the keys changes
-/// while they are read.
+/// The slots of the keys that the patterns name for these elements.
+pub fn slots_of(
+    patterns: &[Pattern<'_>],
+    elements: impl Iterator<Item = impl AsRef<[u8]>>,
+) -> BTreeSet<SlotId> {
+    let mut slots = BTreeSet::new();
+    for element in elements.take_while(|_| !patterns.is_empty()) {
+        let keys = patterns.iter().filter_map(|pattern| pattern.key(element.as_ref()));
+        slots.extend(keys.map(|key| SlotId::from_key(&key)));
+    }
+    slots
+}
+
+/// Locks the slots of [`slots_of`], so that none of their keys changes while they are read.
 ///
 /// # Panics
 /// When the command's first slots were not locked with `Slots::lock_for_script`; see [`may_read_other_keys`].
-pub fn hold_slots(data: &mut LockedSlots<'_>, patterns: &[Pattern<'_>], elements: &[Vec<u8>]) {
-    let keys = patterns.iter().flat_map(|pattern| elements.iter().filter_map(|element| pattern.key(element)));
-    let mut slots: Vec<SlotId> = keys.map(|key| SlotId::from_key(&key)).collect();
-    slots.sort_unstable();
-    slots.dedup();
+pub fn hold_slots(data: &mut LockedSlots<'_>, slots: BTreeSet<SlotId>) {
     for slot in slots {
         assert!(data.hold(slot), "SORT with patterns can lock any slot");
     }

@@ -8,9 +8,10 @@ use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::{Set, SortedSet, ValueRef};
 
 use super::pairs;
-use super::range::replace;
+use super::range::gather;
 use crate::context::{CommandResult, DataContext, whole};
 use crate::distinct::first_and_distinct;
+use crate::results::Share;
 use crate::sets::in_others::{Members, in_others};
 
 /// Up to this many keys are combined one by one, as in Redis, even if some are duplicates.
@@ -58,7 +59,7 @@ fn show(context: &mut DataContext<'_, '_>, operation: Operation) -> CommandResul
     let DataContext { arguments, data, reply, .. } = context;
     let allowed = Allowed { with_scores: true, weights: operation != Operation::Difference, limit: false };
     let query = CombineQuery::parse(data, arguments, 1, allowed)?;
-    let entries = query.combine(operation);
+    let entries = in_order(query.shares(data).flat_map(|share| query.combine(operation, share)).collect());
     pairs::begin(reply, entries.len(), query.with_scores);
     for (score, member) in &entries {
         pairs::member(reply, member, *score, query.with_scores);
@@ -69,12 +70,10 @@ fn show(context: &mut DataContext<'_, '_>, operation: Operation) -> CommandResul
 fn store(context: &mut DataContext<'_, '_>, operation: Operation) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let allowed = Allowed { with_scores: false, weights: operation != Operation::Difference, limit: false };
-    let entries = CombineQuery::parse(data, arguments, 2, allowed)?.combine(operation);
-    // The destination may be one of the sources, so the members must not be borrowed from them any more.
-    let entries: Vec<_> =
-        entries.into_iter().map(|(score, member)| (score, Bin::Owned(member.into_owned()))).collect();
-    reply.count(entries.len());
-    replace(data, arguments[1], entries);
+    let query = CombineQuery::parse(data, arguments, 2, allowed)?;
+    let result =
+        gather(data, query.shares(data).flat_map(|share| in_order(query.combine(operation, share))))?;
+    reply.count(result.store(data, arguments[1]));
     Ok(())
 }
 
@@ -83,7 +82,7 @@ pub fn zintercard(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let query =
         CombineQuery::parse(data, arguments, 1, Allowed { with_scores: false, weights: false, limit: true })?;
-    reply.count(query.intersection().len());
+    reply.count(query.intersection(|_| true).take(query.limit).count());
     Ok(())
 }
 
@@ -297,18 +296,17 @@ impl<'s> CombineQuery<'s> {
         self.sources = with_highest.flatten().collect();
     }
 
-    /// The combined set, in the order of a sorted set.
-    fn combine(&self, operation: Operation) -> Vec<(f64, Bin<'s>)> {
-        let mut entries = match operation {
-            Operation::Union => self.union(),
-            Operation::Intersection => self.intersection(),
-            Operation::Difference => self.difference(),
-        };
-        entries.sort_unstable_by(|(score, member), (other_score, other_member)| {
-            // No score is NaN. As in Redis, -0 and 0 are equal, so the tie is broken by member.
-            score.partial_cmp(other_score).expect("no score is NaN").then_with(|| member.cmp(other_member))
-        });
-        entries
+    fn shares(&self, data: &LockedSlots<'_>) -> impl Iterator<Item = Share> + use<> {
+        Share::all(data, self.sources.iter().map(Source::len).sum())
+    }
+
+    /// One share of the combined set.
+    fn combine(&self, operation: Operation, share: Share) -> Vec<(f64, Bin<'s>)> {
+        match operation {
+            Operation::Union => self.union(share),
+            Operation::Intersection => self.intersection(|member| share.has(member)).collect(),
+            Operation::Difference => self.difference(share),
+        }
     }
 
     /// The sources, smallest first. That needs the fewest lookups, and it is the order in which Redis adds
@@ -319,10 +317,10 @@ impl<'s> CombineQuery<'s> {
         sources
     }
 
-    fn union(&self) -> Vec<(f64, Bin<'s>)> {
+    fn union(&self, share: Share) -> Vec<(f64, Bin<'s>)> {
         let mut scores: HashMap<Bin<'s>, f64> = HashMap::new();
         for source in self.by_length() {
-            for (member, score) in source.iter() {
+            for (member, score) in source.iter().filter(|(member, _)| share.has(member)) {
                 let score = zero_for_nan(self.aggregate.weighted(&source, score));
                 scores
                     .entry(member)
@@ -333,25 +331,34 @@ impl<'s> CombineQuery<'s> {
         scores.into_iter().map(|(member, score)| (score, member)).collect()
     }
 
-    fn intersection(&self) -> Vec<(f64, Bin<'s>)> {
-        let sources = self.by_length();
-        let (smallest, others) = sources.split_first().expect("at least one key");
-        let in_all = |(member, score): (Bin<'s>, f64)| {
-            let first = zero_for_nan(self.aggregate.weighted(smallest, score));
+    fn intersection(&self, is_wanted: impl Fn(&[u8]) -> bool) -> impl Iterator<Item = (f64, Bin<'s>)> {
+        let mut others = self.by_length();
+        let smallest = others.remove(0);
+        let in_all = move |(member, score): (Bin<'s>, f64)| {
+            let first = zero_for_nan(self.aggregate.weighted(&smallest, score));
             let score = others.iter().try_fold(first, |so_far, other| {
                 Some(self.aggregate.of(so_far, self.aggregate.weighted(other, other.score(&member)?)))
             })?;
             Some((score, member))
         };
-        smallest.iter().filter_map(in_all).take(self.limit).collect()
+        smallest.iter().filter(move |(member, _)| is_wanted(member)).filter_map(in_all)
     }
 
-    fn difference(&self) -> Vec<(f64, Bin<'s>)> {
+    fn difference(&self, share: Share) -> Vec<(f64, Bin<'s>)> {
         let (first, others) = self.sources.split_first().expect("at least one key");
-        let removed = in_others(first, others);
-        let left = first.iter().filter(|(member, _)| !removed.contains(member));
+        let removed = in_others(first, others, share);
+        let left = first.iter().filter(|(member, _)| share.has(member) && !removed.contains(member));
         left.map(|(member, score)| (score, member)).collect()
     }
+}
+
+/// The entries in the order of a sorted set.
+fn in_order(mut entries: Vec<(f64, Bin<'_>)>) -> Vec<(f64, Bin<'_>)> {
+    entries.sort_unstable_by(|(score, member), (other_score, other_member)| {
+        // No score is NaN. As in Redis, -0 and 0 are equal, so the tie is broken by member.
+        score.partial_cmp(other_score).expect("no score is NaN").then_with(|| member.cmp(other_member))
+    });
+    entries
 }
 
 fn subject<'s>(data: &'s LockedSlots<'_>, key: &[u8]) -> CommandResult<Subject<'s>> {

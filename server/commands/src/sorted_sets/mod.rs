@@ -13,7 +13,6 @@ pub mod remove;
 pub mod scan;
 
 pub use add::{AddOptions, add_members};
-pub use range::replace;
 
 use holdfast_protocol::command_table::CommandError;
 

@@ -58,14 +58,14 @@ fn take(
         }
         reply.bulk(member);
         reply.double(score);
-        (score, member.to_vec().into())
     };
-    let entries = match end {
-        End::Lowest => set.iter_from(0).take(count).map(show).collect(),
-        End::Highest => set.iter_rev_from(set.len() - 1).take(count).map(show).collect(),
-    };
+    let start = if end == End::Lowest { 0 } else { set.len() - count };
+    match end {
+        End::Lowest => set.iter_from(0).take(count).for_each(show),
+        End::Highest => set.iter_rev_from(set.len() - 1).take(count).for_each(show),
+    }
     if count > 0 {
-        data.pop_members(key, entries);
+        data.pop_members(key, start..start + count);
     }
 }
 

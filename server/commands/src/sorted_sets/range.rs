@@ -5,7 +5,6 @@ use std::ops::Range;
 use holdfast_protocol::command_table::CommandId;
 use holdfast_protocol::command_table::arguments::integer;
 use holdfast_protocol::command_table::errors::CommandError;
-use holdfast_storage::mutation::{Bin, Mutation, SmallList};
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::SortedSet;
 
@@ -13,6 +12,7 @@ use super::bounds::{LexRange, ScoreRange};
 use super::pairs;
 use crate::context::{CommandResult, DataContext, TypedValues};
 use crate::indexes::range_from_head;
+use crate::results::{Collection, Gathered};
 
 /// `ZRANGE key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`
 pub fn zrange(context: &mut DataContext<'_, '_>) -> CommandResult {
@@ -48,15 +48,11 @@ pub fn zrevrangebylex(context: &mut DataContext<'_, '_>) -> CommandResult {
 pub fn zrangestore(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let query = RangeQuery::parse(&arguments[2..], RangeVariant { store: true, ..RangeVariant::default() })?;
-    let entries = match data.sorted_set(arguments[2])? {
-        Some(set) => {
-            let owned = |(member, score): (&[u8], f64)| (score, Bin::Owned(member.to_vec()));
-            set.iter_from(query.ranks(set).start).take(query.ranks(set).len()).map(owned).collect()
-        }
-        None => Vec::new(),
-    };
-    reply.count(entries.len());
-    replace(data, arguments[1], entries);
+    let entries = data.sorted_set(arguments[2])?.into_iter().flat_map(|set| {
+        let ranks = query.ranks(set);
+        set.iter_from(ranks.start).take(ranks.len()).map(|(member, score)| (score, member))
+    });
+    reply.count(gather(data, entries)?.store(data, arguments[1]));
     Ok(())
 }
 
@@ -66,12 +62,18 @@ pub fn stored(score: f64) -> f64 {
     score + 0.0
 }
 
-/// Replaces whatever `key` holds by a sorted set of `entries`. Without entries, deletes the key.
-pub fn replace(data: &mut LockedSlots<'_>, key: &[u8], mut entries: Vec<(f64, Bin<'_>)>) {
-    entries.iter_mut().for_each(|(score, _)| *score = stored(*score));
-    let is_empty = entries.is_empty();
-    let creating = Mutation::SortedSetAdd { key: key.into(), entries: SmallList::of(entries) };
-    data.replace_value(key, (!is_empty).then_some(creating));
+/// Gathers a sorted set that is to be stored.
+///
+/// # Errors
+/// OOM when it does not fit into the memory margin.
+pub(crate) fn gather(
+    data: &LockedSlots<'_>,
+    mut entries: impl Iterator<Item = (f64, impl AsRef<[u8]>)>,
+) -> CommandResult<Gathered> {
+    let mut all = Gathered::new(Collection::SortedSet);
+    entries
+        .try_for_each(|(score, member)| all.push(data, &[&stored(score).to_le_bytes(), member.as_ref()]))?;
+    Ok(all)
 }
 
 fn show(context: &mut DataContext<'_, '_>, id: CommandId) -> CommandResult {

@@ -68,8 +68,6 @@ pub fn remove_ranks(data: &mut LockedSlots<'_>, key: &[u8], ranks: Range<usize>)
     if ranks.len() == set.len() {
         data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
     } else if !ranks.is_empty() {
-        let entries = set.iter_from(ranks.start).take(ranks.len());
-        let members = entries.map(|(member, _)| member.to_vec().into()).collect();
-        data.mutate(&Mutation::SortedSetRemove { key: key.into(), members });
+        data.remove_ranks(key, ranks);
     }
 }

@@ -188,8 +188,8 @@ impl Trim {
             data.mutate(&Mutation::StreamTrim { key: key.into(), count });
         }
         if count > 0 && self.references == References::Delete {
-            let pending = data.stream(key)?.map(pending_before_first_entry);
-            forget(data, key, pending.unwrap_or_default());
+            let forgetting = data.stream(key)?.map(|stream| forgetting_before_first_entry(key, stream));
+            data.mutate_all(&forgetting.unwrap_or_default());
         }
         if !others.is_empty() {
             // The greatest deleted ID stays as it is. All groups have read these entries, so their lag is
@@ -219,16 +219,24 @@ fn first_reference(stream: &Stream) -> Option<StreamId> {
     references.min()
 }
 
-/// For each group, the pending IDs before the stream's first entry. This includes entries that were deleted
+/// Removes all references before the stream's first entry. This includes entries that were deleted
 /// earlier: Redis 8.2 keeps references to them when it trims, which its developers call a bug
 /// (<https://github.com/redis/redis/pull/15581>).
-fn pending_before_first_entry(stream: &Stream) -> PendingIds {
+fn forgetting_before_first_entry<'k>(key: &'k [u8], stream: &Stream) -> Vec<Mutation<'k>> {
+    /// Up to this many are logged by their IDs, so that a replica knows that they take no time.
+    const NAMED_MAX: usize = 16;
     let first = if stream.is_empty() { StreamId::MAX } else { stream.first_entry_id() };
-    let groups = stream.groups().map(|(name, group)| {
+    let groups = stream.groups().filter_map(|(name, group)| {
         let pending = group.pending_from(StreamId::MIN).map(|pending| pending.id);
-        (name.to_vec(), pending.take_while(|id| *id < first).collect::<Vec<_>>())
+        let ids: Vec<_> = pending.take_while(|id| *id < first).take(NAMED_MAX + 1).collect();
+        let (key, group) = (key.into(), name.to_vec().into());
+        match ids.len() {
+            0 => None,
+            1..=NAMED_MAX => Some(Mutation::Acknowledge { key, group, ids }),
+            _ => Some(Mutation::AcknowledgeBefore { key, group, first }),
+        }
     });
-    groups.filter(|(_, ids)| !ids.is_empty()).collect()
+    groups.collect()
 }
 
 /// `XDELEX key [KEEPREF|DELREF|ACKED] IDS numids id [id …]`: replies for each entry 1 when it is deleted, 2

@@ -5,13 +5,14 @@ use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::{Arguments, ReplyWriter};
 use holdfast_storage::mutation::Mutation;
 use holdfast_storage::slots::LockedSlots;
-use holdfast_storage::types::stream::{Group, Pending, StreamEntry, StreamId};
+use holdfast_storage::types::stream::{Group, PENDING_BYTES, Pending, StreamEntry, StreamId};
 use holdfast_storage::types::{Stream, ValueRef};
 
 use super::groups::check_names;
 use super::ids::{id, reply_entry, reply_id, reply_id_and_fields};
 use crate::blocking::{AwaitedValue, BlockingCommand, keys_to_check};
 use crate::context::{CommandResult, TypedValues};
+use crate::results::check_memory;
 
 /// `XREAD [COUNT count] [BLOCK ms] STREAMS key [key …] id [id …]`
 pub static XREAD: BlockingCommand = BlockingCommand {
@@ -199,6 +200,9 @@ fn read(
         wanted.push((key, read_from(request, key, data.stream(key)?, from)?));
     }
     let count = request.count.or(only.map(|_| COUNT_AFTER_WAITING)).unwrap_or(usize::MAX);
+    if let Some((group, _)) = request.reader.filter(|_| !request.is_acknowledged) {
+        check_pending_fit(data, &wanted, group, count)?;
+    }
     let (start, mut found) = (reply.begin_aggregate(), 0);
     for (key, read_from) in wanted {
         let was = reply.position();
@@ -225,6 +229,25 @@ fn read(
         reply.end_array(start, found)
     }
     Ok(true)
+}
+
+/// Refuses to deliver more entries than can be pending. A pending entry may take several times the memory of
+/// the entry itself.
+fn check_pending_fit(
+    data: &LockedSlots<'_>,
+    wanted: &[(&[u8], ReadFrom)],
+    group: &[u8],
+    count: usize,
+) -> CommandResult {
+    if data.has_memory_for(count.saturating_mul(wanted.len() * PENDING_BYTES)) {
+        return Ok(());
+    }
+    let mut entries = 0;
+    for (key, _) in wanted.iter().filter(|(_, from)| matches!(from, ReadFrom::New)) {
+        let (stream, group) = group_of(data, key, group)?;
+        entries += entries_after(stream, group.last_id()).take(count).count();
+    }
+    check_memory(data, entries * PENDING_BYTES)
 }
 
 /// The entries after `last`.

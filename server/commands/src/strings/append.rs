@@ -6,6 +6,7 @@ use holdfast_storage::mutation::{Expiry, Mutation};
 use holdfast_storage::types::StringRef;
 
 use crate::context::{CommandResult, DataContext, TypedValues};
+use crate::results::check_growth;
 
 /// Longest string in bytes that a command may produce by changing a part of it; Redis's default for
 /// `proto-max-bulk-len`.
@@ -42,6 +43,7 @@ pub fn setrange(context: &mut DataContext<'_, '_>) -> CommandResult {
         return Ok(());
     }
     check_length(offset, value)?;
+    check_growth(data, length, offset + value.len() as u64)?;
     data.mutate(&Mutation::SpliceString { key: key.into(), offset, bytes: value.into() });
     reply.count(length.max(offset as usize + value.len()));
     Ok(())

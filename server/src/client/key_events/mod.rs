@@ -267,13 +267,15 @@ impl Recorder {
             Mutation::ListPop { end: ListEnd::Right, .. } => ('l', "rpop"),
             Mutation::ListSet { .. } => ('l', "lset"),
             Mutation::ListInsert { .. } => ('l', "linsert"),
-            Mutation::ListRemove { .. } => ('l', "lrem"),
+            Mutation::ListRemove { .. } | Mutation::ListRemoveEqual { .. } => ('l', "lrem"),
             Mutation::ListTrim { .. } => ('l', "ltrim"),
             Mutation::SetAdd { .. } => ('s', if stores { name } else { "sadd" }),
             Mutation::SetRemove { .. } => {
                 ('s', if command == Some(CommandId::Spop) { "spop" } else { "srem" })
             }
-            Mutation::SortedSetAdd { .. } | Mutation::SortedSetRemove { .. } => ('z', sorted_set_event),
+            Mutation::SortedSetAdd { .. }
+            | Mutation::SortedSetRemove { .. }
+            | Mutation::SortedSetRemoveRange { .. } => ('z', sorted_set_event),
             Mutation::StreamAdd { .. } => ('t', "xadd"),
             // With ACKED, trimming leaves some entries between those that it removes.
             Mutation::StreamDelete { .. } if matches!(command, Some(CommandId::Xadd | CommandId::Xtrim)) => {
@@ -296,17 +298,20 @@ impl Recorder {
             | Mutation::IdempotencyAdd { .. }
             | Mutation::IdempotencyExpired { .. }
             | Mutation::Acknowledge { .. }
+            | Mutation::AcknowledgeBefore { .. }
             | Mutation::RestoreMore { .. }
             | Mutation::Database { .. }
             | Mutation::SwapDatabases { .. }
             | Mutation::FlushSlot => return,
         };
         let is_noted = |last: &Event| last.name == event && *last.key == *key;
-        if matches!(mutation, Mutation::SpliceString { .. } | Mutation::StreamDelete { .. })
-            && state.events.len() > state.earlier
-            && state.events.last().is_some_and(is_noted)
-        {
-            // There is one event per command, even if it changes several places of the string or stream.
+        let is_piece = stores
+            || matches!(
+                mutation,
+                Mutation::SpliceString { .. } | Mutation::StreamDelete { .. } | Mutation::SetRemove { .. }
+            );
+        if is_piece && state.events.len() > state.earlier && state.events.last().is_some_and(is_noted) {
+            // There is one event per command, even if it changes its key by several mutations.
             return;
         }
         self.note(state, class, event, database, key);

@@ -43,7 +43,7 @@ pub fn command(
             return target::change(node, session, context, &decoded(from)?, &decoded(to)?, steps);
         }
         (b"attach", []) => target::attach(node, session, context)?,
-        (b"apply", [number, steps]) => target::apply(node, session, context, integer(number)?, steps)?,
+        (b"apply", [number, steps]) => return target::apply(node, session, context, integer(number)?, steps),
         (b"functions", [number, dump]) => target::functions(node, session, context, integer(number)?, dump)?,
         _ => return Err(CommandError::Syntax),
     }

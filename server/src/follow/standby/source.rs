@@ -12,6 +12,7 @@ use holdfast_storage::checkpoint::image_format::{Compression, ImageBuilder};
 use holdfast_storage::log::{LogHealth, ReadError};
 use holdfast_storage::platform::files;
 use holdfast_storage::slots::{MigrationPhase, Scratch, Slot};
+use holdfast_storage::standby::digest::BegunDigest;
 use holdfast_storage::standby::format::{
     Copied, Head, Id, Needs, Piece, Position, Read, ReadReply, SlotDigest,
 };
@@ -155,14 +156,20 @@ fn digests(node: &Node, (first, count): (u16, u16)) -> Vec<SlotDigest> {
         if digests.len() >= count.into() || bytes_left == 0 {
             break;
         }
-        node.store.slots().with_if_unlocked(id, |slot| {
-            if slot.migration_phase() == MigrationPhase::None && owns(node, id) {
+        let begun = node.store.slots().try_with(id, |slot| {
+            (slot.migration_phase() == MigrationPhase::None && owns(node, id)).then(|| {
                 let lsn = slot.newest_lsn().max(node.store.log().positions().written_lsn()).0;
-                let bytes = slot.memory_bytes() as u64;
-                digests.push(SlotDigest { slot: id.number(), lsn, digest: slot.digest_of_clients(), bytes });
-                bytes_left = bytes_left.saturating_sub(bytes);
-            }
+                (lsn, slot.memory_bytes() as u64, BegunDigest::of(id, slot))
+            })
         });
+        let Some((lsn, bytes, begun)) = begun.flatten() else { continue };
+        digests.extend(begun.finish(node.store.slots()).map(|digest| SlotDigest {
+            slot: id.number(),
+            lsn,
+            digest,
+            bytes,
+        }));
+        bytes_left = bytes_left.saturating_sub(bytes);
     }
     digests
 }

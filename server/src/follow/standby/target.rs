@@ -11,7 +11,7 @@ use holdfast_storage::log::ReplyPoint;
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::standby::format::{Needs, Opened, Phase, Role, SlotList, Standing, State, Step};
 use holdfast_storage::standby::source::position_at;
-use holdfast_storage::standby::steps::{self, Notes};
+use holdfast_storage::standby::steps::{self, Comparisons, Notes};
 
 use super::state::{failed, is_attached, led_slots, reply_with, state, survey};
 use crate::admin::context::{Next, encoded};
@@ -25,8 +25,8 @@ use crate::{platform, scripting};
 
 /// Upper bound for the fencing tokens of a role, which leaves them room to grow without overflow.
 const TOKENS_MAX: i64 = 1 << 62;
-/// A standby may hold this many times `maxmemory`. Its source may be just at the same limit when it copies a key,
-/// and a value that is renamed is staged beside the old one.
+/// A standby may hold this many times `maxmemory`. Its source may be just at the same limit when it copies a
+/// key, and a value that is renamed is staged beside the old one.
 const MEMORY_TIMES: u64 = 2;
 /// Every fencing token is above this, because it includes the time. A lower number is a client's own.
 const TOKENS_MIN: i64 = 1 << 44;
@@ -51,7 +51,7 @@ fn atomically<T>(
                 // Without its notes the standby copies every slot again.
                 let mut reset = Vec::new();
                 Step::Reset.push(&mut reset, 0, &[]);
-                steps::apply(data, &reset).map_err(failed)?;
+                steps::apply(data, &reset, None).map_err(failed)?;
             }
         }
         *node.standby.notes.lock() = Notes::of(data).map_err(failed)?;
@@ -152,7 +152,7 @@ pub fn change(
             Transition::NextTerm => raise_tokens(data, &slots, to),
             Transition::Closing | Transition::Other => {}
         }
-        steps::apply(data, batch).map_err(failed)?;
+        steps::apply(data, batch, None).map_err(failed)?;
         steps::set_role(data, to);
         // What the attached service knows of the notes is outdated.
         node.standby.attached.lock().take_if(|_| is.phase != was.phase || !batch.is_empty());
@@ -225,12 +225,12 @@ fn as_next_batch<T>(
 
 /// HF.STANDBY APPLY number steps. Answers OK, or with the slots that differ from their digests.
 pub fn apply(
-    node: &Node,
+    node: &Arc<Node>,
     session: &Session,
     context: &mut DataContext<'_, '_>,
     number: i64,
     batch: &[u8],
-) -> CommandResult {
+) -> CommandResult<Next> {
     let (slots, limit) = (steps::slots_of(batch).map_err(failed)?, node.config.snapshot().maxmemory);
     check_space(node, batch.len())?;
     // The service must still be able to store its report, and to make room.
@@ -240,15 +240,33 @@ pub fn apply(
     {
         return Err(text("OOM The standby's keys do not fit into its maxmemory: raise it"));
     }
-    let differing = as_next_batch(node, session, context.data, (number, &slots), |data| {
-        steps::apply(data, batch).map_err(|error| text(format!("DIFFERS {error}")))
-    })?;
-    if differing.is_empty() {
-        context.reply.ok();
-    } else {
-        reply_with(&mut context.reply, &Vec::from_iter(differing.into_iter().map(SlotId::number)));
+    let mut comparisons = Comparisons::default();
+    let applied = as_next_batch(node, session, context.data, (number, &slots), |data| {
+        steps::apply(data, batch, Some(&mut comparisons))
+            .map_err(|error| text(format!("DIFFERS {error}")))?;
+        Ok(data.era())
+    });
+    let answer = |reply: &mut ReplyWriter<'_>, differing: Vec<u16>| {
+        if differing.is_empty() { reply.ok() } else { reply_with(reply, &differing) }
+    };
+    if comparisons.are_known() {
+        applied?;
+        answer(&mut context.reply, comparisons.differing(node.store.slots()));
+        return Ok(Next::Reply);
     }
-    Ok(())
+    // Also after an error, because the slots save old data until their digests are done.
+    let comparing = node.clone();
+    let comparing = platform::spawn_blocking(move || comparisons.differing(comparing.store.slots()));
+    let (point, protocol) = (ReplyPoint { lsn: node.store.log().end().lsn, era: applied? }, session.protocol);
+    node.store.log().submit(point.lsn).map_err(|error| CommandError::misconf(&error))?;
+    Ok(Next::AnswerLater(Box::pin(async move {
+        let differing = comparing.await;
+        let bytes = encoded(protocol, |reply| match differing {
+            Ok(differing) => answer(reply, differing),
+            Err(error) => reply.error(&failed(error)),
+        });
+        Answer { bytes, point }
+    })))
 }
 
 /// HF.STANDBY FUNCTIONS number dump: replaces all libraries. If they are refused, the next batch may follow

@@ -3,16 +3,15 @@
 use std::sync::Arc;
 
 use super::list::ListWalk;
-use super::sorted_set::SortedSetWalk;
+use super::members::{MembersWalk, Saved};
 use super::stream::StreamWalk;
-use super::table::TableWalk;
 use super::text::TextWalk;
 use crate::keyspace::Keyspace;
 use crate::mutation::Mutation;
-use crate::types::ValueRef;
 use crate::types::entry::{Entry, HeaderValue};
 use crate::types::table::Keyed;
 use crate::types::value_format::PartWriter;
+use crate::types::{Hash, Set, SortedSet, ValueRef};
 
 /// Receives the copied data of a keyspace: key, expiry, value in the value format, and whether that is a
 /// further part of the key's value.
@@ -38,9 +37,7 @@ pub(super) enum ValueLocation {
 /// How far the copy of a large value has come.
 enum Walk {
     Text(TextWalk),
-    /// A hash or a set.
-    Table(TableWalk),
-    Sorted(SortedSetWalk),
+    Members(MembersWalk),
     List(ListWalk),
     Stream(StreamWalk),
 }
@@ -50,9 +47,12 @@ impl LargeValueCopy {
         let value = entry.value();
         let walk = match value {
             ValueRef::String(text) => Walk::Text(TextWalk::new(text.len())),
-            ValueRef::Hash(_) | ValueRef::Set(_) => Walk::Table(TableWalk::new()),
-            ValueRef::SortedSet(_) => Walk::Sorted(SortedSetWalk::default()),
-            ValueRef::List(list) => Walk::List(ListWalk::new(list.len())),
+            ValueRef::Hash(hash) => Walk::Members(MembersWalk::new(Saved::Hash(Hash::default()), hash.len())),
+            ValueRef::Set(set) => Walk::Members(MembersWalk::new(Saved::Set(Set::table()), set.len())),
+            ValueRef::SortedSet(set) => {
+                Walk::Members(MembersWalk::new(Saved::Sorted(SortedSet::default()), set.len()))
+            }
+            ValueRef::List(list) => Walk::List(ListWalk::of(list)),
             ValueRef::Stream(stream) => Walk::Stream(StreamWalk::of(stream)),
         };
         Self {
@@ -63,6 +63,23 @@ impl LargeValueCopy {
             part: PartWriter::like(value),
             walk,
         }
+    }
+
+    /// About how many bytes of memory only this copy needs.
+    pub(super) fn kept_bytes(&self) -> usize {
+        let of_walk = match &self.walk {
+            Walk::Text(walk) => walk.kept_bytes(),
+            Walk::Members(walk) => walk.kept_bytes(),
+            Walk::List(walk) => walk.kept_bytes(),
+            Walk::Stream(walk) => walk.kept_bytes(),
+        };
+        let ValueLocation::Taken(Some(value)) = &self.location else { return of_walk };
+        of_walk + value.memory_bytes()
+    }
+
+    /// Whether the value is at this key now.
+    pub(super) fn is_at(&self, key: &[u8]) -> bool {
+        matches!(&self.location, ValueLocation::Key(location) if **location == *key)
     }
 
     pub(super) fn emit_part(&mut self, emit: Emit<'_>) {
@@ -86,11 +103,7 @@ impl LargeValueCopy {
                 let Some(ValueRef::String(text)) = value else { return true };
                 walk.step(text.bytes(&mut itoa::Buffer::new()), budget, part)
             }
-            Walk::Table(walk) => value.is_none_or(|value| walk.step(value, budget, part)),
-            Walk::Sorted(walk) => {
-                let Some(ValueRef::SortedSet(set)) = value else { return true };
-                walk.step(set, budget, part)
-            }
+            Walk::Members(walk) => walk.step(value, budget, part),
             Walk::List(walk) => {
                 let list = if let Some(ValueRef::List(list)) = value { Some(list) } else { None };
                 walk.step(list, budget, part)
@@ -105,20 +118,15 @@ impl LargeValueCopy {
     /// Saves what the mutation is about to change in the value. Each `Walk` variant handles all mutations of
     /// its value type.
     pub(super) fn save_before(&mut self, value: ValueRef<'_>, mutation: &Mutation<'_>) {
-        let part = &mut self.part;
         match &mut self.walk {
             Walk::Text(walk) => {
                 let ValueRef::String(text) = value else { return };
                 walk.save_before(text.bytes(&mut itoa::Buffer::new()), mutation);
             }
-            Walk::Table(walk) => walk.save_before(value, mutation, part),
-            Walk::Sorted(walk) => {
-                let ValueRef::SortedSet(set) = value else { return };
-                walk.save_before(set, mutation, part);
-            }
+            Walk::Members(walk) => walk.save_before(value, mutation),
             Walk::List(walk) => {
                 let ValueRef::List(list) = value else { return };
-                walk.save_before(list, mutation, part);
+                walk.save_before(list, mutation);
             }
             Walk::Stream(walk) => {
                 let ValueRef::Stream(stream) = value else { return };

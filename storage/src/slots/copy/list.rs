@@ -1,187 +1,109 @@
-//! Copies a list, from the head.
+//! Copies a list, from the head. The copy shares the list's nodes, so it keeps a node that the list drops.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
+use std::ops::Range;
 
-use crate::mutation::{ListEnd, Mutation};
+use crate::mutation::Mutation;
 use crate::mutations_of;
 use crate::types::List;
-use crate::types::list::Bookmark;
+use crate::types::list::{NODE_LEN_MAX, SharedNode};
 use crate::types::value_format::PartWriter;
 
-/// The elements left to copy are `[next, end)` of the list as it is now, followed by `tail`.
+/// One step shares this many further nodes at each end.
+const NODES_PER_STEP: usize = if cfg!(test) { 2 } else { 256 };
+
+/// The nodes left to copy are `head`, `middle`, and `tail` from its end.
 pub(super) struct ListWalk {
-    next: usize,
-    end: usize,
-    /// An element's index plus `shift` stays constant when elements before it are added or removed.
-    shift: i64,
-    /// The old values of overwritten elements, keyed by index plus `shift`.
-    replaced: BTreeMap<i64, Box<[u8]>>,
-    tail: VecDeque<Box<[u8]>>,
-    /// Where the last step began, unless the list has changed since.
-    bookmark: Option<Bookmark>,
+    head: VecDeque<SharedNode>,
+    /// The numbers of the nodes that are not shared yet. None of them is at an end of the list.
+    middle: Range<i64>,
+    tail: Vec<SharedNode>,
+    /// About how many bytes are left to copy, and how many the list has dropped or changed.
+    left_bytes: usize,
+    changed_bytes: usize,
 }
 
 impl ListWalk {
-    /// A copy of a list of this length.
-    pub(super) fn new(length: usize) -> Self {
-        Self {
-            next: 0,
-            end: length,
-            shift: 0,
-            replaced: BTreeMap::new(),
-            tail: VecDeque::new(),
-            bookmark: None,
-        }
+    pub(super) fn of(list: &List) -> Self {
+        let (middle, left_bytes) = (list.node_numbers(), list.memory_bytes());
+        let mut walk = Self { head: VecDeque::new(), middle, tail: Vec::new(), left_bytes, changed_bytes: 0 };
+        walk.share(list, 1);
+        walk
+    }
+
+    /// Shares `count` further nodes at each end.
+    fn share(&mut self, list: &List, count: usize) {
+        self.head.extend(self.middle.by_ref().take(count).map(|number| list.share_node(number)));
+        self.tail.extend(self.middle.by_ref().rev().take(count).map(|number| list.share_node(number)));
     }
 
     pub(super) fn step(&mut self, list: Option<&List>, budget: usize, part: &mut PartWriter) -> bool {
-        if let Some(list) = list {
-            let mut elements = list.range_after(&mut self.bookmark, self.next, self.end - self.next);
-            while part.len() < budget
-                && let Some(element) = elements.next()
-            {
-                self.copy_next(element, part);
-            }
-        } else {
-            self.next = self.end;
-        }
-        while self.next >= self.end && part.len() < budget {
-            let Some(element) = self.tail.pop_front() else { return true };
-            part.item(&[&element]);
+        list.inspect(|list| self.share(list, NODES_PER_STEP));
+        let is_shared = self.middle.is_empty() || list.is_none();
+        while part.len() < budget {
+            let next = self.head.pop_front().or_else(|| self.tail.pop_if(|_| is_shared));
+            let Some(node) = next else { return is_shared };
+            node.elements().for_each(|element| part.item(&[element]));
+            self.left_bytes = self.left_bytes.saturating_sub(node.memory_bytes());
         }
         false
     }
 
-    fn copy_up_to(&mut self, list: &List, until: usize, part: &mut PartWriter) {
-        list.range(self.next, until - self.next).for_each(|element| self.copy_next(element, part));
-    }
-
-    /// Copies the element at `next`, which is `element` now.
-    fn copy_next(&mut self, element: &[u8], part: &mut PartWriter) {
-        let replaced = self.replaced.remove(&(self.next as i64 + self.shift));
-        part.item(&[replaced.as_deref().unwrap_or(element)]);
-        self.next += 1;
-    }
-
-    /// Saves the elements in the range `from..end` to `tail`, and lowers `end` to `from`.
-    fn save_from(&mut self, list: &List, from: usize) {
-        let mut saved: Vec<Box<[u8]>> = Vec::new();
-        for (index, element) in list.range(from, self.end - from).enumerate() {
-            let replaced = self.replaced.remove(&((from + index) as i64 + self.shift));
-            saved.push(replaced.unwrap_or_else(|| element.into()));
-        }
-        saved.into_iter().rev().for_each(|element| self.tail.push_front(element));
-        self.end = from;
-    }
-
-    pub(super) fn save_before(&mut self, list: &List, mutation: &Mutation<'_>, part: &mut PartWriter) {
-        self.bookmark = None;
-        match mutation {
-            Mutation::ListPush { end: ListEnd::Left, values, .. } => self.moved_up(values.len()),
-            Mutation::ListPop { end: ListEnd::Left, count, .. } => self.cut_head(list, *count as usize, part),
-            Mutation::ListPop { end: ListEnd::Right, count, .. } => {
-                self.cut_tail(list, list.len().saturating_sub(*count as usize));
+    pub(super) fn save_before(&mut self, list: &List, mutation: &Mutation<'_>) {
+        let (elements, is_at_ends) = match mutation {
+            Mutation::ListPop { count, .. } => (*count as usize, true),
+            Mutation::ListTrim { length, .. } => (list.len().saturating_sub(*length as usize), true),
+            Mutation::ListSet { .. } | Mutation::ListInsert { .. } => (NODE_LEN_MAX, false),
+            Mutation::ListRemove { indexes, .. } => (indexes.len() * NODE_LEN_MAX, false),
+            Mutation::ListRemoveEqual { .. } => (list.len(), false),
+            // These mutations change only a node at an end.
+            Mutation::ListPush { .. } | Mutation::RestoreMore { .. } => return,
+            mutations_of!(Replacing, Expiry, TwoKeys, Databases, String, Hash, Set, SortedSet, Stream) => {
+                return;
             }
-            Mutation::ListTrim { start, length, .. } => {
-                self.cut_tail(list, (*start + *length) as usize);
-                self.cut_head(list, *start as usize, part);
-            }
-            Mutation::ListSet { index, .. } => self.set(list, *index as usize),
-            Mutation::ListInsert { index, .. } => self.inserted(list, *index as usize, part),
-            Mutation::ListRemove { indexes, .. } => self.removed(list, indexes, part),
-            // These mutations append after the end of the copy.
-            Mutation::ListPush { end: ListEnd::Right, .. } | Mutation::RestoreMore { .. } => {}
-            mutations_of!(Replacing, Expiry, TwoKeys, Databases, String, Hash, Set, SortedSet, Stream) => {}
-        }
+        };
+        // Each element may have a node of its own.
+        self.share(list, if is_at_ends { elements } else { usize::MAX });
+        self.changed_bytes += elements.min(list.len()) * list.memory_bytes().div_ceil(list.len().max(1));
     }
 
-    fn moved_up(&mut self, count: usize) {
-        self.next += count;
-        self.end += count;
-        self.shift -= count as i64;
-    }
-
-    fn moved_down(&mut self, count: usize) {
-        self.next -= count;
-        self.end -= count;
-        self.shift += count as i64;
-    }
-
-    fn cut_head(&mut self, list: &List, count: usize, part: &mut PartWriter) {
-        let until = count.min(self.end);
-        if until > self.next {
-            self.copy_up_to(list, until, part);
-        }
-        if count > self.next {
-            // No elements of the list are left to copy.
-            (self.next, self.end) = (0, 0);
-        } else {
-            self.moved_down(count);
-        }
-    }
-
-    fn cut_tail(&mut self, list: &List, length: usize) {
-        if length < self.end && self.next < self.end {
-            self.save_from(list, length.max(self.next));
-        }
-        self.end = self.end.min(length);
-        self.next = self.next.min(self.end);
-    }
-
-    fn set(&mut self, list: &List, index: usize) {
-        if (self.next..self.end).contains(&index)
-            && let Some(element) = list.get(index)
-        {
-            self.replaced.entry(index as i64 + self.shift).or_insert_with(|| element.into());
-        }
-    }
-
-    fn inserted(&mut self, list: &List, index: usize, part: &mut PartWriter) {
-        // An insertion inside the range that is left to copy: the shorter side is copied at once. That costs
-        // no more than the command's own walk to `index`.
-        if self.next < index && index < self.end {
-            if index - self.next <= self.end - index {
-                self.copy_up_to(list, index, part);
-            } else {
-                self.save_from(list, index);
-            }
-        }
-        if index <= self.next {
-            self.moved_up(1);
-        }
-    }
-
-    fn removed(&mut self, list: &List, indexes: &[u64], part: &mut PartWriter) {
-        let is_ahead = |index: &&u64| (self.next..self.end).contains(&(**index as usize));
-        let mut ahead = indexes.iter().filter(is_ahead);
-        if let Some(&first) = ahead.next() {
-            let (first, behind) = (first as usize, *ahead.next_back().unwrap_or(&first) as usize + 1);
-            if behind - self.next <= self.end - first {
-                self.copy_up_to(list, behind, part);
-            } else {
-                self.save_from(list, first);
-            }
-        }
-        self.moved_down(indexes.iter().filter(|index| (**index as usize) < self.next).count());
+    pub(super) fn kept_bytes(&self) -> usize {
+        self.changed_bytes.min(self.left_bytes)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::ValueRef;
-    use crate::types::list::NODES_PASSED;
+    use crate::mutation::ListEnd;
 
     #[test]
-    fn a_copy_in_many_steps_passes_each_node_of_the_list_once() {
-        let (mut list, nodes) = (List::default(), 1000);
-        (0..nodes * 128).for_each(|_| list.push(ListEnd::Right, b"element"));
-        let (mut walk, mut part) = (ListWalk::new(list.len()), PartWriter::like(ValueRef::List(&list)));
-        let (before, mut steps) = (NODES_PASSED.get(), 1);
-        while !walk.step(Some(&list), part.len() + 2000, &mut part) {
-            steps += 1;
+    fn pushes_and_pops_do_not_reach_the_nodes_that_are_not_shared_yet() {
+        let (mut list, mut rng) = (List::default(), fastrand::Rng::with_seed(3));
+        (0..200).for_each(|number| list.push(ListEnd::Left, &[number; 3000]));
+        let mut walk = ListWalk::of(&list);
+        while !walk.middle.is_empty() {
+            let end = if rng.bool() { ListEnd::Left } else { ListEnd::Right };
+            walk.save_before(&list, &Mutation::ListPop { key: b"k"[..].into(), end, count: 2 });
+            list.pop(end, 2);
+            list.push(end, &[0; 2000][..rng.usize(1..2000)]);
         }
-        let passed = NODES_PASSED.get() - before;
-        assert!(steps > 400 && passed <= nodes + steps, "{passed} nodes in {steps} steps");
+        let kept = walk.head.iter().chain(walk.tail.iter().rev()).flat_map(SharedNode::elements);
+        assert!(kept.map(|element| element[0]).eq((0..200).rev()));
+    }
+
+    #[test]
+    fn a_copy_takes_over_the_elements_that_are_cut_off() {
+        let mut list = List::default();
+        (0..9000).for_each(|_| list.push(ListEnd::Right, b"element"));
+        let places: Vec<_> = list.iter().map(<[u8]>::as_ptr).collect();
+        let mut walk = ListWalk::of(&list);
+        assert_eq!(walk.head.len() + walk.tail.len(), 2, "the beginning walks the list");
+        for end in [ListEnd::Left, ListEnd::Right] {
+            walk.save_before(&list, &Mutation::ListPop { key: b"k"[..].into(), end, count: 4400 });
+            list.pop(end, 4400);
+        }
+        let kept = walk.head.iter().chain(walk.tail.iter().rev()).flat_map(SharedNode::elements);
+        assert!(kept.map(<[u8]>::as_ptr).eq(places));
     }
 }

@@ -1,6 +1,6 @@
 //! Copies a slot as of one moment while commands continue to change it. The copy is made in steps, each of
 //! which holds the slot's lock for a short time, and no second copy of the data is kept in memory. When a
-//! mutation is about to change data that the copy has not reached yet, these data are copied first
+//! mutation is about to change data that the copy has not reached yet, these data are saved first
 //! ([`SlotCopies::save_before`]) and skipped later. So the parts together are the slot as it was when the
 //! copy began.
 //!
@@ -12,6 +12,8 @@
 //! Several copies of a slot can be in progress at once ([`SlotCopies`]), so that a checkpoint does not wait
 //! for a slow replica. They share the deleted or replaced values that they own.
 //!
+//! What copies keep is bounded by `maxmemory`. A copy that would exceed the bound is ended, and begins anew.
+//!
 //! This module locks nothing. The slot owns its copies and calls them under its own lock. The modules are
 //! listed in layer order, lowest first.
 //!
@@ -20,20 +22,21 @@
 
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
+/// Counts the memory that copies keep.
+mod kept;
 /// Copies a long string.
 mod text;
-/// Copies a hash or a set.
-mod table;
-/// Copies a sorted set.
-mod sorted_set;
+/// Copies a hash, a set or a sorted set.
+mod members;
 /// Copies a list.
 mod list;
 /// Copies a stream.
 mod stream;
 /// Copies a large value in parts.
 mod large_value;
+/// Copies the keys of one database.
+mod keys;
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
 use holdfast_ids::DatabaseId;
@@ -43,16 +46,18 @@ use crate::keyspace::Keyspace;
 use crate::mutation::Mutation;
 use crate::mutations_of;
 use crate::types::entry::HeaderValue;
-use crate::types::key_hash::scan_position_of_key;
-use crate::types::table::Keyed;
-use crate::types::value_format;
-use large_value::{Emit, LargeValueCopy, ValueLocation};
-use table::SCAN_COUNT;
+use crate::types::limits::MAXMEMORY;
+use crate::types::{ValueRef, value_format};
+pub(crate) use kept::kept_bytes;
+use keys::KeysCopy;
+use large_value::ValueLocation;
 
-/// Values that take more bytes of memory than this are copied in parts.
-const LARGE_BYTES: usize = 64 << 10;
+/// No copy is ended to save less memory than this.
+const NOTABLE_BYTES: usize = if cfg!(test) { 100 << 10 } else { 8 << 20 };
+/// All copies together may keep this much more than `maxmemory`.
+const SPARE_BYTES: usize = 4 * NOTABLE_BYTES;
 
-/// Receives the copied data of a slot: as [`Emit`], with the database as first argument.
+/// Receives the copied data of a slot: as [`large_value::Emit`], with the database as first argument.
 pub(crate) type EmitOfSlot<'e> = &'e mut dyn FnMut(DatabaseId, &[u8], Option<u64>, &[u8], bool);
 
 /// The result of one step.
@@ -60,11 +65,8 @@ pub(crate) type EmitOfSlot<'e> = &'e mut dyn FnMut(DatabaseId, &[u8], Option<u64
 pub(crate) struct Stepped {
     /// The copy is complete.
     pub(crate) is_done: bool,
-    /// Further parts of a value may follow.
+    /// Further parts of a value may follow. Of what a step emits, only the last can be a part.
     pub(crate) has_open_values: bool,
-    /// A value that the copy had taken over and has finished. The caller drops it after it has unlocked the
-    /// slot, because that may take long.
-    pub(crate) garbage: Option<Arc<HeaderValue>>,
 }
 
 /// Identifies one of a slot's copies.
@@ -87,7 +89,11 @@ struct Running {
     database: DatabaseId,
     /// The database in which these keys are now (SWAPDB).
     current_database: DatabaseId,
-    copy: SlotCopy,
+    copy: KeysCopy,
+    /// See [`SlotCopies::let_give_way`].
+    gives_way: bool,
+    /// The most memory that the keys have taken before a mutation, bytes.
+    keys_bytes: usize,
 }
 
 impl SlotCopies {
@@ -95,7 +101,14 @@ impl SlotCopies {
     pub(crate) fn begin(&mut self, databases: impl Iterator<Item = DatabaseId>) -> CopyNumber {
         self.last = self.last.wrapping_add(1);
         let number = CopyNumber(self.last);
-        let of = |database| Running { number, database, current_database: database, copy: SlotCopy::new() };
+        let of = |database| Running {
+            number,
+            database,
+            current_database: database,
+            copy: KeysCopy::new(),
+            gives_way: false,
+            keys_bytes: 0,
+        };
         self.running.extend(databases.map(of));
         number
     }
@@ -113,13 +126,71 @@ impl SlotCopies {
         let mut emit = |key: &[u8], expires_at_ms: Option<u64>, value: &[u8], is_more: bool| {
             emit(*database, key, expires_at_ms, value, is_more);
         };
-        let stepped = copy.step(keys_of(*current_database), budget, &mut emit);
-        if !stepped.is_done {
-            return Some(stepped);
+        let is_through = copy.step(keys_of(*current_database), budget, &mut emit);
+        let has_open_values = copy.has_open_values();
+        if is_through {
+            self.running.remove(place).copy.discard();
         }
-        self.running.remove(place);
-        let is_done = !self.running.iter().any(|running| running.number == number);
-        Some(Stepped { is_done, ..stepped })
+        Some(Stepped {
+            is_done: !self.running.iter().any(|running| running.number == number),
+            has_open_values,
+        })
+    }
+
+    /// Allows [`Self::give_way`] to end this copy.
+    pub(crate) fn let_give_way(&mut self, number: CopyNumber) {
+        self.running.iter_mut().for_each(|running| running.gives_way |= running.number == number);
+    }
+
+    /// About `bytes` bytes of the value at `key` are about to leave, and a copy cannot take them over as they
+    /// are. If they are much of the keyspace, beginning anew costs no more time than saving them, and no
+    /// memory.
+    pub(crate) fn give_way(&mut self, database: DatabaseId, keys: &Keyspace, key: &[u8], bytes: usize) {
+        if bytes >= NOTABLE_BYTES.max(keys.memory_bytes() / 8) {
+            let willing =
+                self.running.iter_mut().filter(|it| it.gives_way && it.current_database == database);
+            let ended: Vec<_> =
+                willing.filter_map(|it| it.copy.save(keys, key).then_some(it.number)).collect();
+            ended.into_iter().for_each(|number| self.end(number));
+        }
+    }
+
+    /// Makes the copies independent of the value at `key`, so that its deletion can hand it on. Those that do
+    /// not give way take the value, and the key gets a duplicate.
+    pub(crate) fn release(&mut self, database: DatabaseId, keys: &mut Keyspace, key: &[u8]) {
+        let Some((entry, bytes)) = keys.entry_and_size(key) else { return };
+        // The duplicate of a list shares its memory.
+        if !matches!(entry.value(), ValueRef::List(_)) {
+            self.give_way(database, keys, key, bytes);
+        }
+        let copies = &mut self.of_database(database);
+        if save_in_each(copies, keys, key) {
+            hand_over(
+                copies,
+                key,
+                keys.detach(key, |value| HeaderValue::of(value_format::copy(value.as_ref()))),
+            );
+        }
+    }
+
+    fn of_database(&mut self, database: DatabaseId) -> Vec<&mut KeysCopy> {
+        let concerned = self.running.iter_mut().filter(|running| running.current_database == database);
+        concerned.map(|running| &mut running.copy).collect()
+    }
+
+    /// Ends this slot's newest copy that keeps much, if all copies together keep more than the margin allows.
+    /// The oldest goes on, so that one of them finishes. Each may keep as much as its keys took, because
+    /// `maxmemory` may have been set below that.
+    fn limit_kept(&mut self, all_kept_bytes: usize, maxmemory: usize) {
+        let is_too_much = |running: &&Running| {
+            running.copy.kept_bytes() >= NOTABLE_BYTES
+                && all_kept_bytes > maxmemory.max(running.keys_bytes) + SPARE_BYTES
+        };
+        if maxmemory > 0
+            && let Some(running) = self.running.iter().rfind(is_too_much)
+        {
+            self.end(running.number);
+        }
     }
 
     /// Whether a copy is in progress.
@@ -129,12 +200,14 @@ impl SlotCopies {
 
     /// Ends a copy if it is still in progress.
     pub(crate) fn end(&mut self, number: CopyNumber) {
-        self.running.retain(|running| running.number != number);
+        self.running
+            .extract_if(.., |running| running.number == number)
+            .for_each(|running| running.copy.discard());
     }
 
     /// Ends all copies.
     pub(crate) fn clear(&mut self) {
-        self.running.clear();
+        self.running.drain(..).for_each(|running| running.copy.discard());
     }
 
     /// Follows a swap of two databases.
@@ -170,11 +243,15 @@ impl SlotCopies {
         keys: &mut Keyspace,
         mutation: &Mutation<'_>,
     ) -> Result<(), ApplyError> {
-        let concerned = self.running.iter_mut().filter(|running| running.current_database == database);
-        let mut copies: Vec<&mut SlotCopy> = concerned.map(|running| &mut running.copy).collect();
+        for running in self.running.iter_mut().filter(|running| running.current_database == database) {
+            running.keys_bytes = running.keys_bytes.max(keys.memory_bytes());
+            running.copy.begin_mutation(keys, mutation.key().unwrap_or_default());
+        }
+        let mut copies = self.of_database(database);
         if !copies.is_empty() && !save_before(&mut copies, keys, mutation)? {
             self.clear();
         }
+        self.limit_kept(kept_bytes(), MAXMEMORY.get());
         Ok(())
     }
 }
@@ -182,7 +259,7 @@ impl SlotCopies {
 /// Lets every copy save what the mutation is about to change. Returns `false` when the copies cannot continue
 /// and have to begin anew.
 fn save_before(
-    copies: &mut [&mut SlotCopy],
+    copies: &mut [&mut KeysCopy],
     keys: &mut Keyspace,
     mutation: &Mutation<'_>,
 ) -> Result<bool, ApplyError> {
@@ -193,8 +270,8 @@ fn save_before(
             check_replacement(keys, mutation)?;
             replaced(copies, keys, to, mutation)?;
             for copy in copies {
-                if let Some(large) = copy.save_or_find_large(keys, from) {
-                    large.location = ValueLocation::Key((**to).into());
+                if copy.save(keys, from) {
+                    copy.change_large(from, |large| large.location = ValueLocation::Key((**to).into()));
                 }
             }
         }
@@ -209,13 +286,13 @@ fn save_before(
         mutations_of!(Expiry, MoreItems, String, Hash, List, Set, SortedSet, Stream) => {
             let Some(key) = mutation.key() else { return Ok(false) };
             for copy in copies {
-                if let Some(large) = copy.save_or_find_large(keys, key) {
-                    match keys.entry_and_size(key) {
+                if copy.save(keys, key) {
+                    copy.change_large(key, |large| match keys.entry_and_size(key) {
                         Some((entry, _)) => large.save_before(entry.value(), mutation),
                         // Earlier mutations removed the collection element by element, and all elements were
-                        // copied then. This mutation creates a new value.
+                        // saved then. This mutation creates a new value.
                         None => large.location = ValueLocation::Taken(None),
-                    }
+                    });
                 }
             }
         }
@@ -226,108 +303,31 @@ fn save_before(
 /// The key's value is about to be replaced or deleted. All copies that have not finished the value take
 /// shared ownership of it.
 fn replaced(
-    copies: &mut [&mut SlotCopy],
+    copies: &mut [&mut KeysCopy],
     keys: &mut Keyspace,
     key: &[u8],
     mutation: &Mutation<'_>,
 ) -> Result<(), ApplyError> {
-    let unfinished: Vec<&mut LargeValueCopy> =
-        copies.iter_mut().filter_map(|copy| copy.save_or_find_large(keys, key)).collect();
-    if unfinished.is_empty() {
-        return Ok(());
-    }
-    // Check first that the mutation will succeed: `detach` leaves an empty value under the key, and only the
-    // mutation replaces that.
-    check_replacement(keys, mutation)?;
-    let taken = keys.detach(key).map(Arc::new);
-    for large in unfinished {
-        large.location = ValueLocation::Taken(taken.clone());
+    if save_in_each(copies, keys, key) {
+        // Check first that the mutation will succeed: `detach` leaves an empty value under the key, and only
+        // the mutation replaces that.
+        check_replacement(keys, mutation)?;
+        hand_over(copies, key, keys.detach(key, HeaderValue::empty));
     }
     Ok(())
 }
 
-/// A small value that was saved before a mutation changed it: key, expiry, value in the value format.
-type Saved = (Box<[u8]>, Option<u64>, Vec<u8>);
-
-/// The progress of a copy in one database.
-#[derive(Default)]
-struct SlotCopy {
-    /// Keys before this scan position have been copied; `None` when all have.
-    next: Option<u64>,
-    /// Keys at or after `next` that must be skipped, because they were saved already or are new.
-    to_skip: HashSet<Box<[u8]>>,
-    /// Small values that were saved before a mutation changed them.
-    saved: Vec<Saved>,
-    /// Large values that are being copied.
-    large: Vec<LargeValueCopy>,
+/// Calls [`KeysCopy::save`] of each copy. Returns whether one of them still needs the key's large value.
+fn save_in_each(copies: &mut [&mut KeysCopy], keys: &Keyspace, key: &[u8]) -> bool {
+    copies.iter_mut().fold(false, |is_needed, copy| is_needed | copy.save(keys, key))
 }
 
-impl SlotCopy {
-    /// A copy that begins now.
-    fn new() -> Self {
-        Self { next: Some(0), ..Self::default() }
-    }
-
-    /// Copies about `budget` further bytes.
-    fn step(&mut self, keys: &Keyspace, budget: usize, emit: Emit<'_>) -> Stepped {
-        for (key, expires_at_ms, value) in self.saved.drain(..) {
-            emit(&key, expires_at_ms, &value, false);
-        }
-        if let Some(large) = self.large.last_mut() {
-            let is_through = large.step(keys, budget);
-            large.emit_part(emit);
-            let through = if is_through { self.large.pop() } else { None };
-            let garbage = through.and_then(|large| match large.location {
-                ValueLocation::Taken(value) => value,
-                ValueLocation::Key(_) => None,
-            });
-            return Stepped { is_done: false, has_open_values: !self.large.is_empty(), garbage };
-        }
-        let Some(next) = self.next else { return Stepped { is_done: true, ..Stepped::default() } };
-        // The number of keys that fill the budget if they are of average size.
-        let each = (keys.memory_bytes() / keys.len().max(1)).max(1);
-        let mut value = Vec::new();
-        let (to_skip, large) = (&self.to_skip, &mut self.large);
-        let after = keys.scan_entries(next, (budget / each).clamp(1, SCAN_COUNT), |entry| {
-            if to_skip.contains(entry.key()) {
-                return;
-            }
-            if entry.memory_bytes() > LARGE_BYTES {
-                large.push(LargeValueCopy::of(entry));
-                return;
-            }
-            value.clear();
-            value_format::encode(entry.value(), &mut value);
-            emit(entry.key(), entry.expires_at_ms(), &value, false);
-        });
-        self.next = (after != 0).then_some(after);
-        if self.next.is_none() {
-            self.to_skip.clear();
-        }
-        Stepped::default()
-    }
-
-    /// A mutation is about to change the key. A small value that was not copied yet is saved now. For a large
-    /// one that is still being copied, its progress is returned.
-    fn save_or_find_large(&mut self, keys: &Keyspace, key: &[u8]) -> Option<&mut LargeValueCopy> {
-        let is_it = |large: &LargeValueCopy| matches!(&large.location, ValueLocation::Key(location) if **location == *key);
-        if let Some(index) = self.large.iter().position(is_it) {
-            return self.large.get_mut(index);
-        }
-        if scan_position_of_key(key) < self.next? || !self.to_skip.insert(key.into()) {
-            return None;
-        }
-        let (entry, bytes) = keys.entry_and_size(key)?;
-        if bytes > LARGE_BYTES {
-            self.large.push(LargeValueCopy::of(entry));
-            return self.large.last_mut();
-        }
-        let mut value = Vec::new();
-        value_format::encode(entry.value(), &mut value);
-        self.saved.push((key.into(), entry.expires_at_ms(), value));
-        None
+fn hand_over(copies: &mut [&mut KeysCopy], key: &[u8], value: Option<HeaderValue>) {
+    let value = value.map(Arc::new);
+    for copy in copies {
+        copy.change_large(key, |large| large.location = ValueLocation::Taken(value.clone()));
     }
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

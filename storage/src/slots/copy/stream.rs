@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use crate::mutation::Mutation;
 use crate::mutations_of;
+use crate::types::deferred_free::free_later;
 use crate::types::stream::items::{GroupItems, message_item};
-use crate::types::stream::{Group, Node, Remembered, Stream, StreamId};
+use crate::types::stream::{Group, Node, PENDING_BYTES, Remembered, Stream, StreamId};
 use crate::types::value_format::PartWriter;
 
 /// Entries are copied node by node. A node that is about to change is kept as it was.
@@ -24,17 +25,27 @@ pub(super) struct StreamWalk {
     kept: BTreeMap<StreamId, Arc<Node>>,
     /// All remaining nodes of the copy are in `kept`.
     only_kept: bool,
+    /// Memory of the nodes in `kept`, bytes.
+    nodes_bytes: usize,
+    /// Memory of `groups`, and about how much of it the stream no longer shares, bytes.
+    groups_bytes: usize,
+    changed_bytes: usize,
 }
 
 impl StreamWalk {
     pub(super) fn of(stream: &Stream) -> Self {
         let head = [stream.counters_item()].into_iter().chain(stream.retention_item()).collect();
         let messages = stream.messages().cloned().collect();
-        // Cloning the groups is fast, because it copies memory in large blocks. Encoding them as items is
-        // done in steps.
+        // Cloning the groups is fast, because a clone shares the pending entries.
         let groups = stream.groups().map(|(name, group)| GroupItems::new(name, group.clone())).collect();
         let end = stream.last_entry_id();
-        Self { head, messages, groups, end, after: None, kept: BTreeMap::new(), only_kept: false }
+        let groups_bytes = stream.groups().map(|(_, group)| group.memory_bytes()).sum();
+        let (after, kept, only_kept, nodes_bytes, changed_bytes) = Default::default();
+        Self { head, messages, groups, end, after, kept, only_kept, nodes_bytes, groups_bytes, changed_bytes }
+    }
+
+    pub(super) fn kept_bytes(&self) -> usize {
+        self.nodes_bytes + if self.groups.is_empty() { 0 } else { self.changed_bytes.min(self.groups_bytes) }
     }
 
     pub(super) fn step(&mut self, stream: Option<&Stream>, budget: usize, part: &mut PartWriter) -> bool {
@@ -48,7 +59,11 @@ impl StreamWalk {
             if let Some(group) = self.groups.front_mut() {
                 match group.next() {
                     Some(item) => part.item(&[&item]),
-                    None => drop(self.groups.pop_front()),
+                    None => {
+                        let bytes = self.changed_bytes.min(self.groups_bytes) / self.groups.len();
+                        free_later(self.groups.pop_front(), bytes);
+                        self.groups_bytes -= bytes;
+                    }
                 }
                 continue;
             }
@@ -63,14 +78,17 @@ impl StreamWalk {
                 .take_while(|entry| entry.id <= self.end)
                 .for_each(|entry| part.stream_entry(&entry));
             self.after = Some(base);
-            self.kept.remove(&base);
+            self.nodes_bytes -= self.kept.remove(&base).map_or(0, |node| node.memory_bytes());
         }
         false
     }
 
     fn keep(&mut self, base: StreamId, node: &Arc<Node>) {
         if !self.only_kept && self.after.is_none_or(|after| base > after) {
-            self.kept.entry(base).or_insert_with(|| node.clone());
+            self.kept.entry(base).or_insert_with(|| {
+                self.nodes_bytes += node.memory_bytes();
+                node.clone()
+            });
         }
     }
 
@@ -86,24 +104,29 @@ impl StreamWalk {
                 entries.first_nodes(*count as usize).for_each(|(base, node)| self.keep(base, node));
             }
             // After this mutation, the stream may assign IDs again that it had assigned before.
-            Mutation::StreamSet { .. } => {
+            Mutation::StreamSet { counters, .. } if counters.last_id < self.end => {
                 entries.nodes_after(self.after).for_each(|(base, node)| self.keep(base, node));
                 self.only_kept = true;
             }
             // These mutations add entries after the end of the copy.
             Mutation::StreamAdd { .. } | Mutation::RestoreMore { .. } => {}
-            // The groups and messages were cloned when the copy began.
+            Mutation::Acknowledge { ids, .. } => self.changed_bytes += ids.len() * PENDING_BYTES,
+            Mutation::Claim { entries, .. } | Mutation::Release { entries, .. } => {
+                self.changed_bytes += entries.len() * PENDING_BYTES
+            }
+            Mutation::GroupDelete { group, .. }
+            | Mutation::ConsumerDelete { group, .. }
+            | Mutation::AcknowledgeBefore { group, .. } => {
+                self.changed_bytes += stream.group(group).map_or(0, Group::memory_bytes)
+            }
+            // The counters, groups and messages were cloned when the copy began.
             Mutation::GroupSet { .. }
-            | Mutation::GroupDelete { .. }
+            | Mutation::StreamSet { .. }
             | Mutation::ConsumerSet { .. }
-            | Mutation::ConsumerDelete { .. }
             | Mutation::Deliver { .. }
-            | Mutation::Claim { .. }
-            | Mutation::Release { .. }
             | Mutation::IdempotencySet { .. }
             | Mutation::IdempotencyAdd { .. }
-            | Mutation::IdempotencyExpired { .. }
-            | Mutation::Acknowledge { .. } => {}
+            | Mutation::IdempotencyExpired { .. } => {}
             mutations_of!(Replacing, Expiry, TwoKeys, Databases, String, Hash, List, Set, SortedSet) => {}
         }
     }

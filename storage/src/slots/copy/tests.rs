@@ -1,10 +1,10 @@
 //! Tests of copies that are made while the slot changes.
 
+use super::keys::LARGE_BYTES;
 use super::*;
 use crate::apply::apply;
 use crate::mutation::{Bin, DeleteReason, Expiry, ListEnd, SmallList};
 use crate::types::stream::{Stream, StreamId};
-use crate::types::{StringRef, ValueRef};
 
 const LARGE: [&str; 6] = ["hash", "set", "zset", "list", "text", "stream"];
 const FIRST: DatabaseId = DatabaseId::ZERO;
@@ -13,7 +13,7 @@ fn bytes(text: impl Into<String>) -> std::borrow::Cow<'static, [u8]> {
     text.into().into_bytes().into()
 }
 
-fn filled() -> Keyspace {
+pub(crate) fn filled() -> Keyspace {
     let mut keys = Keyspace::default();
     let mut put = |mutation: Mutation<'_>| {
         apply(&mut keys, &mutation).unwrap();
@@ -79,6 +79,7 @@ fn any_of_stream(key: Bin<'static>, stream: &Stream, rng: &mut fastrand::Rng) ->
             Mutation::Deliver { key, group, consumer, at_ms: 7, upto, entries_read: None }
         }
         18 if read.is_some() => Mutation::Acknowledge { key, group, ids: vec![any(rng), any(rng)] },
+        19 if read.is_some() && rng.bool() => Mutation::AcknowledgeBefore { key, group, first: any(rng) },
         20 if read.is_some() => Mutation::Release { key, group, entries: vec![(any(rng), 1), (any(rng), 2)] },
         21..24 if stream.idempotency().is_none() => {
             Mutation::IdempotencySet { key, duration_s: 1, names_max: 3 }
@@ -92,7 +93,7 @@ fn any_of_stream(key: Bin<'static>, stream: &Stream, rng: &mut fastrand::Rng) ->
 }
 
 /// A random mutation that a command could make in the current state of the keys.
-fn any_mutation(keys: &Keyspace, rng: &mut fastrand::Rng, is_mild: bool) -> Mutation<'static> {
+pub(crate) fn any_mutation(keys: &Keyspace, rng: &mut fastrand::Rng, is_mild: bool) -> Mutation<'static> {
     let small = |rng: &mut fastrand::Rng| bytes(format!("small {}", rng.u32(..900)));
     let any = |rng: &mut fastrand::Rng| {
         if rng.bool() {
@@ -150,6 +151,10 @@ fn any_mutation(keys: &Keyspace, rng: &mut fastrand::Rng, is_mild: bool) -> Muta
                         Mutation::SetAdd { key, members }
                     }
                 }
+                Some(ValueRef::SortedSet(set)) if rng.u32(..4) == 0 => {
+                    let start = rng.u64(..set.len() as u64);
+                    Mutation::SortedSetRemoveRange { key, start, count: (set.len() as u64 - start).min(30) }
+                }
                 Some(ValueRef::SortedSet(_)) if rng.bool() => {
                     Mutation::SortedSetRemove { key, members: SmallList::of(vec![member(rng)]) }
                 }
@@ -170,11 +175,12 @@ fn any_mutation(keys: &Keyspace, rng: &mut fastrand::Rng, is_mild: bool) -> Muta
 
 fn any_of_list(key: Bin<'static>, length: u64, rng: &mut fastrand::Rng) -> Mutation<'static> {
     let end = if rng.bool() { ListEnd::Left } else { ListEnd::Right };
-    let value = bytes(format!("new {}", rng.u32(..)));
+    let value = bytes(format!("new {}", rng.u32(..9)));
     match rng.u32(..60) {
         0..15 => Mutation::ListPush { key, end, values: SmallList::of(vec![value.clone(), value]) },
         15..35 => Mutation::ListPop { key, end, count: rng.u64(1..=3.min(length)) },
-        35..50 => Mutation::ListSet { key, index: rng.u64(..length), value },
+        35 => Mutation::ListRemoveEqual { key, end, count: 3, value },
+        36..50 => Mutation::ListSet { key, index: rng.u64(..length), value },
         50..54 => Mutation::ListInsert { key, index: rng.u64(..=length), value },
         54..59 => {
             let mut indexes: Vec<u64> = (0..3).map(|_| rng.u64(..length)).collect();
@@ -293,28 +299,66 @@ fn a_slot_that_is_emptied_is_copied_anew() {
     assert!(copies.step(anew, |_| &keys, 1, &mut |_, _, _, _, _| {}).is_some());
 }
 
+fn change(copies: &mut SlotCopies, keys: &mut Keyspace, mutation: &Mutation<'_>) {
+    copies.save_before(FIRST, keys, mutation).unwrap();
+    apply(keys, mutation).unwrap();
+}
+
+fn deletion(key: impl Into<String>) -> Mutation<'static> {
+    Mutation::Delete { key: bytes(key), reason: DeleteReason::Command }
+}
+
 #[test]
-fn a_replaced_large_value_is_returned_as_garbage() {
-    let mut keys = filled();
-    let mut copies = SlotCopies::default();
-    let copy = copies.begin([FIRST].into_iter());
-    let mutation = Mutation::SetInteger { key: bytes("hash"), value: 7 };
-    copies.save_before(FIRST, &mut keys, &mutation).unwrap();
-    apply(&mut keys, &mutation).unwrap();
-    assert_eq!(
-        keys.peek(b"hash", 0).map(|value| matches!(value, ValueRef::String(StringRef::Int(7)))),
-        Some(true)
-    );
-    let mut garbage = 0;
-    loop {
-        let stepped = copies.step(copy, |_| &keys, usize::MAX, &mut |_, _, _, _, _| {}).unwrap();
-        let taken = stepped.garbage.as_deref();
-        garbage += usize::from(matches!(taken, Some(HeaderValue::Hash(hash)) if hash.len() == 4_000));
-        if stepped.is_done {
-            break;
-        }
+fn a_copy_keeps_no_more_than_removals_free_and_emits_it_in_steps() {
+    let (mut keys, mut copies) = (filled(), SlotCopies::default());
+    let set = |key| Mutation::SetInteger { key: bytes(key), value: 1 };
+    (0..20_000).for_each(|number| change(&mut copies, &mut keys, &set(format!("key {number}"))));
+    let (mut copy, before) = (Copying::begin(&mut copies, &keys), keys.memory_bytes());
+    let all = |width: usize| (0..3_990).map(|number| bytes(format!("member {number:0width$}"))).collect();
+    let removals = [
+        Mutation::HashDelete { key: bytes("hash"), fields: all(8) },
+        Mutation::SetRemove { key: bytes("set"), members: all(30) },
+        Mutation::SortedSetRemoveRange { key: bytes("zset"), start: 5, count: 3_990 },
+        Mutation::ListTrim { key: bytes("list"), start: 2_000, length: 10 },
+        Mutation::StreamTrim { key: bytes("stream"), count: 3_990 },
+    ];
+    let of_keys = (0..20_000).flat_map(|number| {
+        [deletion(format!("key {number}")), set(format!("new {number}")), deletion(format!("new {number}"))]
+    });
+    removals.into_iter().chain(of_keys).for_each(|mutation| change(&mut copies, &mut keys, &mutation));
+    let after = keys.memory_bytes() + copies.running[0].copy.kept_bytes();
+    assert!(after.abs_diff(before) < before / 10, "{before} bytes have become {after}");
+    while let (false, copied) = copy.step(&mut copies, &keys) {
+        assert!(copied < 24 << 10, "{copied} bytes in one step");
     }
-    assert_eq!(garbage, 1);
+}
+
+#[test]
+fn a_value_that_leaves_ends_only_a_copy_that_gives_way() {
+    for (key, is_ended) in [("hash", true), ("text", true), ("list", false), ("small 1", false)] {
+        let (mut keys, mut copies) = (filled(), SlotCopies::default());
+        let (mut firm, willing) = (Copying::begin(&mut copies, &keys), copies.begin([FIRST].into_iter()));
+        copies.let_give_way(willing);
+        copies.release(FIRST, &mut keys, key.as_bytes());
+        copies.save_before(FIRST, &mut keys, &deletion(key)).unwrap();
+        assert_eq!(keys.digest(), firm.digest, "a copy has taken the value of {key}");
+        keys.take(key.as_bytes());
+        while !firm.step(&mut copies, &keys).0 {}
+        assert_eq!(copies.are_running(), !is_ended, "{key}");
+    }
+}
+
+#[test]
+fn the_newest_copy_ends_when_all_keep_more_than_maxmemory() {
+    let (mut keys, mut copies) = (filled(), SlotCopies::default());
+    let ([oldest, _], bytes) = ([(); 2].map(|()| copies.begin([FIRST].into_iter())), keys.memory_bytes());
+    change(&mut copies, &mut keys, &deletion("hash"));
+    for (kept, maxmemory, left) in
+        [(9 * bytes, 0, 2), (bytes, 1, 2), (2 * bytes, 2 * bytes, 2), (2 * bytes, bytes, 1)]
+    {
+        copies.limit_kept(kept, maxmemory);
+        assert_eq!((copies.running.len(), copies.running[0].number), (left, oldest));
+    }
 }
 
 #[test]

@@ -47,6 +47,10 @@ impl TextWalk {
         }
     }
 
+    pub(super) fn kept_bytes(&self) -> usize {
+        self.overwritten.len() * Self::BLOCK
+    }
+
     /// Saves the blocks that are about to be overwritten. Each block is saved once, however often it is
     /// overwritten.
     fn save(&mut self, text: &[u8], offset: usize, length: usize) {

@@ -6,6 +6,8 @@ mod held;
 mod locking;
 /// Whether the log's disk has space for a change.
 mod room;
+/// Whether memory has space for a result.
+mod margin;
 /// Adds mutations to a command's records.
 mod recording;
 /// How a command changes its slots.
@@ -14,6 +16,8 @@ mod changes;
 mod popping;
 /// Changes of whole values.
 mod whole_values;
+/// FORMAT: values that arrive in pieces.
+pub mod pieces;
 /// Changes of whole databases.
 mod whole_databases;
 /// The locks under which a replica applies a group of records.
@@ -459,6 +463,12 @@ impl LockedSlots<'_> {
     /// A held slot.
     pub fn slot(&self, id: SlotId) -> &Slot {
         &self.held[self.position(id).expect("a command touches only the slots it holds")].slot
+    }
+
+    /// A held slot, to begin a copy of it.
+    pub(crate) fn slot_to_copy(&mut self, id: SlotId) -> &mut Slot {
+        let position = self.position(id).expect("a command touches only the slots it holds");
+        &mut self.held[position].slot
     }
 
     /// A held slot's keys in [`DatabaseId::SYSTEM`].

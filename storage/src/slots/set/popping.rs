@@ -3,17 +3,27 @@
 //! One rule holds for both. Whatever deletes or replaces the key as a whole makes its pops final, also when
 //! the key is missing because its last element was popped.
 
+use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 
 use holdfast_ids::{DatabaseId, Epoch};
 
 use super::LockedSlots;
+use crate::apply::Applied;
 use crate::mutation::{Bin, DeleteReason, ListEnd, Mutation, SmallList};
 use crate::mutations_of;
 use crate::slots::in_flight::{self, Ticket};
 use crate::slots::pops::{Pop, read_entry};
 use crate::types::ValueRef;
 use crate::types::key_hash::hash_of;
+
+/// The most elements of a pop that one mutation carries.
+const PIECE_LEN: usize = 256;
+
+fn pieces<T>(items: impl Iterator<Item = T>) -> impl Iterator<Item = SmallList<T>> {
+    let mut items = items.peekable();
+    std::iter::from_fn(move || items.peek().is_some().then(|| items.by_ref().take(PIECE_LEN).collect()))
+}
 
 impl LockedSlots<'_> {
     /// The next command's pop is to be kept for [`Self::take_pop`].
@@ -34,6 +44,9 @@ impl LockedSlots<'_> {
             let expiry_ms = pop.key.expiry_ms.load(Relaxed);
             let keep = |element| Pop::write_entry(&mut pop.bytes, expiry_ms, element);
             match end {
+                _ if count as usize > PIECE_LEN => {
+                    pop.taken = Some(Box::new((expiry_ms, list.copy_end(end, count as usize))))
+                }
                 ListEnd::Left => list.iter().take(count as usize).for_each(keep),
                 ListEnd::Right => list.iter_rev().take(count as usize).for_each(keep),
             }
@@ -42,17 +55,38 @@ impl LockedSlots<'_> {
         self.scratch.pop = pop.filter(|_| applied.changed > 0);
     }
 
-    /// Removes these members, which have these scores, from a sorted set.
-    pub fn pop_members(&mut self, key: &[u8], entries: SmallList<(f64, Bin<'_>)>) {
+    /// As [`Self::remove_ranks`], for members that a client gets.
+    pub fn pop_members(&mut self, key: &[u8], ranks: Range<usize>) {
         let mut pop = self.begin_pop(key, None);
-        if let Some(pop) = &mut pop {
-            entries
-                .iter()
-                .for_each(|(score, member)| Pop::write_entry(&mut pop.bytes, score.to_bits(), member));
+        if let (Some(pop), Some(ValueRef::SortedSet(set))) = (&mut pop, self.keyspace(key).peek(key, 0)) {
+            let members = || set.iter_from(ranks.start).take(ranks.len());
+            if ranks.len() > PIECE_LEN {
+                // A vector that grows is in memory twice for a moment.
+                pop.bytes
+                    .reserve_exact(members().map(|(member, _)| size_of::<(u32, u64)>() + member.len()).sum());
+            }
+            members().for_each(|(member, score)| Pop::write_entry(&mut pop.bytes, score.to_bits(), member));
         }
-        let members = entries.into_iter().map(|(_, member)| member).collect();
-        let applied = self.mutate(&Mutation::SortedSetRemove { key: key.into(), members });
+        let applied = self.remove_ranks(key, ranks);
         self.scratch.pop = pop.filter(|_| applied.changed > 0);
+    }
+
+    /// Removes the members with these ranks from a sorted set, which must have them. A few short members are
+    /// logged by name, which tells a reader of the log more.
+    pub fn remove_ranks(&mut self, key: &[u8], ranks: Range<usize>) -> Applied {
+        const NAMED_MAX: usize = 8;
+        const NAME_BYTES_MAX: usize = 96;
+        if ranks.len() <= NAMED_MAX
+            && let Some(ValueRef::SortedSet(set)) = self.keyspace(key).peek(key, 0)
+        {
+            let name =
+                |(member, _): (&[u8], f64)| (member.len() <= NAME_BYTES_MAX).then(|| member.to_vec().into());
+            if let Some(members) = set.iter_from(ranks.start).take(ranks.len()).map(name).collect() {
+                return self.mutate(&Mutation::SortedSetRemove { key: key.into(), members });
+            }
+        }
+        let (start, count) = (ranks.start as u64, ranks.len() as u64);
+        self.mutate(&Mutation::SortedSetRemoveRange { key: key.into(), start, count })
     }
 
     fn begin_pop(&mut self, key: &[u8], end: Option<ListEnd>) -> Option<Pop> {
@@ -64,7 +98,7 @@ impl LockedSlots<'_> {
         let key = self.held[position].slot.add_watcher(database).popped.enter(database, key);
         key.expiry_ms.store(expiry_ms, Relaxed);
         let made_in = self.circumstances(database);
-        Some(Pop { number: key.next_number(), key, end, made_in, bytes: Vec::new() })
+        Some(Pop { number: key.next_number(), key, end, made_in, bytes: Vec::new(), taken: None })
     }
 
     /// See [`Pop::made_in`].
@@ -80,18 +114,23 @@ impl LockedSlots<'_> {
             return 0;
         }
         self.select(pop.key.database);
-        let mut entries: Vec<_> = pop.entries().filter_map(read_entry).collect();
         let Some(end) = pop.end else {
-            let (added, value) = (pop.key.added_since(pop.number), self.keyspace(key).peek(key, self.now_ms));
-            let is_there =
-                |member| matches!(value, Some(ValueRef::SortedSet(set)) if set.score(member).is_some());
-            entries.retain(|(_, member)| !added.contains(&hash_of(member)) && !is_there(member));
-            let entries =
-                entries.iter().map(|&(score, member)| (f64::from_bits(score), member.into())).collect();
-            return self.put_back(key, expiry_ms, &Mutation::SortedSetAdd { key: key.into(), entries });
+            let added = pop.key.added_since(pop.number);
+            let put_back = |piece: SmallList<(u64, &[u8])>| {
+                let value = self.keyspace(key).peek(key, self.now_ms);
+                let is_there =
+                    |member| matches!(value, Some(ValueRef::SortedSet(set)) if set.score(member).is_some());
+                let missing = piece
+                    .into_iter()
+                    .filter(|(_, member)| !added.contains(&hash_of(member)) && !is_there(*member));
+                let entries = missing.map(|(score, member)| (f64::from_bits(score), member.into())).collect();
+                self.put_back(key, expiry_ms, &Mutation::SortedSetAdd { key: key.into(), entries })
+            };
+            return pieces(pop.entries()).map(put_back).sum();
         };
-        let values = entries.iter().rev().map(|&(_, element)| element.into()).collect();
-        self.put_back(key, expiry_ms, &Mutation::ListPush { key: key.into(), end, values })
+        let put_back =
+            |values| self.put_back(key, expiry_ms, &Mutation::ListPush { key: key.into(), end, values });
+        pieces(pop.elements_to_return().map(Bin::from)).map(put_back).sum()
     }
 
     /// Applies a push or an addition, unless the key has expired or has another type. A key that is created
@@ -127,26 +166,34 @@ impl LockedSlots<'_> {
         let (count, is_from_right) = (pop.entries().count() as u64, pop.end == Some(ListEnd::Right));
         let (key, database) = (pop.key().into(), pop.key.database.0);
         let ticket = Ticket { key, database, is_from_right, holder, issuer, number: numbers(count), count };
-        let fields: SmallList<_> = ticket.fields().collect();
-        let pairs =
-            fields.iter().zip(pop.entries()).map(|(field, entry)| (field[..].into(), entry.into())).collect();
-        self.change_in_flight(&Mutation::HashSet { key: pop.key().into(), pairs });
+        for piece in pieces(ticket.fields().zip(pop.entries())) {
+            let value = |(expiry_ms, element): (u64, &[u8])| [&expiry_ms.to_le_bytes(), element].concat();
+            let pairs = piece.iter().map(|(field, entry)| (field[..].into(), value(*entry).into())).collect();
+            self.change_in_flight(&Mutation::HashSet { key: pop.key().into(), pairs });
+        }
         ticket
     }
 
     /// Deletes the elements of a ticket, because their client has them.
     pub fn settle(&mut self, ticket: &Ticket) {
-        let fields: SmallList<_> = ticket.fields().collect();
-        let fields = fields.iter().map(|field| field[..].into()).collect();
-        self.change_in_flight(&Mutation::HashDelete { key: (&*ticket.key).into(), fields });
+        pieces(ticket.fields()).for_each(|fields| self.settle_fields(&ticket.key, &fields));
+    }
+
+    fn settle_fields(&mut self, key: &[u8], fields: &[impl AsRef<[u8]>]) {
+        let fields = fields.iter().map(|field| field.as_ref().into()).collect();
+        self.change_in_flight(&Mutation::HashDelete { key: key.into(), fields });
     }
 
     /// Returns the elements of a ticket to their list, if they are still in flight. Returns how many are
     /// back. Selects the list's database.
     pub fn return_to_list(&mut self, ticket: &Ticket) -> usize {
+        pieces(ticket.fields().rev()).map(|fields| self.return_fields(ticket, &fields)).sum()
+    }
+
+    fn return_fields(&mut self, ticket: &Ticket, fields: &[impl AsRef<[u8]>]) -> usize {
         let key = &*ticket.key;
         let Some(hash) = in_flight::hash_of_list(self.slot(ticket.slot()), key) else { return 0 };
-        let found = ticket.fields().rev().filter_map(|field| read_entry(hash.get(&field)?));
+        let found = fields.iter().filter_map(|field| read_entry(hash.get(field.as_ref())?));
         let (expiries, values): (Vec<u64>, Vec<Bin<'_>>) =
             found.map(|(expiry_ms, element)| (expiry_ms, element.to_vec().into())).unzip();
         let Some(&expiry_ms) = expiries.first() else { return 0 };
@@ -154,7 +201,7 @@ impl LockedSlots<'_> {
         self.select(DatabaseId(ticket.database));
         let values = values.into_iter().collect();
         let count = self.put_back(key, expiry_ms, &Mutation::ListPush { key: key.into(), end, values });
-        self.settle(ticket);
+        self.settle_fields(key, fields);
         count
     }
 
@@ -248,6 +295,7 @@ impl LockedSlots<'_> {
                     .inspect(|popped| entries.iter().for_each(|(_, member)| popped.note_addition(member)));
             }
             Mutation::SortedSetRemove { .. }
+            | Mutation::SortedSetRemoveRange { .. }
             | mutations_of!(MoreItems, Databases, String, Hash, List, Set, Stream) => {}
         }
     }

@@ -13,7 +13,7 @@ impl LockedSlots<'_> {
     /// Whether the command may add this many bytes to its records. If not, it changes nothing more, and
     /// [`Self::take_refusal`] says why.
     #[inline]
-    pub(crate) fn has_room_for(&mut self, bytes: usize) -> bool {
+    pub fn has_room_for(&mut self, bytes: usize) -> bool {
         let uncommitted = &self.scratch.uncommitted;
         uncommitted.record_bytes + bytes <= uncommitted.room_bytes || self.finds_room_for(bytes)
     }

@@ -6,7 +6,7 @@ use super::LockedSlots;
 use crate::apply::Applied;
 use crate::keyspace::Keyspace;
 use crate::mutation::{Expiry, Mutation};
-use crate::slots::entries::{delete_or_take, deletion};
+use crate::slots::entries::{deletion, take_into};
 use crate::slots::moved_values::{MARKED_BYTES_MIN, Mark};
 use crate::types::{StringRef, Value, ValueRef, value_format};
 
@@ -45,21 +45,16 @@ impl LockedSlots<'_> {
                 records.push(DatabaseId::SYSTEM, &deletion(&mark.key()), data.log.record_size());
             }
         };
-        let (mut moving, is_copied) = (None, self.held[source].slot.is_being_copied());
-        let copy = self.keyspace(from).peek(from, 0).filter(|_| is_copied).map(value_format::copy);
+        let mut moving = None;
+        self.held[source].slot.release_from_copies(self.database, from);
         // The change is admitted as a whole.
         self.may_refuse = false;
         mark(self, source, Mark::Leaves(number));
-        self.mutate_by(source, &deletion(from), |keys| {
-            Ok(delete_or_take(keys, from, is_copied, &mut moving))
-        });
+        self.mutate_by(source, &deletion(from), |keys| Ok(take_into(keys, from, &mut moving)));
         mark(self, target, Mark::Arrives(number));
-        match moving {
-            Some(entry) => {
-                self.scratch.record_value(self.log, (target, self.database), to, entry.value(), expiry);
-                self.put_recorded(to, expiry, |keys| keys.put_renamed(entry, to));
-            }
-            None => self.put_value(to, copy.expect("only a copy of the slot keeps an entry"), expiry),
+        if let Some(entry) = moving {
+            self.scratch.record_value(self.log, (target, self.database), to, entry.value(), expiry);
+            self.put_recorded(to, expiry, |keys| keys.put_renamed(entry, to));
         }
         mark(self, target, Mark::Arrived);
     }
@@ -97,17 +92,6 @@ impl LockedSlots<'_> {
             self.put_value(to, value, expiry);
             self.database = here;
         }
-    }
-
-    /// Replaces whatever `key` holds by what this mutation creates. With `None` the key is deleted.
-    pub fn replace_value(&mut self, key: &[u8], creating: Option<Mutation<'_>>) {
-        match (self.get(key).is_some(), creating) {
-            (true, Some(creating)) => self.mutate_all(&[deletion(key), creating]),
-            (true, None) => drop(self.mutate(&deletion(key))),
-            (false, Some(creating)) => drop(self.mutate(&creating)),
-            (false, None) => {}
-        }
-        self.make_pops_final(key);
     }
 
     fn expiry_of(&self, key: &[u8]) -> Expiry {

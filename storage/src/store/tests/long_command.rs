@@ -8,9 +8,11 @@ use std::time::Duration;
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
 
 use crate::log::{
-    FsyncPolicy, Log, LogConfig, RECORD_HEADER_SIZE, ReadError, RecordView, record_length, whole_records,
+    Cursor, FsyncPolicy, Log, LogConfig, RECORD_HEADER_SIZE, ReadError, RecordView, record_length,
+    whole_records,
 };
 use crate::mutation::{Bin, Expiry, ListEnd, Mutation, SmallList};
+use crate::platform::files::faults;
 use crate::slots::{Scratch, Slots};
 use crate::store::{Store, StoreConfig};
 use crate::types::value_format;
@@ -191,7 +193,7 @@ fn a_replica_moves_a_renamed_value_if_both_slots_stand_before_the_group_and_othe
             );
             let idle_s =
                 slots.with(SlotId::from_key(to), |slot| slot.keyspace(DatabaseId::ZERO).idle_seconds(to, 1));
-            assert_eq!(idle_s.unwrap() >= 1000, source == Source::Ready, "{source:?}, {count}");
+            assert_eq!(idle_s.unwrap() >= 1000, source != Source::Ahead, "{source:?}, {count}");
         }
     }
 }
@@ -225,6 +227,83 @@ fn a_group_longer_than_a_message_is_applied_when_all_pieces_have_arrived() {
         assert!(pieces >= 3);
     }
     assert_eq!((replica.log().end().lsn, replica.digest()), (end, master.digest()));
+}
+
+/// Renames the set of [`copy_three_times`] along these names in one transaction, and commits it unless it
+/// `is_rolled_back`.
+fn rename_along(store: &Store, names: &[&str], is_rolled_back: bool) {
+    let (all, mut scratch) = (Vec::from_iter(SlotId::all()), Scratch::default());
+    let mut data = store.lock(&all, 1, &mut scratch);
+    names.windows(2).for_each(|pair| data.rename(pair[0].as_bytes(), pair[1].as_bytes()));
+    if is_rolled_back {
+        store.roll_back(&mut data).unwrap();
+    }
+    data.commit().unwrap();
+}
+
+#[test]
+fn a_replica_moves_a_value_that_one_long_group_renames_back_and_forth() {
+    let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (master, replica) = (open(one.path()), open(two.path()));
+    replica.restart_as_empty_member(replica.node_id(), master.shard_id(), Lsn::ZERO, Vec::new()).unwrap();
+    replica.mark_complete().unwrap();
+    let mut cursor = Cursor::new(Lsn::ZERO);
+    let mut follow = || {
+        let end = master.log().end().lsn;
+        master.log().write_up_to(end).unwrap();
+        while cursor.lsn() < end {
+            let piece = cursor.read(master.log(), end, RECORD_SIZE).unwrap();
+            replica.append_received(piece.first_lsn, piece.bytes).unwrap();
+        }
+        replica.apply_waiting().unwrap();
+    };
+    copy_three_times(&master);
+    follow();
+    replica.slots().with(SlotId::from_key(b"from"), |slot| {
+        slot.keyspace(DatabaseId::ZERO).set_idle_seconds(b"from", 1000)
+    });
+    rename_along(&master, &["from", "a", "b", "from", "c", "a"], false);
+    follow();
+    let idle_s = replica
+        .slots()
+        .with(SlotId::from_key(b"a"), |slot| slot.keyspace(DatabaseId::ZERO).idle_seconds(b"a", 1));
+    assert!(idle_s >= Some(1000) && replica.digest() == master.digest());
+}
+
+#[test]
+fn long_groups_wait_in_order_for_a_full_disk_and_a_rollback_reads_them_meanwhile() {
+    // Without `Write` the temporary files can still be written.
+    for failing in [faults::Operation::Reserve, faults::Operation::Write] {
+        let temp = tempfile::tempdir().unwrap();
+        let store = open(temp.path());
+        copy_three_times(&store);
+        faults::fail(temp.path(), failing, libc::ENOSPC);
+        for names in [&["other", "x"][..], &["from", "a", "b", "c"], &["x", "y"], &["c", "d"], &["y", "z"]] {
+            rename_along(&store, names, false);
+            store.log().write_up_to(store.log().end().lsn).ok();
+        }
+        assert!(store.log().is_writing_long_group());
+        let digest = store.digest();
+        rename_along(&store, &["d", "c", "z"], true);
+        assert_eq!(store.digest(), digest);
+        faults::clear(temp.path());
+        store.log().close().unwrap();
+        drop(store);
+        assert_eq!(open(temp.path()).digest(), digest);
+    }
+}
+
+#[test]
+fn a_start_reads_the_rest_of_a_long_group_a_second_time() {
+    let (temp, mut scratch) = (tempfile::tempdir().unwrap(), Scratch::default());
+    let store = open(temp.path());
+    let mut data = store.lock(&[SlotId::from_key(b"key")], 1, &mut scratch);
+    let value = b"not a power of two".repeat(300_000).into();
+    data.mutate(&Mutation::SetString { key: b"key".into(), value, expiry: Expiry::Clear });
+    store.log().write_up_to(data.commit().unwrap()).unwrap();
+    let digest = store.digest();
+    drop(store);
+    assert_eq!(open(temp.path()).digest(), digest);
 }
 
 #[test]

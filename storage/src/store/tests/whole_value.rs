@@ -2,7 +2,7 @@
 
 use holdfast_ids::{DatabaseId, SlotId};
 
-use crate::mutation::{Mutation, SmallList};
+use crate::mutation::{ListEnd, Mutation, SmallList};
 use crate::slots::{Refusal, Scratch};
 use crate::store::testing::open;
 
@@ -55,7 +55,7 @@ fn a_moved_value_keeps_its_contents_expiry_and_last_use_and_replaces_another_als
             set.select(there);
             assert_eq!(set.expiry_ms(to), Some(1 << 40));
             let is_same = set.keyspace(to).idle_seconds(to, 1).unwrap() >= 1000;
-            assert_eq!(is_same, !is_copied, "the value was made anew, or taken from under the copy");
+            assert!(is_same, "the entry was made anew");
             let end = set.commit().unwrap();
             store.log().write_up_to(end).unwrap();
             let digest = store.digest();
@@ -83,4 +83,37 @@ fn a_command_that_has_changed_nothing_is_refused_as_a_whole_without_disk_space()
     assert_eq!(set.mutate(&adding(KEYS[0])).changed, 1);
     assert!(set.has_room_for(1 << 60), "half of the command would be refused");
     set.commit().unwrap();
+}
+
+#[test]
+fn a_pop_of_many_elements_comes_back_in_order() {
+    let temp = tempfile::tempdir().unwrap();
+    let (store, mut scratch, [list, sorted]) = (open(temp.path()), Scratch::default(), KEYS);
+    let mut data = store.lock(&slots(), 1, &mut scratch);
+    let names = || (0..2000).map(|number| number.to_string().into_bytes().into());
+    data.mutate(&Mutation::ListPush { key: list.into(), end: ListEnd::Right, values: names().collect() });
+    data.mutate(&Mutation::SortedSetAdd {
+        key: sorted.into(),
+        entries: names().map(|name| (1.0, name)).collect(),
+    });
+    let before = KEYS.map(|key| data.digest(SlotId::from_key(key)));
+    for (end, is_in_flight) in [
+        (None, false),
+        (Some(ListEnd::Left), false),
+        (Some(ListEnd::Right), false),
+        (Some(ListEnd::Right), true),
+    ] {
+        data.expect_pop();
+        match end {
+            Some(end) => data.pop_elements(list, end, 1500),
+            None => data.pop_members(sorted, 0..1500),
+        }
+        let pop = data.take_pop().unwrap();
+        let back = match is_in_flight.then(|| data.keep_in_flight(&pop, 1, 1, |_| 7)) {
+            Some(ticket) => data.return_to_list(&ticket),
+            None => data.undo(&pop),
+        };
+        assert_eq!((back, KEYS.map(|key| data.digest(SlotId::from_key(key)))), (1500, before), "{end:?}");
+    }
+    data.commit().unwrap();
 }

@@ -3,6 +3,7 @@
 //! counted tree orders the numbers by score.
 
 use std::cmp::Ordering;
+use std::ops::Range;
 
 use super::heap_block::{HeapBlock, Kind, SmallOrLarge};
 use super::key_hash::{hash_of, hashes_of};
@@ -370,6 +371,14 @@ impl SortedSet {
         }
     }
 
+    /// Removes the members with these ranks, which must exist.
+    pub(crate) fn remove_range(&mut self, ranks: Range<usize>) {
+        match self.0.view_mut() {
+            Kind::Small(packed) => packed.remove(ranks.start * 2, ranks.len() * 2),
+            Kind::Large(ordered) => ordered.header_mut().remove_range(ranks),
+        }
+    }
+
     /// Memory of the set in bytes, without `Self`.
     pub fn memory_bytes(&self) -> usize {
         match self.0.view() {
@@ -434,6 +443,28 @@ impl Ordered {
         self.remove_from_order(number, member, score);
         self.members.remove(&self.store, hash_of(member), |&known| known == number);
         self.store.remove(number);
+        self.shrink_store();
+        true
+    }
+
+    fn remove_range(&mut self, ranks: Range<usize>) {
+        let Self { store, members, order } = self;
+        if ranks.len() < order.len() / 2 {
+            order.remove_range(ranks, |Ranked { number, .. }| {
+                members.remove(store, hash_of(store.get(number).0), |&known| known == number);
+                store.remove(number);
+            });
+            return self.shrink_store();
+        }
+        // Fewer members stay than go, so a new table of them is less work.
+        *members = Table::default();
+        order.remove_range(ranks, |ranked| store.remove(ranked.number));
+        store.compact(|renumber| order.change_all(|ranked| renumber(&mut ranked.number)));
+        (0..order.len() as u32)
+            .for_each(|number| members.insert(store, hash_of(store.get(number).0), number));
+    }
+
+    fn shrink_store(&mut self) {
         while let Some((last, to)) = self.store.next_move() {
             let store = &self.store;
             let (member, score) = store.get(last);
@@ -446,7 +477,6 @@ impl Ordered {
             }
             self.store.move_member(last, to);
         }
-        true
     }
 }
 

@@ -137,3 +137,25 @@ fn a_packed_score_is_exact_and_small_integers_are_short() {
         assert_eq!(read.to_bits(), score.to_bits(), "{score}");
     }
 }
+
+#[test]
+fn after_the_removal_of_a_range_the_other_members_are_found_and_memory_has_shrunk() {
+    let (mut rng, length) = (fastrand::Rng::with_seed(5), if cfg!(miri) { 200 } else { 5000u32 });
+    for length in [50, length, length, length] {
+        let (mut set, mut model) = (SortedSet::default(), Vec::from_iter(0..length));
+        rng.shuffle(&mut model);
+        for number in &model {
+            set.add(&number.to_be_bytes(), (number / 3).into());
+        }
+        model.sort_unstable();
+        while !model.is_empty() {
+            let start = rng.usize(..=model.len() / 4);
+            let ranks = start..rng.usize(start..=model.len());
+            set.remove_range(ranks.clone());
+            assert!(model.drain(ranks).all(|number| set.score(&number.to_be_bytes()).is_none()));
+            assert!(set.add(b"new", 7.0) == Added::New && set.remove(b"new"));
+            assert!(model.iter().map(|number| set.rank(&number.to_be_bytes())).eq((0..set.len()).map(Some)));
+            assert!(set.memory_bytes() < 20_000 + 100 * model.len());
+        }
+    }
+}

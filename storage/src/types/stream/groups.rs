@@ -11,6 +11,9 @@ use crate::types::rank_tree::RankTree;
 /// The number of deliveries at which counting stops. It marks an entry that no consumer can handle (XNACK
 /// FATAL).
 pub const DELIVERIES_MAX: u32 = u32::MAX;
+/// Memory of a pending entry, bytes: it is in three trees, whose nodes are not full.
+pub const PENDING_BYTES: usize =
+    (size_of::<Delivered>() + size_of::<(u64, StreamId)>() + size_of::<StreamId>()) * 4 / 3;
 /// The consumer number of a released entry, which has no consumer.
 const NO_CONSUMER: u32 = u32::MAX;
 
@@ -233,7 +236,7 @@ impl Group {
     }
 
     /// Approximate memory in bytes, known without a walk.
-    pub(super) fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         // Each pending entry is in two of the group's trees and in its consumer's.
         let of_consumers = self.pending.len() * size_of::<StreamId>() * 4 / 3;
         let of_order = self.by_time.memory_bytes() + self.released.memory_bytes();
@@ -268,6 +271,10 @@ impl Group {
         let Some(consumer) = self.consumers[number as usize].take() else { return false };
         self.free.push(number);
         self.consumers_memory -= consumer.memory_bytes();
+        if consumer.pending_len() == self.pending_len() {
+            (self.pending, self.by_time) = Default::default();
+            return true;
+        }
         for id in consumer.pending.iter_from(0) {
             let removed = self.pending.remove_last_where(|known| known.id <= id);
             self.by_time.remove_last_where(|place| *place <= removed.place());
@@ -309,6 +316,15 @@ impl Group {
         self.pending.remove_last_where(|known| known.id <= id);
         self.unlist(known);
         true
+    }
+
+    /// Acknowledges the entries with a lower ID than `first`, and returns their number.
+    pub(super) fn acknowledge_before(&mut self, first: StreamId) -> usize {
+        let mut pending = std::mem::take(&mut self.pending);
+        let count = pending.rank(|known| known.id < first);
+        pending.remove_range(0..count, |known| self.unlist(known));
+        self.pending = pending;
+        count
     }
 
     fn order_of(&mut self, delivered: Delivered) -> &mut RankTree<(u64, StreamId)> {

@@ -68,6 +68,12 @@ pub(crate) fn message_item(message: &Remembered) -> Vec<u8> {
     item
 }
 
+/// The bytes of an item that are equal on all nodes: without the times at which a consumer was seen.
+pub(crate) fn replicated_part(item: &[u8]) -> &[u8] {
+    let times = if item.first() == Some(&CONSUMER) { 2 * size_of::<u64>() } else { 0 };
+    &item[..item.len().saturating_sub(times)]
+}
+
 /// Iterator over the items of a group.
 pub(crate) struct GroupItems<G> {
     name: Box<[u8]>,

@@ -13,7 +13,7 @@ pub(crate) mod items;
 use std::collections::BTreeMap;
 
 pub(crate) use entries::Entries;
-pub use groups::{Consumer, DELIVERIES_MAX, Group, Pending};
+pub use groups::{Consumer, DELIVERIES_MAX, Group, PENDING_BYTES, Pending};
 pub use id::StreamId;
 pub(crate) use idempotency::Remembered;
 pub use idempotency::{Idempotency, Retention};
@@ -315,12 +315,12 @@ impl Stream {
         now_ms: u64,
     ) -> Option<usize> {
         let from = self.groups.get(group)?.last_id.next();
-        let ids: Vec<StreamId> = match from {
-            Some(from) => self.entries.range(from, upto).map(|entry| entry.id).collect(),
-            None => Vec::new(),
-        };
-        self.claim(group, consumer, now_ms, ids.iter().map(|id| (*id, 1)))?;
-        Some(ids.len())
+        // Taken out for a moment, because `claim` borrows the whole stream.
+        let (entries, mut count) = (std::mem::take(&mut self.entries), 0);
+        let delivered = from.into_iter().flat_map(|from| entries.range(from, upto)).inspect(|_| count += 1);
+        let claimed = self.claim(group, consumer, now_ms, delivered.map(|entry| (entry.id, 1)));
+        self.entries = entries;
+        claimed.map(|()| count)
     }
 
     /// Makes these entries pending for the consumer. Each comes with its number of deliveries, the last of
@@ -342,6 +342,11 @@ impl Stream {
     /// does not exist.
     pub(crate) fn release(&mut self, group: &[u8], entries: &[(StreamId, u32)]) -> Option<()> {
         self.change_group(group, |group| entries.iter().for_each(|(id, count)| group.release(*id, *count)))
+    }
+
+    /// As [`Self::acknowledge`], for all pending entries with a lower ID than `first`.
+    pub(crate) fn acknowledge_before(&mut self, group: &[u8], first: StreamId) -> Option<usize> {
+        self.change_group(group, |group| group.acknowledge_before(first))
     }
 
     /// Acknowledges entries; returns how many of them were pending. `None` when the group does not exist.

@@ -307,7 +307,7 @@ impl Node {
         self.count -= entries.len() as u32;
     }
 
-    pub(super) fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         size_of::<Self>() + self.bytes.capacity()
     }
 }

@@ -28,7 +28,7 @@ use super::limits::HASH_MAX_LISTPACK_ENTRIES;
 use super::list::ListEnd;
 use super::sorted_set::Added;
 use super::stream::StreamEntry;
-use super::stream::items::entry_item;
+use super::stream::items::{entry_item, replicated_part};
 use super::{Hash, List, Set, SortedSet, Value, ValueRef};
 
 /// Newest version of the format. A value with a higher one is refused.
@@ -179,8 +179,8 @@ pub fn encode(value: ValueRef<'_>, out: &mut Vec<u8>) {
     Writer(out).value(value);
 }
 
-/// Calls `each` with values of about `part_bytes` bytes, each with the next items of `value`. The first is for
-/// `Mutation::Restore`, and the others for `Mutation::RestoreMore`. An item is never divided.
+/// Calls `each` with values of about `part_bytes` bytes, each with the next items of `value`. The first is
+/// for `Mutation::Restore`, and the others for `Mutation::RestoreMore`. An item is never divided.
 pub fn encode_in_parts(value: ValueRef<'_>, part_bytes: usize, each: &mut dyn FnMut(&[u8])) {
     let mut part = PartWriter::like(value);
     let mut add = |write: &dyn Fn(&mut PartWriter)| {
@@ -302,7 +302,7 @@ impl PartWriter {
 /// # Errors
 /// When the part is not a value, is of another type, or repeats an item that is already in `value`. `value`
 /// is lost then.
-pub(crate) fn append_part(value: Value, part: &[u8]) -> Result<Value, ValueFault> {
+pub fn append_part(value: Value, part: &[u8]) -> Result<Value, ValueFault> {
     let mut reader = Reader { bytes: part, at: 0 };
     let begun = begin(&mut reader)?;
     let begun = begun.filter(|begun| begun.value.as_ref().type_name() == value.as_ref().type_name());
@@ -312,6 +312,8 @@ pub(crate) fn append_part(value: Value, part: &[u8]) -> Result<Value, ValueFault
         if text.len() + more.len() > STRING_MAX {
             return Err(ValueFault::Contents(part.len()));
         }
+        let length = text.len() + more.len();
+        super::long_string::reserve(&mut text, length);
         text.extend_from_slice(more);
         Ok(Value::Bytes(text))
     };
@@ -321,6 +323,13 @@ pub(crate) fn append_part(value: Value, part: &[u8]) -> Result<Value, ValueFault
         Value::Hash(_) | Value::List(_) | Value::Set(_) | Value::SortedSet(_) | Value::Stream(_) => {}
     }
     read_items(Begun { kind, value, left }, Reader { bytes: &part[reader.at..], at: 0 })
+}
+
+/// Whether these bytes are a sorted set in which a score is -0.
+pub(crate) fn has_negative_zero(bytes: &[u8]) -> bool {
+    let mut reader = Reader { bytes, at: HEADER_SIZE + COUNT_SIZE };
+    let mut scores = std::iter::from_fn(|| reader.array().filter(|_| reader.item().is_some()));
+    bytes.starts_with(&header_of(Kind::SortedSet)) && scores.any(|score| score == (-0f64).to_le_bytes())
 }
 
 /// The string's contents when these bytes are the value of a string, otherwise `None`.
@@ -384,6 +393,26 @@ pub(crate) fn each_name(value: &[u8], mut each: impl FnMut(&[u8])) {
     let Some(kind) = value.get(1).copied().and_then(Kind::from_byte) else { return };
     while let Some(name) = next_name(kind, &mut reader) {
         each(name);
+    }
+}
+
+/// Calls `each` with the bytes of every item of a value or a part, and whether the order of the items
+/// matters. A string's items are its blocks of 4 KiB.
+pub(crate) fn each_item(value: &[u8], mut each: impl FnMut(&[u8], bool)) {
+    let mut reader = Reader { bytes: value, at: HEADER_SIZE + COUNT_SIZE };
+    match value.get(1).copied().and_then(Kind::from_byte) {
+        None => {}
+        Some(Kind::String) => value[HEADER_SIZE..].chunks(4096).for_each(|block| each(block, true)),
+        Some(Kind::List) => std::iter::from_fn(|| reader.item()).for_each(|element| each(element, true)),
+        Some(Kind::Stream) => {
+            std::iter::from_fn(|| reader.item()).for_each(|item| each(replicated_part(item), true))
+        }
+        Some(kind @ (Kind::Hash | Kind::ExpiringHash | Kind::Set | Kind::SortedSet)) => {
+            let mut start = reader.at;
+            while next_name(kind, &mut reader).is_some() {
+                each(&value[std::mem::replace(&mut start, reader.at)..reader.at], false);
+            }
+        }
     }
 }
 

@@ -63,8 +63,10 @@ impl Standby {
         for batch in self.1.take_batches() {
             let (Batch::Steps(batch), mut scratch) = (batch, Scratch::default()) else { continue };
             let mut data = self.0.lock(&steps::slots_of(&batch).unwrap(), 1, &mut scratch);
-            differing.extend(steps::apply(&mut data, &batch).unwrap().into_iter().map(SlotId::number));
+            let mut comparisons = steps::Comparisons::default();
+            steps::apply(&mut data, &batch, Some(&mut comparisons)).unwrap();
             data.commit().unwrap();
+            differing.extend(comparisons.differing(self.0.slots()));
         }
         self.1.take_answers(&differing);
     }
@@ -113,7 +115,7 @@ impl Source {
         for (shard, store) in self.stores.iter().enumerate() {
             let (end, slots) =
                 (end_of(store), if shard == self.owner { only_slot() } else { SlotList::default() });
-            let digest = store.slots().with(slot(), |slot| slot.digest_of_clients());
+            let digest = store.slots().with(slot(), |slot| holdfast_storage::standby::digest::of_slot(slot));
             let digest = SlotDigest { slot: slot().number(), lsn: end.lsn, digest, bytes: 0 };
             let digests = Vec::from_iter((shard == self.owner).then_some(digest));
             let head = Head {

@@ -214,6 +214,12 @@ pub(super) fn describe(mutation: &Mutation<'_>, full: bool) -> String {
             format!("{} {index} {}", bin(key), bin(value))
         }
         Mutation::ListRemove { key, indexes } => format!("{} {indexes:?}", bin(key)),
+        Mutation::ListRemoveEqual { key, end, count, value } => {
+            format!("{} {end:?} up to {count} of {}", bin(key), bin(value))
+        }
+        Mutation::SortedSetRemoveRange { key, start, count } => {
+            format!("{} {count} members from rank {start}", bin(key))
+        }
         Mutation::ListTrim { key, start, length } => format!("{} from {start} length {length}", bin(key)),
         Mutation::SetAdd { key, members }
         | Mutation::SetRemove { key, members }
@@ -264,6 +270,7 @@ pub(super) fn describe(mutation: &Mutation<'_>, full: bool) -> String {
             format!("{} {} {} is {id}", bin(key), bin(producer), bin(name))
         }
         Mutation::IdempotencyExpired { key, count } => format!("{} {count} messages", bin(key)),
+        Mutation::AcknowledgeBefore { key, group, first } => format!("{} {} {first}", bin(key), bin(group)),
         Mutation::Acknowledge { key, group, ids: done } => {
             format!("{} {} {}", bin(key), bin(group), ids(done))
         }

@@ -1,7 +1,11 @@
 //! A list. A small one is one packed run. A large one is a sequence of packed nodes of bounded size.
+//! Nodes may be shared with a copy of the list. A shared node is copied before it is changed.
 
 use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
 
+use super::deferred_free::free_later;
 use super::heap_block::{HeapBlock, Kind, SmallOrLarge};
 use super::limits::is_small_list;
 use super::packed::{Items, Packed};
@@ -11,7 +15,9 @@ use super::tail_offsets::TailOffsets;
 /// head moves all bytes of the node.
 const NODE_BYTES_MAX: usize = 4 * 1024 - 16;
 /// Most elements of a node, so that a walk within one is short.
-const NODE_LEN_MAX: usize = 128;
+pub(crate) const NODE_LEN_MAX: usize = 128;
+/// The nodes of a pop of more elements than this are passed to [`free_later`].
+const FEW_ELEMENTS: usize = 10_000;
 
 /// An end of a list.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,8 +33,9 @@ pub struct List(SmallOrLarge<(), Nodes, u32>);
 
 /// A packed run with its number of elements. The number is stored outside the run, so that a search by index
 /// reads only the node that it looks for.
+#[derive(Clone)]
 struct Node {
-    packed: Packed,
+    packed: Arc<Packed>,
     count: u32,
 }
 
@@ -40,19 +47,28 @@ struct Nodes {
     bytes: usize,
     /// Offsets of the last elements of the last node.
     tail: TailOffsets,
+    /// See [`List::node_numbers`].
+    first_number: i64,
 }
 
-/// The beginning of a node, from which a search by index can go on. Any change of the list invalidates it.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Bookmark {
-    node: usize,
-    index: usize,
+/// The elements of a node, as they were when the node was shared.
+pub(crate) struct SharedNode(Arc<Packed>);
+
+impl SharedNode {
+    pub(crate) fn elements(&self) -> impl Iterator<Item = &[u8]> {
+        self.0.items()
+    }
+
+    /// Memory of the elements, bytes.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.0.memory_bytes()
+    }
 }
 
 #[cfg(test)]
 thread_local! {
     /// Number of nodes that searches by index have passed.
-    pub(crate) static NODES_PASSED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+    static NODES_PASSED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 
 impl Default for List {
@@ -64,6 +80,10 @@ impl Default for List {
 fn is_full(packed: &Packed, item: &[u8]) -> bool {
     let count = packed.count();
     count >= NODE_LEN_MAX || (count > 0 && packed.len() + item.len() > NODE_BYTES_MAX)
+}
+
+fn copy_of(run: &Packed) -> Packed {
+    Packed::new((), run.count() as u32, &[run.bytes()])
 }
 
 /// A run's elements from the last to the first.
@@ -105,7 +125,7 @@ impl List {
     fn runs(&self) -> impl DoubleEndedIterator<Item = &Packed> {
         let (one, many) = match self.0.view() {
             Kind::Small(packed) => (Some(packed), None),
-            Kind::Large(nodes) => (None, Some(nodes.header().nodes.iter().map(|node| &node.packed))),
+            Kind::Large(nodes) => (None, Some(nodes.header().nodes.iter().map(|node| &*node.packed))),
         };
         one.into_iter().chain(many.into_iter().flatten())
     }
@@ -144,29 +164,14 @@ impl List {
 
     /// `length` elements from `start` on, fewer when the list ends.
     pub fn range(&self, start: usize, length: usize) -> impl Iterator<Item = &[u8]> {
-        self.range_after(&mut None, start, length)
-    }
-
-    /// As [`Self::range`]. The search for `start` begins at `bookmark`, which must not lie after `start`, and
-    /// moves the bookmark to the node that it finds. So a walk in many steps passes each node once.
-    pub(crate) fn range_after<'l>(
-        &'l self,
-        bookmark: &mut Option<Bookmark>,
-        start: usize,
-        length: usize,
-    ) -> impl Iterator<Item = &'l [u8]> + use<'l> {
         let (first, place, rest) = match self.0.view() {
             Kind::Small(packed) => (Some(packed), start, None),
             Kind::Large(nodes) => {
                 let nodes = nodes.header();
-                let (node, place) = match *bookmark {
-                    _ if start >= nodes.length => (nodes.nodes.len(), 0),
-                    Some(from) => nodes.locate_after(from, start),
-                    None => nodes.locate(start),
-                };
-                *bookmark = Some(Bookmark { node, index: start - place });
+                let (node, place) =
+                    if start < nodes.length { nodes.locate(start) } else { (nodes.nodes.len(), 0) };
                 let after = (node + 1).min(nodes.nodes.len());
-                (nodes.nodes.get(node).map(|node| &node.packed), place, Some(nodes.nodes.range(after..)))
+                (nodes.nodes.get(node).map(|node| &*node.packed), place, Some(nodes.nodes.range(after..)))
             }
         };
         let first: Option<Items<'_>> = first.map(|run| run.items());
@@ -174,19 +179,50 @@ impl List {
         first.into_iter().flatten().skip(place).chain(rest).take(length)
     }
 
-    /// A list with the same elements, copied run by run.
+    /// A list with the same elements. It shares their memory with this one.
     pub(crate) fn copy(&self) -> Self {
-        let copy = |run: &Packed| Packed::new((), run.count() as u32, &[run.bytes()]);
-        Self(match self.0.view() {
-            Kind::Small(packed) => SmallOrLarge::small(copy(packed)),
+        self.copy_end(ListEnd::Left, self.len())
+    }
+
+    /// As [`Self::copy`], for the `count` elements at one end. The list must have them.
+    pub(crate) fn copy_end(&self, end: ListEnd, count: usize) -> Self {
+        let mut copy = Self(match self.0.view() {
+            Kind::Small(packed) => SmallOrLarge::small(copy_of(packed)),
             Kind::Large(large) => {
-                let Nodes { length, bytes, ref tail, .. } = *large.header();
-                let nodes = self.runs().map(|run| Node::of(copy(run))).collect();
-                SmallOrLarge::large(HeapBlock::new(
-                    Nodes { nodes, length, bytes, tail: tail.clone() },
-                    (),
-                    &[],
-                ))
+                let (all, mut part) = (&large.header().nodes, Nodes::default());
+                while part.length < count {
+                    let (taken, is_left) = (part.nodes.len(), end == ListEnd::Left);
+                    let node = all[if is_left { taken } else { all.len() - 1 - taken }].clone();
+                    part.length += node.count as usize;
+                    part.bytes += node.packed.len();
+                    part.nodes.insert(if is_left { taken } else { 0 }, node);
+                }
+                SmallOrLarge::large(HeapBlock::new(part, (), &[]))
+            }
+        });
+        copy.pop(if end == ListEnd::Left { ListEnd::Right } else { ListEnd::Left }, copy.len() - count);
+        copy
+    }
+
+    /// The numbers of the nodes. A node of a large list keeps its number while only pushes and pops change
+    /// the list.
+    pub(crate) fn node_numbers(&self) -> Range<i64> {
+        match self.0.view() {
+            Kind::Small(_) => 0..1,
+            Kind::Large(large) => {
+                let Nodes { first_number, nodes, .. } = large.header();
+                *first_number..first_number + nodes.len() as i64
+            }
+        }
+    }
+
+    /// The node with one of the [`Self::node_numbers`].
+    pub(crate) fn share_node(&self, number: i64) -> SharedNode {
+        SharedNode(match self.0.view() {
+            Kind::Small(packed) => Arc::new(copy_of(packed)),
+            Kind::Large(large) => {
+                let Nodes { first_number, nodes, .. } = large.header();
+                nodes[(number - first_number) as usize].packed.clone()
             }
         })
     }
@@ -196,8 +232,7 @@ impl List {
         if let Kind::Small(packed) = self.0.view_mut() {
             let packed = std::mem::replace(packed, Packed::empty());
             let (length, bytes) = (packed.count(), packed.len());
-            let nodes =
-                Nodes { nodes: [Node::of(packed)].into(), length, bytes, tail: TailOffsets::default() };
+            let nodes = Nodes { nodes: [Node::of(packed)].into(), length, bytes, ..Nodes::default() };
             self.0 = SmallOrLarge::large(HeapBlock::new(nodes, (), &[]));
         }
         match self.0.view_mut() {
@@ -212,7 +247,7 @@ impl List {
             && nodes.header().nodes.len() <= 1
         {
             let last = nodes.header_mut().nodes.pop_front();
-            self.0 = SmallOrLarge::small(last.map_or_else(Packed::empty, |node| node.packed));
+            self.0 = SmallOrLarge::small(last.map_or_else(Packed::empty, Node::into_packed));
         }
     }
 
@@ -273,12 +308,21 @@ impl List {
         }
     }
 
+    /// Removes up to `count` elements that equal `value`, those nearest to `end`. Returns their number.
+    pub(crate) fn remove_equal(&mut self, end: ListEnd, count: usize, value: &[u8]) -> usize {
+        let removed = self.make_large().remove_equal(end, count, value);
+        self.make_small_if_possible();
+        removed
+    }
+
     /// Memory of the list in bytes, without `Self`.
     pub fn memory_bytes(&self) -> usize {
         match self.0.view() {
             Kind::Small(packed) => packed.memory_bytes(),
             Kind::Large(nodes) => {
-                let each = size_of::<Node>() + Packed::empty().memory_bytes();
+                // An `Arc` has two counts.
+                let each =
+                    size_of::<Node>() + size_of::<(usize, usize, Packed)>() + Packed::empty().memory_bytes();
                 nodes.memory_bytes() + nodes.header().bytes + nodes.header().nodes.len() * each
             }
         }
@@ -300,7 +344,18 @@ fn remove_from(packed: &mut Packed, places: impl Iterator<Item = usize>) {
 
 impl Node {
     fn of(packed: Packed) -> Self {
-        Self { count: packed.count() as u32, packed }
+        Self { count: packed.count() as u32, packed: Arc::new(packed) }
+    }
+
+    fn packed_mut(&mut self) -> &mut Packed {
+        if Arc::strong_count(&self.packed) > 1 {
+            self.packed = Arc::new(copy_of(&self.packed));
+        }
+        Arc::get_mut(&mut self.packed).expect("only the node's list can share it again")
+    }
+
+    fn into_packed(self) -> Packed {
+        Arc::try_unwrap(self.packed).unwrap_or_else(|shared| copy_of(&shared))
     }
 }
 
@@ -314,7 +369,7 @@ impl Nodes {
     /// must be below the length.
     fn locate(&self, index: usize) -> (usize, usize) {
         if index <= self.length / 2 {
-            return self.locate_after(Bookmark::default(), index);
+            return self.locate_from_head(index);
         }
         let mut after = self.length;
         for (node, Node { count, .. }) in self.nodes.iter().enumerate().rev() {
@@ -328,15 +383,14 @@ impl Nodes {
         unreachable!("indexes are below the length")
     }
 
-    /// As [`Self::locate`], for an index that is not before `from`.
-    fn locate_after(&self, from: Bookmark, index: usize) -> (usize, usize) {
-        let mut left = index - from.index;
-        for (passed, Node { count, .. }) in self.nodes.range(from.node..).enumerate() {
+    fn locate_from_head(&self, index: usize) -> (usize, usize) {
+        let mut left = index;
+        for (passed, Node { count, .. }) in self.nodes.iter().enumerate() {
             #[cfg(test)]
             NODES_PASSED.set(NODES_PASSED.get() + 1);
             match left.checked_sub(*count as usize) {
                 Some(less) => left = less,
-                None => return (from.node + passed, left),
+                None => return (passed, left),
             }
         }
         unreachable!("indexes are below the length")
@@ -353,13 +407,13 @@ impl Nodes {
                 let before = node.packed.len();
                 match end {
                     ListEnd::Left => {
-                        node.packed.insert(0, item);
+                        node.packed_mut().insert(0, item);
                         if is_only {
                             self.tail.forget();
                         }
                     }
                     ListEnd::Right => {
-                        node.packed.push(item);
+                        node.packed_mut().push(item);
                         self.tail.push(before);
                     }
                 }
@@ -370,7 +424,10 @@ impl Nodes {
                 let node = Node::of(Packed::of([item]));
                 self.bytes += node.packed.len();
                 match end {
-                    ListEnd::Left => self.nodes.push_front(node),
+                    ListEnd::Left => {
+                        self.nodes.push_front(node);
+                        self.first_number -= 1;
+                    }
                     ListEnd::Right => {
                         self.nodes.push_back(node);
                         self.tail.forget();
@@ -386,7 +443,7 @@ impl Nodes {
     fn pop_last(&mut self) -> bool {
         let Some(node) = self.nodes.back_mut().filter(|node| node.count > 1) else { return false };
         let (before, start) = (node.packed.len(), self.tail.pop(&node.packed));
-        node.packed.remove_last_at(start);
+        node.packed_mut().remove_last_at(start);
         node.count -= 1;
         self.bytes -= before - start;
         self.length -= 1;
@@ -400,6 +457,7 @@ impl Nodes {
         let mut left = count.min(self.length);
         self.length -= left;
         self.tail.forget();
+        let (mut garbage, bytes_before) = (Vec::new(), self.bytes);
         while left > 0 {
             let node = match end {
                 ListEnd::Left => self.nodes.front_mut(),
@@ -410,16 +468,21 @@ impl Nodes {
             let here = left.min(there);
             left -= here;
             if here < there {
-                node.packed.remove(if end == ListEnd::Left { 0 } else { there - here }, here);
+                node.packed_mut().remove(if end == ListEnd::Left { 0 } else { there - here }, here);
                 node.count -= here as u32;
                 self.bytes -= before - node.packed.len();
             } else {
                 self.bytes -= before;
-                match end {
+                self.first_number += i64::from(end == ListEnd::Left);
+                let gone = match end {
                     ListEnd::Left => self.nodes.pop_front(),
                     ListEnd::Right => self.nodes.pop_back(),
                 };
+                garbage.extend(gone.filter(|_| count > FEW_ELEMENTS));
             }
+        }
+        if !garbage.is_empty() {
+            free_later(garbage, bytes_before - self.bytes);
         }
         self.shrink_node_queue();
     }
@@ -434,7 +497,7 @@ impl Nodes {
     fn set(&mut self, index: usize, item: &[u8]) {
         let (node, place) = self.locate(index);
         self.tail.forget();
-        let packed = &mut self.nodes[node].packed;
+        let packed = self.nodes[node].packed_mut();
         let before = packed.len();
         packed.set(place, item);
         self.bytes = self.bytes + packed.len() - before;
@@ -456,7 +519,7 @@ impl Nodes {
                 fit += 1;
             }
             let fit = fit.min(self.nodes[at].count as usize - 1);
-            let tail = Node::of(self.nodes[at].packed.split_off(fit));
+            let tail = Node::of(self.nodes[at].packed_mut().split_off(fit));
             self.nodes[at].count = fit as u32;
             at += 1;
             self.nodes.insert(at, tail);
@@ -474,7 +537,7 @@ impl Nodes {
         self.tail.forget();
         if is_full(&self.nodes[node].packed, item) {
             if place > 0 {
-                let tail = Node::of(self.nodes[node].packed.split_off(place));
+                let tail = Node::of(self.nodes[node].packed_mut().split_off(place));
                 self.nodes[node].count = place as u32;
                 self.nodes.insert(node + 1, tail);
             }
@@ -492,7 +555,7 @@ impl Nodes {
             }
         }
         let before = self.nodes[node].packed.len();
-        self.nodes[node].packed.insert(place, item);
+        self.nodes[node].packed_mut().insert(place, item);
         self.nodes[node].count += 1;
         self.bytes += self.nodes[node].packed.len() - before;
         self.length += 1;
@@ -515,7 +578,7 @@ impl Nodes {
             if here > 0 {
                 let before = node.packed.len();
                 let (gone, more) = rest.split_at(here);
-                remove_from(&mut node.packed, gone.iter().map(|&index| index as usize - first));
+                remove_from(node.packed_mut(), gone.iter().map(|&index| index as usize - first));
                 node.count = node.packed.count() as u32;
                 self.bytes -= before - node.packed.len();
                 rest = more;
@@ -526,6 +589,36 @@ impl Nodes {
             }
         }
         self.length -= indexes.len() - rest.len();
+        self.drop_empty(start..end);
+    }
+
+    fn remove_equal(&mut self, end: ListEnd, count: usize, value: &[u8]) -> usize {
+        let (mut left, mut unseen, mut places) = (count, 0..self.nodes.len(), Vec::new());
+        let is_left = end == ListEnd::Left;
+        self.tail.forget();
+        while left > 0
+            && let Some(index) = if is_left { unseen.next() } else { unseen.next_back() }
+        {
+            let node = &mut self.nodes[index];
+            places.clear();
+            places
+                .extend(node.packed.items().enumerate().filter(|(_, item)| *item == value).map(|(at, _)| at));
+            let (here, before) = (places.len().min(left), node.packed.len());
+            if here > 0 {
+                let gone = if is_left { &places[..here] } else { &places[places.len() - here..] };
+                remove_from(node.packed_mut(), gone.iter().copied());
+                node.count -= here as u32;
+                self.bytes -= before - node.packed.len();
+                left -= here;
+            }
+        }
+        self.length -= count - left;
+        self.drop_empty(if is_left { 0..unseen.start } else { unseen.end..self.nodes.len() });
+        count - left
+    }
+
+    /// Removes those of these nodes that have no element.
+    fn drop_empty(&mut self, Range { start, end }: Range<usize>) {
         let mut kept = start;
         for index in start..end {
             if self.nodes[index].count > 0 {
@@ -539,126 +632,4 @@ impl Nodes {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Checks the invariants of the nodes.
-    fn check(list: &List) {
-        if let Kind::Large(nodes) = list.0.view() {
-            let nodes = nodes.header();
-            assert!(nodes.nodes.len() > 1, "a single node is a small list");
-            nodes.tail.check(&nodes.nodes.back().unwrap().packed);
-            assert_eq!(nodes.length, nodes.nodes.iter().map(|node| node.count as usize).sum::<usize>());
-            assert_eq!(nodes.bytes, nodes.nodes.iter().map(|node| node.packed.len()).sum::<usize>());
-            assert!(
-                nodes.nodes.iter().all(|node| node.count as usize == node.packed.count() && node.count > 0)
-            );
-            assert!(
-                nodes.nodes.iter().all(|node| node.count == 1 || node.packed.len() <= NODE_BYTES_MAX + 8)
-            );
-        }
-    }
-
-    #[test]
-    fn a_list_behaves_like_a_deque() {
-        for (seed, longest) in [(4, 300), (5, 12), (6, 6_000)] {
-            let (mut list, mut model) = (List::default(), VecDeque::<Vec<u8>>::new());
-            let mut rng = fastrand::Rng::with_seed(seed);
-            let mut most_nodes = 0;
-            for step in 0..if cfg!(miri) { 200 } else { 12_000u32 } {
-                // Grows, then shrinks, then grows.
-                let growing = step / 4_000 % 2 == 0;
-                let length = if rng.u8(..40) == 0 { rng.usize(..longest * 3) } else { rng.usize(..longest) };
-                let item = vec![b'a' + (step % 26) as u8; length];
-                let index = rng.usize(..=model.len());
-                match rng.u8(..12) {
-                    0 | 1 if growing => {
-                        list.push(ListEnd::Left, &item);
-                        model.push_front(item);
-                    }
-                    2 | 3 if growing => {
-                        list.push(ListEnd::Right, &item);
-                        model.push_back(item);
-                    }
-                    4 | 5 if growing => {
-                        list.insert(index, &item);
-                        model.insert(index, item);
-                    }
-                    6 | 7 if index < model.len() => {
-                        list.set(index, &item);
-                        model[index] = item;
-                    }
-                    8 if index + 3 < model.len() && (!growing || step % 4 == 0) => {
-                        list.remove(&[index as u64, index as u64 + 1, index as u64 + 3]);
-                        model.remove(index + 3);
-                        model.drain(index..index + 2);
-                    }
-                    9 => {
-                        let count = rng.usize(..if growing { 2 } else { 8 });
-                        list.pop(ListEnd::Right, count);
-                        model.truncate(model.len().saturating_sub(count));
-                    }
-                    10 if index < model.len() => {
-                        list.remove(&[index as u64]);
-                        model.remove(index);
-                    }
-                    _ => {
-                        let count = rng.usize(..if growing { 2 } else { 8 }).min(model.len());
-                        list.pop(ListEnd::Left, count);
-                        model.drain(..count);
-                    }
-                }
-                check(&list);
-                most_nodes = most_nodes.max(list.runs().count());
-                assert_eq!(list.len(), model.len());
-                assert_eq!(list.get(index), model.get(index).map(Vec::as_slice));
-                if step % 100 == 0 {
-                    list = list.copy();
-                    check(&list);
-                    assert!(list.iter().eq(model.iter().map(Vec::as_slice)));
-                    assert!(list.iter_rev().eq(model.iter().rev().map(Vec::as_slice)));
-                    let expected = model.iter().skip(index).take(400).map(Vec::as_slice);
-                    assert!(list.range(index, 400).eq(expected));
-                }
-            }
-            assert!(cfg!(miri) || most_nodes > 2, "{most_nodes} nodes with items up to {longest}");
-        }
-    }
-
-    #[test]
-    fn elements_at_many_indexes_are_removed_at_once() {
-        let mut list = List::default();
-        (0..5_000u32).for_each(|number| list.push(ListEnd::Right, &number.to_le_bytes()));
-        let gone: Vec<u64> = (0..5_000).filter(|index| index % 3 != 0).collect();
-        list.remove(&gone);
-        check(&list);
-        assert!(list.iter().eq(
-            (0..5_000u32).step_by(3).map(u32::to_le_bytes).collect::<Vec<_>>().iter().map(|item| &item[..])
-        ));
-        list.remove(&(0..list.len() as u64).collect::<Vec<_>>());
-        assert!(list.is_empty() && matches!(list.0.view(), Kind::Small(_)));
-    }
-
-    #[test]
-    fn a_removal_near_an_end_passes_only_the_nodes_at_that_end() {
-        let mut list = List::default();
-        (0..20_000u32).for_each(|number| list.push(ListEnd::Right, &number.to_le_bytes()));
-        NODES_PASSED.set(0);
-        for indexes in [&[19_999][..], &[19_990, 19_998], &[3]] {
-            list.remove(indexes);
-        }
-        assert!(NODES_PASSED.get() <= 4, "{} nodes", NODES_PASSED.get());
-        check(&list);
-    }
-
-    #[test]
-    fn the_encoding_follows_the_bytes() {
-        let mut list = List::default();
-        (0..70).for_each(|_| list.push(ListEnd::Right, &[b'x'; 100]));
-        assert_eq!(list.encoding(), "listpack");
-        (0..20).for_each(|_| list.push(ListEnd::Left, &[b'x'; 100]));
-        assert_eq!(list.encoding(), "quicklist");
-        list.pop(ListEnd::Right, 60);
-        assert_eq!(list.encoding(), "listpack");
-    }
-}
+mod tests;

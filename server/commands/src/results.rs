@@ -1,0 +1,234 @@
+//! Large results within the memory margin. A command that stores its result first gathers it in a compact
+//! form, because it reads its sources meanwhile, and may still be refused. Each piece is freed as it is
+//! stored.
+
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
+use holdfast_storage::mutation::{Bin, DeleteReason, ListEnd, Mutation};
+use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::types::key_hash::hash_of;
+
+/// The bytes of a result that one mutation carries.
+pub const PIECE_BYTES: usize = 256 << 10;
+
+/// Checks that the command may allocate this many bytes.
+///
+/// # Errors
+/// OOM when they would take the node above its margin.
+pub fn check_memory(data: &LockedSlots<'_>, bytes: usize) -> CommandResult {
+    if data.has_memory_for(bytes) { Ok(()) } else { Err(CommandError::Oom) }
+}
+
+/// Checks that a string of `length` bytes may grow to `end`.
+///
+/// # Errors
+/// As [`check_memory`].
+pub fn check_growth(data: &LockedSlots<'_>, length: usize, end: u64) -> CommandResult {
+    check_memory(data, (end as usize).saturating_sub(length))
+}
+
+/// The members with certain hashes. Tables of all members can take more memory than their sets, so sets are
+/// combined share by share when memory is short.
+#[derive(Clone, Copy)]
+pub struct Share {
+    number: u64,
+    /// A power of two.
+    count: u64,
+}
+
+impl Share {
+    /// The shares in which this many members are combined.
+    pub fn all(data: &LockedSlots<'_>, members: usize) -> impl Iterator<Item = Self> + use<> {
+        /// A member takes up to 128 bytes in a table that grows. The result needs most of the free memory.
+        const MEMBER_BYTES: usize = 4 * 128;
+        let fits = |count: &u64| data.has_memory_for(members / *count as usize * MEMBER_BYTES);
+        Self::each_of([1, 2, 4, 8, 16].into_iter().find(fits).unwrap_or(32))
+    }
+
+    /// Each of `count` shares.
+    pub fn each_of(count: u64) -> impl Iterator<Item = Self> {
+        (0..count).map(move |number| Self { number, count })
+    }
+
+    /// Whether the member belongs to this share.
+    pub fn has(self, member: &[u8]) -> bool {
+        // The tables of sets hardly use these bits, so the members of a share spread over them.
+        self.count == 1 || hash_of(member) >> 48 & (self.count - 1) == self.number
+    }
+}
+
+/// The type of a result.
+#[derive(Clone, Copy)]
+pub enum Collection {
+    List,
+    Set,
+    SortedSet,
+}
+
+/// The elements of a result, in order.
+pub struct Gathered {
+    collection: Collection,
+    /// For each element a length as u32, and that many bytes. Those of a sorted set begin with the score.
+    pieces: Vec<Vec<u8>>,
+    count: usize,
+    bytes: usize,
+}
+
+fn elements_of(mut piece: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let (length, rest) = piece.split_first_chunk()?;
+        let element;
+        (element, piece) = rest.split_at(u32::from_le_bytes(*length) as usize);
+        Some(element)
+    })
+}
+
+impl Gathered {
+    /// An empty result.
+    pub fn new(collection: Collection) -> Self {
+        Self { collection, pieces: Vec::new(), count: 0, bytes: 0 }
+    }
+
+    /// Gathers a list or a set.
+    ///
+    /// # Errors
+    /// As [`check_memory`]; so do the other methods.
+    pub fn of(
+        data: &LockedSlots<'_>,
+        collection: Collection,
+        mut elements: impl Iterator<Item = impl AsRef<[u8]>>,
+    ) -> CommandResult<Self> {
+        let mut all = Self::new(collection);
+        elements.try_for_each(|element| all.push(data, &[element.as_ref()]))?;
+        Ok(all)
+    }
+
+    /// Adds the element that consists of these parts.
+    pub fn push(&mut self, data: &LockedSlots<'_>, parts: &[&[u8]]) -> CommandResult {
+        let length: usize = parts.iter().map(|part| part.len()).sum();
+        let bytes = size_of::<u32>() + length;
+        (self.count, self.bytes) = (self.count + 1, self.bytes + bytes);
+        if self.pieces.last().is_none_or(|last| last.len() + bytes > PIECE_BYTES) {
+            check_memory(data, self.stored_bytes())?;
+            // Most results are small, and long elements would leave much of a piece empty.
+            let is_filled = !self.pieces.is_empty() && bytes < PIECE_BYTES / 16;
+            self.pieces.push(Vec::with_capacity(if is_filled { PIECE_BYTES } else { bytes }));
+        }
+        let piece = self.pieces.last_mut().expect("there is one now");
+        piece.extend_from_slice(&(length as u32).to_le_bytes());
+        parts.iter().for_each(|part| piece.extend_from_slice(part));
+        Ok(())
+    }
+
+    /// About how much memory the result takes, now or as a collection.
+    fn stored_bytes(&self) -> usize {
+        let overhead = match self.collection {
+            Collection::List => 0,
+            Collection::Set => 16,
+            Collection::SortedSet => 28,
+        };
+        self.bytes + self.count * overhead
+    }
+
+    /// Number of elements.
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
+    /// The elements of a list or a set.
+    pub fn elements(&self) -> impl Iterator<Item = &[u8]> {
+        self.pieces.iter().flat_map(|piece| elements_of(piece))
+    }
+
+    /// Calls `each` with the elements, and frees them meanwhile.
+    pub fn consume(self, mut each: impl FnMut(&[u8]) -> CommandResult) -> CommandResult {
+        self.pieces.into_iter().try_for_each(|piece| elements_of(&piece).try_for_each(&mut each))
+    }
+
+    /// Replaces whatever `key` holds by the result, and returns its number of elements. An empty result
+    /// deletes the key.
+    pub fn store(self, data: &mut LockedSlots<'_>, key: &[u8]) -> usize {
+        if !data.has_room_for(self.bytes + 2 * self.count + (self.pieces.len() + 1) * (key.len() + 16)) {
+            return 0;
+        }
+        if data.get(key).is_some() {
+            data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
+        }
+        for piece in self.pieces {
+            let (key, elements) = (key.into(), elements_of(&piece));
+            data.mutate(&match self.collection {
+                Collection::List => {
+                    Mutation::ListPush { key, end: ListEnd::Right, values: elements.map(Bin::from).collect() }
+                }
+                Collection::Set => Mutation::SetAdd { key, members: elements.map(Bin::from).collect() },
+                Collection::SortedSet => {
+                    let entries = elements.filter_map(<[u8]>::split_first_chunk);
+                    let entries = entries.map(|(score, member)| (f64::from_le_bytes(*score), member.into()));
+                    Mutation::SortedSetAdd { key, entries: entries.collect() }
+                }
+            });
+        }
+        data.make_pops_final(key);
+        self.count
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_protocol::resp::Protocol;
+
+    use crate::testing::CommandTester;
+
+    /// The sorted set `z`, the set `s` and the list `l` take several pieces each.
+    fn filled() -> CommandTester {
+        let mut tester = CommandTester::new(Protocol::Resp2);
+        let all = |each: fn(u32) -> String| (0..3000).map(each).collect::<Vec<_>>().join(" ");
+        tester.run(&format!("ZADD z {}", all(|number| format!("{number} {number:0200}"))));
+        tester.run(&format!("SADD s {}", all(|number| format!("{number:0200}"))));
+        tester.run(&format!("RPUSH l {}", all(|number| format!("x {number:0200}"))));
+        tester
+    }
+
+    fn assert_count(tester: &mut CommandTester, command: &str, count: usize) {
+        let words: Vec<_> = command.split(' ').map(Vec::from).collect();
+        assert_eq!(String::from_utf8(tester.encoded(&words)).unwrap(), format!(":{count}\r\n"), "{command}");
+    }
+
+    #[test]
+    fn a_result_of_several_pieces_may_replace_its_source() {
+        let mut tester = filled();
+        for command in
+            ["ZUNIONSTORE z 2 z s", "ZRANGESTORE z z 0 -1", "SDIFFSTORE s s none", "SORT s STORE l"]
+        {
+            assert_count(&mut tester, command, 3000);
+        }
+        tester.run("SPOP s 2900");
+        let mut tester = tester.restarted();
+        assert_eq!(tester.run("LRANGE l 0 -1"), tester.run("ZRANGE z 0 -1"));
+        assert_count(&mut tester, "ZINTERCARD 2 z s", 100);
+    }
+
+    #[test]
+    fn a_removal_is_logged_as_its_range() {
+        let mut tester = filled();
+        (1..=500).for_each(|number| drop(tester.run(&format!("XADD x {number} f v"))));
+        tester.run("XGROUP CREATE x g 0");
+        tester.run("XREADGROUP GROUP g c STREAMS x >");
+        let (start, kept) = (tester.log_end(), tester.run("ZRANGE z 2500 2599"));
+        for command in [
+            "ZREMRANGEBYSCORE z 500 2499",
+            "ZPOPMIN z 500",
+            "ZMPOP 1 z MAX COUNT 400",
+            "LREM l 1000 x",
+            "LREM l -1999 x",
+            "XTRIM x MAXLEN 7 DELREF",
+        ] {
+            tester.run(command);
+        }
+        assert!(tester.log_end().since(start) < 1000);
+        let mut tester = tester.restarted();
+        assert_eq!(tester.run("ZRANGE z 0 -1"), kept);
+        assert_count(&mut tester, "LPOS l x", 1000);
+        assert_count(&mut tester, "LLEN l", 3001);
+        assert_count(&mut tester, "XGROUP DELCONSUMER x g c", 7);
+    }
+}

@@ -1,0 +1,34 @@
+//! Counts the old data that copies keep in memory.
+
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
+
+static TOTAL: AtomicUsize = AtomicUsize::new(0);
+
+/// About how many bytes all copies of this process keep.
+pub(crate) fn kept_bytes() -> usize {
+    TOTAL.load(Relaxed)
+}
+
+/// One copy's share of [`kept_bytes`].
+#[derive(Default)]
+pub(super) struct Kept(usize);
+
+impl Kept {
+    pub(super) fn bytes(&self) -> usize {
+        self.0
+    }
+
+    pub(super) fn set(&mut self, bytes: usize) {
+        if bytes != self.0 {
+            TOTAL.fetch_add(bytes.wrapping_sub(self.0), Relaxed);
+            self.0 = bytes;
+        }
+    }
+}
+
+impl Drop for Kept {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}

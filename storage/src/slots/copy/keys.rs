@@ -1,0 +1,165 @@
+//! Copies the keys of one database, in the order of scans.
+
+use super::kept::Kept;
+use super::large_value::{Emit, LargeValueCopy};
+use super::members::scan_count;
+use crate::keyspace::Keyspace;
+use crate::types::deferred_free::free_later;
+use crate::types::entry::Entry;
+use crate::types::key_hash::{hash_of, scan_position_of_key};
+use crate::types::table::{KeyInElement, Keyed, Table};
+use crate::types::{Set, value_format};
+
+/// Values that take more bytes of memory than this are copied in parts.
+pub(super) const LARGE_BYTES: usize = 64 << 10;
+
+/// The progress of a copy in one database.
+pub(super) struct KeysCopy {
+    /// Keys before this scan position have been copied; `None` when all have.
+    next: Option<u64>,
+    /// Small keys as they were before a mutation changed them. The scan skips them. They have the same form
+    /// as in the keyspace, so each takes as much memory as its deletion frees.
+    saved: Table<Entry>,
+    /// Other keys that the scan must skip, because they are new or were copied out of turn.
+    to_skip: Set,
+    /// The key of the last mutation.
+    last_changed: Vec<u8>,
+    /// Large values that are being copied.
+    large: Vec<LargeValueCopy>,
+    /// Memory of the entries in `saved`, and what `large` keeps, bytes.
+    values_bytes: usize,
+    kept: Kept,
+}
+
+impl KeysCopy {
+    /// A copy that begins now.
+    pub(super) fn new() -> Self {
+        let (saved, last_changed, large, values_bytes, kept) = Default::default();
+        Self { next: Some(0), saved, to_skip: Set::table(), last_changed, large, values_bytes, kept }
+    }
+
+    /// Copies about `budget` further bytes; `true` when the copy is complete. A part of a large value is the
+    /// last thing that a step emits.
+    pub(super) fn step(&mut self, keys: &Keyspace, budget: usize, emit: Emit<'_>) -> bool {
+        let mut value = Vec::new();
+        let mut emit_small = |entry: &Entry| {
+            value.clear();
+            value_format::encode(entry.value(), &mut value);
+            emit(entry.key(), entry.expires_at_ms(), &value, false);
+        };
+        self.emit_saved(keys, budget, &mut emit_small);
+        if let Some(mut large) = self.large.pop() {
+            self.values_bytes -= large.kept_bytes();
+            let is_through = large.step(keys, budget);
+            large.emit_part(emit);
+            let bytes = large.kept_bytes();
+            if is_through {
+                free_later(large, bytes);
+            } else {
+                self.push_large(large);
+            }
+        } else if let Some(next) = self.next {
+            let after =
+                keys.scan_entries(next, scan_count(budget, keys.memory_bytes(), keys.len()), |entry| {
+                    match entry.memory_bytes() {
+                        _ if self.is_skipped(entry.key()) => {}
+                        ..=LARGE_BYTES => emit_small(entry),
+                        _ => self.push_large(LargeValueCopy::of(entry)),
+                    }
+                });
+            self.next = (after != 0).then_some(after);
+        }
+        self.count_kept();
+        self.next.is_none() && self.large.is_empty() && self.saved.is_empty()
+    }
+
+    fn emit_saved(&mut self, keys: &Keyspace, budget: usize, emit: &mut impl FnMut(&Entry)) {
+        let (mut names, mut bytes) = (Vec::new(), 0);
+        self.saved.scan(&KeyInElement, 0, scan_count(budget, 0, 0), |entry| {
+            if bytes < budget {
+                bytes += entry.memory_bytes();
+                names.push(entry.key().to_vec());
+                emit(entry);
+            }
+        });
+        self.values_bytes -= bytes;
+        for key in names {
+            self.saved.remove(&KeyInElement, hash_of(&key), |entry| entry.key() == key);
+            if self.is_ahead(&key) && keys.entry_and_size(&key).is_some() {
+                self.to_skip.add(&key);
+            }
+        }
+    }
+
+    fn push_large(&mut self, large: LargeValueCopy) {
+        self.values_bytes += large.kept_bytes();
+        self.large.push(large);
+    }
+
+    fn is_ahead(&self, key: &[u8]) -> bool {
+        self.next.is_some_and(|next| scan_position_of_key(key) >= next)
+    }
+
+    fn is_skipped(&self, key: &[u8]) -> bool {
+        self.to_skip.contains(key) || self.saved.get(&KeyInElement, key).is_some()
+    }
+
+    /// Whether further parts of a value may follow.
+    pub(super) fn has_open_values(&self) -> bool {
+        !self.large.is_empty()
+    }
+
+    /// A mutation of `key` begins. The key of the one before needs no skipping if it is gone, so short-lived
+    /// keys leave nothing behind.
+    pub(super) fn begin_mutation(&mut self, keys: &Keyspace, key: &[u8]) {
+        if keys.entry_and_size(&self.last_changed).is_none() {
+            self.to_skip.remove(&self.last_changed);
+        }
+        key.clone_into(&mut self.last_changed);
+    }
+
+    /// A mutation is about to change the key. A small value that was not copied yet is saved now. Returns
+    /// whether the key has a large one that is still being copied.
+    pub(super) fn save(&mut self, keys: &Keyspace, key: &[u8]) -> bool {
+        if self.is_ahead(key) && !self.is_skipped(key) {
+            match keys.entry_and_size(key) {
+                Some((entry, ..=LARGE_BYTES)) => {
+                    let old =
+                        Entry::with_value(key, value_format::copy(entry.value()), entry.expires_at_ms(), 0);
+                    self.values_bytes += old.memory_bytes();
+                    self.saved.insert(&KeyInElement, hash_of(key), old);
+                }
+                found => {
+                    self.to_skip.add(key);
+                    found.inspect(|(entry, _)| self.push_large(LargeValueCopy::of(entry)));
+                }
+            }
+            self.count_kept();
+        }
+        self.large.iter().rev().any(|large| large.is_at(key))
+    }
+
+    /// Calls `change` with the progress of the large value at this key, if it is being copied.
+    pub(super) fn change_large(&mut self, key: &[u8], change: impl FnOnce(&mut LargeValueCopy)) {
+        let Some(large) = self.large.iter_mut().rfind(|large| large.is_at(key)) else { return };
+        self.values_bytes -= large.kept_bytes();
+        change(large);
+        self.values_bytes += large.kept_bytes();
+        self.count_kept();
+    }
+
+    fn count_kept(&mut self) {
+        self.kept.set(self.values_bytes + self.saved.memory_bytes() + self.to_skip.memory_bytes());
+    }
+
+    /// About how many bytes of memory only this copy needs.
+    pub(super) fn kept_bytes(&self) -> usize {
+        self.kept.bytes()
+    }
+
+    /// Ends the copy. Its memory is freed on another thread, because the slot is locked.
+    pub(super) fn discard(mut self) {
+        let bytes = std::mem::take(&mut self.kept).bytes();
+        free_later(self, bytes);
+    }
+}
