@@ -105,6 +105,8 @@ mod tests {
         // The master's bytes below 500 may be of any epoch. The replica's are of epoch zero.
         let master = span(&[(7, 500), (8, 600)], 300, 900);
         assert_eq!(rejoin(&master, &span(&[], 0, 400)), Rejoin::FullCopy);
+        // This replica was away for more failovers than the master remembers.
+        assert_eq!(rejoin(&master, &span(&[(1, 0), (2, 100)], 0, 400)), Rejoin::FullCopy);
         assert_eq!(rejoin(&master, &span(&[(7, 500)], 300, 550)), Rejoin::Continue(Lsn(550)));
     }
 

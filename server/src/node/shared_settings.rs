@@ -38,8 +38,9 @@ const OF_APPLICATIONS: [&str; 19] = [
 ];
 /// The longest value that is stored, bytes. Every change of the registry carries the settings.
 pub const VALUE_BYTES_MAX: usize = 4096;
-/// How many earlier values of a setting are remembered, as hashes.
-const EARLIER_MAX: usize = 16;
+/// How many earlier values of a setting are remembered, as hashes. Half of them are its first values, which
+/// the nodes' files may have for years. A node whose file has a forgotten value stores it again at its start.
+const EARLIER_MAX: usize = 64;
 /// Pause after a proposal that has failed, ms.
 const PROPOSE_AGAIN_MS: u64 = 1000;
 
@@ -55,8 +56,10 @@ pub fn change<'v>(registry: &Registry, values: impl IntoIterator<Item = (&'v str
     for (name, value) in values {
         if OF_CLUSTER.contains(&name) && !was_stored(registry, name, &value) {
             let own = mark_of(&value);
-            let all: Vec<&str> =
-                [&*own].into_iter().chain(earlier(registry, name)).take(EARLIER_MAX).collect();
+            let mut all: Vec<&str> = [&*own].into_iter().chain(earlier(registry, name)).collect();
+            if all.len() > EARLIER_MAX {
+                all.remove(EARLIER_MAX / 2);
+            }
             settings.insert(earlier_key(name), all.join(" "));
         }
         settings.insert(name.to_owned(), value);
@@ -152,5 +155,18 @@ mod tests {
         }
         assert_eq!(stored_name(b"lua-time-limit", true), Some("busy-reply-threshold"));
         assert_eq!([stored_name(b"timeout", false), stored_name(b"maxmemory", true)], [None; 2]);
+    }
+
+    #[test]
+    fn the_first_value_of_a_setting_is_known_after_any_number_of_changes() {
+        let (mut registry, name) = (Registry::default(), OF_CLUSTER[0]);
+        for value in 0..=200 {
+            let Change::SetSettings { settings } = change(&registry, [(name, value.to_string())]) else {
+                panic!()
+            };
+            registry.settings = settings.into();
+        }
+        assert!(was_stored(&registry, name, "0") && was_stored(&registry, name, "190"));
+        assert_eq!(earlier(&registry, name).count(), EARLIER_MAX);
     }
 }

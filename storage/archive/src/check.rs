@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use holdfast_ids::Lsn;
-use holdfast_storage::log::EpochHistory;
+use holdfast_storage::log::{EpochHistory, is_forgotten};
 
 use crate::branches::heads;
 use crate::contents::{Complete, ImageObject, Tip, epoch_before};
@@ -151,7 +151,9 @@ impl Check {
         };
         let later: Vec<Object> = timeline.objects().filter(is_later).collect();
         timeline.forget(later);
-        has_newer || timeline.chunks.iter().any(|chunk| chunk.name.epoch > own_epoch(Lsn(chunk.first.0 + 1)))
+        let mut firsts = timeline.chunks.iter().map(|chunk| (chunk.name.epoch, chunk.first.next()));
+        has_newer
+            || firsts.any(|(epoch, lsn)| epoch > own_epoch(lsn) && !is_forgotten(&self.history, epoch, lsn))
     }
 
     /// Takes the garbled objects out of the timelines, and returns their names.

@@ -176,4 +176,14 @@ mod tests {
         assert_eq!(Lsn(5).since(Lsn(9)), 0);
         assert_eq!(Lsn(9).since(Lsn(5)), 4);
     }
+
+    #[test]
+    fn epochs_grow_when_the_starts_of_a_lone_node_use_up_the_identities() {
+        let first = Epoch::ZERO.begin(1, u32::MAX).detached();
+        let last = (0..100_000).fold(first, |epoch, _| {
+            assert!(epoch.branch(u32::MAX) > epoch);
+            epoch.branch(u32::MAX)
+        });
+        assert!(last.is_detached() && last.number() == Epoch(99));
+    }
 }

@@ -84,8 +84,8 @@ pub use cursor::{Cursor, Records};
 pub use error::{AppendError, LogHealth, OpenError, ReadError, VisitError};
 pub use format::{
     ELEMENT_BYTES_MAX, EpochHistory, KEY_BYTES_MAX, MORE_FOLLOWS, RECORD_HEADER_SIZE, RecordHeader,
-    RecordKind, RecordView, SEGMENT_HEADER_SIZE, encode_record, finish_record, group_length, record_length,
-    view_checked_record, whole_records,
+    RecordKind, RecordView, SEGMENT_HEADER_SIZE, encode_record, finish_record, group_length, is_forgotten,
+    record_length, view_checked_record, whole_records,
 };
 pub use open::Recovery;
 pub use positions::{AckLevel, Positions, ReplyPoint, Waiter};

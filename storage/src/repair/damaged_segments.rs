@@ -9,7 +9,9 @@ use holdfast_ids::{BootId, Lsn, ShardId};
 use super::sources::RepairError;
 use super::start_over::was_started_over;
 use crate::log::OpenError;
-use crate::log::format::{EpochHistory, HeaderFault, SEGMENT_HEADER_SIZE, SegmentHeader, Watermark};
+use crate::log::format::{
+    EpochHistory, HISTORY_MAX, HeaderFault, SEGMENT_HEADER_SIZE, SegmentHeader, Watermark,
+};
 use crate::log::recovery::{is_half_made, note_epoch};
 use crate::log::segment::{lsn_of_name, offset_of};
 use crate::log::segment_scan::{FoundSegment, SegmentScan, end_of_valid_records, read_seal};
@@ -97,14 +99,19 @@ pub(super) fn written_end(directory: &Path, segments: &[SegmentFile]) -> Result<
     end_of_valid_records(last, from).map_err(|error| scan_error(&last.path, error))
 }
 
-/// The newest header that can be read contains the epochs that began before its segment. Later epochs are
-/// found in the records.
+/// A header that can be read contains the epochs that began before its segment, unless they are too many.
+/// The other epochs are found in the records.
 pub(super) fn known_history(segments: &[SegmentFile]) -> Result<EpochHistory, RepairError> {
-    let newest = segments.iter().rposition(|segment| segment.header_fault.is_none());
-    let mut history = newest
-        .and_then(|at| segments.get(at))
-        .map_or_else(Vec::new, |segment| segment.found.header.history.clone());
-    for segment in &segments[newest.unwrap_or(0)..] {
+    let has_all = |segment: &SegmentFile| {
+        segment.header_fault.is_none() && segment.found.header.history.len() < HISTORY_MAX
+    };
+    let mut history = EpochHistory::new();
+    for segment in &segments[segments.iter().rposition(has_all).unwrap_or(0)..] {
+        if let (None, before @ [(oldest, _), ..]) = (&segment.header_fault, &segment.found.header.history[..])
+        {
+            history.retain(|(epoch, _)| epoch < oldest);
+            history.extend_from_slice(before);
+        }
         let mut scan = SegmentScan::new(&segment.found);
         while let Ok(record) = scan.next().map_err(|error| scan_error(&segment.found.path, error))? {
             note_epoch(&mut history, &record);

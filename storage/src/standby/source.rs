@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 
-use holdfast_ids::{BootId, DatabaseId, Lsn, SlotId};
+use holdfast_ids::{BootId, DatabaseId, Epoch, Lsn, SlotId};
 
 use super::format::{Chunk, NO_SLOT, Position, push_item};
 use crate::log::format::{SegmentHeader, Watermark};
 use crate::log::segment::{file_name, offset_of};
 use crate::log::truncate::unused_directory;
-use crate::log::{Cursor, EpochHistory, Log, ReadError, RecordKind, RecordView};
+use crate::log::{Cursor, EpochHistory, Log, ReadError, RecordKind, RecordView, is_forgotten};
 use crate::migration::missed::write_keys;
 use crate::mutation::Mutation;
 use crate::platform::files;
@@ -34,13 +34,15 @@ pub fn position_at(history: &EpochHistory, lsn: Lsn) -> Position {
     Position { lsn: lsn.0, epoch: before.map_or(0, |(epoch, _)| epoch.0) }
 }
 
-/// Whether the log, or its part that was released, has exactly the records before this position. `false` also
-/// if that is no longer known.
+/// Whether the log, or its part that was released, has exactly the records before this position. A position
+/// that is older than all remembered epochs is believed.
 pub fn is_in_history(log: &Log, position: Position) -> bool {
-    let lsn = Lsn(position.lsn);
-    // Epoch 0 has no identity. But a salvage, which forgets all epochs, makes the log begin far beyond.
-    let is_salvaged = position.epoch == 0 && lsn > Lsn::ZERO && first_lsn_after(lsn) <= log.first_lsn();
-    lsn <= log.end().lsn && position_at(&log.epoch_history(), lsn) == position && !is_salvaged
+    let (lsn, history) = (Lsn(position.lsn), log.epoch_history());
+    // A salvage forgets all epochs, but it makes the log begin far beyond. It lies before the first epoch.
+    let known_from = history.first().map_or(log.first_lsn(), |(_, start)| start.next().min(log.first_lsn()));
+    let is_salvaged = lsn > Lsn::ZERO && first_lsn_after(lsn) <= known_from;
+    let fits = position_at(&history, lsn) == position || is_forgotten(&history, Epoch(position.epoch), lsn);
+    lsn <= log.end().lsn && fits && !is_salvaged
 }
 
 /// How far a log with this history and this end is known to have the same records as all of these positions.
@@ -203,9 +205,21 @@ impl Changed {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_ids::Epoch;
-
     use super::*;
+    use crate::log::tests::{OWNER, open};
+
+    #[test]
+    fn a_position_stays_in_the_history_after_any_number_of_failovers_and_bytes_but_not_after_a_salvage() {
+        let has = |epochs: u64, base: u64, epoch, lsn| {
+            let directory = tempfile::tempdir().unwrap();
+            let history = (1..=epochs).map(|number| (Epoch(number), Lsn(base + 100 * number))).collect();
+            open(directory.path()).unwrap().0.reset(OWNER, Lsn(5 << 40), history).unwrap();
+            is_in_history(&open(directory.path()).unwrap().0, Position { lsn, epoch })
+        };
+        assert!(has(400, 0, 3, 350) && has(400, 0, 399, 39_950) && has(5, 0, 0, 50));
+        assert!(!has(400, 0, 3, 39_950) && !has(400, 0, 399, 350) && !has(5, 1000, 3, 350));
+        assert!(!has(400, 1 << 40, 3, 350) && !has(5, 1 << 40, 0, 50));
+    }
 
     #[test]
     fn a_position_of_an_unknown_epoch_has_nothing_in_common_with_the_log() {

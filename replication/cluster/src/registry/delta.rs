@@ -299,4 +299,28 @@ mod tests {
         history.follow(&Arc::new(other.clone()));
         assert_eq!(history.since(second.version).apply_to(&second), Some(other));
     }
+
+    #[test]
+    fn a_node_that_has_missed_more_changes_than_are_remembered_gets_the_whole_registry() {
+        let (first, mut history) = (cluster(1, 1), RegistryHistory::default());
+        let mut registry = first.clone();
+        history.follow(&Arc::new(first.clone()));
+        // This also goes beyond the bound of the forgotten nodes.
+        for number in (10..200).cycle().take(STEPS_MAX) {
+            let add = Change::AddNode {
+                node: crate::testing::record(number, "a"),
+                epoch: Default::default(),
+                claims: Vec::new(),
+            };
+            for change in [add, Change::ForgetNode { node: node_id(number), by: node_id(1) }] {
+                apply_ok(&mut registry, change);
+                history.follow(&Arc::new(registry.clone()));
+            }
+        }
+        assert_eq!(
+            (history.steps.len(), registry.forgotten.len(), registry.shards.len()),
+            (STEPS_MAX, 64, 1)
+        );
+        assert_eq!(history.since(first.version).apply_to(&first), Some(registry));
+    }
 }

@@ -92,6 +92,35 @@ fn a_second_writer_is_noticed_wherever_it_begins_and_a_restore_asks_until_one_is
 }
 
 #[test]
+fn an_archive_does_not_fork_after_more_failovers_than_the_log_remembers() {
+    for is_reachable in [true, false] {
+        let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
+        let mut shard = Shard::open(directory.path(), &objects);
+        for epoch in 1..200 {
+            shard.store.log().start_epoch(Epoch(epoch), shard.store.node_id(), wall_clock_ms()).unwrap();
+            if epoch == 3 {
+                shard.upload(RARELY);
+            }
+        }
+        (0..3).for_each(|_| shard.set("filler", &[1; 600_000]));
+        if is_reachable {
+            shard.upload(RARELY);
+        }
+        for _ in 0..2 {
+            drop(shard);
+            shard = Shard::open(directory.path(), &objects);
+            shard.store.checkpoint().unwrap();
+        }
+        assert!(shard.store.log().epoch_history()[0].0 > Epoch(3));
+        for _ in 0..2 {
+            shard.push("list");
+            shard.upload(RARELY);
+        }
+        assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.restore_point().1);
+    }
+}
+
+#[test]
 fn two_logs_in_one_timeline_are_refused() {
     let (root, objects, elsewhere) = (tempfile::tempdir().unwrap(), storage(), storage());
     let mut real = Shard::open(&root.path().join("real"), &objects);

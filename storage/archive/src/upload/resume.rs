@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use holdfast_ids::{Epoch, Lsn};
-use holdfast_storage::log::{Log, ReadError, view_checked_record};
+use holdfast_storage::log::{Log, ReadError, is_forgotten, view_checked_record};
 use holdfast_storage::platform::clock;
 
 use super::images::has_outdated_images;
@@ -229,6 +229,9 @@ fn relation(log: &Log, objects: &dyn Objects, timeline: &Timeline, is_lone: bool
         // The timeline is empty: its master stopped before any upload, or everything was deleted.
         return Ok(Relation::Precedes);
     };
+    if timeline.end() < log.first_lsn() && is_forgotten(&history, newest, timeline.end()) {
+        return Ok(Relation::Precedes);
+    }
     let newer = history.iter().find(|(epoch, _)| *epoch > newest);
     let at = newer.map_or(timeline.end(), |(_, start)| timeline.end().min(*start));
     let chunk = timeline.chunk_before(at);

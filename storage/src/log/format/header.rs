@@ -20,8 +20,8 @@ use crate::mutation::MUTATION_FORMAT_VERSION;
 pub const SEGMENT_VERSION: u32 = 1;
 /// Size of a segment's header block, which precedes the first record.
 pub const SEGMENT_HEADER_SIZE: u64 = 4096;
-/// Number of epochs kept in a segment's header. In practice the retained log never spans this many changes of
-/// master.
+/// Number of epochs kept in a segment's header. A log knows these of its first segment, and all later ones.
+/// See [`is_forgotten`] for the earlier ones.
 pub const HISTORY_MAX: usize = (SEGMENT_HEADER_SIZE as usize - HISTORY_AT - 2 - 4) / 16;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"HFWAL\r\n\x1a";
@@ -34,6 +34,12 @@ const _: () = assert!(WATERMARK_SIZE == 4 + 8 + 8 + 16 + 4 && WATERMARK_SIZE <= 
 
 /// The epochs in which the log was written: `(epoch, LSN of its first record)`, both ascending.
 pub type EpochHistory = Vec<(Epoch, Lsn)>;
+
+/// Whether a record of `epoch` that ends at `end` is older than all that a full `history` remembers. The
+/// history then cannot tell whether the record belongs to its log, and that is no sign of a fork.
+pub fn is_forgotten(history: &EpochHistory, epoch: Epoch, end: Lsn) -> bool {
+    history.len() >= HISTORY_MAX && epoch < history[0].0 && end <= history[0].1
+}
 
 /// What a segment's header says, apart from the durable watermarks.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -27,6 +27,7 @@ mod seal;
 
 pub use header::{
     EpochHistory, HISTORY_MAX, HeaderFault, SEGMENT_HEADER_SIZE, SEGMENT_VERSION, SegmentHeader, Watermark,
+    is_forgotten,
 };
 pub(super) use record::whole_groups;
 pub use record::{

@@ -37,12 +37,21 @@ impl Pair {
     }
 
     fn with_newest_epoch_of(records: u16) -> Self {
+        Self::with_failovers(records, 0)
+    }
+
+    /// After the three epochs come this many more, each with one record.
+    fn with_failovers(records: u16, failovers: u64) -> Self {
         let (own, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let master = NodeId([3; 20]);
         let write = |log: &Log| {
             for epoch in 1..=3u16 {
                 log.start_epoch(Epoch(u64::from(epoch)), master, 5).unwrap();
                 fill(log, epoch * 20..epoch * 20 + if epoch == 3 { records } else { 20 });
+            }
+            for epoch in 4..4 + failovers {
+                log.start_epoch(Epoch(epoch), master, 5).unwrap();
+                fill(log, 0..1);
             }
         };
         write(&open(own.path()).unwrap().0);
@@ -173,6 +182,16 @@ fn a_damaged_header_is_rebuilt_from_the_other_segments() {
     }
     let (log, _, seen) = open(pair.own.path()).unwrap();
     assert_eq!((log.epoch_history(), seen.len()), (history, pair.places.len()));
+}
+
+#[test]
+fn a_record_is_repaired_whose_epoch_the_newest_header_has_forgotten() {
+    let pair = Pair::with_failovers(20, 200);
+    let (path, offset) = pair.position_of(5);
+    flip(&path, offset + 100);
+    pair.repair().unwrap();
+    let (log, _, seen) = open(pair.own.path()).unwrap();
+    assert_eq!((log.epoch_history().len(), seen.len()), (203, pair.places.len()));
 }
 
 #[test]
