@@ -2,7 +2,7 @@
 //! from there. Concurrent changes stay in memory until the file is written, so writing must not wait for a
 //! slow client.
 
-use std::io;
+use std::io::{self, Write};
 
 use holdfast_commands::partitioned_set::is_partitioned;
 use holdfast_ids::DatabaseId;
@@ -11,10 +11,10 @@ use holdfast_storage::is_note;
 use holdfast_storage::log::ReplyPoint;
 use holdfast_storage::rdb::Dialect;
 use holdfast_storage::rdb::file::{Checksum, PartWriter};
-use holdfast_storage::store::{SnapshotError, TemporaryFile};
+use holdfast_storage::store::{SnapshotError, Store, TemporaryFile};
 use holdfast_storage::types::ValueRef;
 
-use super::commands::{Commands, PARTITIONED, UNREADABLE};
+use super::commands::{BYTES_MAX, Commands, PARTITIONED, UNREADABLE};
 use super::host::Host;
 use super::replicas::{Place, Wishes};
 use crate::acl::lines::STORED_KEY;
@@ -35,6 +35,27 @@ pub struct File {
     given: u64,
 }
 
+/// A temporary file that is being written for a client.
+struct Output<'o> {
+    store: &'o Store,
+    file: TemporaryFile,
+    is_wanted: &'o dyn Fn() -> bool,
+}
+
+impl Write for Output<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if !(self.is_wanted)() {
+            return Err(io::Error::other("the client has left"));
+        }
+        self.file.append(self.store, bytes).map_err(|error| io::Error::other(SnapshotError::File(error)))?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 /// Writes a file with a snapshot of the data. Gives up when `is_wanted`, which is polled, returns `false`.
 ///
 /// # Errors
@@ -45,50 +66,63 @@ pub fn make_file(
     is_wanted: impl Fn() -> bool,
 ) -> Result<File, Box<dyn std::error::Error + Send + Sync>> {
     let store = &**node.store();
-    let mut writer = PartWriter::new(match node.config().snapshot().rdb_format {
-        _ if !wishes.is_file_only => Dialect::Oldest,
-        RdbFormat::Redis => Dialect::Redis,
-        RdbFormat::Valkey => Dialect::Valkey,
-    });
-    let new_file = || store.temporary_file().map_err(SnapshotError::File);
-    let append =
-        |file: &mut TemporaryFile, bytes: Vec<u8>| file.append(store, &bytes).map_err(SnapshotError::File);
-    let (mut parts, mut commands, mut completing) = (new_file()?, new_file()?, Commands::default());
+    let new_file = || {
+        let file = store.temporary_file().map_err(SnapshotError::File)?;
+        Ok::<_, SnapshotError>(Output { store, file, is_wanted: &is_wanted })
+    };
+    let mut writer = PartWriter::new(
+        new_file()?,
+        match node.config().snapshot().rdb_format {
+            _ if !wishes.is_file_only => Dialect::Oldest,
+            RdbFormat::Redis => Dialect::Redis,
+            RdbFormat::Valkey => Dialect::Valkey,
+        },
+    );
+    let (mut commands, mut completing) = (new_file()?, Commands::up_to(BYTES_MAX));
     let snapshot = store.snapshot()?;
     let point = snapshot.point;
     snapshot.read(|database, key, value, expires_at_ms| {
-        match (database, value) {
-            (DatabaseId::SYSTEM, ValueRef::String(stored)) if !is_note(key) && key != STORED_KEY => {
+        match (database, value.whole()) {
+            (DatabaseId::SYSTEM, Some(ValueRef::String(stored))) if !is_note(key) && key != STORED_KEY => {
                 let (_, code) =
                     library_format::decode(stored.bytes(&mut itoa::Buffer::new())).ok_or(UNREADABLE)?;
                 // Send a replica its libraries as commands: it survives a refused command, but loses its data
                 // if it cannot load the file.
-                if wishes.is_file_only { writer.library(&code) } else { completing.load_library(&code) }
+                if wishes.is_file_only { writer.library(&code)? } else { completing.load_library(&code) }
             }
-            (DatabaseId::SYSTEM | DatabaseId::IN_FLIGHT, _) => {}
+            (DatabaseId::SYSTEM | DatabaseId::IN_FLIGHT | DatabaseId::UNFINISHED, _) => {}
             _ if wishes.is_functions_only => {}
-            _ if is_partitioned(Some(value)) => {
+            _ if is_partitioned(value.whole()) => {
                 return Err(format!("{PARTITIONED}: \"{}\"", key.escape_ascii()).into());
             }
             (DatabaseId::PARTS, _) => return Err(PARTITIONED.into()),
             _ => {
-                writer.key(database.0, key, value, expires_at_ms);
+                writer.key_in_parts(database.0, key, |each| value.for_each_part(each), expires_at_ms)?;
                 if !wishes.is_file_only {
-                    completing.complete(database, key, value);
+                    value.for_each_part(|part| {
+                        completing.complete(database, key, part);
+                        match completing.length() {
+                            PIECE_BYTES.. => {
+                                commands.write_all(&completing.take().map_err(io::Error::other)?)
+                            }
+                            _ => Ok(()),
+                        }
+                    })?;
                 }
             }
         }
-        if writer.bytes().len() + completing.length() >= PIECE_BYTES {
-            append(&mut parts, std::mem::take(writer.bytes()))?;
-            append(&mut commands, completing.take()?)?;
-            is_wanted().then_some(()).ok_or("the client has left")?;
-        }
         Ok::<(), Box<dyn std::error::Error + Send + Sync>>(())
     })?;
-    let head = writer.finish();
-    append(&mut parts, std::mem::take(writer.bytes()))?;
-    append(&mut commands, completing.take()?)?;
-    Ok(File { point, head, parts, commands, checksum: Checksum::default(), given: 0 })
+    let (head, parts) = writer.finish()?;
+    commands.write_all(&completing.take()?)?;
+    Ok(File {
+        point,
+        head,
+        parts: parts.file,
+        commands: commands.file,
+        checksum: Checksum::default(),
+        given: 0,
+    })
 }
 
 impl File {

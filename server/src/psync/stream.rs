@@ -8,16 +8,19 @@ use holdfast_storage::log::{Cursor, LogHealth, RecordKind, Records, view_checked
 use holdfast_storage::mutation::{DeleteReason, Expiry, Mutation};
 use holdfast_storage::slots::Scratch;
 
-use super::commands::{NeedsFile, translate};
+use super::commands::{BYTES_MAX, NeedsFile, translate};
 use super::host::Host;
 use super::replicas::{PSYNC_REPLICAS_MAX, Place, notes};
 use crate::platform;
 
 /// Bytes of log that are read at once, unless one group is longer.
 const READ_BYTES: usize = 256 << 10;
-/// The largest group that is translated, which happens in memory. After a larger group, psync replicas get a
-/// new file.
-const GROUP_BYTES_MAX: usize = 256 << 20;
+
+/// The largest group that is translated. After a larger one, psync replicas get a new file. A group is in
+/// memory several times until it is sent: as records, as a value, and as commands.
+fn group_bytes_max(maxmemory: u64) -> usize {
+    if maxmemory == 0 { BYTES_MAX } else { (maxmemory as usize / 16 + (8 << 20)).min(BYTES_MAX) }
+}
 
 /// Why a stream ends.
 #[derive(Debug, thiserror::Error)]
@@ -32,6 +35,8 @@ pub enum End {
     #[error(transparent)]
     Log(#[from] holdfast_storage::log::ReadError),
 }
+
+const TOO_LONG: End = End::NeedsFile("one command has written too much to be translated in memory");
 
 /// The LSN up to which the log may be sent to a psync replica. It is never beyond what clients may see.
 pub fn safe_lsn(node: &dyn Host) -> Lsn {
@@ -101,10 +106,11 @@ impl PsyncStream {
     /// # Errors
     /// When the log cannot be read, or the very next group ends the stream.
     pub fn read(&mut self, up_to: Lsn, offset: u64) -> Result<Vec<u8>, End> {
-        let (mut cursor, mut out) = (Cursor::new(self.place.lsn), Vec::new());
-        cursor.read_groups(self.node.store().log(), up_to, READ_BYTES, GROUP_BYTES_MAX)?;
-        if cursor.is_in_group() && cursor.records().bytes.len() >= GROUP_BYTES_MAX {
-            return Err(End::NeedsFile("a transaction has written more than 256 MB"));
+        let (mut cursor, mut out) = (Cursor::in_pieces(self.place.lsn), Vec::new());
+        let bytes_max = group_bytes_max(self.node.config().snapshot().maxmemory);
+        cursor.read_groups(self.node.store().log(), up_to, READ_BYTES, bytes_max)?;
+        if cursor.is_in_group() && cursor.records().bytes.len() >= bytes_max {
+            return Err(TOO_LONG);
         }
         for group in cursor.records().groups() {
             let (Records { first_lsn, bytes }, before) = (group, out.len());
@@ -112,7 +118,10 @@ impl PsyncStream {
                 break;
             }
             let translated = match view_checked_record(bytes, first_lsn).header.kind {
-                RecordKind::Mutations => translate(bytes, first_lsn, &mut out).map_err(End::NeedsFile),
+                RecordKind::Mutations if bytes.len() > bytes_max => Err(TOO_LONG),
+                RecordKind::Mutations => {
+                    translate(bytes, first_lsn, bytes_max, &mut out).map_err(End::NeedsFile)
+                }
                 RecordKind::EpochStart | RecordKind::Metadata => Err(End::NewEpoch),
             };
             match translated {

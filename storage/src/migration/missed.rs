@@ -69,18 +69,21 @@ pub(crate) fn write_keys(
     is_wanted: impl Fn(SlotId, DatabaseId, &[u8], ValueRef<'_>) -> bool,
 ) -> io::Result<()> {
     let mut file = FileWriter::create(path)?;
-    libraries.iter().for_each(|code| file.parts.library(code));
+    libraries.iter().try_for_each(|code| file.parts.library(code))?;
     for &id in slots {
+        let mut done = Ok(());
         store.slots().with(id, |slot| {
-            for (database, keys) in slot.databases().filter(|(id, _)| *id != DatabaseId::SYSTEM) {
+            for (database, keys) in
+                slot.databases().filter(|(id, _)| ![DatabaseId::SYSTEM, DatabaseId::UNFINISHED].contains(id))
+            {
                 keys.for_each(|key, value, expires_at_ms| {
-                    if is_wanted(id, database, key, value) {
-                        file.parts.key(database.0, key, value, expires_at_ms);
+                    if done.is_ok() && is_wanted(id, database, key, value) {
+                        done = file.parts.key(database.0, key, value, expires_at_ms);
                     }
                 });
             }
         });
-        file.flush()?;
+        done?;
     }
     file.finish()
 }

@@ -131,24 +131,27 @@ impl<'p> Reader<'p> {
     }
 }
 
-/// Builds a payload.
-#[derive(Default)]
-pub struct Writer(pub Vec<u8>);
+/// Passes a payload on as it is made, so that a large one need not be in memory.
+pub struct Writer<'o>(pub &'o mut dyn FnMut(&[u8]));
 
-impl Writer {
+impl Writer<'_> {
+    /// Adds bytes as they are.
+    pub fn raw(&mut self, bytes: &[u8]) {
+        (self.0)(bytes);
+    }
+
     /// Adds a length, or a number that is written as one.
     pub fn number(&mut self, number: u64) {
-        let out = &mut self.0;
         match number {
-            0..=0x3f => out.push(number as u8),
-            0x40..=0x3fff => out.extend_from_slice(&(number as u16 | 0x4000).to_be_bytes()),
+            0..=0x3f => self.raw(&[number as u8]),
+            0x40..=0x3fff => self.raw(&(number as u16 | 0x4000).to_be_bytes()),
             0x4000..=0xffff_ffff => {
-                out.push(0x80);
-                out.extend_from_slice(&(number as u32).to_be_bytes());
+                self.raw(&[0x80]);
+                self.raw(&(number as u32).to_be_bytes());
             }
             _ => {
-                out.push(0x81);
-                out.extend_from_slice(&number.to_be_bytes());
+                self.raw(&[0x81]);
+                self.raw(&number.to_be_bytes());
             }
         }
     }
@@ -156,12 +159,12 @@ impl Writer {
     /// Adds a string.
     pub fn string(&mut self, string: &[u8]) {
         self.number(string.len() as u64);
-        self.0.extend_from_slice(string);
+        self.raw(string);
     }
 
     /// Adds a time, or a score's bits.
     pub fn word(&mut self, word: u64) {
-        self.0.extend_from_slice(&word.to_le_bytes());
+        self.raw(&word.to_le_bytes());
     }
 }
 
@@ -180,9 +183,9 @@ mod tests {
         for (bytes, number) in cases {
             assert_eq!(Reader::new(bytes).number(), Some(number));
             assert_eq!(Reader::new(&bytes[..bytes.len() - 1]).number(), None);
-            let mut writer = Writer::default();
-            writer.number(number);
-            assert_eq!(writer.0, bytes);
+            let mut written = Vec::new();
+            Writer(&mut |bytes| written.extend_from_slice(bytes)).number(number);
+            assert_eq!(written, bytes);
         }
         let cases: [(&[u8], &[u8]); 5] = [
             (&[2, b'a', b'b'], b"ab"),

@@ -14,15 +14,15 @@
 //! items  = (1 length | 2 length | 3 f32 | 4 f64 | 5 string)… | 0
 //! ```
 
-use std::io::{self, Read};
+use std::io::{self, BufWriter, Read, Write};
 
 use super::bytes::{Reader, Writer};
 use super::checksum::{crc64_after, seal};
 use super::kinds::{
     ARRAY, MODULE_VALUE, VERSION, VERSION_7_0, VERSION_MAX, VERSION_OF_VALKEY, first_version,
 };
-use super::write::Dialect;
-use super::{read, write};
+use super::read;
+use super::write::{Dialect, Head};
 use crate::types::{Value, ValueRef};
 
 const SLOT_SIZES: u8 = 244;
@@ -41,6 +41,8 @@ const END: u8 = 255;
 pub const HEAD_BYTES: usize = 9;
 /// Minimum number of bytes to request in one read.
 const READ_BYTES: usize = 256 << 10;
+/// Bytes that are written at once.
+const WRITE_BYTES: usize = 512 << 10;
 
 /// Whether a file that begins with these bytes is of this format.
 pub fn has_head(bytes: &[u8]) -> bool {
@@ -296,55 +298,93 @@ pub fn libraries_of_dump(payload: &[u8]) -> Option<Vec<Vec<u8>>> {
 
 /// Writes the parts of a file. The head is produced last, because it names the oldest version that can
 /// express all parts.
-pub struct PartWriter {
-    out: Writer,
+pub struct PartWriter<W: Write> {
+    out: BufWriter<W>,
     form: Dialect,
     version: u16,
     database: Option<u8>,
 }
 
-impl PartWriter {
+/// Takes the next part of a value: a value of the same type with some of its items.
+pub type EachPart<'e> = &'e mut dyn FnMut(ValueRef<'_>) -> io::Result<()>;
+
+impl<W: Write> PartWriter<W> {
     /// A writer for the servers that read this dialect.
-    pub fn new(form: Dialect) -> Self {
-        Self { out: Writer::default(), form, version: VERSION, database: None }
+    pub fn new(out: W, form: Dialect) -> Self {
+        Self { out: BufWriter::with_capacity(WRITE_BYTES, out), form, version: VERSION, database: None }
     }
 
-    /// The output so far, which the caller may drain.
-    pub fn bytes(&mut self) -> &mut Vec<u8> {
-        &mut self.out.0
+    fn put(&mut self, write: impl FnOnce(&mut Writer<'_>)) -> io::Result<()> {
+        let mut done = Ok(());
+        write(&mut Writer(&mut |bytes| {
+            if done.is_ok() {
+                done = self.out.write_all(bytes);
+            }
+        }));
+        done
     }
 
     /// Adds a key, also one that has expired.
-    pub fn key(&mut self, database: u8, name: &[u8], value: ValueRef<'_>, expires_at_ms: Option<u64>) {
-        let Some(written) = write::value(value, 0, self.form) else { return };
-        if self.database.replace(database) != Some(database) {
-            self.out.0.push(DATABASE);
-            self.out.number(database.into());
-        }
-        if let Some(at_ms) = expires_at_ms {
-            self.out.0.push(EXPIRY_MS);
-            self.out.word(at_ms);
-        }
-        self.version = self.version.max(first_version(written[0]));
-        self.out.0.push(written[0]);
-        self.out.string(name);
-        self.out.0.extend_from_slice(&written[1..]);
+    ///
+    /// # Errors
+    /// When the output fails; so do the other methods.
+    pub fn key(
+        &mut self,
+        database: u8,
+        name: &[u8],
+        value: ValueRef<'_>,
+        expires_at_ms: Option<u64>,
+    ) -> io::Result<()> {
+        self.key_in_parts(database, name, |each| each(value), expires_at_ms)
+    }
+
+    /// As [`Self::key`]. `parts` goes through the value each time that it is called. A stream has one part.
+    pub fn key_in_parts(
+        &mut self,
+        database: u8,
+        name: &[u8],
+        parts: impl Fn(EachPart<'_>) -> io::Result<()>,
+        expires_at_ms: Option<u64>,
+    ) -> io::Result<()> {
+        let mut head = Head::new(0, self.form);
+        parts(&mut |part| {
+            head.add(part);
+            Ok(())
+        })?;
+        let Some(kind) = head.kind else { return Ok(()) };
+        self.version = self.version.max(first_version(kind));
+        let is_selected = self.database.replace(database) == Some(database);
+        self.put(|out| {
+            if !is_selected {
+                out.raw(&[DATABASE]);
+                out.number(database.into());
+            }
+            if let Some(at_ms) = expires_at_ms {
+                out.raw(&[EXPIRY_MS]);
+                out.word(at_ms);
+            }
+            out.raw(&[kind]);
+            out.string(name);
+            head.write(out);
+        })?;
+        parts(&mut |part| self.put(|out| head.write_items(part, out)))
     }
 
     /// Adds a library of functions.
-    pub fn library(&mut self, code: &[u8]) {
+    pub fn library(&mut self, code: &[u8]) -> io::Result<()> {
         self.version = self.version.max(VERSION_7_0);
-        self.out.0.push(LIBRARY);
-        self.out.string(code);
+        self.out.write_all(&[LIBRARY])?;
+        self.put(|out| out.string(code))
     }
 
-    /// Adds the last part, and returns the head.
-    pub fn finish(&mut self) -> Vec<u8> {
-        self.out.0.push(END);
-        match self.version {
-            VERSION_OF_VALKEY => format!("VALKEY{VERSION_OF_VALKEY:03}").into_bytes(),
-            version => format!("REDIS{version:04}").into_bytes(),
-        }
+    /// Adds the last part. Returns the head and the output.
+    pub fn finish(mut self) -> io::Result<(Vec<u8>, W)> {
+        self.out.write_all(&[END])?;
+        let head = match self.version {
+            VERSION_OF_VALKEY => format!("VALKEY{VERSION_OF_VALKEY:03}"),
+            version => format!("REDIS{version:04}"),
+        };
+        Ok((head.into_bytes(), self.out.into_inner()?))
     }
 }
 
@@ -374,12 +414,28 @@ mod tests {
         std::iter::from_fn(|| reader.next_item().transpose()).collect()
     }
 
-    fn file_of(mut parts: PartWriter) -> Vec<u8> {
-        let mut file = [parts.finish(), parts.out.0].concat();
-        let mut crc = Checksum::default();
-        crc.add(&file);
-        file.extend(crc.bytes());
-        file
+    fn file_of(parts: PartWriter<Vec<u8>>) -> Vec<u8> {
+        let (head, parts) = parts.finish().unwrap();
+        let (file, mut checksum) = ([head, parts].concat(), Checksum::default());
+        checksum.add(&file);
+        [&file[..], &checksum.bytes()].concat()
+    }
+
+    #[test]
+    fn a_hash_in_parts_is_written_like_the_whole_hash() {
+        let (mut whole, mut parts) = (Hash::default(), Vec::new());
+        for (field, at_ms) in [(b"a", Some(9)), (b"b", Some(5)), (b"c", None)] {
+            let mut part = Hash::default();
+            for hash in [&mut whole, &mut part] {
+                hash.set(field, b"v");
+                hash.set_expiry(field, at_ms);
+            }
+            parts.push(part);
+        }
+        let mut file = PartWriter::new(Vec::new(), Dialect::Redis);
+        file.key_in_parts(0, b"k", |each| parts.iter().map(ValueRef::Hash).try_for_each(each), None).unwrap();
+        let Some(Item::Key(key)) = items(&file_of(file)).unwrap().pop() else { panic!("another item") };
+        assert_eq!(digest::of_value(key.value.as_ref()), digest::of_value(ValueRef::Hash(&whole)));
     }
 
     #[test]
@@ -391,9 +447,9 @@ mod tests {
         for (form, head) in
             [(Dialect::Redis, "REDIS0012"), (Dialect::Valkey, "VALKEY080"), (Dialect::Oldest, "REDIS0010")]
         {
-            let mut parts = PartWriter::new(form);
-            parts.library(b"code");
-            parts.key(3, b"k", hash, Some(9));
+            let mut parts = PartWriter::new(Vec::new(), form);
+            parts.library(b"code").unwrap();
+            parts.key(3, b"k", hash, Some(9)).unwrap();
             let file = file_of(parts);
             assert!(file.starts_with(head.as_bytes()));
             let Ok([Item::Library(code), Item::Key(key)]) = <[Item; 2]>::try_from(items(&file).unwrap())
@@ -411,8 +467,8 @@ mod tests {
 
     #[test]
     fn a_file_that_is_cut_short_or_has_a_wrong_bit_is_refused() {
-        let mut parts = PartWriter::new(Dialect::Redis);
-        parts.key(0, b"key", Value::string(b"value").as_ref(), Some(9));
+        let mut parts = PartWriter::new(Vec::new(), Dialect::Redis);
+        parts.key(0, b"key", Value::string(b"value").as_ref(), Some(9)).unwrap();
         let file = file_of(parts);
         assert!(file.starts_with(b"REDIS0009") && items(&file).is_ok());
         for at in 0..file.len() {

@@ -11,10 +11,26 @@ const PIECE_BYTES: usize = 1 << 20;
 
 /// An RDB file that is being written.
 pub struct FileWriter {
-    /// Takes the keys. [`Self::flush`] writes them.
-    pub parts: PartWriter,
+    /// Takes the keys.
+    pub parts: PartWriter<Appender>,
+}
+
+/// Writes to the end of a file.
+pub struct Appender {
     file: File,
     end: u64,
+}
+
+impl io::Write for Appender {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.file.write_all_at(bytes, self.end)?;
+        self.end += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 impl FileWriter {
@@ -25,29 +41,21 @@ impl FileWriter {
     pub fn create(path: &Path) -> io::Result<Self> {
         let file = files::open_read_write(path)?;
         file.set_len(0)?;
-        Ok(Self { parts: PartWriter::new(Dialect::Redis), file, end: HEAD_BYTES as u64 })
-    }
-
-    /// Writes the keys that were added since the last call.
-    pub fn flush(&mut self) -> io::Result<()> {
-        let bytes = std::mem::take(self.parts.bytes());
-        self.file.write_all_at(&bytes, self.end)?;
-        self.end += bytes.len() as u64;
-        Ok(())
+        Ok(Self { parts: PartWriter::new(Appender { file, end: HEAD_BYTES as u64 }, Dialect::Redis) })
     }
 
     /// Completes the file, and syncs it.
-    pub fn finish(mut self) -> io::Result<()> {
+    pub fn finish(self) -> io::Result<()> {
+        let (head, Appender { file, end }) = self.parts.finish()?;
         // The checksum covers the head, which is known only now, so the file is read back to compute it.
-        self.file.write_all_at(&self.parts.finish(), 0)?;
-        self.flush()?;
+        file.write_all_at(&head, 0)?;
         let (mut checksum, mut piece) = (Checksum::default(), vec![0; PIECE_BYTES]);
-        for at in (0..self.end).step_by(PIECE_BYTES) {
-            let piece = &mut piece[..PIECE_BYTES.min((self.end - at) as usize)];
-            self.file.read_exact_at(piece, at)?;
+        for at in (0..end).step_by(PIECE_BYTES) {
+            let piece = &mut piece[..PIECE_BYTES.min((end - at) as usize)];
+            file.read_exact_at(piece, at)?;
             checksum.add(piece);
         }
-        self.file.write_all_at(&checksum.bytes(), self.end)?;
-        self.file.sync_all()
+        file.write_all_at(&checksum.bytes(), end)?;
+        file.sync_all()
     }
 }

@@ -59,9 +59,10 @@ pub mod file_writer;
 
 use crate::types::{Value, ValueRef};
 
-use bytes::Reader;
+use bytes::{Reader, Writer};
 use kinds::{VERSION_MAX, VERSION_OF_VALKEY};
 pub use write::Dialect;
+use write::Head;
 
 /// Why a payload was refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -80,6 +81,21 @@ pub enum PayloadFault {
 /// # Errors
 /// When the payload is damaged, has a newer version, or describes no value that a key can hold.
 pub fn read(payload: &[u8]) -> Result<Value, PayloadFault> {
+    read_with(payload, Reader::new)
+}
+
+/// As [`read()`], for a payload of a server that an operator has chosen. Its value may be of any size.
+///
+/// # Errors
+/// As [`read()`].
+pub fn read_trusted(payload: &[u8]) -> Result<Value, PayloadFault> {
+    read_with(payload, Reader::from_file)
+}
+
+fn read_with<'p>(
+    payload: &'p [u8],
+    reader: impl FnOnce(&'p [u8]) -> Reader<'p>,
+) -> Result<Value, PayloadFault> {
     let (covered, crc) = payload.split_last_chunk().ok_or(PayloadFault::Footer)?;
     let (value, version) = covered.split_last_chunk().ok_or(PayloadFault::Footer)?;
     let version = u16::from_le_bytes(*version);
@@ -87,7 +103,7 @@ pub fn read(payload: &[u8]) -> Result<Value, PayloadFault> {
     if version > VERSION_MAX && !is_valkeys || u64::from_le_bytes(*crc) != checksum::crc64(covered) {
         return Err(PayloadFault::Footer);
     }
-    let mut reader = Reader::new(value);
+    let mut reader = reader(value);
     let value = read::value(&mut reader, is_valkeys).ok_or(PayloadFault::Contents)?;
     if reader.is_at_end() { Ok(value) } else { Err(PayloadFault::Contents) }
 }
@@ -99,7 +115,49 @@ pub fn write(value: ValueRef<'_>, now_ms: u64) -> Option<Vec<u8>> {
 
 /// As [`write()`], in this dialect.
 pub fn write_as(value: ValueRef<'_>, now_ms: u64, form: Dialect) -> Option<Vec<u8>> {
-    write::value(value, now_ms, form).map(seal)
+    Payload::of(value, now_ms, form).map(|payload| payload.to_vec())
+}
+
+/// A payload that is not written yet. Its length is known, so that its buffer is allocated once.
+pub struct Payload<'v> {
+    value: ValueRef<'v>,
+    head: Head,
+    kind: u8,
+    /// Its length in bytes.
+    pub length: usize,
+}
+
+impl<'v> Payload<'v> {
+    /// As [`write_as`].
+    pub fn of(value: ValueRef<'v>, now_ms: u64, form: Dialect) -> Option<Self> {
+        let mut head = Head::new(now_ms, form);
+        head.add(value);
+        let (this, mut length) = (Self { value, kind: head.kind?, head, length: 0 }, size_of::<u64>());
+        this.write_covered(&mut Writer(&mut |bytes| length += bytes.len()));
+        Some(Self { length, ..this })
+    }
+
+    /// Writes all but the CRC.
+    fn write_covered(&self, writer: &mut Writer<'_>) {
+        writer.raw(&[self.kind]);
+        self.head.write(writer);
+        self.head.write_items(self.value, writer);
+        writer.raw(&kinds::first_version(self.kind).to_le_bytes());
+    }
+
+    /// Appends the payload to `out`.
+    pub fn write(&self, out: &mut Vec<u8>) {
+        let start = out.len();
+        self.write_covered(&mut Writer(&mut |bytes| out.extend_from_slice(bytes)));
+        out.extend(checksum::crc64(&out[start..]).to_le_bytes());
+    }
+
+    /// The payload's bytes.
+    pub fn to_vec(&self) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(self.length);
+        self.write(&mut bytes);
+        bytes
+    }
 }
 
 /// Appends version and CRC to a payload's type and contents.

@@ -24,7 +24,7 @@ use std::borrow::Cow;
 
 use super::bytes::{Reader, Writer};
 use super::compact_lists::{CompactReader, ListpackWriter};
-use super::kinds::{STREAM, STREAM_7_0, STREAM_7_2, STREAM_8_6, STREAM_8_8};
+use super::kinds::{STREAM, STREAM_7_2, STREAM_8_6, STREAM_8_8};
 use crate::log::ELEMENT_BYTES_MAX;
 use crate::types::StringRef;
 use crate::types::stream::{Counters, Group, Retention, Stream, StreamEntry, StreamId};
@@ -190,19 +190,19 @@ fn read_group(kind: u8, reader: &mut Reader<'_>, stream: &mut Stream) -> Option<
     (stream.group(&group)?.pending_len() == pending.len()).then_some(())
 }
 
-/// Writes a stream's type and contents. Counters are included only if `may_have_counters` is set and a reader
-/// could not estimate them.
-pub fn write(stream: &Stream, may_have_counters: bool, writer: &mut Writer) {
+/// Writes a stream's contents, as type 19 if it `has_counters`, and else as type 15.
+pub fn write(stream: &Stream, has_counters: bool, writer: &mut Writer<'_>) {
     let Counters { last_id, added, max_deleted } = stream.counters();
-    let has_counters = may_have_counters && !stream.are_counters_evident();
-    writer.0.push(if has_counters { STREAM_7_0 } else { STREAM });
-    let nodes = nodes(stream);
-    writer.number(nodes.len() as u64);
-    for (id, listpack) in nodes {
-        writer.number(16);
-        write_whole_id(id, writer);
-        writer.string(&listpack);
-    }
+    let mut count = 0;
+    for_each_node(stream, |entries| count += u64::from(!entries.is_empty()));
+    writer.number(count);
+    for_each_node(stream, |entries| {
+        if let Some((id, listpack)) = node(entries) {
+            writer.number(16);
+            write_whole_id(id, writer);
+            writer.string(&listpack);
+        }
+    });
     writer.number(stream.len() as u64);
     write_id(last_id, writer);
     if has_counters {
@@ -224,31 +224,30 @@ pub fn write(stream: &Stream, may_have_counters: bool, writer: &mut Writer) {
     }
 }
 
-fn write_id(id: StreamId, writer: &mut Writer) {
+fn write_id(id: StreamId, writer: &mut Writer<'_>) {
     writer.number(id.ms);
     writer.number(id.seq);
 }
 
-fn write_whole_id(id: StreamId, writer: &mut Writer) {
-    writer.0.extend_from_slice(&id.ms.to_be_bytes());
-    writer.0.extend_from_slice(&id.seq.to_be_bytes());
+fn write_whole_id(id: StreamId, writer: &mut Writer<'_>) {
+    writer.raw(&id.ms.to_be_bytes());
+    writer.raw(&id.seq.to_be_bytes());
 }
 
-/// All entries in listpacks, each with the base ID to which its entries' IDs are relative.
-fn nodes(stream: &Stream) -> Vec<(StreamId, Vec<u8>)> {
-    let (mut nodes, mut entries, mut bytes) = (Vec::new(), Vec::new(), 0);
+/// Calls `each` with the entries of each listpack, and perhaps with none.
+fn for_each_node(stream: &Stream, mut each: impl FnMut(&[StreamEntry<'_>])) {
+    let (mut entries, mut bytes) = (Vec::new(), 0);
     for entry in stream.range(StreamId::MIN, StreamId::MAX) {
         let length: usize = entry.pairs().map(|(name, value)| name.len() + value.len()).sum();
         if entries.len() == NODE_ENTRIES || bytes + length > NODE_BYTES {
-            nodes.extend(node(&entries));
+            each(&entries);
             entries.clear();
             bytes = 0;
         }
         entries.push(entry);
         bytes += length;
     }
-    nodes.extend(node(&entries));
-    nodes
+    each(&entries);
 }
 
 /// A listpack with these entries, and its base ID; `None` when there are no entries.
@@ -283,7 +282,7 @@ fn node(entries: &[StreamEntry<'_>]) -> Option<(StreamId, Vec<u8>)> {
     Some((first.id, listpack.finish()))
 }
 
-fn write_pending(group: &Group, writer: &mut Writer) {
+fn write_pending(group: &Group, writer: &mut Writer<'_>) {
     writer.number(group.pending_len() as u64);
     for pending in group.pending_from(StreamId::MIN) {
         write_whole_id(pending.id, writer);

@@ -1,9 +1,11 @@
 //! Writes a value as a payload's type and contents.
 
 use super::bytes::Writer;
-use super::kinds::{EXPIRING_HASH, HASH, LIST, SET, SORTED_SET, STRING, VALKEY_EXPIRING_HASH};
+use super::kinds::{
+    EXPIRING_HASH, HASH, LIST, SET, SORTED_SET, STREAM, STREAM_7_0, STRING, VALKEY_EXPIRING_HASH,
+};
 use super::stream;
-use crate::types::{Hash, ValueRef};
+use crate::types::ValueRef;
 
 /// The servers for which a value is written. Redis and Valkey share no format for fields that expire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -16,63 +18,84 @@ pub enum Dialect {
     Oldest,
 }
 
-/// The type and the contents; `None` for a hash whose fields have all expired at `now_ms`.
-pub fn value(value: ValueRef<'_>, now_ms: u64, form: Dialect) -> Option<Vec<u8>> {
-    let mut writer = Writer::default();
-    let begin = |writer: &mut Writer, kind, count: usize| {
-        writer.0.push(kind);
-        writer.number(count as u64);
-    };
-    match value {
-        ValueRef::String(string) => {
-            writer.0.push(STRING);
-            writer.string(string.bytes(&mut itoa::Buffer::new()));
-        }
-        ValueRef::List(list) => {
-            begin(&mut writer, LIST, list.len());
-            list.iter().for_each(|element| writer.string(element));
-        }
-        ValueRef::Set(set) => {
-            begin(&mut writer, SET, set.len());
-            set.iter().for_each(|member| writer.string(&member));
-        }
-        ValueRef::SortedSet(set) => {
-            begin(&mut writer, SORTED_SET, set.len());
-            for (member, score) in set.iter_from(0) {
-                writer.string(member);
-                writer.word(score.to_bits());
-            }
-        }
-        ValueRef::Hash(fields) => hash(&mut writer, fields, now_ms, form)?,
-        ValueRef::Stream(entries) => stream::write(entries, form != Dialect::Oldest, &mut writer),
-    }
-    Some(writer.0)
+/// What stands before a value's items. A value other than a stream may be given in several parts: first each
+/// to [`Self::add`], then each to [`Self::write_items`].
+pub struct Head {
+    now_ms: u64,
+    form: Dialect,
+    /// The type; `None` for a hash whose fields have all expired.
+    pub kind: Option<u8>,
+    count: u64,
+    /// The earliest expiry of a hash's fields.
+    first_ms: Option<u64>,
 }
 
-fn hash(writer: &mut Writer, hash: &Hash, now_ms: u64, form: Dialect) -> Option<()> {
-    let live = hash.at(now_ms)?;
-    let mut first_ms = None;
-    if hash.volatile_len() > 0 && form != Dialect::Oldest {
-        first_ms = live.iter().filter_map(|(field, _)| hash.expiry_ms(field)).min();
+impl Head {
+    /// For a value as it is at `now_ms`.
+    pub fn new(now_ms: u64, form: Dialect) -> Self {
+        Self { now_ms, form, kind: None, count: 0, first_ms: None }
     }
-    let is_valkeys = first_ms.take_if(|_| form == Dialect::Valkey).is_some();
-    match first_ms {
-        Some(first_ms) => {
-            writer.0.push(EXPIRING_HASH);
+
+    /// Takes a part of the value into account.
+    pub fn add(&mut self, part: ValueRef<'_>) {
+        let is_oldest = self.form == Dialect::Oldest;
+        let (kind, count) = match part {
+            ValueRef::String(string) => (STRING, string.len()),
+            ValueRef::List(list) => (LIST, list.len()),
+            ValueRef::Set(set) => (SET, set.len()),
+            ValueRef::SortedSet(set) => (SORTED_SET, set.len()),
+            ValueRef::Stream(stream) if is_oldest || stream.are_counters_evident() => (STREAM, 0),
+            ValueRef::Stream(_) => (STREAM_7_0, 0),
+            ValueRef::Hash(hash) => {
+                let Some(live) = hash.at(self.now_ms) else { return };
+                if hash.volatile_len() > 0 && !is_oldest {
+                    self.first_ms =
+                        live.iter().filter_map(|(field, _)| hash.expiry_ms(field)).chain(self.first_ms).min();
+                }
+                let expiring =
+                    if self.form == Dialect::Valkey { VALKEY_EXPIRING_HASH } else { EXPIRING_HASH };
+                (self.first_ms.map_or(HASH, |_| expiring), live.len())
+            }
+        };
+        (self.kind, self.count) = (Some(kind), self.count + count as u64);
+    }
+
+    /// Writes the head, without the type.
+    pub fn write(&self, writer: &mut Writer<'_>) {
+        if let (Some(EXPIRING_HASH), Some(first_ms)) = (self.kind, self.first_ms) {
             writer.word(first_ms);
         }
-        None => writer.0.push(if is_valkeys { VALKEY_EXPIRING_HASH } else { HASH }),
-    }
-    writer.number(live.len() as u64);
-    for (field, value) in live.iter() {
-        if let Some(first_ms) = first_ms {
-            writer.number(hash.expiry_ms(field).map_or(0, |at_ms| at_ms - first_ms + 1));
-        }
-        writer.string(field);
-        writer.string(value);
-        if is_valkeys {
-            writer.word(hash.expiry_ms(field).unwrap_or(u64::MAX));
+        if !matches!(self.kind, Some(STREAM | STREAM_7_0)) {
+            writer.number(self.count);
         }
     }
-    Some(())
+
+    /// Writes the items of a part of the value.
+    pub fn write_items(&self, part: ValueRef<'_>, writer: &mut Writer<'_>) {
+        match part {
+            ValueRef::String(string) => writer.raw(string.bytes(&mut itoa::Buffer::new())),
+            ValueRef::List(list) => list.iter().for_each(|element| writer.string(element)),
+            ValueRef::Set(set) => set.iter().for_each(|member| writer.string(&member)),
+            ValueRef::SortedSet(set) => {
+                for (member, score) in set.iter_from(0) {
+                    writer.string(member);
+                    writer.word(score.to_bits());
+                }
+            }
+            ValueRef::Stream(entries) => stream::write(entries, self.kind == Some(STREAM_7_0), writer),
+            ValueRef::Hash(hash) => {
+                let Some(live) = hash.at(self.now_ms) else { return };
+                for (field, value) in live.iter() {
+                    if let (Some(EXPIRING_HASH), Some(first_ms)) = (self.kind, self.first_ms) {
+                        writer.number(hash.expiry_ms(field).map_or(0, |at_ms| at_ms - first_ms + 1));
+                    }
+                    writer.string(field);
+                    writer.string(value);
+                    if self.kind == Some(VALKEY_EXPIRING_HASH) {
+                        writer.word(hash.expiry_ms(field).unwrap_or(u64::MAX));
+                    }
+                }
+            }
+        }
+    }
 }

@@ -51,7 +51,7 @@ pub use new_directory::NewDirectory;
 pub use open::Restart;
 pub use receive::ReceiveError;
 pub use replace_image::ReplaceImageError;
-pub use snapshot::{Snapshot, SnapshotError, TemporaryFile};
+pub use snapshot::{Snapshot, SnapshotError, SnapshotValue, TemporaryFile};
 pub use state::{NeededByReplicas, Store, StoreConfig};
 pub use truncate::RebuildError;
 

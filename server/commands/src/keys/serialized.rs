@@ -3,8 +3,7 @@
 use holdfast_protocol::command_table::arguments::{OptionReader, integer};
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_storage::mutation::{DeleteReason, Expiry, Mutation};
-use holdfast_storage::rdb;
-use holdfast_storage::types::value_format;
+use holdfast_storage::rdb::{self, Dialect, Payload};
 
 use crate::context::{CommandResult, DataContext, whole};
 
@@ -12,8 +11,10 @@ use crate::context::{CommandResult, DataContext, whole};
 pub fn dump(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let value = whole(data.get(arguments[1]))?;
-    let payload = value.and_then(|value| rdb::write(value, data.now_ms()));
-    reply.bulk_or_null(payload.as_deref());
+    match value.and_then(|value| Payload::of(value, data.now_ms(), Dialect::Redis)) {
+        Some(payload) => reply.bulk_in_place(payload.length, |out| payload.write(out)),
+        None => reply.null(),
+    }
     Ok(())
 }
 
@@ -75,10 +76,7 @@ pub fn restore(context: &mut DataContext<'_, '_>) -> CommandResult {
             data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
         }
     } else {
-        let mut bytes = Vec::new();
-        value_format::encode(value.as_ref(), &mut bytes);
-        drop(value);
-        data.mutate(&Mutation::Restore { key: key.into(), value: bytes.into(), expiry });
+        data.put_value(key, value, expiry);
         if let Some(seconds) = options.idle_seconds {
             data.keyspace(key).set_idle_seconds(key, seconds);
         }

@@ -58,6 +58,11 @@ impl<'a> ReplyWriter<'a> {
         Self { bytes_max, room_bytes, ..self }
     }
 
+    /// A writer to the same output that leaves nothing out.
+    pub fn without_limit(&mut self) -> ReplyWriter<'_> {
+        ReplyWriter::new(self.out, self.protocol)
+    }
+
     /// The output length at which bulk strings start to be left out.
     pub fn bytes_max(&self) -> usize {
         self.bytes_max
@@ -286,6 +291,18 @@ impl<'a> ReplyWriter<'a> {
     /// Writes replies that are already encoded in the same protocol.
     pub fn raw(&mut self, encoded: &[u8]) {
         self.out.extend_from_slice(encoded);
+    }
+
+    /// Writes a bulk string of `length` bytes, which `write` appends to the output.
+    pub fn bulk_in_place(&mut self, length: usize, write: impl FnOnce(&mut Vec<u8>)) {
+        /// Short replies that follow must not make the buffer move.
+        const SPARE_BYTES: usize = 1024;
+        if self.out.len() < self.room_bytes || self.finds_room() {
+            self.out.reserve(length + SPARE_BYTES);
+            self.header(b'$', length);
+            write(self.out);
+            self.raw(b"\r\n");
+        }
     }
 
     /// Begins an aggregate whose length is known only after its elements are written. End it with

@@ -24,7 +24,7 @@ use holdfast_protocol::command_table::{CommandError, CommandId, keys};
 use holdfast_protocol::resp::{Arguments, Protocol};
 use holdfast_storage::log::{AppendError, ReplyPoint};
 use holdfast_storage::mutation::{DeleteReason, Mutation};
-use holdfast_storage::rdb;
+use holdfast_storage::rdb::{Dialect, Payload};
 use holdfast_storage::slots::{Scratch, WatchFlag};
 
 use super::cluster::migrations;
@@ -45,6 +45,8 @@ const SENT_BYTES: usize = 1 << 20;
 
 /// Limit on the total payload bytes of all running MIGRATEs. A MIGRATE may exceed it if it is the only one.
 const BYTES_MAX: usize = 512 << 20;
+/// The payloads of several keys take at most `maxmemory` and this many bytes.
+const MARGIN_BYTES: usize = 32 << 20;
 
 /// The client's request, without its keys.
 struct MigrateRequest {
@@ -154,32 +156,36 @@ pub fn command(
     // watches.
     keys::key_indexes(CommandId::Migrate, arguments)
         .try_for_each(|index| whole(data.peek(arguments[index])).map(drop))?;
-    let mut entries = Vec::new();
-    for index in keys::key_indexes(CommandId::Migrate, arguments) {
-        let key = arguments[index];
-        let value = data.get(key);
-        let Some(payload) = value.and_then(|value| rdb::write(value, data.now_ms())) else {
-            continue;
-        };
-        let (expires_at_ms, has_changed) = (data.expiry_ms(key), WatchFlag::default());
-        data.watch(key, &has_changed);
-        entries.push(KeyToSend { key: key.into(), payload, expires_at_ms, has_changed, is_taken: false });
-    }
-    if entries.is_empty() {
+    let payload_of = |key| Some((key, Payload::of(data.get(key)?, data.now_ms(), Dialect::Redis)?));
+    let keys = keys::key_indexes(CommandId::Migrate, arguments).map(|index| arguments[index]);
+    let payloads: Vec<_> = keys.filter_map(payload_of).collect();
+    if payloads.is_empty() {
         reply.simple("NOKEY");
         return Ok(Next::Reply);
     }
-    let bytes = entries.iter().map(|entry| entry.payload.len()).sum();
+    let bytes = payloads.iter().map(|(_, payload)| payload.length).sum();
+    let maxmemory = Some(node.config.snapshot().maxmemory as usize).filter(|bytes| *bytes > 0);
+    let margin = maxmemory.unwrap_or(usize::MAX).saturating_add(MARGIN_BYTES);
+    if payloads.len() > 1 && bytes > margin {
+        return Err(CommandError::Text(
+            "OOM these keys are too large together: migrate fewer at once".into(),
+        ));
+    }
     let others = node.migrating_bytes.fetch_add(bytes, Ordering::Relaxed);
-    if others > 0 && others + bytes > BYTES_MAX {
+    if others > 0 && others + bytes > BYTES_MAX.min(margin) {
         node.migrating_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        for entry in &entries {
-            data.unwatch(&entry.key, &entry.has_changed);
-        }
         let text =
             "ERR other clients are migrating keys, which take all the memory that MIGRATE may use: try again";
         return Err(CommandError::Text(text.into()));
     }
+    let entries = Vec::from_iter(payloads.into_iter().map(|(key, payload)| KeyToSend {
+        key: key.into(),
+        payload: payload.to_vec(),
+        expires_at_ms: data.expiry_ms(key),
+        has_changed: WatchFlag::default(),
+        is_taken: false,
+    }));
+    entries.iter().for_each(|entry| data.watch(&entry.key, &entry.has_changed));
     let mut migration = Migration {
         node: node.clone(),
         client: session.info.id,
@@ -302,8 +308,9 @@ impl Migration {
         // A cluster node accepts RESTORE-ASKING for a slot that it does not serve yet.
         let name: &[u8] = if self.node.is_sharded() { b"RESTORE-ASKING" } else { b"RESTORE" };
         let (payload, ttl_ms) = (std::mem::take(&mut entry.payload), ttl_ms.to_string());
-        let args = [name, &entry.key, ttl_ms.as_bytes(), &payload, b"REPLACE"];
-        target.add(&args[..if self.request.replaces { 5 } else { 4 }]);
+        let mut args = vec![name.into(), entry.key.to_vec(), ttl_ms.into(), payload];
+        args.extend(self.request.replaces.then(|| b"REPLACE".into()));
+        target.add(args);
         true
     }
 

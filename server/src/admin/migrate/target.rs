@@ -5,7 +5,6 @@ use std::io;
 
 use holdfast_commands::context::CommandResult;
 use holdfast_protocol::command_table::CommandError;
-use holdfast_protocol::resp::as_client::write_request;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::platform::{self, TcpStream};
@@ -36,7 +35,8 @@ impl Address {
 pub struct Target {
     stream: TcpStream,
     timeout_ms: u64,
-    unsent: Vec<u8>,
+    /// A long argument keeps its own buffer, so that it is not copied.
+    unsent: Vec<Vec<u8>>,
     unread: Vec<u8>,
 }
 
@@ -60,13 +60,25 @@ impl Target {
     }
 
     /// Buffers a request for [`Self::send`].
-    pub fn add(&mut self, args: &[&[u8]]) {
-        write_request(&mut self.unsent, args);
+    pub fn add(&mut self, args: Vec<Vec<u8>>) {
+        self.push(format!("*{}\r\n", args.len()).into());
+        for word in args {
+            self.push(format!("${}\r\n", word.len()).into());
+            self.push(word);
+            self.push(b"\r\n".into());
+        }
+    }
+
+    fn push(&mut self, bytes: Vec<u8>) {
+        match self.unsent.last_mut() {
+            Some(last) if last.len() + bytes.len() <= PIECE_BYTES => last.extend(bytes),
+            _ => self.unsent.push(bytes),
+        }
     }
 
     /// Bytes that were added since the last [`Self::send`].
     pub fn unsent_bytes(&self) -> usize {
-        self.unsent.len()
+        self.unsent.iter().map(Vec::len).sum()
     }
 
     /// Sends the buffered requests.
@@ -74,10 +86,11 @@ impl Target {
     /// # Errors
     /// IOERR when that fails or takes too long.
     pub async fn send(&mut self) -> CommandResult {
-        let unsent = std::mem::take(&mut self.unsent);
-        for piece in unsent.chunks(PIECE_BYTES) {
-            let sent = platform::within_ms(self.timeout_ms, self.stream.write_all(piece)).await;
-            sent.and_then(Result::ok).ok_or_else(|| lost("writing to target instance"))?;
+        for unsent in std::mem::take(&mut self.unsent) {
+            for piece in unsent.chunks(PIECE_BYTES) {
+                let sent = platform::within_ms(self.timeout_ms, self.stream.write_all(piece)).await;
+                sent.and_then(Result::ok).ok_or_else(|| lost("writing to target instance"))?;
+            }
         }
         Ok(())
     }
@@ -119,7 +132,7 @@ impl Target {
     /// # Errors
     /// IOERR when that fails or takes too long, or the server's own error.
     pub async fn call(&mut self, args: &[&[u8]]) -> CommandResult {
-        self.add(args);
+        self.add(args.iter().map(|word| word.to_vec()).collect());
         self.send().await?;
         self.reply().await?
     }
