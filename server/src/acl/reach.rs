@@ -57,6 +57,7 @@ fn listed(name: &str, args: Arguments<'_>) -> Option<Reach> {
     let (needs, audit): (&[&str], _) = match name {
         // `check.rs` checks the command within HF.FENCED, and the name after HF.ZPARTITION's ALIAS.
         "hf.lock" | "hf.extend" | "hf.unlock" | "hf.fenced" | "hf.inflight" | "hf.zpartition" => (&[], No),
+        "hf.restore" => (&[], No),
         // HF.PART refuses all clients.
         _ if name.starts_with("hf.part|") || name.ends_with("|help") => (&[], No),
         "hf.zparts|find" | "hf.zparts|list" | "hf.zparts|read" => (&[READ_KEYS], No),
@@ -151,7 +152,7 @@ mod tests {
             assert_eq!(
                 allowed(&format!("{rules} -acl|users")),
                 "hf.archive position, hf.archive repair, hf.archive upload, hf.extend, hf.fenced, hf.inflight, hf.lock, \
-                 hf.standby forget, hf.unlock, hf.zpartition",
+                 hf.restore, hf.standby forget, hf.unlock, hf.zpartition",
                 "{rules}"
             );
         }

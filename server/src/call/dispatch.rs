@@ -17,7 +17,7 @@ use crate::admin::{
 };
 use Handler::{
     AllSlots, Blocking, Data, Durable, Fenced, Import, KeyOrNode, Migrate, Node, NodeSlotBySlot, Patterns,
-    Plain, Script, SlotBySlot, Transaction,
+    Pieces, Plain, Script, SlotBySlot, Transaction,
 };
 
 /// Whether the command may affect other nodes although it is not flagged as a write. One example is PFCOUNT,
@@ -41,6 +41,8 @@ pub enum Handler {
     /// HF.FENCED: runs the command in its arguments under the locks of the slots of its keys, if the given
     /// token holds the lock.
     Fenced,
+    /// HF.RESTORE: as `Data`, with a limit of its own for memory.
+    Pieces,
     /// As `Data`. When there is nothing to take, the client is blocked.
     Blocking(&'static BlockingCommand),
     /// Keeps all other commands out, and locks the slots that have keys. In a sharded cluster it locks all
@@ -77,6 +79,7 @@ impl Handler {
                 | Self::Patterns(_)
                 | Self::KeyOrNode(..)
                 | Self::Fenced
+                | Self::Pieces
                 | Self::Blocking(_)
                 | Self::Migrate
         )

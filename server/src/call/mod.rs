@@ -6,6 +6,8 @@
 pub mod dispatch;
 /// Limits what the commands of one transaction or script add together.
 pub mod group_limit;
+/// HF.RESTORE.
+pub mod pieces;
 
 use std::sync::Arc;
 
@@ -239,6 +241,7 @@ fn call_any_handler(
             true => call_any_handler(node, session, &Handler::Node(*without), context, within),
             false => with_key(context).map(|()| Next::Reply),
         },
+        Handler::Pieces => pieces::restore(node, context).map(|()| Next::Reply),
         Handler::Fenced => fenced(node, context).map(|()| Next::Reply),
         Handler::Node(run) | Handler::NodeSlotBySlot(run) => {
             run(&mut NodeContext { call: context, node, session, in_transaction: within == Within::Group })

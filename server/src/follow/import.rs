@@ -32,8 +32,8 @@ use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::ValueRef;
 
 use super::target::{check_may_begin, check_space, libraries, text, under_locks};
-use crate::call::Call;
 use crate::call::dispatch::Handler;
+use crate::call::{Call, pieces};
 use crate::client::audit::AuditedCommand;
 use crate::client::session::Session;
 use crate::cluster::route;
@@ -195,7 +195,8 @@ fn change_phase(
 /// The commands of a batch, checked before any of them runs.
 #[derive(Default)]
 struct Batch<'c> {
-    calls: Vec<(DatabaseId, Call<'c>, DataHandler)>,
+    /// HF.RESTORE has no such handler, because it needs the node.
+    calls: Vec<(DatabaseId, Call<'c>, Option<DataHandler>)>,
     /// FUNCTION changes libraries in a group of records of its own, so it is alone in its batch.
     function: Option<Arguments<'c>>,
     slots: Vec<SlotId>,
@@ -225,6 +226,10 @@ impl<'c> Batch<'c> {
                 {
                     batch.function = Some(args);
                 }
+                Handler::Pieces if args[1].len() <= KEY_BYTES_MAX => {
+                    batch.slots.push(SlotId::from_key(args[1]));
+                    batch.calls.push((database, call, None));
+                }
                 Handler::Data(run)
                 | Handler::Patterns(run)
                 | Handler::AllSlots(run)
@@ -238,7 +243,7 @@ impl<'c> Batch<'c> {
                     locks_all |= matches!(call.handler, Handler::AllSlots(_))
                         || call.handler.may_lock_more_slots(args);
                     batch.slots.extend(call.keys().map(SlotId::from_key));
-                    batch.calls.push((database, call, run));
+                    batch.calls.push((database, call, Some(run)));
                 }
                 _ => return Err(text(format!("ERR An import cannot run '{}'", spec.name))),
             }
@@ -264,7 +269,12 @@ impl<'c> Batch<'c> {
 
 /// Runs a command with the clock set back so that no key has expired. The source expires keys by its own
 /// clock, and may extend a key's life until then.
-fn run(call: &Call<'_>, handler: DataHandler, mut context: DataContext<'_, '_>) -> CommandResult {
+fn run(
+    node: &Node,
+    call: &Call<'_>,
+    handler: Option<DataHandler>,
+    mut context: DataContext<'_, '_>,
+) -> CommandResult {
     let data = &mut *context.data;
     let now_ms = data.now_ms();
     // Stream commands record the time, so they get the real one, capped just before their keys expire.
@@ -275,7 +285,10 @@ fn run(call: &Call<'_>, handler: DataHandler, mut context: DataContext<'_, '_>) 
         0
     };
     data.set_now_ms(time_ms);
-    let done = handler(&mut context);
+    let done = match handler {
+        Some(handler) => handler(&mut context),
+        None => pieces::restore(node, &mut context),
+    };
     context.data.set_now_ms(now_ms);
     done
 }
@@ -307,7 +320,6 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
             at => Err(text(format!("STALE The stream is at '{}'", at.escape_ascii()))),
         }
     };
-    let (mut replies, mut count, protocol) = (Vec::new(), 0, session.protocol);
     // FUNCTION may run again if the node stops before the stream has advanced. Repeating it is harmless.
     if let Some(args) = batch.function
         && change(node, context.data, &batch.slots, |_, state| is_due(state))?
@@ -315,27 +327,28 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
         scripting::functions::refresh(node);
         let is_gone = || !node.libraries.now().libraries.contains_key(&*String::from_utf8_lossy(args[2]));
         if !(is(args[1], "DELETE") && is_gone()) {
-            let (reply, databases) = (ReplyWriter::new(&mut replies, protocol), node.databases);
+            let mut unused = Vec::new();
+            let (reply, databases) = (ReplyWriter::new(&mut unused, session.protocol), node.databases);
             let mut inner =
                 DataContext { arguments: args, data: context.data, reply, rng: context.rng, databases };
             scripting::functions::manage_for_source(node, &mut inner)?;
-            replies.clear();
         }
     }
-    let rng = &mut *context.rng;
+    let (rng, replies) = (&mut *context.rng, &mut context.reply);
     change(node, context.data, &batch.slots, |data, state| {
         if !is_due(state)? {
+            replies.array(0);
             return Ok(());
         }
+        replies.array(batch.calls.iter().filter(|(_, call, _)| !call.spec.has(Flag::Write)).count());
         for (database, call, handler) in &batch.calls {
-            let start = replies.len();
+            let start = replies.position();
             data.select(*database);
             // Allow SWAPDB even in a cluster: each master swaps its own part of the databases.
             let in_cluster = node.databases.in_cluster && call.id != CommandId::Swapdb;
-            let (reply, databases) =
-                (ReplyWriter::new(&mut replies, protocol), Databases { in_cluster, ..node.databases });
+            let (reply, databases) = (replies.without_limit(), Databases { in_cluster, ..node.databases });
             if let Err(error) =
-                run(call, *handler, DataContext { arguments: call.args, data, reply, rng, databases })
+                run(node, call, *handler, DataContext { arguments: call.args, data, reply, rng, databases })
             {
                 set(data, &[(b"phase", b"broken")]);
                 // The batch's earlier commands stay, and a stream's failures are not audited otherwise.
@@ -353,9 +366,8 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
             if matches!(call.id, CommandId::Flushall | CommandId::Flushdb) {
                 node.tracking.on_flush();
             }
-            match call.spec.has(Flag::Write) {
-                true => replies.truncate(start),
-                false => count += 1,
+            if call.spec.has(Flag::Write) {
+                replies.truncate_to(start);
             }
         }
         set(data, &[(&stream, to)]);
@@ -363,10 +375,7 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
             set(data, &[(b"applied-ms", data.now_ms().to_string().as_bytes())]);
         }
         Ok(())
-    })?;
-    context.reply.array(count);
-    context.reply.raw(&replies);
-    Ok(())
+    })
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ impl Node {
     /// Updates [`Self::used_memory_bytes`]. The size of the data is kept up to date with every change, so
     /// this is cheap.
     pub fn measure_memory(&self) {
-        let used_memory_bytes = self.all_memory_bytes();
+        let used_memory_bytes = self.all_memory_bytes() + self.store.slots().unfinished_bytes();
         self.used_memory_bytes.store(used_memory_bytes, Ordering::Relaxed);
         self.raise_peak_memory(used_memory_bytes);
     }

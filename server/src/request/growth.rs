@@ -24,12 +24,13 @@ const ATTEMPTS: usize = 7;
 const SAMPLES: &str = "9";
 
 /// Commands that the test cannot call, by the beginning of their names.
-const LEFT_OUT: [(&str, &str); 10] = [
+const LEFT_OUT: [(&str, &str); 11] = [
     ("evalsha", "it is EVAL with a name"),
     ("fcall", "it is EVAL with a name"),
     ("hf.part", "only nodes send it"),
     ("hf.z", "it needs other nodes or a worker"),
     ("migrate", "it needs another server"),
+    ("hf.restore", "it needs a payload"),
     ("restore", "it needs a payload"),
     ("wait", "it waits for the log"),
     ("multi", "the test itself uses it"),

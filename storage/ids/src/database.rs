@@ -1,7 +1,7 @@
 //! Databases: separate keyspaces of one node, chosen by SELECT. A key's slot does not depend on its database.
 
 /// Number of databases that clients can use.
-pub const DATABASE_COUNT_MAX: usize = DatabaseId::IN_FLIGHT.0 as usize;
+pub const DATABASE_COUNT_MAX: usize = DatabaseId::UNFINISHED.0 as usize;
 
 /// The number of a database.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
@@ -19,9 +19,11 @@ impl DatabaseId {
     /// Holds the elements that were popped from lists of `at-least-once-keys` and whose receipt is not
     /// confirmed yet. They move with their slots like [`Self::PARTS`].
     pub const IN_FLIGHT: Self = Self(253);
+    /// Holds the values of which HF.RESTORE has brought only some pieces. They move with their slots, too.
+    pub const UNFINISHED: Self = Self(252);
 
     /// Whether clients can select it.
     pub const fn is_selectable(self) -> bool {
-        self.0 < Self::IN_FLIGHT.0
+        self.0 < Self::UNFINISHED.0
     }
 }

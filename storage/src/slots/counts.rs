@@ -1,13 +1,14 @@
 //! Counts of keys, by database and slot. They are read without a slot's lock, so that eviction, RANDOMKEY
 //! and SCAN find the slots with keys without visiting the others.
 
+use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, AtomicU32, AtomicU64, Ordering};
 
 use holdfast_ids::{DatabaseId, Lsn, SLOT_COUNT, SlotId};
 
 use crate::keyspace::Keyspace;
-use crate::platform::locks::{RwLock, RwLockReadGuard};
+use crate::platform::locks::{Mutex, RwLock, RwLockReadGuard};
 
 /// Number of slots in a group, and number of groups.
 const GROUP: usize = SLOT_COUNT.isqrt() as usize;
@@ -108,12 +109,19 @@ pub(super) struct Totals {
     /// Shared by the commands that are changing the counts of several slots or databases. A reader that must
     /// not see half of such a change takes it exclusively.
     pub(super) changing: RwLock<()>,
+    /// Bytes of memory of [`DatabaseId::UNFINISHED`], for the few slots that have any.
+    pub(super) unfinished: Mutex<BTreeMap<SlotId, usize>>,
 }
 
 impl Default for Totals {
     fn default() -> Self {
         let databases = (0..=DatabaseId::SYSTEM.0).map(|_| DatabaseCounts::default()).collect();
-        Self { databases, emptied_lsn: AtomicU64::new(0), changing: RwLock::new(()) }
+        Self {
+            databases,
+            emptied_lsn: AtomicU64::new(0),
+            changing: RwLock::new(()),
+            unfinished: Mutex::default(),
+        }
     }
 }
 
@@ -124,6 +132,14 @@ impl Totals {
     pub(super) fn change_together(&self, parts: usize) -> Option<RwLockReadGuard<'_, ()>> {
         // Recursive, because one of a command's slots may have several databases.
         (parts > 1).then(|| self.changing.read_recursive())
+    }
+
+    /// Notes what a slot has in [`DatabaseId::UNFINISHED`].
+    #[cold]
+    pub(super) fn recount_unfinished(&self, id: SlotId, keys: &Keyspace) {
+        let mut all = self.unfinished.lock();
+        all.remove(&id);
+        all.extend((!keys.is_empty()).then(|| (id, keys.memory_bytes())));
     }
 
     /// Replaces a slot's previous contribution to the totals, `counted`, by its counts as of `lsn`.
@@ -177,8 +193,6 @@ impl KeyCounts {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use super::*;
 
     #[test]

@@ -62,7 +62,8 @@ impl LockedSlots<'_> {
         self.change_by::<true>(position, mutation, change)
     }
 
-    /// As [`Self::mutate_by`]. Unless it `RECORDS`, the caller has had the change admitted, and has recorded it.
+    /// As [`Self::mutate_by`]. Unless it `RECORDS`, the caller has had the change admitted, and has recorded
+    /// it.
     #[inline]
     pub(super) fn change_by<const RECORDS: bool>(
         &mut self,
@@ -120,7 +121,7 @@ impl LockedSlots<'_> {
         self.scratch.uncommitted.before_change(&held.slot);
         let applied = match self
             .listener
-            .filter(|_| ![DatabaseId::SYSTEM, DatabaseId::IN_FLIGHT].contains(&self.database))
+            .filter(|_| self.database.is_selectable() || self.database == DatabaseId::PARTS)
         {
             None => held.slot.apply_by(self.database, mutation, change)?,
             Some(listener) => apply_and_notify(&mut held.slot, self.database, mutation, change, listener)?,
@@ -131,7 +132,7 @@ impl LockedSlots<'_> {
             if RECORDS {
                 self.scratch.record(self.log, (position, self.database), mutation, bytes);
             }
-            if self.database.is_selectable() && !held.slot.migration_phase.is_hidden() {
+            if mutation.is_seen_by_clients(self.database) && !held.slot.migration_phase.is_hidden() {
                 self.slots.observer().inspect(|observer| observer.changed(held.id, mutation));
             }
             if held.slot.may_have_watchers() {

@@ -19,9 +19,9 @@ impl LockedSlots<'_> {
         }
     }
 
-    /// Removes all keys of all databases that clients can select.
+    /// Removes all keys of all databases that clients can select, and the unfinished values.
     pub fn flush_all(&mut self) {
-        let all: Vec<_> = (0..=u8::MAX).map(DatabaseId).filter(|database| database.is_selectable()).collect();
+        let all: Vec<_> = (0..=DatabaseId::UNFINISHED.0).map(DatabaseId).collect();
         for id in self.hold_to_replace(&all) {
             self.flush_all_databases(id);
         }
@@ -83,7 +83,7 @@ impl LockedSlots<'_> {
 
     /// Removes all keys from a held slot, in all databases that clients can select.
     pub fn flush_all_databases(&mut self, id: SlotId) {
-        self.flush_databases(id, |database| database.is_selectable() || database == DatabaseId::IN_FLIGHT);
+        self.flush_databases(id, |database| database <= DatabaseId::IN_FLIGHT);
     }
 
     /// Removes from a held slot all data that a migration carries to another shard.
