@@ -82,6 +82,7 @@ fn key_by_key_functions_come_along_and_so_does_the_expiry_of_fields_in_a_hash_th
             "#!lua name=l\nredis.register_function('f', function() end)",
         ]);
         target.say("CONFIG SET proto-max-bulk-len 1mb");
+        target.say("ACL SETUSER default -hf.restore");
         let output = import(&target, &["--from", &source.address().to_string()]);
         assert!(output.status.success(), "{peer}: {}", text_of(&output));
         assert_eq!(assert_same(&peer.to_string(), &[&source], &[&target], details(&peer)), 2);

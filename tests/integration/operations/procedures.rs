@@ -142,7 +142,8 @@ fn import_copies_a_partitioned_sorted_set_and_the_keys_beside_it() {
     assert_eq!(alone.call(&["ZSCORE", &leaderboard, "bob"]).text(), "2");
 }
 
-/// The target takes no argument longer than a megabyte, so that longer values come in chunks.
+/// The target takes no argument longer than a megabyte. Like Redis it takes no pieces, so longer values come
+/// in chunks.
 #[test]
 fn import_copies_long_keys_in_chunks_and_changes_nothing_when_some_are_missing() {
     const ELEMENTS: u32 = 1_000_000;
@@ -157,6 +158,7 @@ fn import_copies_long_keys_in_chunks_and_changes_nothing_when_some_are_missing()
     let _from = server("from", port, &[]);
     let _to = server("to", port + 1, &["--proto-max-bulk-len", "1mb"]);
     let (mut from, mut to) = (client(port), client(port + 1));
+    assert!(to.call(&["ACL", "SETUSER", "default", "-hf.restore"]).is_ok());
     for first in (0..ELEMENTS).step_by(1000) {
         let elements: Vec<String> = (first..first + 1000)
             .map(|number| format!("{:08x}", number.wrapping_mul(2_654_435_761)))

@@ -3,7 +3,7 @@
 use holdfast_harness::client::Client;
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
-use holdfast_test_support::wait::TIMEOUT;
+use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 use super::SUITE;
 use crate::tool::tool;
@@ -73,4 +73,41 @@ fn a_past_moment_comes_back_after_a_failover_whichever_member_is_named() {
     set.wait_until("status to find nothing", TIMEOUT, || {
         tool(&format!("status --port {}", set.nodes[2].port)).err()
     });
+}
+
+#[test]
+fn keys_above_the_limits_for_clients_are_restored_although_the_named_master_is_killed() {
+    let root = tempfile::tempdir_in(SUITE.target).unwrap();
+    let backup = format!("file://{}", root.path().display());
+    let limits = ["--proto-max-bulk-len", "1mb", "--client-query-buffer-limit", "1mb"];
+    let mut set = ReplicaSet::formed_with_witness(SUITE, "large", &limits);
+    let fill = "for i = 1, 1500 do local v = string.rep('x', 1000) .. i redis.call('RPUSH', 'l', v) redis.call('SADD', 's', v) \
+        redis.call('ZADD', 'z', i, v) redis.call('HSET', 'h', i, v) redis.call('XADD', 'x', i, 'f', v) redis.call('SET', i, v) end \
+        local long = string.rep('y', 1500000) redis.call('SET', 't', long, 'EX', 9000) redis.call('RPUSH', 'l', long) return 0";
+    assert_eq!(set.client(0).call(&["EVAL", fill, "0"]).integer(), 0);
+    let contents = |mut client: Client| {
+        [
+            "DBSIZE",
+            "LRANGE l 0 -1",
+            "SORT s ALPHA",
+            "ZRANGE z 0 -1",
+            "HLEN h",
+            "XRANGE x - +",
+            "GET t",
+            "PEXPIRETIME t",
+        ]
+        .map(|line| client.run_all(&[line]).flat())
+    };
+    let (then, named) = (contents(set.client(0)), set.service_address(0));
+    tool(&format!("backup {backup} --node {named}")).unwrap();
+    set.client(0).run_all(&["FLUSHALL"]);
+    let restore = std::thread::spawn(move || tool(&format!("restore --archive {backup} --into {named}")));
+    wait_for("the first piece", TIMEOUT, || {
+        Some(set.client(0).run_all(&["INFO commandstats"]).flat())
+            .filter(|stats| !stats.contains("hf.restore"))
+    });
+    set.kill9(0);
+    restore.join().unwrap().unwrap();
+    set.wait_until_promoted(1);
+    assert!(contents(set.service_client(1)) == then);
 }

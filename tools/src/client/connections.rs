@@ -1,21 +1,19 @@
 //! Connections for batches of commands with keys: to the source and to the target of an import or a restore.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
-use std::io;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, anyhow};
 use redis::cluster::{ClusterConnection, cluster_pipe};
-use redis::{Arg, Cmd, FromRedisValue, RedisResult, ServerError, Value, cmd};
+use redis::{Arg, Cmd, FromRedisValue, RedisError, RedisResult, ServerError, Value, cmd};
 
+use super::errors::{Failure, describe};
 pub(crate) use super::errors::{answer_of, text_of};
 use super::login::Login;
 use super::nodes::{NodeClient, address_text, writable_node};
-
-/// Context for the error of a failed command on the target.
-pub(crate) const REFUSED: &str = "the target refused a command; keys that were copied before stay there";
+use super::retry::{is_passing, through_failovers};
+use super::servers::Servers;
 
 /// A master of the target that does not answer a batch within this time has hung, and may have a successor.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -23,16 +21,26 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 const BYTES_PER_SECOND: usize = 64 << 10;
 
 /// A connection to one database of a lone node, of the master of a replica set, or of a cluster.
-/// It is `None` after a timeout.
-pub(crate) struct Connection(Option<Link>);
+/// It follows failovers.
+pub(crate) struct Connection<'s> {
+    servers: &'s Servers,
+    database: i64,
+    pub(crate) limits: Limits,
+    /// `None` after a failure.
+    link: Option<Link>,
+}
+
+/// The replies to a batch, or the first error among them.
+pub(crate) type Answers = Result<Vec<Value>, ServerError>;
 
 enum Link {
     Alone(redis::Connection),
     Cluster(Box<ClusterConnection>),
 }
 
-impl Connection {
-    pub(crate) fn connect(address: &str, login: &Login, database: i64) -> Result<Self> {
+impl Link {
+    fn connect(servers: &Servers, database: i64) -> Result<Self> {
+        let ((address, _), login) = (&servers.masters()?, &servers.login);
         let (host, port) = writable_node(address, login)?;
         let cannot = || {
             format!(
@@ -41,27 +49,68 @@ impl Connection {
             )
         };
         let mut node = NodeClient::connect(&host, port, login)?;
+        // The cluster's client would report a refused database like a node that is down.
+        if database != 0 {
+            node.call::<()>(&["SELECT", &database.to_string()]).with_context(cannot)?;
+        }
         if node.replica_set()?.is_some() || !node.is_in_cluster_mode()? {
             let mut connection = connect(&host, port, login)?;
-            cmd("SELECT").arg(database).query::<()>(&mut connection).with_context(cannot)?;
-            return Ok(Self(Some(Link::Alone(connection))));
+            cmd("SELECT").arg(database).query::<()>(&mut connection).map_err(failed).with_context(cannot)?;
+            return Ok(Self::Alone(connection));
         }
         let builder = login.cluster_client(address)?.database_id(database);
         let builder = builder.connection_timeout(ANSWER_TIMEOUT).response_timeout(ANSWER_TIMEOUT);
-        let connection = builder.build().with_context(cannot)?.get_connection().with_context(cannot)?;
-        Ok(Self(Some(Link::Cluster(Box::new(connection)))))
+        let connection =
+            builder.build().with_context(cannot)?.get_connection().map_err(failed).with_context(cannot)?;
+        Ok(Self::Cluster(Box::new(connection)))
+    }
+}
+
+/// An error of the client library, as one whose cause [`Failure::of`] finds.
+fn failed(error: RedisError) -> anyhow::Error {
+    Failure::from(&error).saying(describe(&error))
+}
+
+/// The error for a refusal that ends the tool.
+pub(crate) fn refused(answer: ServerError) -> anyhow::Error {
+    anyhow!(text_of(&answer)).context("the target refused a command; keys that were copied before stay there")
+}
+
+/// About the bytes of a request.
+fn bytes_of(command: &Cmd) -> usize {
+    const FRAME_BYTES: usize = 16;
+    let length = |argument| if let Arg::Simple(bytes) = argument { <[u8]>::len(bytes) } else { 0 };
+    command.args_iter().map(|argument| length(argument) + FRAME_BYTES).sum()
+}
+
+impl Connection<'_> {
+    /// Runs commands that are safe to repeat, and that have one key each. When one of them is refused, the
+    /// others have run nevertheless.
+    pub(crate) fn run(&mut self, mut commands: &[Cmd]) -> Result<Answers> {
+        let mut all = Ok(Vec::new());
+        while !commands.is_empty() {
+            let mut bytes = 0;
+            let fitting = commands.iter().take_while(|command| {
+                bytes += bytes_of(command);
+                bytes <= self.limits.batch
+            });
+            let batch;
+            (batch, commands) = commands.split_at(fitting.count().max(1));
+            let answers = through_failovers(|| self.run_once(batch))?;
+            all = all.and_then(|before| Ok([before, answers?].concat()));
+        }
+        Ok(all)
     }
 
-    /// Runs the commands as one batch. Each command has one key. When one of them fails, the others have run
-    /// nevertheless.
-    pub(crate) fn run(&mut self, commands: &[Cmd]) -> RedisResult<Vec<Value>> {
-        if commands.is_empty() {
-            return Ok(Vec::new());
-        }
-        let timed_out = || io::Error::new(io::ErrorKind::TimedOut, "a master does not answer");
-        let (mut link, commands) = (self.0.take().ok_or_else(timed_out)?, commands.to_vec());
-        let length = |argument| if let Arg::Simple(bytes) = argument { <[u8]>::len(bytes) } else { 0 };
-        let bytes: usize = commands.iter().flat_map(Cmd::args_iter).map(length).sum();
+    /// As [`Self::run`], where a refusal ends the tool.
+    pub(crate) fn demand(&mut self, commands: &[Cmd]) -> Result<Vec<Value>> {
+        self.run(commands)?.map_err(refused)
+    }
+
+    /// Runs the commands as one batch. After an outer error they may have run or not.
+    pub(crate) fn run_once(&mut self, commands: &[Cmd]) -> Result<Answers> {
+        let mut link = self.link.take().map_or_else(|| Link::connect(self.servers, self.database), Ok)?;
+        let (bytes, commands) = (commands.iter().map(bytes_of).sum::<usize>(), commands.to_vec());
         let timeout = ANSWER_TIMEOUT + Duration::from_secs((bytes / BYTES_PER_SECOND) as u64);
         // The client library would wait a whole timeout for each command of the batch. So another thread
         // waits, and is left behind.
@@ -77,54 +126,79 @@ impl Connection {
             };
             sender.send((link, answers)).ok();
         });
-        let (link, answers) = receiver.recv_timeout(timeout).map_err(|_| timed_out())?;
-        self.0 = Some(link);
-        answers
+        let lost = |why| Failure::NoAnswer.saying(why);
+        let (link, answers) =
+            receiver.recv_timeout(timeout).map_err(|_| lost("a master does not answer".into()))?;
+        let answers = match answers {
+            Ok(answers) => Ok(answers),
+            Err(error) => Err(answer_of(&error)
+                .filter(|answer| !is_passing(answer))
+                .ok_or_else(|| lost(describe(&error)))?),
+        };
+        self.link = Some(link);
+        Ok(answers)
     }
 }
 
-/// The longest argument in bytes that all of these nodes take (`proto-max-bulk-len`).
-pub(crate) fn longest_argument(nodes: &[(String, u16)], login: &Login) -> usize {
-    // Redis's default. It also holds for a node that does not show its configuration.
-    const USUAL: usize = 512 << 20;
-    let of_node = |(host, port): &(String, u16)| -> Option<usize> {
-        let mut node = NodeClient::connect(host, *port, login).ok()?;
-        let answer: Vec<String> = node.call(&["CONFIG", "GET", "proto-max-bulk-len"]).ok()?;
-        answer.get(1)?.parse().ok()
-    };
-    nodes.iter().filter_map(of_node).fold(USUAL, usize::min)
+/// How much the nodes of a target take from a client without closing its connection, in bytes.
+#[derive(Clone, Copy)]
+pub(crate) struct Limits {
+    /// The longest argument.
+    pub(crate) longest: usize,
+    /// How much is sent at once. A larger value goes in pieces.
+    pub(crate) batch: usize,
+}
+
+impl Limits {
+    /// Asks all members, because any of them may become a master.
+    pub(crate) fn of(servers: &Servers) -> Self {
+        /// Redis's default, and half of the lowest limit that a node can have.
+        const UNKNOWN: Limits = Limits { longest: 512 << 20, batch: 512 << 10 };
+        const BATCH_BYTES_MAX: usize = 4 << 20;
+        let of_node = |address: &String| {
+            let mut node = servers.connect(address).ok()?;
+            let mut get = |name| node.call::<(String, usize)>(&["CONFIG", "GET", name]).ok().map(|it| it.1);
+            let longest = get("proto-max-bulk-len")?.min(get("client-query-buffer-limit")? / 2);
+            let batch = if get("maxmemory-clients") == Some(0) { BATCH_BYTES_MAX } else { UNKNOWN.batch };
+            Some(Self { longest, batch: batch.min(longest) })
+        };
+        let lower =
+            |a: Self, b: Self| Self { longest: a.longest.min(b.longest), batch: a.batch.min(b.batch) };
+        servers.addresses().iter().filter_map(of_node).reduce(lower).unwrap_or(UNKNOWN)
+    }
 }
 
 /// The lone node, or the cluster, that gets the keys.
-pub(crate) struct Target {
-    address: String,
-    pub(crate) login: Login,
-    /// Host and port of each master that owns slots.
-    pub(crate) masters: Vec<(String, u16)>,
-    databases: BTreeMap<i64, Connection>,
+pub(crate) struct Target<'s> {
+    pub(crate) servers: &'s Servers,
+    pub(crate) limits: Limits,
+    databases: BTreeMap<i64, Connection<'s>>,
 }
 
-impl Target {
-    pub(crate) fn new(address: &str, login: &Login, masters: Vec<(String, u16)>) -> Self {
-        let (address, login) = (address.to_owned(), login.clone());
-        Self { address, login, masters, databases: BTreeMap::new() }
+impl<'s> Target<'s> {
+    pub(crate) fn new(servers: &'s Servers) -> Self {
+        Self { servers, limits: Limits::of(servers), databases: BTreeMap::new() }
     }
 
     /// A connection to this database.
-    pub(crate) fn database(&mut self, number: i64) -> Result<&mut Connection> {
-        Ok(match self.databases.entry(number) {
-            Entry::Occupied(connected) => connected.into_mut(),
-            Entry::Vacant(new) => new.insert(Connection::connect(&self.address, &self.login, number)?),
-        })
+    pub(crate) fn database(&mut self, database: i64) -> &mut Connection<'s> {
+        let Self { servers, limits, .. } = *self;
+        self.databases.entry(database).or_insert(Connection { servers, database, limits, link: None })
+    }
+
+    /// Runs `work` with a connection to each master that owns slots, and again after a failover.
+    pub(crate) fn with_masters<T>(&self, mut work: impl FnMut(Vec<NodeClient>) -> Result<T>) -> Result<T> {
+        let connect = |(host, port): &(String, u16)| NodeClient::connect(host, *port, &self.servers.login);
+        through_failovers(|| work(self.servers.masters()?.1.iter().map(connect).collect::<Result<_>>()?))
     }
 }
 
 fn connect(host: &str, port: u16, login: &Login) -> Result<redis::Connection> {
     let cannot = || format!("cannot connect to {}", address_text(host, port));
     let client = login.client(&address_text(host, port)).with_context(cannot)?;
-    let mut connection = client.get_connection().with_context(cannot)?;
+    let mut connection = client.get_connection().map_err(failed).with_context(cannot)?;
     if let Some(args) = login.auth_command() {
-        cmd(args[0]).arg(&args[1..]).query::<()>(&mut connection).with_context(cannot)?;
+        cmd(args[0]).arg(&args[1..]).query::<()>(&mut connection).map_err(failed).with_context(cannot)?;
     }
     Ok(connection)
 }

@@ -11,10 +11,12 @@ pub mod nodes;
 pub(crate) mod named_node;
 /// The servers that an operator has named, and their masters.
 pub(crate) mod servers;
-/// Connections for batches of commands with keys.
-pub(crate) mod connections;
 /// Which errors pass, and how long a tool waits for that.
 pub(crate) mod retry;
+/// Connections for batches of commands with keys.
+pub(crate) mod connections;
+/// Sends a large value in pieces.
+pub(crate) mod pieces;
 /// Reads and loads function libraries.
 pub(crate) mod libraries;
 /// Reads and writes partitioned sorted sets, part by part.

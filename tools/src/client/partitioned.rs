@@ -8,10 +8,9 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, Result};
 use holdfast_commands::partitioned_set::Directory;
 use holdfast_protocol::glob;
-use redis::{RedisResult, ServerError, Value, cmd};
+use redis::cmd;
 
-use super::connections::{Connection, REFUSED, Source, Target, answer_of, command, text_of};
-use super::nodes::NodeClient;
+use super::connections::{Connection, Source, Target, command, text_of};
 
 /// Members that are copied at once.
 pub(crate) const AT_ONCE: usize = 500;
@@ -26,17 +25,17 @@ pub(crate) fn directory_of(source: &mut Source, name: &[u8]) -> Result<Option<Ve
 
 /// Restores a partitioned sorted set's key from its directory. Returns the target's error if it refuses.
 pub(crate) fn restore_key(
-    target: &mut Connection,
+    target: &mut Connection<'_>,
     name: &[u8],
     directory: &[u8],
     replace: bool,
 ) -> Result<Option<String>> {
     let restore = [command("HF.ZRESTORE", name).arg("DIRECTORY").arg(directory).clone()];
-    let mut refusal = refusal_of(target.run(&restore))?;
+    let mut refusal = target.run(&restore)?.err();
     if replace && refusal.as_ref().is_some_and(|answer| is_occupied(&text_of(answer))) {
         // The key holds another value: the target would not have refused if it held this set.
-        target.run(&[command("DEL", name)]).context(REFUSED)?;
-        refusal = refusal_of(target.run(&restore))?;
+        target.demand(&[command("DEL", name)])?;
+        refusal = target.run(&restore)?.err();
     }
     Ok(refusal.as_ref().map(text_of))
 }
@@ -44,13 +43,6 @@ pub(crate) fn restore_key(
 /// Whether [`restore_key`] was refused only because the key has another value.
 pub(crate) fn is_occupied(refusal: &str) -> bool {
     refusal.starts_with("BUSYKEY Target key")
-}
-
-fn refusal_of(answer: RedisResult<Vec<Value>>) -> Result<Option<ServerError>> {
-    match answer {
-        Ok(_) => Ok(None),
-        Err(error) => answer_of(&error).map(Some).ok_or(error).context(REFUSED),
-    }
 }
 
 /// The partitioned sorted sets and parts that some nodes have.
@@ -102,13 +94,14 @@ impl Listed {
     }
 
     /// The sets and parts in the target.
-    pub(crate) fn in_target(target: &Target) -> Result<Self> {
-        let mut listed = Self::default();
-        for (host, port) in &target.masters {
-            let mut node = NodeClient::connect(host, *port, &target.login)?;
-            listed.add(|cursor| node.call(&["HF.ZPARTS", "LIST", &cursor.to_string()]))?;
-        }
-        Ok(listed)
+    pub(crate) fn in_target(target: &Target<'_>) -> Result<Self> {
+        target.with_masters(|masters| {
+            let mut listed = Self::default();
+            for mut node in masters {
+                listed.add(|cursor| node.call(&["HF.ZPARTS", "LIST", &cursor.to_string()]))?;
+            }
+            Ok(listed)
+        })
     }
 
     /// How many parts of a set are missing, and about how many members these have. Members are spread evenly
@@ -135,7 +128,7 @@ pub(crate) struct Outcome {
 /// `pattern` is matched against the names of the sets in the target.
 pub(crate) fn copy_parts(
     source: &mut Source,
-    target: &mut Target,
+    target: &mut Target<'_>,
     pattern: &str,
     replace: bool,
 ) -> Result<Outcome> {
@@ -157,7 +150,7 @@ pub(crate) fn copy_parts(
                 let read = cmd("HF.ZPARTS").arg("READ").arg(key).arg(from).arg(AT_ONCE).clone();
                 source.ask::<(Vec<Vec<u8>>,)>(&[read]).map(|(page,)| page)
             };
-            members += copy_part(&mut read, target.database(*database)?, name, *part, replace)?;
+            members += copy_part(&mut read, target.database(*database), name, *part, replace)?;
         }
         done.push((String::from_utf8_lossy(name), *directory, members));
     }
@@ -180,14 +173,15 @@ pub(crate) fn copy_parts(
 /// Copies one part, and returns its number of members. `read` gives scores and members from a rank on.
 pub(crate) fn copy_part(
     read: &mut dyn FnMut(u64) -> Result<Vec<Vec<u8>>>,
-    target: &mut Connection,
+    target: &mut Connection<'_>,
     name: &[u8],
     part: usize,
     replace: bool,
 ) -> Result<u64> {
+    let batch_bytes = target.limits.batch;
     let mut step = |args: &[&[u8]]| {
         let step = command("HF.ZRESTORE", name).arg("PART").arg(part).arg(args).clone();
-        target.run(&[step]).context(REFUSED).map(drop)
+        target.demand(&[step]).map(drop)
     };
     let begin: &[&[u8]] = if replace { &[b"BEGIN", b"REPLACE"] } else { &[b"BEGIN"] };
     step(begin)?;
@@ -198,8 +192,10 @@ pub(crate) fn copy_part(
             break;
         }
         members += page.len() as u64 / 2;
-        let args: Vec<&[u8]> = std::iter::once(&b"ADD"[..]).chain(page.iter().map(Vec::as_slice)).collect();
-        step(&args)?;
+        let longest = page.iter().map(Vec::len).fold(1, usize::max);
+        for pairs in page.chunks(2 * (batch_bytes / longest).max(1)) {
+            step(&Vec::from_iter(std::iter::once(&b"ADD"[..]).chain(pairs.iter().map(Vec::as_slice))))?;
+        }
     }
     step(&[b"OPEN", members.to_string().as_bytes()])?;
     Ok(members)

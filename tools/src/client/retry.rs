@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use redis::ServerError;
 
+use super::errors::Failure;
+
 /// How long a shard may take no writes.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const PAUSE: Duration = Duration::from_millis(50);
@@ -13,10 +15,30 @@ const PASSING: [&str; 9] =
 
 /// Whether the same request may succeed later, at whichever node is the master then.
 pub(crate) fn is_passing(error: &ServerError) -> bool {
-    // A standby, a fenced node and the target of an import stay closed until an operator acts.
-    let is_closed =
-        error.code() == "READONLY" && error.details().is_some_and(|it| it.starts_with("this node is"));
-    PASSING.contains(&error.code()) && !is_closed
+    passes(&error.into())
+}
+
+fn passes(failure: &Failure) -> bool {
+    match failure {
+        // A standby, a fenced node and the target of an import stay closed until an operator acts.
+        Failure::Reply { code, details } if code == "READONLY" => !details.starts_with("this node is"),
+        Failure::Reply { .. } => failure.has_code(&PASSING) || failure.is_err_with("the outcome is unknown"),
+        Failure::NotListening | Failure::NoAnswer | Failure::ConnectionLost => true,
+        Failure::NotTls | Failure::Other => false,
+    }
+}
+
+/// Runs `work` again while it fails because the target has no master. It must be safe to repeat.
+pub(crate) fn through_failovers<T>(mut work: impl FnMut() -> Result<T>) -> Result<T> {
+    let mut attempts = None;
+    loop {
+        match work() {
+            Err(why) if passes(Failure::of(&why)) => {
+                attempts.get_or_insert_with(Attempts::begin).pause(why)?
+            }
+            done => return done,
+        }
+    }
 }
 
 /// The attempts to send one request.

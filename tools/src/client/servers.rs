@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_ids::{SLOT_COUNT, SlotId};
 use parking_lot::Mutex;
 
+use super::errors::Failure;
 use super::login::Login;
 use super::nodes::{NodeClient, NodeLine, address_text, masters, parse_address};
 
@@ -86,6 +87,23 @@ impl Servers {
         Ok(Self { name, login, sentinels, known: Mutex::new(known) })
     }
 
+    /// As [`Self::parse`], for servers that are written to. All members are noted at once, because the one
+    /// that was named may fail. A server that does not answer is reported by the step that needs it.
+    pub fn for_target(text: &str, login: &Login) -> Result<Self> {
+        let this = Self::parse(text, login.clone(), None)?;
+        let members = || {
+            let run_id = |node: &mut NodeClient| node.fields(&["INFO", "server"]).ok()?.remove("run_id");
+            let mut named = this.connect(&this.addresses()[0]).ok()?;
+            let (process, mut own) = (run_id(&mut named)?, named.at_own_port(&this.login).ok()?);
+            // Behind a tunnel to a `service-port`, a member's own address may lead to another server.
+            let is_member = run_id(&mut own)? == process && own.is_in_cluster_mode().ok()?;
+            is_member.then(|| own.cluster_nodes().ok())?
+        };
+        let members = members().unwrap_or_default();
+        this.known.lock().extend(members.iter().map(NodeLine::address));
+        Ok(this)
+    }
+
     /// The addresses that are known; at first those that were named.
     pub fn addresses(&self) -> Vec<String> {
         self.known.lock().clone()
@@ -125,6 +143,17 @@ impl Servers {
     /// Asks the servers in turn until one knows a live master for each slot.
     pub fn layout(&self) -> Result<Layout> {
         self.ask_any(|address| self.ask(address))
+    }
+
+    /// The number of keys of these masters.
+    pub fn key_count(&self, layout: &Layout) -> Result<u64> {
+        layout.masters.iter().try_fold(0, |sum, address| {
+            Ok(sum
+                + keyspace(&mut self.connect(address)?)?
+                    .values()
+                    .filter_map(|it| it.get("keys"))
+                    .sum::<u64>())
+        })
     }
 
     /// The first server that answers, and the masters that it knows. They may have failed, and need
@@ -191,8 +220,8 @@ impl Servers {
         for (index, (slots, master)) in masters.iter().enumerate() {
             ensure!(
                 !master.has("fail") && !master.has("fail?"),
-                "the master {} has failed, says {address}",
-                master.address()
+                Failure::NoAnswer
+                    .saying(format!("the master {} has failed, says {address}", master.address()))
             );
             slots.iter().for_each(|slot| owners[usize::from(slot % SLOT_COUNT)] = index as u16);
         }

@@ -13,12 +13,17 @@
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
+use holdfast_storage::slots::pieces::{Piece, for_each_piece};
+use holdfast_storage::types::ValueRef;
 use redis::Value;
 
 use super::target::{Master, StartOver, Target, unique};
+use crate::client::pieces::Transfer;
 
 /// A batch is sent when it has this many bytes.
 const BATCH_BYTES: usize = 128 << 10;
+/// A master has a batch in memory several times, so a longer transaction is divided.
+const TRANSACTION_BYTES_MAX: usize = 16 << 20;
 
 /// A position within a stream.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -125,6 +130,13 @@ impl Batches {
         self.position.iter_mut().for_each(|position| position.step += 1);
     }
 
+    /// Sends the master's batch if this command would make it longer than the master takes. Only then is a
+    /// transaction divided.
+    pub fn make_room(&mut self, master: usize, args: &[&[u8]]) -> Result<()> {
+        let bytes = self.outlets[master].bytes.len() + args.iter().map(|word| word.len()).sum::<usize>();
+        if bytes > self.target.limits.longest.min(TRANSACTION_BYTES_MAX) { self.send(master) } else { Ok(()) }
+    }
+
     /// A step of one command.
     pub fn step(&mut self, master: usize, args: &[&[u8]]) {
         if self.is_due(master) {
@@ -133,7 +145,7 @@ impl Batches {
         self.next_step();
     }
 
-    /// Ends an item of this many bytes. A full batch is sent only here, so a transaction is never split.
+    /// Ends an item of this many bytes. A full batch is sent here, so that a transaction stays whole.
     pub fn next_item(&mut self, length: u64) -> Result<()> {
         if let Some(position) = &mut self.position {
             (position.offset, position.step, position.database) =
@@ -192,6 +204,33 @@ impl Batches {
         // The reads get their own batch: a batch that was applied before its answer was lost returns no
         // replies when resent.
         self.send(master)?;
+        self.send_aside(master, commands)?;
+        Ok(self.outlets[master].master.answer()?.into_sequence().unwrap_or_default())
+    }
+
+    /// Sends the pieces of a large value before the present step, which must be due and still empty. The key
+    /// stays as it is until [`Self::add_end`].
+    pub fn send_pieces<'k>(
+        &mut self,
+        master: usize,
+        key: &'k [u8],
+        value: ValueRef<'_>,
+    ) -> Result<Transfer<'k>> {
+        self.send(master)?;
+        let mut transfer = Transfer::new(key);
+        for_each_piece(value, |piece| transfer.request(piece, |args| self.send_aside(master, &[args])))?;
+        Ok(transfer)
+    }
+
+    /// Adds to the present step that the key gets the value of a transfer. `expiry_ms` 0: it does not expire.
+    pub fn add_end(&mut self, master: usize, mut transfer: Transfer<'_>, expiry_ms: u64) {
+        for piece in [Piece::End { expiry_ms, replaces: true }, Piece::Drop] {
+            transfer.request(piece, |args| self.add(master, args));
+        }
+    }
+
+    /// Sends commands that are safe to repeat. The master's position stays the same.
+    fn send_aside(&mut self, master: usize, commands: &[&[&[u8]]]) -> Result<()> {
         let outlet = &mut self.outlets[master];
         let (mut args, at) = (Vec::new(), outlet.at.as_bytes());
         let (database, counts): (_, Vec<_>) =
@@ -213,8 +252,7 @@ impl Batches {
             .for_each(|(command, count)| args.extend([&[count.as_bytes()], *command].concat()));
         let mut request = Vec::new();
         holdfast_protocol::resp::as_client::write_request(&mut request, &args);
-        outlet.master.send(request)?;
-        Ok(outlet.master.answer()?.into_sequence().unwrap_or_default())
+        outlet.master.send(request)
     }
 }
 

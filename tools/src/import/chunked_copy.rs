@@ -14,7 +14,7 @@ use anyhow::Result;
 use holdfast_ids::SlotId;
 use redis::{Cmd, Value, cmd};
 
-use crate::client::connections::{Connection, REFUSED, Source, answer_of, command, text_of};
+use crate::client::connections::{Connection, Source, command, refused, text_of};
 use crate::client::errors::Failure;
 
 /// Elements of a collection that are read at once.
@@ -47,7 +47,7 @@ pub(super) fn is_known(kind: &str) -> bool {
     matches!(kind, "string" | "list" | "hash" | "set" | "zset")
 }
 
-/// Copies a key, with arguments of at most `longest` bytes. With `replace` it takes the place of the target's
+/// Copies a key. With `replace` it takes the place of the target's
 /// old value. `false` when nothing was copied: the source has no such key any more, or, without `replace`,
 /// the target has one of this name by now.
 ///
@@ -55,12 +55,12 @@ pub(super) fn is_known(kind: &str) -> bool {
 /// [`Unfit`] when only this key cannot be copied.
 pub(super) fn copy(
     source: &mut Source,
-    target: &mut Connection,
+    target: &mut Connection<'_>,
     name: &[u8],
     kind: &str,
     replace: bool,
-    longest: usize,
 ) -> Result<bool> {
+    let longest = target.limits.longest;
     let mut chunks =
         ChunkedCopy { target, name: name_beside(name), longest, waiting: Vec::new(), has_begun: false };
     let copied = collect(source, &mut chunks, name, kind).and_then(|()| {
@@ -86,7 +86,7 @@ fn time_to_live(source: &mut Source, name: &[u8]) -> Result<Option<u64>> {
 }
 
 /// Reads the key from the source, and sends its chunks.
-fn collect(source: &mut Source, chunks: &mut ChunkedCopy<'_>, name: &[u8], kind: &str) -> Result<()> {
+fn collect(source: &mut Source, chunks: &mut ChunkedCopy<'_, '_>, name: &[u8], kind: &str) -> Result<()> {
     let (mut at, mut cursor) = (0, 0u64);
     loop {
         let (add, part, is_last) = match kind {
@@ -132,7 +132,7 @@ fn collect(source: &mut Source, chunks: &mut ChunkedCopy<'_>, name: &[u8], kind:
 /// Copies the expiry times of hash fields. `pairs` are the fields and values that were just added.
 fn copy_expiry_of_fields(
     source: &mut Source,
-    chunks: &mut ChunkedCopy<'_>,
+    chunks: &mut ChunkedCopy<'_, '_>,
     name: &[u8],
     pairs: &[Vec<u8>],
 ) -> Result<()> {
@@ -155,8 +155,8 @@ fn copy_expiry_of_fields(
 }
 
 /// A key that is being copied in chunks.
-struct ChunkedCopy<'t> {
-    target: &'t mut Connection,
+struct ChunkedCopy<'t, 's> {
+    target: &'t mut Connection<'s>,
     /// The temporary name under which the chunks are collected.
     name: Vec<u8>,
     /// The longest argument in bytes that the target takes.
@@ -168,7 +168,7 @@ struct ChunkedCopy<'t> {
     has_begun: bool,
 }
 
-impl ChunkedCopy<'_> {
+impl ChunkedCopy<'_, '_> {
     /// Adds elements with this command.
     fn add(&mut self, add: &str, elements: &[Vec<u8>]) -> Result<()> {
         if let Some(long) = elements.iter().find(|element| element.len() > self.longest) {
@@ -217,11 +217,9 @@ impl ChunkedCopy<'_> {
 
     fn send(&mut self, commands: &[Cmd]) -> Result<Vec<Value>> {
         self.has_begun = true;
-        self.target.run(commands).map_err(|error| match answer_of(&error) {
-            Some(answer) if matches!(answer.code(), "ERR" | "NOPERM") => {
-                anyhow::Error::new(Unfit(text_of(&answer)))
-            }
-            _ => anyhow::Error::new(error).context(REFUSED),
+        self.target.run_once(commands)?.map_err(|answer| match answer.code() {
+            "ERR" | "NOPERM" => Unfit(text_of(&answer)).into(),
+            _ => refused(answer),
         })
     }
 

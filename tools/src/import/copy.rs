@@ -1,16 +1,20 @@
-//! Copies the keys of one database. A key is transferred as the payload of DUMP and RESTORE, so the target
-//! gets exactly the source's value, or nothing. A key is copied in chunks only in two cases: the source
-//! returns no payload, as for a partitioned sorted set in a cluster; or the target rejects the payload,
-//! because another kind or version of server made it.
+//! Copies the keys of one database. A key is transferred as the payload of DUMP and RESTORE, or in pieces if
+//! it is large. So the target gets exactly the source's value, or nothing. A key is copied in chunks only in
+//! two cases: the source returns no payload, as for a partitioned sorted set in a cluster; or the target
+//! rejects the payload and the pieces, because it is another kind or version of server.
 
 use std::collections::{BTreeMap, HashSet};
 
 use anyhow::{Context as _, Result};
+use holdfast_storage::platform::clock::wall_clock_ms;
+use holdfast_storage::slots::pieces::Piece;
 use redis::{Cmd, Value, cmd};
 
 use super::chunked_copy::{self, Unfit};
-use crate::client::connections::{Connection, REFUSED, Source, answer_of, command, text_of};
+use crate::client::connections::{Connection, Source, command, refused, text_of};
 use crate::client::partitioned;
+use crate::client::pieces::{self, large_value};
+use crate::client::retry::through_failovers;
 
 /// Number of key names requested at once.
 const AT_ONCE: usize = 500;
@@ -57,6 +61,7 @@ impl RecentNames {
 }
 
 /// A key with its value, as the source gave it.
+#[derive(Default)]
 struct Dumped {
     name: Vec<u8>,
     payload: Vec<u8>,
@@ -64,25 +69,22 @@ struct Dumped {
     ttl_ms: u64,
 }
 
-pub(super) struct Copier<'c> {
+pub(super) struct Copier<'c, 's> {
     source: &'c mut Source,
-    target: &'c mut Connection,
+    target: &'c mut Connection<'s>,
     replace: bool,
-    /// The longest argument in bytes that the target takes. After a longer one it closes the connection.
-    longest: usize,
     counts: &'c mut Counts,
     recent: RecentNames,
 }
 
-impl<'c> Copier<'c> {
+impl<'c, 's> Copier<'c, 's> {
     pub(super) fn new(
         source: &'c mut Source,
-        target: &'c mut Connection,
+        target: &'c mut Connection<'s>,
         replace: bool,
-        longest: usize,
         counts: &'c mut Counts,
     ) -> Self {
-        Self { source, target, replace, longest, counts, recent: RecentNames::default() }
+        Self { source, target, replace, counts, recent: RecentNames::default() }
     }
 
     /// Copies all keys of the selected database that match the pattern.
@@ -104,7 +106,7 @@ impl<'c> Copier<'c> {
     fn copy(&mut self, mut names: Vec<Vec<u8>>) -> Result<()> {
         if !self.replace {
             let exists: Vec<Cmd> = names.iter().map(|name| command("EXISTS", name)).collect();
-            let mut there = self.target.run(&exists).context(REFUSED)?.into_iter();
+            let mut there = self.target.demand(&exists)?.into_iter();
             let before = names.len();
             names.retain(|_| there.next() == Some(Value::Int(0)));
             self.counts.kept += (before - names.len()) as u64;
@@ -139,6 +141,7 @@ impl<'c> Copier<'c> {
         }
         let questions: Vec<Cmd> =
             names.iter().flat_map(|name| [command("PTTL", name), command("DUMP", name)]).collect();
+        let asked_ms = wall_clock_ms();
         let mut answers = self.source.ask_each(&questions)?.into_iter();
         let (mut dumped, mut without_payload) = (Vec::new(), Vec::new());
         for name in names {
@@ -154,21 +157,35 @@ impl<'c> Copier<'c> {
                 }
             };
             match payload {
-                Some(payload) if payload.len() > self.longest => {
-                    without_payload.push((name, ttl_ms, "it is too long for one command".to_owned()));
-                }
                 Some(payload) => dumped.push(Dumped { name, payload, ttl_ms }),
                 // The key has expired, or was deleted, since SCAN named it.
                 None => {}
             }
         }
+        let mut large = Vec::new();
+        dumped.retain_mut(|one| {
+            let Some(value) = large_value(&one.payload, self.target.limits) else { return true };
+            large.push((std::mem::take(one), value));
+            false
+        });
+        let (dumped, long): (Vec<_>, Vec<_>) =
+            dumped.into_iter().partition(|one| one.payload.len() <= self.target.limits.batch);
         let restore: Vec<Cmd> = dumped.iter().map(|dumped| self.restore(dumped)).collect();
-        match self.target.run(&restore) {
+        match self.target.run(&restore)? {
             Ok(_) => self.counts.copied += dumped.len() as u64,
-            Err(error) if answer_of(&error).is_some() => {
-                dumped.into_iter().try_for_each(|dumped| self.copy_alone(&dumped))?;
+            Err(_) => dumped.iter().try_for_each(|dumped| self.copy_alone(dumped))?,
+        }
+        long.iter().try_for_each(|dumped| self.copy_alone(dumped))?;
+        for (dumped, value) in large {
+            let expiry_ms = if dumped.ttl_ms == 0 { 0 } else { asked_ms + dumped.ttl_ms };
+            let end = Piece::End { expiry_ms, replaces: self.replace };
+            match pieces::restore(self.target, &dumped.name, value.as_ref(), end)? {
+                None => self.counts.copied += 1,
+                Some(answer) if answer.code() == "BUSYKEY" => self.counts.kept += 1,
+                // The target is not holdfast, or the user may not send pieces.
+                Some(answer) if matches!(answer.code(), "ERR" | "NOPERM") => self.copy_alone(&dumped)?,
+                Some(answer) => return Err(refused(answer)),
             }
-            Err(error) => return Err(error).context(REFUSED),
         }
         for (name, ttl_ms, reason) in without_payload {
             let is_copied = self.copy_in_chunks(&name, ttl_ms, reason)?;
@@ -186,21 +203,24 @@ impl<'c> Copier<'c> {
         restore
     }
 
-    /// Copies one key of a batch that the target has partly refused.
+    /// Copies a long key, or one of a batch that the target has partly refused.
     fn copy_alone(&mut self, dumped: &Dumped) -> Result<()> {
-        let is_copied = match self.target.run(&[self.restore(dumped)]) {
-            Ok(_) => true,
-            Err(error) => match answer_of(&error) {
+        let Dumped { name, payload, ttl_ms } = dumped;
+        let is_copied = if payload.len() > self.target.limits.longest {
+            self.copy_in_chunks(name, *ttl_ms, "it is too long for one command".to_owned())?
+        } else {
+            match self.target.run(&[self.restore(dumped)])? {
+                Ok(_) => true,
                 // The target did not have the key a moment ago, so the failed batch has restored it.
-                Some(answer) if answer.code() == "BUSYKEY" => true,
+                Err(answer) if answer.code() == "BUSYKEY" => true,
                 // The target rejects this payload, or all payloads.
-                Some(answer) if matches!(answer.code(), "ERR" | "NOPERM") => {
-                    self.copy_in_chunks(&dumped.name, dumped.ttl_ms, text_of(&answer))?
+                Err(answer) if matches!(answer.code(), "ERR" | "NOPERM") => {
+                    self.copy_in_chunks(name, *ttl_ms, text_of(&answer))?
                 }
                 // The target accepts no writes at the moment. A chunked copy would only remove the key's old
                 // value.
-                _ => return Err(error).context(REFUSED),
-            },
+                Err(answer) => return Err(refused(answer)),
+            }
         };
         self.counts.copied += u64::from(is_copied);
         Ok(())
@@ -220,13 +240,13 @@ impl<'c> Copier<'c> {
                 None if ttl_ms == 0 => return Ok(true),
                 None => {
                     let expire = command("PEXPIRE", name).arg(ttl_ms).clone();
-                    return self.target.run(&[expire]).context(REFUSED).map(|_| true);
+                    return self.target.demand(&[expire]).map(|_| true);
                 }
                 Some(refusal) => reason = refusal,
             }
         } else if chunked_copy::is_known(&kind) {
             let copied =
-                chunked_copy::copy(self.source, self.target, name, &kind, self.replace, self.longest);
+                through_failovers(|| chunked_copy::copy(self.source, self.target, name, &kind, self.replace));
             let error = match copied {
                 Ok(is_copied) => return Ok(is_copied),
                 Err(error) => error,

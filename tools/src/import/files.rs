@@ -14,7 +14,6 @@ use indicatif::{ProgressBar, ProgressStyle};
 use super::batches::Batches;
 use super::replay::{Replay, Share, Tally};
 use super::target::Target;
-use crate::client::servers::keyspace;
 use crate::print::{counted, print_line};
 
 /// The files that hold one server's data, in their order.
@@ -114,13 +113,7 @@ pub(super) fn import(paths: &[&Path], target: &Arc<Target>, tally: &Arc<Tally>) 
         };
         bail!("{error:#}. {outcome}");
     }
-    let mut keys = 0;
-    for address in target.servers.layout()?.masters {
-        keys += keyspace(&mut target.servers.connect(&address)?)?
-            .values()
-            .filter_map(|line| line.get("keys"))
-            .sum::<u64>();
-    }
+    let keys = target.key_count()?;
     let (keys, changes) = (counted(keys, "key"), counted(tally.changes.load(Relaxed), "command"));
     let summary = format!("{keys} copied from {source} to {}, {changes} replayed", target.servers.name);
     target.change_all(&["END", &target.run, &summary])?;

@@ -135,14 +135,7 @@ impl Follow {
 
     /// Refuses to empty the target for a source that has come back without most of its keys.
     fn check_source_has_data(&self, screen: &Screen) -> Result<()> {
-        let count = |servers: &Servers, layout: Layout| {
-            layout.masters.iter().try_fold(0, |sum, address| {
-                let databases = keyspace(&mut servers.connect(address)?)?;
-                Ok::<_, anyhow::Error>(sum + databases.values().filter_map(|it| it.get("keys")).sum::<u64>())
-            })
-        };
-        let there = count(&self.source, self.settled_layout(screen))?;
-        let here = count(&self.target.servers, self.target.servers.layout()?)?;
+        let (there, here) = (self.source.key_count(&self.settled_layout(screen))?, self.target.key_count()?);
         ensure!(
             here <= 2 * there,
             "the copy would begin again, but the source has only {} keys and the target {}: the source may have lost its data. To keep the target's: holdfast standby promote --to {}",

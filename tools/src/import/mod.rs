@@ -54,10 +54,11 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 
-use crate::client::connections::{Source, Target, longest_argument};
+use crate::client::connections::{Source, Target};
 use crate::client::login::{Login, SourceLogin};
-use crate::client::nodes::{NodeClient, masters, parse_address};
+use crate::client::nodes::{NodeClient, masters};
 use crate::client::partitioned::{Outcome, copy_parts};
+use crate::client::retry::through_failovers;
 use crate::client::servers::Servers;
 use crate::print::{counted, print_line};
 use copy::{Copier, Counts};
@@ -153,7 +154,7 @@ pub fn import(arguments: &ImportArguments) -> Result<()> {
         arguments.follow || !has_terms,
         "--max-pause, --on-switch, --keep-source and --spool belong to the import with --follow. Start it again with them; it goes on where it was"
     );
-    let to = Servers::parse(&arguments.to, arguments.login.clone(), None)?;
+    let to = Servers::for_target(&arguments.to, &arguments.login)?;
     let source =
         |name: &str| Servers::parse(name, from_login.clone().into(), arguments.sentinel_password.as_deref());
     if arguments.cancel {
@@ -166,10 +167,7 @@ pub fn import(arguments: &ImportArguments) -> Result<()> {
     }
     let for_import = |to| -> Result<_> {
         let target = target::Target::new(to)?;
-        let masters =
-            target.layout.masters.iter().map(|address| parse_address(address)).collect::<Result<Vec<_>>>()?;
-        let longest = longest_argument(&masters, &target.servers.login);
-        Ok((target, Arc::new(Tally { without: arguments.without.clone(), longest, ..Tally::default() })))
+        Ok((target, Arc::new(Tally { without: arguments.without.clone(), ..Tally::default() })))
     };
     let paths: Vec<&Path> = from.iter().map(Path::new).collect();
     if paths.len() > 1 || paths[0].exists() || !from[0].contains(':') {
@@ -219,16 +217,15 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
     let (from, to) = (&from_servers.first()?, &to_servers.first()?);
     let (from_login, to_login) = (&from_servers.login, &to_servers.login);
     let (sources, is_from_cluster) = masters(from, from_login)?;
-    let (targets, is_to_cluster) = masters(to, to_login)?;
+    let (_, is_to_cluster) = masters(to, to_login)?;
     let from_processes = processes(&sources, from_login)?;
-    let to_processes = processes(&targets, to_login)?;
+    let to_processes = through_failovers(|| processes(&to_servers.masters()?.1, to_login))?;
     ensure!(
         from_processes.is_disjoint(&to_processes),
         "{from} and {to} are the same node or cluster: nothing was changed"
     );
-    let longest = longest_argument(&targets, to_login);
     let (mut counts, mut parts) = (Counts::default(), Outcome::default());
-    let mut target = Target::new(to, to_login, targets);
+    let mut target = Target::new(to_servers);
     let (mut libraries, mut problems) = (BTreeMap::new(), Vec::new());
     for (host, port) in sources {
         let mut node = NodeClient::connect(&host, port, from_login)?;
@@ -241,10 +238,9 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
         }
         let mut source = Source::connect(&host, port, from_login, !is_from_cluster)?;
         for database in source.databases()? {
-            let target = target.database(database)?;
+            let target = target.database(database);
             source.select(database)?;
-            Copier::new(&mut source, target, arguments.replace, longest, &mut counts)
-                .copy_all(&arguments.pattern)?;
+            Copier::new(&mut source, target, arguments.replace, &mut counts).copy_all(&arguments.pattern)?;
         }
         if !is_from_cluster && is_to_cluster {
             parts = copy_parts(&mut source, &mut target, &arguments.pattern, arguments.replace)?;
@@ -256,12 +252,12 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
             ));
         }
     }
-    for (host, port) in target.masters.iter().filter(|_| !libraries.is_empty()) {
-        let loaded = crate::client::libraries::load_libraries(
-            &mut NodeClient::connect(host, *port, to_login)?,
-            &libraries,
-            arguments.replace,
-        );
+    if !libraries.is_empty() {
+        let load =
+            |mut master| crate::client::libraries::load_libraries(&mut master, &libraries, arguments.replace);
+        // A master that refuses must not keep the functions from the others.
+        let loaded: Result<()> =
+            target.with_masters(|all| Vec::from_iter(all.into_iter().map(load)).into_iter().collect());
         problems.extend(loaded.err().map(|error| format!("functions were not copied: {error:#}")));
     }
     if arguments.with_users {

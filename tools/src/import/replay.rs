@@ -16,26 +16,23 @@ use holdfast_protocol::resp::{Limits, RequestParser};
 use holdfast_storage::number::parse_i64;
 use holdfast_storage::platform::clock::wall_clock_ms;
 use holdfast_storage::rdb::file::{FileReader, Item, Key, libraries_of_dump};
-use holdfast_storage::types::{ValueRef, value_format};
+use holdfast_storage::types::{Value, ValueRef};
 use parking_lot::Mutex;
 
 use super::batches::Batches;
 use super::spread::{rename_or_copy, spread};
 use super::target::StartOver;
+use crate::client::pieces::{is_large, large_value};
 use crate::client::servers::Layout;
 
-/// A value that is larger than this is sent in parts.
-const WHOLE_BYTES_MAX: usize = 64 << 20;
-/// Approximate size of one part in bytes.
-const PART_BYTES: usize = 512 << 10;
+/// Bytes that the buffer for incomplete commands keeps in any case.
+const BUFFER_BYTES: usize = 512 << 10;
 
 /// Counters shared by all streams, and what the streams may leave out.
 #[derive(Default)]
 pub(super) struct Tally {
     /// `--without`.
     pub without: Vec<String>,
-    /// The longest argument in bytes that the target takes.
-    pub longest: usize,
     pub keys: AtomicU64,
     pub changes: AtomicU64,
     /// With several files: the file in which each key appeared, by the key's hash.
@@ -173,83 +170,51 @@ impl Replay {
     fn load_key(&mut self, Key { database, name, expires_at_ms, value, payload }: &Key) -> Result<()> {
         self.batches.database = *database;
         let (master, at_ms) = (self.master_of(name)?, expires_at_ms.map(|at_ms| at_ms.to_string()));
-        let (value, most) = (value.as_ref(), WHOLE_BYTES_MAX.min(self.tally.longest));
-        match (value, &at_ms) {
-            (ValueRef::String(text), None) if text.len() <= most => {
+        match (value.as_ref(), &at_ms) {
+            (value, _) if is_large(value, payload, self.batches.target.limits) => {
+                let transfer = self.batches.send_pieces(master, name, value)?;
+                self.batches.add_end(master, transfer, expires_at_ms.unwrap_or(0));
+            }
+            (ValueRef::String(text), None) => {
                 self.batches.add(master, &[b"SET", name, text.bytes(&mut itoa::Buffer::new())]);
             }
-            (ValueRef::String(text), Some(at_ms)) if text.len() <= most => {
+            (ValueRef::String(text), Some(at_ms)) => {
                 self.batches.add(
                     master,
                     &[b"SET", name, text.bytes(&mut itoa::Buffer::new()), b"PXAT", at_ms.as_bytes()],
                 );
             }
-            (ValueRef::Stream(_), _) if payload.len() > self.tally.longest => {
-                bail!(
-                    "the stream \"{}\" has {} bytes: raise proto-max-bulk-len at the target",
-                    name.escape_ascii(),
-                    payload.len()
-                );
-            }
-            _ if matches!(value, ValueRef::Stream(_))
-                || payload.len().max(value_format::encoded_len(value) as usize) <= most =>
-            {
-                self.batches.add(
-                    master,
-                    &[b"RESTORE", name, at_ms.as_deref().unwrap_or("0").as_bytes(), payload, b"ABSTTL"],
-                );
-            }
-            _ => {
-                self.load_in_parts(master, name, value)?;
-                at_ms
-                    .iter()
-                    .for_each(|at_ms| self.batches.add(master, &[b"PEXPIREAT", name, at_ms.as_bytes()]));
-            }
+            _ => self.batches.add(
+                master,
+                &[b"RESTORE", name, at_ms.as_deref().unwrap_or("0").as_bytes(), payload, b"ABSTTL"],
+            ),
         }
         self.tally.keys.fetch_add(1, Relaxed);
         self.batches.next_item(0)
     }
 
-    fn load_in_parts(&mut self, master: usize, name: &[u8], value: ValueRef<'_>) -> Result<()> {
-        let mut digits = itoa::Buffer::new();
-        type Elements<'v> = Box<dyn Iterator<Item = Vec<Vec<u8>>> + 'v>;
-        let (command, elements): (&[u8], Elements<'_>) = match value {
-            ValueRef::String(text) => (
-                b"APPEND",
-                Box::new(text.bytes(&mut digits).chunks(PART_BYTES).map(|part| vec![part.to_vec()])),
-            ),
-            ValueRef::List(list) => (b"RPUSH", Box::new(list.iter().map(|element| vec![element.to_vec()]))),
-            ValueRef::Set(set) => (b"SADD", Box::new(set.iter().map(|member| vec![member.to_vec()]))),
-            ValueRef::Hash(hash) => {
-                (b"HSET", Box::new(hash.iter().map(|(field, value)| vec![field.to_vec(), value.to_vec()])))
+    /// A step of one command. If the command sets a large value, that goes in pieces.
+    fn step(&mut self, master: usize, id: CommandId, args: &[&[u8]]) -> Result<()> {
+        let (limits, batches) = (self.batches.target.limits, &mut self.batches);
+        let large = match (id, args) {
+            _ if !batches.is_due(master) => None,
+            (CommandId::Restore | CommandId::RestoreAsking, [_, _, at_ms, payload, ..]) => {
+                large_value(payload, limits).zip(parse_i64(at_ms))
             }
-            ValueRef::SortedSet(set) => (
-                b"ZADD",
-                Box::new(
-                    set.iter_from(0)
-                        .map(|(member, score)| vec![format!("{score:e}").into_bytes(), member.to_vec()]),
-                ),
-            ),
-            ValueRef::Stream(_) => unreachable!("a stream is sent whole"),
+            (CommandId::Set, [_, _, text, options @ ..]) if text.len() > limits.batch => match options {
+                [] => Some((Value::string(text), 0)),
+                [name, at_ms] if is(name, "PXAT") => Some(Value::string(text)).zip(parse_i64(at_ms)),
+                _ => None,
+            },
+            _ => None,
         };
-        let (mut elements, mut part, mut bytes) = (elements.peekable(), Vec::new(), 0);
-        while let Some(args) = elements.next() {
-            bytes += args.iter().map(|word| word.len() + size_of::<Vec<u8>>()).sum::<usize>();
-            part.extend(args);
-            if bytes >= PART_BYTES || elements.peek().is_none() {
-                self.batches.add(
-                    master,
-                    &[command, name].into_iter().chain(part.iter().map(Vec::as_slice)).collect::<Vec<_>>(),
-                );
-                self.batches.next_item(0)?;
-                (part, bytes) = (Vec::new(), 0);
-            }
-        }
-        let ValueRef::Hash(hash) = value else { return Ok(()) };
-        for (field, at_ms) in hash.iter().filter_map(|(field, _)| Some((field, hash.expiry_ms(field)?))) {
-            self.batches
-                .add(master, &[b"HPEXPIREAT", name, at_ms.to_string().as_bytes(), b"FIELDS", b"1", field]);
-            self.batches.next_item(0)?;
+        if let Some((value, at_ms)) = large {
+            let transfer = batches.send_pieces(master, args[1], value.as_ref())?;
+            batches.add_end(master, transfer, at_ms as u64);
+            batches.next_step();
+        } else {
+            batches.make_room(master, args)?;
+            batches.step(master, args);
         }
         Ok(())
     }
@@ -297,7 +262,7 @@ impl Replay {
         }
         self.length += (at - counted) as u64;
         unread.drain(..at);
-        unread.shrink_to(2 * unread.len() + PART_BYTES);
+        unread.shrink_to(2 * unread.len() + BUFFER_BYTES);
         (self.unread, self.parser) = (unread, parser);
         Ok(())
     }
@@ -361,7 +326,7 @@ impl Replay {
             _ if is_spread => {
                 spread(&mut self.batches, id, args, &key_indexes_with_spec(spec, args).collect::<Vec<_>>())?
             }
-            Some(master) => self.batches.step(master, args),
+            Some(master) => self.step(master, id, args)?,
             None => bail!("the source has sent '{}', which names no key", spec.name),
         }
         Ok(())

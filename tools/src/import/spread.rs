@@ -9,6 +9,7 @@ use holdfast_storage::number::parse_i64;
 use redis::Value;
 
 use super::batches::Batches;
+use crate::client::pieces::large_value;
 
 /// Adds the steps for a command that has its keys at these indexes.
 pub(super) fn spread(batches: &mut Batches, id: CommandId, args: &[&[u8]], keys: &[usize]) -> Result<()> {
@@ -120,14 +121,21 @@ fn run_at(batches: &mut Batches, args: &[&[u8]], keys: &[usize], destination: us
         let names = (0u64..).map(|number| format!("holdfast:{}:{number}", target.run).into_bytes());
         let names: Vec<Vec<u8>> =
             names.filter(|name| target.layout.owner(name) == home).take(elsewhere.len()).collect();
-        let mut changed = args.to_vec();
+        let (mut changed, mut large, mut small) = (args.to_vec(), Vec::new(), Vec::new());
         for (&index, name) in elsewhere.iter().zip(&names) {
             let key = std::mem::replace(&mut changed[index], name);
             let found = batches.read(target.layout.owner(key), &[&[b"DUMP", key], &[b"PEXPIRETIME", key]])?;
             if let [Value::BulkString(payload), Value::Int(at_ms)] = &found[..] {
-                batches
-                    .add(home, &[b"RESTORE", name, at_ms.max(&0).to_string().as_bytes(), payload, b"ABSTTL"]);
+                let at_ms = *at_ms.max(&0) as u64;
+                match large_value(payload, target.limits) {
+                    Some(value) => large.push((batches.send_pieces(home, name, value.as_ref())?, at_ms)),
+                    None => small.push((name, at_ms.to_string(), payload.clone())),
+                }
             }
+        }
+        large.into_iter().for_each(|(transfer, at_ms)| batches.add_end(home, transfer, at_ms));
+        for (name, at_ms, payload) in small {
+            batches.add(home, &[b"RESTORE", name, at_ms.as_bytes(), &payload, b"ABSTTL"]);
         }
         batches.add(home, &changed);
         names.iter().for_each(|name| batches.add(home, &[b"UNLINK", name]));

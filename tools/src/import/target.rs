@@ -10,11 +10,13 @@ use holdfast_protocol::resp::as_client::write_request;
 use parking_lot::Mutex;
 use redis::Value;
 
-use crate::client::connections::text_of;
+use crate::client::connections::{Limits, text_of};
+use crate::client::errors::Failure;
 use crate::client::nodes::NodeClient;
-use crate::client::retry::{Attempts, is_passing};
+use crate::client::retry::{Attempts, is_passing, through_failovers};
 use crate::client::servers::{Layout, Servers};
 
+/// It doubles each time that it runs out for the same request: a command on a large key may take long.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The import in the target cannot be resumed, for this reason. The target is emptied, and the copy begins
@@ -67,6 +69,7 @@ pub(super) struct Target {
     pub servers: Servers,
     /// The layout at the start. Its slots stay the same; its addresses may change.
     pub layout: Layout,
+    pub limits: Limits,
     /// Identifies this process to the masters.
     pub run: String,
     /// Why a request is being repeated.
@@ -77,8 +80,13 @@ impl Target {
     /// Finds the masters. If an earlier process decided on a switch or a cancellation but did not tell all
     /// masters, the rest are told now.
     pub fn new(servers: Servers) -> Result<Arc<Self>> {
-        let target =
-            Arc::new(Self { layout: servers.layout()?, servers, run: unique(), trouble: Mutex::default() });
+        let target = Arc::new(Self {
+            layout: servers.layout()?,
+            limits: Limits::of(&servers),
+            servers,
+            run: unique(),
+            trouble: Mutex::default(),
+        });
         let mut masters = target.masters();
         let first = masters[0].change(&["STATE"])?;
         let decision = match first.get("phase") {
@@ -93,6 +101,11 @@ impl Target {
             }
         }
         Ok(target)
+    }
+
+    /// The number of keys of all masters.
+    pub fn key_count(&self) -> Result<u64> {
+        through_failovers(|| self.servers.key_count(&self.servers.layout()?))
     }
 
     /// A new connection for each shard.
@@ -150,8 +163,9 @@ impl Master {
     pub fn answer(&mut self) -> Result<Value> {
         let Some(request) = self.unanswered.take() else { return Ok(Value::Nil) };
         let (attempts, mut has_failed, target) = (Attempts::begin(), false, self.target.clone());
+        let mut timeout = ANSWER_TIMEOUT;
         loop {
-            let why = match self.receive(&request) {
+            let why = match self.receive(&request, timeout) {
                 Ok((Value::ServerError(error), address)) => {
                     let text = format!("{address}: {}", text_of(&error));
                     target.trouble.lock().take_if(|_| has_failed && !is_passing(&error));
@@ -171,13 +185,16 @@ impl Master {
                 }
                 Err(error) => error,
             };
+            if self.client.is_some() && *Failure::of(&why) == Failure::NoAnswer {
+                timeout = timeout.saturating_mul(2);
+            }
             (self.client, has_failed) = (None, true);
             *self.target.trouble.lock() = Some(format!("{why:#}"));
             attempts.pause(why)?;
         }
     }
 
-    fn receive(&mut self, request: &[u8]) -> Result<(Value, &str)> {
+    fn receive(&mut self, request: &[u8], timeout: Duration) -> Result<(Value, &str)> {
         let client = match self.client.take() {
             Some(client) => client,
             None => {
@@ -187,7 +204,7 @@ impl Master {
                     "its masters have other slots than at the beginning"
                 );
                 let mut client = self.target.servers.connect(&layout.masters[self.index])?;
-                client.set_answer_timeout(ANSWER_TIMEOUT)?;
+                client.set_answer_timeout(timeout)?;
                 client.send(request)?;
                 client
             }

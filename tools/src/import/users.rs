@@ -3,17 +3,23 @@
 use anyhow::Result;
 
 use crate::client::nodes::NodeClient;
+use crate::client::retry::through_failovers;
 use crate::client::servers::Servers;
 use crate::print::counted;
 
 /// Copies this server's users to the target, and reports what was done. The import's own user at the target
 /// is not changed, or the import might lock itself out.
 pub(super) fn copy_users(from: &mut NodeClient, target: &Servers) -> Result<String> {
+    let lines: Vec<String> = from.call(&["ACL", "LIST"])?;
+    through_failovers(|| set_users(&lines, target))
+}
+
+fn set_users(lines: &[String], target: &Servers) -> Result<String> {
     let mut to = target.connect(&target.layout()?.masters[0])?;
     // A change of users waits for unresponsive nodes.
     to.set_answer_timeout(std::time::Duration::from_secs(60))?;
     let (own, mut copied, mut left) = (target.login.user.as_deref().unwrap_or("default"), 0, String::new());
-    for line in from.call::<Vec<String>>(&["ACL", "LIST"])? {
+    for line in lines {
         let words: Vec<&str> = line.split(' ').collect();
         let ["user", name, rules @ ..] = &words[..] else { continue };
         if *name == own {

@@ -1,5 +1,5 @@
-//! Writes keys into a running cluster or lone node with RESTORE. RESTORE refuses an existing key, so no
-//! client's write is replaced, and a restore can be run again.
+//! Writes keys into a running cluster or lone node with RESTORE, and large ones in pieces. Both refuse an
+//! existing key, so no client's write is replaced, and a restore can be run again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -13,19 +13,20 @@ use holdfast_ids::{ClusterId, DatabaseId, ShardId};
 use holdfast_lua::library_format;
 use holdfast_server::partitioned::place::score_to_bytes;
 use holdfast_storage::platform::clock::wall_clock_ms;
-use holdfast_storage::rdb;
+use holdfast_storage::rdb::{Dialect, Payload};
+use holdfast_storage::slots::pieces::Piece;
 use holdfast_storage::types::ValueRef;
-use redis::{Cmd, RedisResult, Value};
+use redis::{Cmd, ServerError, Value};
 
 use super::reading::{Extras, Key, Source};
 use crate::archives::Position;
-use crate::client::connections::{REFUSED, Target, answer_of, command, longest_argument, text_of};
+use crate::client::connections::{Target, command, text_of};
 use crate::client::errors::Failure;
 use crate::client::libraries::load_libraries;
 use crate::client::login::Login;
 use crate::client::nodes::{NodeClient, writable_node};
 use crate::client::partitioned::{AT_ONCE, Listed, copy_part, is_occupied, restore_key};
-use crate::client::retry::{Attempts, is_passing};
+use crate::client::pieces;
 use crate::client::servers::Servers;
 use crate::print::{counted, grouped, print_line, quoted};
 
@@ -55,6 +56,14 @@ struct Entry {
     replaces: bool,
 }
 
+impl Entry {
+    fn restore(&self, payload: &[u8]) -> Cmd {
+        let mut restore = command("RESTORE", &self.name);
+        restore.arg(self.expiry_ms).arg(payload).arg("ABSTTL").arg(self.replaces.then_some("REPLACE"));
+        restore
+    }
+}
+
 /// A partitioned sorted set. Its parts are in other slots, so it waits until all keys are read.
 struct Set {
     database: i64,
@@ -64,11 +73,9 @@ struct Set {
     is_written_since: bool,
 }
 
-struct Sender {
-    servers: Servers,
-    target: Target,
+struct Sender<'s> {
+    target: Target<'s>,
     terms: Terms,
-    longest: usize,
     /// Keys that are not sent yet, and their bytes, by database.
     batches: BTreeMap<i64, (Vec<Entry>, usize)>,
     sets: Vec<Set>,
@@ -140,20 +147,15 @@ fn check_databases(source: &dyn Source, masters: &[(String, u16)], login: &Login
 
 pub(super) fn restore(
     reading: &dyn Source,
-    address: &str,
-    login: &Login,
+    servers: &Servers,
     terms: Terms,
     list: Option<&Path>,
 ) -> Result<()> {
     let create = |path: &Path| File::create(path).with_context(|| format!("cannot write {}", path.display()));
     let kept = list.map(create).transpose()?.map(BufWriter::new);
-    let servers = Servers::parse(address, login.clone(), None)?;
-    let ((address, all), login) = (servers.masters()?, &servers.login.clone());
-    check_databases(reading, &all, login)?;
+    check_databases(reading, &servers.masters()?.1, &servers.login)?;
     let mut sender = Sender {
-        servers,
-        longest: longest_argument(&all, login),
-        target: Target::new(&address, login, all),
+        target: Target::new(servers),
         terms,
         batches: BTreeMap::new(),
         sets: Vec::new(),
@@ -168,7 +170,6 @@ pub(super) fn restore(
         kept,
         refused: (0, String::new()),
     };
-    sender.target.database(0)?;
     let evicted_before = sender.evicted();
     let done = reading.for_each_key(&mut |key| sender.take(&key)).and_then(|extras| {
         Vec::from_iter(sender.batches.keys().copied())
@@ -194,7 +195,9 @@ pub(super) fn restore(
         has_any || reading.is_all() || !sender.unmerged.is_empty(),
         "no such key existed then. --only takes a whole name, --pattern one with *; `holdfast wal history KEY` shows when a key existed"
     );
-    match sender.evicted().saturating_sub(evicted_before) {
+    let since =
+        |(process, count): (String, u64)| count.saturating_sub(*evicted_before.get(&process).unwrap_or(&0));
+    match sender.evicted().into_iter().map(since).sum() {
         evicted @ 1.. if !terms.is_dry => bail!(
             "the target has evicted {} meanwhile (maxmemory-policy), so not all keys are there. Raise maxmemory, and run this again",
             counted(evicted, "key")
@@ -203,7 +206,7 @@ pub(super) fn restore(
     }
 }
 
-impl Sender {
+impl Sender<'_> {
     fn take(&mut self, key: &Key<'_>) -> Result<()> {
         let (database, name, now_ms) = (i64::from(key.database.0), key.name.to_vec(), wall_clock_ms());
         if let (DatabaseId::IN_FLIGHT, ValueRef::Hash(elements)) = (key.database, key.value) {
@@ -222,39 +225,19 @@ impl Sender {
             self.sets.push(Set { database, name, directory, expiry_ms: key.expiry_ms, is_written_since });
             return Ok(());
         }
-        let Some(payload) = is_alive.then(|| rdb::write(key.value, now_ms)).flatten() else {
+        let Some(payload) = is_alive.then(|| Payload::of(key.value, now_ms, Dialect::Redis)).flatten() else {
             self.expired += 1;
             return Ok(());
         };
-        let (entries, bytes) = self.batches.entry(database).or_default();
-        *bytes += payload.len();
         let (expiry_ms, replaces) = (key.expiry_ms.unwrap_or(0), self.terms.replaces && !key.is_partial);
-        entries.push(Entry { name, payload, expiry_ms, is_written_since, replaces });
+        let entry = Entry { name, payload: Vec::new(), expiry_ms, is_written_since, replaces };
+        if payload.length > self.target.limits.batch {
+            return self.send_in_pieces(database, &entry, key.value);
+        }
+        let (entries, bytes) = self.batches.entry(database).or_default();
+        *bytes += payload.length;
+        entries.push(Entry { payload: payload.to_vec(), ..entry });
         if entries.len() >= BATCH.0 || *bytes >= BATCH.1 { self.send(database) } else { Ok(()) }
-    }
-
-    /// Runs commands, retrying while the target has no master for them. The inner error is the target's
-    /// refusal.
-    fn run(&mut self, database: i64, commands: &[Cmd]) -> Result<RedisResult<Vec<Value>>> {
-        let (attempts, mut has_failed) = (Attempts::begin(), false);
-        loop {
-            let why = match self.target.database(database).map(|connection| connection.run(commands)) {
-                Ok(Err(error)) if answer_of(&error).is_none_or(|answer| is_passing(&answer)) => error.into(),
-                Ok(answer) => return Ok(answer),
-                Err(error) if has_failed => error,
-                Err(error) => return Err(error),
-            };
-            attempts.pause(why)?;
-            has_failed = true;
-            self.find_masters();
-        }
-    }
-
-    /// Asks the known nodes until one answers, and reconnects through that node.
-    fn find_masters(&mut self) {
-        if let Ok((address, all)) = self.servers.masters() {
-            self.target = Target::new(&address, &self.servers.login, all);
-        }
     }
 
     fn note_existing(&mut self, name: &[u8]) -> Result<()> {
@@ -285,48 +268,77 @@ impl Sender {
         }
     }
 
+    /// Whether the key is to be sent. If not, it is counted.
+    fn is_due(&mut self, entry: &Entry, is_there: bool) -> Result<bool> {
+        if is_there && !self.terms.replaces {
+            self.note_existing(&entry.name)?;
+        } else if is_there && !entry.replaces {
+            self.unmerged.push(quoted(&entry.name[..entry.name.len().min(100)]));
+        } else if entry.is_written_since {
+            self.ended_again += 1;
+        } else if self.terms.is_dry {
+            self.note_sent(&entry.name, is_there, None)?;
+        } else {
+            return Ok(true);
+        }
+        Ok(false)
+    }
+
+    fn note_sent(&mut self, name: &[u8], was_there: bool, refusal: Option<ServerError>) -> Result<()> {
+        match refusal {
+            Some(answer) if answer.code() == "ERR" => self.note_refused(name, &text_of(&answer)),
+            // BUSYKEY counts as restored: the key was missing a moment ago, so the batch likely wrote it.
+            Some(answer) if answer.code() != "BUSYKEY" => bail!("the target answers {}", text_of(&answer)),
+            _ if was_there => self.note_existing(name)?,
+            _ => self.note_missing(name),
+        }
+        Ok(())
+    }
+
+    fn exists(&mut self, database: i64, name: &[u8]) -> Result<bool> {
+        Ok(self.target.database(database).demand(&[command("EXISTS", name)])? != [Value::Int(0)])
+    }
+
+    fn send_in_pieces(&mut self, database: i64, entry: &Entry, value: ValueRef<'_>) -> Result<()> {
+        let is_there = self.exists(database, &entry.name)?;
+        if !self.is_due(entry, is_there)? {
+            return Ok(());
+        }
+        let (target, end) = (
+            self.target.database(database),
+            Piece::End { expiry_ms: entry.expiry_ms, replaces: entry.replaces },
+        );
+        let mut refusal = pieces::restore(target, &entry.name, value, end)?;
+        // Redis, and a user who may only RESTORE, get the value whole.
+        if refusal.as_ref().is_some_and(|answer| matches!(answer.code(), "ERR" | "NOPERM"))
+            && let Some(payload) = Payload::of(value, wall_clock_ms(), Dialect::Redis)
+            && payload.length <= target.limits.longest
+        {
+            refusal = target.run(&[entry.restore(&payload.to_vec())])?.err();
+        }
+        match refusal {
+            // A client has made the key while the pieces were sent.
+            Some(answer) if answer.code() == "BUSYKEY" => self.note_existing(&entry.name),
+            refusal => self.note_sent(&entry.name, is_there, refusal),
+        }
+    }
+
     fn send(&mut self, database: i64) -> Result<()> {
         let (entries, _) = self.batches.remove(&database).unwrap_or_default();
         let exists: Vec<Cmd> = entries.iter().map(|entry| command("EXISTS", &entry.name)).collect();
         let (mut due, mut commands) = (Vec::new(), Vec::new());
-        for (entry, there) in entries.into_iter().zip(self.run(database, &exists)?.context(REFUSED)?) {
+        for (entry, there) in entries.into_iter().zip(self.target.database(database).demand(&exists)?) {
             let is_there = there != Value::Int(0);
-            if is_there && !self.terms.replaces {
-                self.note_existing(&entry.name)?;
-            } else if is_there && !entry.replaces {
-                self.unmerged.push(quoted(&entry.name[..entry.name.len().min(100)]));
-            } else if entry.is_written_since {
-                self.ended_again += 1;
-            } else if entry.payload.len() > self.longest {
-                self.note_refused(&entry.name, "it is longer than the target's proto-max-bulk-len; restore it with --dir, and copy it from there with holdfast import");
-            } else {
-                let mut restore = command("RESTORE", &entry.name);
-                restore
-                    .arg(entry.expiry_ms)
-                    .arg(entry.payload)
-                    .arg("ABSTTL")
-                    .arg(entry.replaces.then_some("REPLACE"));
-                commands.push(restore);
+            if self.is_due(&entry, is_there)? {
+                commands.push(entry.restore(&entry.payload));
                 due.push((entry.name, is_there));
             }
         }
-        let is_done = self.terms.is_dry || self.run(database, &commands)?.is_ok();
+        let is_done = self.target.database(database).run(&commands)?.is_ok();
         for ((name, is_there), restore) in due.into_iter().zip(commands) {
             // If a command of the batch failed, only running each one alone shows which.
-            let refusal = if is_done {
-                None
-            } else {
-                self.run(database, &[restore])?.err().as_ref().and_then(answer_of)
-            };
-            match refusal {
-                Some(answer) if answer.code() == "ERR" => self.note_refused(&name, &text_of(&answer)),
-                // BUSYKEY counts as restored: the key was missing a moment ago, so the batch likely wrote it.
-                Some(answer) if answer.code() != "BUSYKEY" => {
-                    bail!("the target answers {}", text_of(&answer))
-                }
-                _ if is_there => self.note_existing(&name)?,
-                _ => self.note_missing(&name),
-            }
+            let refusal = if is_done { None } else { self.target.database(database).run(&[restore])?.err() };
+            self.note_sent(&name, is_there, refusal)?;
         }
         Ok(())
     }
@@ -338,8 +350,7 @@ impl Sender {
         sets.sort_by_key(|set| set.directory.is_alias);
         let mut named = Vec::new();
         for set in &sets {
-            let is_there =
-                self.run(set.database, &[command("EXISTS", &set.name)])?.context(REFUSED)? != [Value::Int(0)];
+            let is_there = self.exists(set.database, &set.name)?;
             if set.is_written_since && !is_there {
                 self.ended_again += 1;
                 continue;
@@ -348,7 +359,7 @@ impl Sender {
             let refusal = if self.terms.is_dry {
                 None
             } else {
-                restore_key(self.target.database(set.database)?, &set.name, &member, self.terms.replaces)?
+                restore_key(self.target.database(set.database), &set.name, &member, self.terms.replaces)?
             };
             match &refusal {
                 Some(why) if !is_occupied(why) && (!is_there || self.terms.replaces) => {
@@ -367,12 +378,11 @@ impl Sender {
                 Some(expiry_ms) => command("PEXPIREAT", &set.name).arg(expiry_ms).clone(),
                 None => command("PERSIST", &set.name),
             };
-            self.run(set.database, &[expiry])?.context(REFUSED)?;
+            self.target.database(set.database).demand(&[expiry])?;
         }
         if named.is_empty() {
             return Ok(());
         }
-        self.find_masters();
         let open = Listed::in_target(&self.target)?.parts;
         for set in named.iter().filter(|set| !set.directory.is_alias) {
             let all = (0..set.directory.parts).map(|part| (set.directory.part_key(part), (*set, part)));
@@ -394,20 +404,14 @@ impl Sender {
                     .flat_map(|(member, score)| [score_to_bytes(score).to_vec(), member.to_vec()])
                     .collect())
             };
-            copy_part(&mut read, target.database(set.database)?, &set.name, part, replaces).map(drop)
+            copy_part(&mut read, target.database(set.database), &set.name, part, replaces).map(drop)
         })?;
         // No members were read for the remaining parts. A part whose `open_key` was found is empty. Any other
         // part is in an excluded shard.
         let mut lacking = BTreeSet::new();
         for (set, part) in parts.into_values() {
             if opened.contains(&set.directory.open_key(part)) {
-                copy_part(
-                    &mut |_| Ok(Vec::new()),
-                    target.database(set.database)?,
-                    &set.name,
-                    part,
-                    replaces,
-                )?;
+                copy_part(&mut |_| Ok(Vec::new()), target.database(set.database), &set.name, part, replaces)?;
             } else {
                 lacking.insert(&set.name);
             }
@@ -421,14 +425,13 @@ impl Sender {
         Ok(())
     }
 
-    /// How many keys the masters have evicted since their start.
-    fn evicted(&self) -> u64 {
-        let of = |(host, port): &(String, u16)| {
-            let mut stats =
-                NodeClient::connect(host, *port, &self.target.login).ok()?.fields(&["INFO", "stats"]).ok()?;
-            stats.remove("evicted_keys")?.parse::<u64>().ok()
+    /// How many keys each member's process has evicted. A failover may make any member a master.
+    fn evicted(&self) -> BTreeMap<String, u64> {
+        let of = |address: &String| {
+            let mut info = self.target.servers.connect(address).ok()?.fields(&["INFO"]).ok()?;
+            Some((info.remove("run_id")?, info.remove("evicted_keys")?.parse().ok()?))
         };
-        self.target.masters.iter().filter_map(of).sum()
+        self.target.servers.addresses().iter().filter_map(of).collect()
     }
 
     fn send_extras(&mut self, extras: &Extras) -> Result<()> {
@@ -454,10 +457,17 @@ impl Sender {
         if self.terms.is_dry || libraries.is_empty() && !self.terms.raises_tokens {
             return Ok(());
         }
-        self.find_masters();
+        self.target.with_masters(|masters| self.send_extras_to(masters, extras, &libraries))
+    }
+
+    fn send_extras_to(
+        &self,
+        masters: Vec<NodeClient>,
+        extras: &Extras,
+        libraries: &BTreeMap<String, Vec<u8>>,
+    ) -> Result<()> {
         let mut all = Vec::new();
-        for (host, port) in &self.target.masters {
-            let mut master = NodeClient::connect(host, *port, &self.target.login)?;
+        for mut master in masters {
             let position =
                 (!extras.shards.is_empty()).then(|| Position::ask(&mut master, "POSITION")).transpose()?;
             all.push((master, position.and_then(|position| position.text("shard").parse::<ShardId>().ok())));

@@ -35,6 +35,7 @@ use holdfast_server::platform::time::utc;
 use holdfast_storage::platform::clock::wall_clock_ms;
 
 use crate::archives::{ArchiveOptions, short};
+use crate::client::servers::Servers;
 use crate::print::{confirm, counted, grouped, print_line};
 use crate::progress::new_bar;
 use quarantine::Quarantine;
@@ -118,9 +119,10 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
     if let Some(into) = &mut arguments.into {
         arguments.from.note_target(into)?;
     }
-    let arguments = &arguments;
+    let (arguments, login) = (&arguments, arguments.from.login());
+    let servers = arguments.into.as_ref().map(|into| Servers::for_target(into, login)).transpose()?;
     if !arguments.quarantine.is_empty() {
-        return from_quarantine(arguments);
+        return from_quarantine(arguments, servers.as_ref());
     }
     // clap waives `requires` when another option, such as --archive, excludes the required one.
     ensure!(
@@ -131,8 +133,8 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
     if let Some(directory) = &arguments.dir {
         into_directory::check(directory)?;
     }
-    let (archive, login) = (arguments.from.open()?, arguments.from.login());
     let target = arguments.into.as_ref().and_then(|address| into_cluster::cluster_at(address, login));
+    let archive = arguments.from.open()?;
     let own = match Some(&arguments.from.node).filter(|node| node.is_typed) {
         Some(node) => node.data_address().ok().and_then(|address| into_cluster::cluster_at(&address, login)),
         // Do not assume the cluster of --into: it may be a new one that replaces the archived cluster.
@@ -170,19 +172,19 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
         is_partial_copy: Cell::default(),
     };
     let users = Users { wanted: &reading.wanted, replaces: arguments.replace, is_dry: arguments.dry_run };
-    match (&arguments.into, &arguments.dir) {
-        (Some(address), _) if arguments.users => users.restore(setups.latest()?, address, login)?,
-        (Some(address), _) => {
+    match (&servers, &arguments.dir) {
+        (Some(servers), _) if arguments.users => users.restore(setups.latest()?, servers)?,
+        (Some(servers), _) => {
             let terms = into_cluster::Terms {
                 replaces: arguments.replace,
                 is_dry: arguments.dry_run,
                 raises_tokens: arguments.raise_tokens,
             };
-            into_cluster::restore(&reading, address, login, terms, arguments.list_kept.as_deref())?;
+            into_cluster::restore(&reading, servers, terms, arguments.list_kept.as_deref())?;
             // Restore users only into another cluster: in this one, they were deleted on purpose.
             if reading.is_all() && target != Some(catalog.cluster) {
                 let users = Users { replaces: false, ..users };
-                let restored = setups.latest().and_then(|setup| users.restore(setup, address, login));
+                let restored = setups.latest().and_then(|setup| users.restore(setup, servers));
                 restored.context(
                     "the keys are restored, but the users are not; to try only the users again, add --users",
                 )?;
@@ -216,17 +218,16 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
     Ok(())
 }
 
-fn from_quarantine(arguments: &RestoreArguments) -> Result<()> {
-    let (login, wanted) =
-        (arguments.from.login(), Wanted::new(arguments.pattern.as_deref(), &arguments.only));
+fn from_quarantine(arguments: &RestoreArguments, servers: Option<&Servers>) -> Result<()> {
+    let wanted = Wanted::new(arguments.pattern.as_deref(), &arguments.only);
     let quarantine = Quarantine::read(&arguments.quarantine, wanted, arguments.database.clone())?;
     if let Some(file) = &arguments.rdb {
         quarantine.write_file(file)?;
     }
-    if let Some(address) = &arguments.into {
+    if let Some(servers) = servers {
         let run = |is_dry| {
             let terms = into_cluster::Terms { replaces: arguments.replace, is_dry, raises_tokens: false };
-            into_cluster::restore(&quarantine, address, login, terms, arguments.list_kept.as_deref())
+            into_cluster::restore(&quarantine, servers, terms, arguments.list_kept.as_deref())
         };
         if arguments.replace && !arguments.dry_run {
             run(true)?;

@@ -137,7 +137,7 @@ impl<'c> Replay<'c> {
                 let mut keep = |name: &[u8], value: ValueRef<'_>, expiry_ms| {
                     let (all, name) = (found.entry(slot).or_default(), (*database, name.to_vec()));
                     if all.get(&name).is_none_or(|known| !known.point.is_after(point)) {
-                        let value = copy(value);
+                        let value = value_format::copy(value);
                         all.insert(name, Removed { value, expiry_ms, point, is_written_since: false });
                     }
                 };
@@ -156,12 +156,6 @@ impl<'c> Replay<'c> {
             Ok(())
         })
     }
-}
-
-fn copy(value: ValueRef<'_>) -> Value {
-    let mut bytes = Vec::new();
-    value_format::encode(value, &mut bytes);
-    value_format::decode(&bytes).expect("it was encoded just now")
 }
 
 impl Removed {
@@ -278,6 +272,8 @@ impl<'c> Accident<'c> {
             let Some(keys) = found.get_mut(&record.header.slot) else { return };
             for (database, mutation) in &changes.mutations {
                 let own = match mutation {
+                    // Only the tools send values in pieces.
+                    _ if *database == DatabaseId::UNFINISHED => continue,
                     // RENAME from another slot and commands that store a result are logged like this, too.
                     Mutation::Restore { key, value, .. }
                         if keys.get(&(*database, key.to_vec())).is_some_and(|old| old.has_value(value)) =>

@@ -12,8 +12,8 @@ use holdfast_server::platform::time::utc;
 
 use super::reading::Wanted;
 use crate::archives::short;
-use crate::client::login::Login;
-use crate::client::nodes::{NodeClient, parse_address};
+use crate::client::retry::through_failovers;
+use crate::client::servers::Servers;
 use crate::print::{counted, print_line};
 
 /// A change of users waits for unresponsive nodes.
@@ -69,8 +69,14 @@ pub(super) struct Users<'u> {
 }
 
 impl Users<'_> {
-    /// Gives the cluster of the node at `address` the users of `setup`.
-    pub(super) fn restore(self, setup: &Setup, address: &str, login: &Login) -> Result<()> {
+    /// Gives the target the users of `setup`.
+    pub(super) fn restore(self, setup: &Setup, target: &Servers) -> Result<()> {
+        // A wrong address is reported at once.
+        target.masters()?;
+        through_failovers(|| self.restore_once(setup, target))
+    }
+
+    fn restore_once(self, setup: &Setup, target: &Servers) -> Result<()> {
         let mut old = Vec::from_iter(rules_of(setup.users.as_bytes()));
         old.retain(|(name, _)| self.wanted.has(name.as_bytes()));
         if old.is_empty() {
@@ -78,9 +84,8 @@ impl Users<'_> {
             return Ok(());
         }
         // The logged-in user comes last, because its old rules may forbid the other changes.
-        old.sort_by_key(|(name, _)| name == login.user.as_deref().unwrap_or("default"));
-        let (host, port) = parse_address(address)?;
-        let mut node = NodeClient::connect(&host, port, login)?;
+        old.sort_by_key(|(name, _)| name == target.login.user.as_deref().unwrap_or("default"));
+        let mut node = target.connect(&target.masters()?.0)?;
         node.set_answer_timeout(TIMEOUT)?;
         let present = rules_of(node.call::<Vec<String>>(&["ACL", "LIST"])?.join("\n").as_bytes());
         let (mut restored, mut kept) = (Vec::new(), Vec::new());

@@ -12,6 +12,7 @@ use super::reading::{Memory, Wanted};
 use super::removed::Accident;
 use crate::accident::{Kind, Place};
 use crate::archives::ArchiveOptions;
+use crate::client::servers::Servers;
 
 /// Arguments of `holdfast undo`.
 #[derive(Args)]
@@ -56,12 +57,14 @@ pub fn undo(mut arguments: UndoArguments) -> Result<()> {
     let into = &mut arguments.into.take().unwrap_or_else(|| arguments.from.node.address());
     arguments.from.note_target(into)?;
     let UndoArguments { kind, places, writer, from, .. } = &arguments;
+    let (servers, cluster) =
+        (Servers::for_target(into, from.login())?, into_cluster::cluster_at(into, from.login()));
     let mut archive = from.open()?;
     archive.prefer(|catalog| catalog.timelines.iter().any(|timeline| places[0].is_in(timeline.id)));
     ensure!(archive.catalogs.len() == 1, "{} has no log with the place {}", archive.url, places[0]);
     let catalog = &archive.catalogs[0];
     ensure!(
-        from.cluster.is_some() || into_cluster::cluster_at(into, from.login()) == Some(catalog.cluster),
+        from.cluster.is_some() || cluster == Some(catalog.cluster),
         "this happened in the cluster {0}, and {into} does not say that it is of that cluster. To bring the keys there all the same, add --cluster {0}",
         catalog.cluster
     );
@@ -69,5 +72,5 @@ pub fn undo(mut arguments: UndoArguments) -> Result<()> {
     let accident =
         Accident::find(catalog, (*kind, places, writer.clone()), wanted, arguments.memory.bytes())?;
     let terms = Terms { replaces: arguments.replace, is_dry: arguments.dry_run, raises_tokens: false };
-    into_cluster::restore(&accident, into, from.login(), terms, arguments.list_kept.as_deref())
+    into_cluster::restore(&accident, &servers, terms, arguments.list_kept.as_deref())
 }

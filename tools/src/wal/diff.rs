@@ -133,7 +133,8 @@ impl Diff {
     ) {
         self.removals.add(timeline, record, changes);
         let (at_ms, writer) = (record.header.wall_clock_ms, &changes.writer);
-        for (database, mutation) in changes.mutations.iter().filter(|(database, _)| database.is_selectable())
+        for (database, mutation) in
+            changes.mutations.iter().filter(|(database, it)| it.is_seen_by_clients(*database))
         {
             let kind = match mutation {
                 Mutation::Delete { reason: DeleteReason::Command, .. } => DELETED,
@@ -144,7 +145,10 @@ impl Diff {
                 Mutation::Copy { .. } => "",
                 _ => mutation.name(),
             };
-            let own = mutation.key().filter(|_| !kind.is_empty()).map(|key| ((*database, key), kind));
+            let own = mutation
+                .key()
+                .filter(|_| !kind.is_empty() && database.is_selectable())
+                .map(|key| ((*database, key), kind));
             let keys = own.into_iter().chain(mutation.destination(*database).map(|to| (to, mutation.name())));
             for ((database, key), kind) in keys
                 .filter(|((_, key), _)| pattern.is_none_or(|pattern| glob::matches(pattern.as_bytes(), key)))

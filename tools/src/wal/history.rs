@@ -53,7 +53,7 @@ pub(super) fn history(arguments: &HistoryArguments, out: &mut dyn Write) -> Resu
                 WriterNumber::MOVING => Vec::new(),
                 _ => {
                     let own = changes.mutations.iter().filter(|(database, mutation)| {
-                        database.is_selectable() && touches(mutation, slot, key)
+                        mutation.is_seen_by_clients(*database) && touches(mutation, slot, key)
                     });
                     let text = |(database, mutation): &(DatabaseId, Mutation<'_>)| {
                         let what = if *mutation == Mutation::FlushSlot {
