@@ -19,6 +19,8 @@ pub struct Reader<'p> {
     growth: usize,
     /// A read went past the end of the input.
     is_short: bool,
+    /// Most bytes of memory of the value; `None` when it has exceeded them.
+    pub room: Option<usize>,
 }
 
 /// The first bytes of a string, which tell its length or its encoding.
@@ -31,7 +33,7 @@ enum Front {
 impl<'p> Reader<'p> {
     /// Reads from these bytes.
     pub fn new(bytes: &'p [u8]) -> Self {
-        Self { bytes: Bytes(bytes), growth: GROWTH_BYTES_MAX, is_short: false }
+        Self { bytes: Bytes(bytes), growth: GROWTH_BYTES_MAX, is_short: false, room: Some(usize::MAX) }
     }
 
     /// Reads from a part of an RDB file. An operator chose the file, so `GROWTH_BYTES_MAX` does not apply.
@@ -82,6 +84,12 @@ impl<'p> Reader<'p> {
         Some(())
     }
 
+    /// `None` when a value of this many bytes is too large.
+    pub fn check_room(&mut self, bytes: usize) -> Option<()> {
+        self.room.take_if(|room| bytes > *room);
+        self.room.map(drop)
+    }
+
     fn front(&mut self) -> Option<Front> {
         let first = self.byte()?;
         let low = first & 0x3f;
@@ -127,6 +135,7 @@ impl<'p> Reader<'p> {
             return None;
         }
         self.count_growth(length)?;
+        self.check_room(length)?;
         lzf::unpack(packed, length)
     }
 }

@@ -73,6 +73,9 @@ pub enum PayloadFault {
     /// The bytes describe no value that a key can hold.
     #[error("Bad data format")]
     Contents,
+    /// The value takes more memory than was granted.
+    #[error("the value is too large")]
+    TooLarge,
 }
 
 /// Reads the value of a payload. Allocates only for data that the payload really contains, whatever lengths
@@ -81,7 +84,19 @@ pub enum PayloadFault {
 /// # Errors
 /// When the payload is damaged, has a newer version, or describes no value that a key can hold.
 pub fn read(payload: &[u8]) -> Result<Value, PayloadFault> {
-    read_with(payload, Reader::new)
+    read_within(payload, usize::MAX)
+}
+
+/// As [`read()`], for a value of at most about `room` bytes of memory.
+///
+/// # Errors
+/// As [`read()`], and when it is larger.
+pub fn read_within(payload: &[u8], room: usize) -> Result<Value, PayloadFault> {
+    read_with(payload, |bytes| {
+        let mut reader = Reader::new(bytes);
+        reader.room = Some(room);
+        reader
+    })
 }
 
 /// As [`read()`], for a payload of a server that an operator has chosen. Its value may be of any size.
@@ -104,7 +119,8 @@ fn read_with<'p>(
         return Err(PayloadFault::Footer);
     }
     let mut reader = reader(value);
-    let value = read::value(&mut reader, is_valkeys).ok_or(PayloadFault::Contents)?;
+    let value = read::value(&mut reader, is_valkeys);
+    let value = value.ok_or(reader.room.map_or(PayloadFault::TooLarge, |_| PayloadFault::Contents))?;
     if reader.is_at_end() { Ok(value) } else { Err(PayloadFault::Contents) }
 }
 

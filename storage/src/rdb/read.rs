@@ -1,6 +1,8 @@
 //! Reads a payload's type and contents as a value. The functions return `None` when the bytes describe no
 //! value: a collection must not be empty, and must not have a field or member twice.
 
+use std::borrow::Cow;
+
 use super::bytes::Reader;
 use super::compact_lists::CompactReader;
 use super::kinds::{
@@ -31,7 +33,11 @@ pub fn contents(kind: u8, reader: &mut Reader<'_>, is_valkeys: bool) -> Option<V
             valkeys_hash(reader).filter(|hash| !hash.is_empty()).map(Value::Hash)
         }
         VALKEY_EXPIRING_HASH.. if is_valkeys => None,
-        STRING => Some(Value::string(&reader.string()?)),
+        STRING => Some(match reader.string()? {
+            // An unpacked string is not copied, unless it is short enough to be a number.
+            Cow::Owned(text) if text.len() > 20 => Value::Bytes(text),
+            text => reader.check_room(text.len()).map(|()| Value::string(&text))?,
+        }),
         kind @ (LIST | LIST_ZIPLIST | LIST_ZIPLISTS | LIST_LISTPACKS) => {
             let list = list(kind, reader)?;
             (!list.is_empty()).then_some(Value::List(list))
@@ -75,6 +81,7 @@ fn list(kind: u8, reader: &mut Reader<'_>) -> Option<List> {
             (TOGETHER, _) => push_all(&mut list, CompactReader::ziplist(&string)?)?,
             _ => return None,
         }
+        reader.check_room(list.memory_bytes())?;
     }
     Some(list)
 }
@@ -91,6 +98,7 @@ fn set(kind: u8, reader: &mut Reader<'_>) -> Option<Set> {
     if kind == SET {
         for _ in 0..reader.number()? {
             set.add(&reader.string()?).then_some(())?;
+            reader.check_room(set.memory_bytes())?;
         }
         return Some(set);
     }
@@ -99,6 +107,7 @@ fn set(kind: u8, reader: &mut Reader<'_>) -> Option<Set> {
         if kind == SET_INTSET { CompactReader::intset(&string)? } else { CompactReader::listpack(&string)? };
     while !members.is_at_end() {
         set.add(members.take()?.bytes(&mut itoa::Buffer::new())).then_some(())?;
+        reader.check_room(set.memory_bytes())?;
     }
     Some(set)
 }
@@ -113,6 +122,7 @@ fn sorted_set(kind: u8, reader: &mut Reader<'_>) -> Option<SortedSet> {
                 _ => score_in_digits(reader)?,
             };
             add_scored(&mut set, &member, score)?;
+            reader.check_room(set.memory_bytes())?;
         }
         return Some(set);
     }
@@ -128,6 +138,7 @@ fn sorted_set(kind: u8, reader: &mut Reader<'_>) -> Option<SortedSet> {
             StringRef::Bytes(digits) => parse_f64_lossy(digits)?,
         };
         add_scored(&mut set, member.bytes(&mut itoa::Buffer::new()), score)?;
+        reader.check_room(set.memory_bytes())?;
     }
     Some(set)
 }
@@ -159,6 +170,7 @@ fn hash(kind: u8, reader: &mut Reader<'_>) -> Option<Hash> {
             let at_ms = if since_first == 0 { 0 } else { first_ms.checked_add(since_first - 1)? };
             let (field, value) = (reader.string()?, reader.string()?);
             add_field(&mut hash, &field, &value, at_ms)?;
+            reader.check_room(hash.memory_bytes())?;
         }
         return Some(hash);
     }
@@ -176,6 +188,7 @@ fn hash(kind: u8, reader: &mut Reader<'_>) -> Option<Hash> {
         };
         let (mut of_field, mut of_value) = (itoa::Buffer::new(), itoa::Buffer::new());
         add_field(&mut hash, field.bytes(&mut of_field), value.bytes(&mut of_value), at_ms)?;
+        reader.check_room(hash.memory_bytes())?;
     }
     Some(hash)
 }
@@ -189,6 +202,7 @@ fn valkeys_hash(reader: &mut Reader<'_>) -> Option<Hash> {
             at_ms => u64::try_from(at_ms).ok()?.max(1),
         };
         add_field(&mut hash, &field, &value, at_ms)?;
+        reader.check_room(hash.memory_bytes())?;
     }
     Some(hash)
 }

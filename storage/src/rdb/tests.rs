@@ -261,3 +261,12 @@ fn a_pending_entry_of_two_consumers_is_refused() {
     assert!(stream("00").is_ok());
     assert!(stream(&format!("01 {id}")).is_err());
 }
+
+#[test]
+fn reading_stops_when_the_value_outgrows_its_room() {
+    let mut set = crate::types::SortedSet::default();
+    (0..5000u16).for_each(|number| _ = set.add(&number.to_le_bytes(), 1.0));
+    let payload = super::write(ValueRef::SortedSet(&set), 0).unwrap();
+    assert_eq!(super::read_within(&payload, payload.len()).err(), Some(PayloadFault::TooLarge));
+    assert!(super::read_within(&payload, 2 * set.memory_bytes()).is_ok());
+}

@@ -65,7 +65,12 @@ pub fn restore(context: &mut DataContext<'_, '_>) -> CommandResult {
         return Err(CommandError::Text("BUSYKEY Target key name already exists.".into()));
     }
     let ttl_ms = up_to(integer(arguments[2])?, u64::MAX, "ERR Invalid TTL value, must be >= 0")?;
-    let value = rdb::read(arguments[3]).map_err(|fault| CommandError::Text(format!("ERR {fault}").into()))?;
+    // The payload is in memory, too.
+    let room = data.memory_left().saturating_sub(arguments[3].len());
+    let value = rdb::read_within(arguments[3], room).map_err(|fault| match fault {
+        rdb::PayloadFault::TooLarge => CommandError::Oom,
+        fault => CommandError::Text(format!("ERR {fault}").into()),
+    })?;
     let expiry = match ttl_ms {
         0 => Expiry::Clear,
         at_ms if options.is_absolute => Expiry::At(at_ms),

@@ -14,15 +14,20 @@ const SPARE_BYTES: usize = 48 << 20;
 const UNCHECKED_BYTES: usize = 4 << 20;
 
 impl LockedSlots<'_> {
+    /// How many bytes the command may allocate, once all garbage is freed.
+    pub fn memory_left(&self) -> usize {
+        let maxmemory @ 1.. = MAXMEMORY.get() else { return usize::MAX };
+        let used = (self.slots.memory_bytes() + self.slots.unfinished_bytes()) as usize + copy::kept_bytes();
+        maxmemory.saturating_mul(2).saturating_add(SPARE_BYTES).saturating_sub(used).max(UNCHECKED_BYTES)
+    }
+
     /// Whether the command may allocate this many bytes. Call it before the first change. If only garbage is
     /// in the way, it waits until that is freed.
     pub fn has_memory_for(&self, bytes: usize) -> bool {
         if bytes <= UNCHECKED_BYTES || MAXMEMORY.get() == 0 {
             return true;
         }
-        let margin = MAXMEMORY.get().saturating_mul(2).saturating_add(SPARE_BYTES);
-        let needed = bytes.saturating_add(self.slots.memory_bytes() as usize + copy::kept_bytes());
-        let Some(left) = margin.checked_sub(needed) else { return false };
+        let Some(left) = self.memory_left().checked_sub(bytes) else { return false };
         // The threads that free take no lock, so this ends.
         while threads::are_real() && backlog_bytes() > left + UNCHECKED_BYTES {
             threads::sleep(Duration::from_millis(1));

@@ -228,8 +228,11 @@ impl LockedSlots<'_> {
         if exists && !replaces {
             return Err(PieceFault::Exists);
         }
-        if !self.keyspace(key).contains(key, 0) {
-            return Ok(());
+        let Some(bytes) = self.keyspace(key).memory_usage(key, 0) else { return Ok(()) };
+        if !self.has_memory_for(bytes) {
+            // A copy of the slot would keep the old value, or a duplicate of the new one. It begins anew.
+            let position = self.position_of_key(key);
+            self.held[position].slot.end_copies();
         }
         self.mutate(&match expiry_ms {
             0 => Mutation::Persist { key: key.into() },
