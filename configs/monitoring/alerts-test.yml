@@ -603,3 +603,12 @@ tests:
       - expr: group by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 45s
         exp_samples: [{labels: '{alertname="HoldfastLoginsFail", instance="a"}', value: 1}]
+  - name: a script that is rolled back again and again, and one that was killed once
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_recent_rollbacks{job="holdfast", instance="a"}', values: 0+1x99}
+      - {series: 'holdfast_recent_rollbacks{job="holdfast", instance="b"}', values: 0 1x99}
+    promql_expr_test:
+      - expr: group by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastRepeatedRollbacks", instance="a"}', value: 1}]

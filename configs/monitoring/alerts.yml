@@ -340,3 +340,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has refused many passwords within five minutes"
           runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastloginsfail
+      - alert: HoldfastRepeatedRollbacks
+        expr: holdfast_recent_rollbacks > 1
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has rolled back {{ $value }} scripts or transactions: a queue may be stuck"
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastrepeatedrollbacks

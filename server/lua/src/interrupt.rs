@@ -1,7 +1,7 @@
 //! Ends scripts whose single instructions take long. Converting a string of 100 MB to a number takes 0.3 s,
 //! in `tonumber` or in an addition; comparing such strings is slow, too. Lua checks only every few thousand
 //! instructions whether the script must end. So the node sends a signal to the thread of an overdue script
-//! (`housekeeping.rs`), and Lua checks right after the current instruction.
+//! (`long_work.rs`), and Lua checks right after the current instruction.
 //!
 //! The signal handler calls `lua_sethook`, the one function that Lua allows there, for just this purpose.
 
@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicPtr, Ordering};
 use mlua::ffi::{self, lua_State};
 use mlua::{FromLuaMulti, HookTriggers, IntoLuaMulti, Lua, VmState};
 
-use super::end_check;
+use super::{end_check, memory};
 use crate::platform::set_interrupt_handler;
 
 /// Number of Lua instructions between two checks whether the script must end.
@@ -35,9 +35,10 @@ pub fn check_scripts(lua: &Lua) -> mlua::Result<()> {
     // SAFETY: `on_interrupt` is async-signal-safe; see its documentation.
     HANDLER.call_once(|| unsafe { set_interrupt_handler(on_interrupt) });
     // Coroutines inherit only a global hook.
-    lua.set_global_hook(HookTriggers::new().every_nth_instruction(INSTRUCTIONS), |_, _| {
+    lua.set_global_hook(HookTriggers::new().every_nth_instruction(INSTRUCTIONS), |lua, _| {
         // Restore the normal interval, which an interrupt has set to one instruction.
         set_checks(ffi::LUA_MASKCOUNT, INSTRUCTIONS);
+        memory::collect_if_short(lua)?;
         end_check::check().map(|()| VmState::Continue)
     })
 }

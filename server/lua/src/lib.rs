@@ -14,6 +14,8 @@ pub mod scripts;
 pub mod library_format;
 /// Libraries of functions (FUNCTION LOAD).
 pub mod function_libraries;
+/// Limits and counts Lua's memory.
+pub mod memory;
 /// Formats numbers as text.
 pub mod numbers;
 /// Ends scripts that run for too long.

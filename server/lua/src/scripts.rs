@@ -127,11 +127,31 @@ pub enum KillTarget {
     Functions,
 }
 
+impl KillTarget {
+    /// The command and its subcommand.
+    pub fn words(self) -> [&'static [u8]; 2] {
+        [if self == Self::Scripts { b"script" } else { b"function" }, b"kill"]
+    }
+
+    /// The target, if `input` is one such request and nothing else.
+    pub fn of_input(input: &[u8]) -> Option<Self> {
+        const FORMS: [(&[u8], KillTarget); 4] = [
+            (b"*2\r\n$6\r\nscript\r\n$4\r\nkill\r\n", KillTarget::Scripts),
+            (b"script kill\r\n", KillTarget::Scripts),
+            (b"*2\r\n$8\r\nfunction\r\n$4\r\nkill\r\n", KillTarget::Functions),
+            (b"function kill\r\n", KillTarget::Functions),
+        ];
+        FORMS.iter().find(|(form, _)| form.eq_ignore_ascii_case(input)).map(|(_, target)| *target)
+    }
+}
+
 /// A limit on a script's processor time. Wall-clock time would end scripts when the machine stalls.
 #[derive(Clone, Copy, Debug)]
 pub struct TimeLimit {
     /// Milliseconds; 0: without limit.
     pub ms: u64,
+    /// How far earned time may raise `ms` ([`RunningScript::set_earned_ms`]).
+    pub ms_max: u64,
     /// The setting that gives this limit, for the error.
     pub setting: &'static str,
 }
@@ -140,10 +160,14 @@ pub struct TimeLimit {
 #[derive(Debug)]
 pub struct RunningScript {
     thread: ThreadId,
+    /// The id of its client.
+    client: Option<u64>,
     began_ms: u64,
     /// The time limits before and after the script's first write.
     limits: [TimeLimit; 2],
-    /// The error with which a limit has aborted the script.
+    /// See [`Self::set_earned_ms`].
+    earned_ms: AtomicU64,
+    /// The error with which a limit or a client has aborted the script.
     aborted: OnceLock<String>,
     stage: AtomicU8,
     kind: CodeKind,
@@ -159,26 +183,44 @@ pub struct RunningScript {
 
 /// A script is long-running after this many ms. From then on a request that needs the script's locks is
 /// retried later instead of blocking its worker.
-const LONG_MS: u64 = 20;
+pub const LONG_MS: u64 = 20;
 
 /// The script has changed nothing yet.
 const READS: u8 = 0;
-/// The script has changed something. SCRIPT KILL is refused, as in Redis.
+/// The script has changed something.
 const WRITES: u8 = 1;
-const KILLED: u8 = 2;
 /// The script needs a slot that is not available now, and will be rerun from the start.
-const BEGINS_AGAIN: u8 = 3;
+const BEGINS_AGAIN: u8 = 2;
 
 impl RunningScript {
     /// Called before the script changes something.
-    ///
-    /// # Errors
-    /// The error for the client, if the script was killed and so must not write.
-    pub fn begin_to_write(&self) -> Result<(), String> {
-        match self.stage.compare_exchange(READS, WRITES, Ordering::Relaxed, Ordering::Relaxed) {
-            Err(KILLED) => Err(BY_USER.to_owned()),
-            _ => Ok(()),
-        }
+    pub fn begin_to_write(&self) {
+        self.stage.fetch_max(WRITES, Ordering::Relaxed);
+    }
+
+    /// Sets the time that the script gets beyond its limit, for the data that it has touched.
+    pub fn set_earned_ms(&self, ms: u64) {
+        self.earned_ms.store(ms, Ordering::Relaxed);
+    }
+
+    /// See [`Self::set_earned_ms`].
+    pub fn earned_ms(&self) -> u64 {
+        self.earned_ms.load(Ordering::Relaxed)
+    }
+
+    /// See [`TimeLimit::ms_max`].
+    pub fn ms_max(&self) -> u64 {
+        self.limit().ms_max
+    }
+
+    /// The time since the script began.
+    pub fn ran_ms(&self) -> u64 {
+        clock::monotonic_ms().saturating_sub(self.began_ms)
+    }
+
+    /// Whether a check has found that the script is long-running. Reads no clock.
+    pub fn is_long(&self) -> bool {
+        self.counted_from_ms.get().is_some()
     }
 
     /// Whether the script may have changed something.
@@ -188,13 +230,12 @@ impl RunningScript {
 
     /// Ends the script, so that its request can be rolled back and run again.
     pub fn begin_again(&self) {
-        let unless_killed = |stage: u8| (stage != KILLED).then_some(BEGINS_AGAIN);
-        self.stage.fetch_update(Ordering::Relaxed, Ordering::Relaxed, unless_killed).ok();
+        self.stage.store(BEGINS_AGAIN, Ordering::Relaxed);
     }
 
     /// Whether the script's request has to be run again.
     pub fn begins_again(&self) -> bool {
-        self.stage.load(Ordering::Relaxed) == BEGINS_AGAIN
+        self.stage.load(Ordering::Relaxed) == BEGINS_AGAIN && self.aborted().is_none()
     }
 
     /// Runs a command that the script has called. The command's time does not make the script count as stuck
@@ -219,35 +260,44 @@ impl RunningScript {
     /// Returns the error if the script must end now. Call it often, and only from the script's own thread: a
     /// script that has received this error counts as unfinished.
     pub fn must_end(&self) -> Option<String> {
-        if self.is_late() {
-            let TimeLimit { ms, setting } = self.limit();
+        if self.is_late() && !self.begins_again() {
+            let (TimeLimit { ms, ms_max, setting }, all_ms) = (self.limit(), self.limit_ms());
+            let limit = match all_ms - ms {
+                0 => format!("{setting} ({ms} ms)"),
+                _ if all_ms == ms_max => format!("script-time-max ({ms_max} ms)"),
+                earned_ms => format!("{setting} ({ms} ms) plus {earned_ms} ms for the data that it touched"),
+            };
             self.abort(match self.kind {
                 CodeKind::Library => "ERR FUNCTION LOAD timeout".to_owned(),
-                _ => format!("ERR the script ran for longer than {setting} ({ms} ms) and was ended"),
+                _ => format!("ERR the script ran for longer than {limit} and was ended"),
             });
         }
         self.why_ended().map(str::to_owned)
     }
 
     fn why_ended(&self) -> Option<&str> {
-        match self.stage.load(Ordering::Relaxed) {
-            KILLED => Some(BY_USER),
-            BEGINS_AGAIN => Some("ERR the script begins again"),
-            _ => self.aborted(),
-        }
+        self.aborted().or_else(|| self.begins_again().then_some("ERR the script begins again"))
     }
 
     fn limit(&self) -> TimeLimit {
         self.limits[usize::from(self.has_written())]
     }
 
+    /// The present limit with the earned time; 0: none.
+    fn limit_ms(&self) -> u64 {
+        match self.limit() {
+            TimeLimit { ms: 0, .. } => 0,
+            TimeLimit { ms, ms_max, .. } => ms.saturating_add(self.earned_ms()).min(ms_max).max(ms),
+        }
+    }
+
     /// Whether the script has used more processor time than it may.
     fn is_late(&self) -> bool {
-        let (ran_ms, limit_ms) = (clock::monotonic_ms().saturating_sub(self.began_ms), self.limit().ms);
+        let ran_ms = self.ran_ms();
         if ran_ms <= LONG_MS {
             return false;
         }
-        let from_ms = self.count_as_long_running();
+        let (from_ms, limit_ms) = (self.count_as_long_running(), self.limit_ms());
         limit_ms > 0 && ran_ms > limit_ms && self.thread.processor_ms().saturating_sub(from_ms) > limit_ms
     }
 
@@ -262,7 +312,7 @@ impl RunningScript {
     /// For a function: the request that called it, and for how long it has run, ms.
     pub fn function(&self) -> Option<(&[Box<[u8]>], u64)> {
         let CodeKind::Function(request) = &self.kind else { return None };
-        Some((request, clock::monotonic_ms().saturating_sub(self.began_ms)))
+        Some((request, self.ran_ms()))
     }
 }
 
@@ -271,34 +321,6 @@ impl Drop for RunningScript {
         if self.counted_from_ms.get().is_some() {
             self.long_running.fetch_sub(1, Ordering::Relaxed);
         }
-    }
-}
-
-/// Memory of the Lua states of all workers of this process, bytes.
-static LUA_BYTES: AtomicUsize = AtomicUsize::new(0);
-
-/// One Lua state's contribution to `LUA_BYTES`.
-#[derive(Default)]
-pub struct LuaMemory(usize);
-
-impl LuaMemory {
-    /// Memory of all Lua states, bytes, as of the end of their last scripts.
-    pub fn total_bytes() -> usize {
-        LUA_BYTES.load(Ordering::Relaxed)
-    }
-
-    /// Records the state's size. Changes below 4 KiB are skipped, to avoid contention on the shared total.
-    pub fn set(&mut self, bytes: usize) {
-        if bytes.abs_diff(self.0) >= 4096 {
-            LUA_BYTES.fetch_add(bytes.wrapping_sub(self.0), Ordering::Relaxed);
-            self.0 = bytes;
-        }
-    }
-}
-
-impl Drop for LuaMemory {
-    fn drop(&mut self) {
-        LUA_BYTES.fetch_sub(self.0, Ordering::Relaxed);
     }
 }
 
@@ -457,7 +479,7 @@ impl Scripts {
 
     /// Begins a script that may use `limit_ms` of processor time; 0: without limit.
     pub fn begin(&self, limit_ms: u64, kind: CodeKind) -> RunningGuard<'_> {
-        self.begin_with_limits([TimeLimit { ms: limit_ms, setting: "its limit" }; 2], kind)
+        self.begin_with_limits([TimeLimit { ms: limit_ms, ms_max: 0, setting: "its limit" }; 2], kind, None)
     }
 
     /// For other work that keeps slots locked: makes [`Self::has_long_running`] true until the guard drops.
@@ -468,11 +490,18 @@ impl Scripts {
     }
 
     /// Begins a script. `limits` apply before and after its first write, in that order.
-    pub fn begin_with_limits(&self, limits: [TimeLimit; 2], kind: CodeKind) -> RunningGuard<'_> {
+    pub fn begin_with_limits(
+        &self,
+        limits: [TimeLimit; 2],
+        kind: CodeKind,
+        client: Option<u64>,
+    ) -> RunningGuard<'_> {
         let running = Arc::new(RunningScript {
             thread: ThreadId::current(),
             began_ms: clock::monotonic_ms(),
+            client,
             limits,
+            earned_ms: AtomicU64::new(0),
             aborted: OnceLock::new(),
             stage: AtomicU8::new(READS),
             kind,
@@ -503,7 +532,7 @@ impl Scripts {
         let is_stuck = |running: &Arc<RunningScript>| {
             let Some(from_ms) = running.counted_from_ms.get() else { return false };
             let (used_ms, limit_ms) =
-                (processor_ms(running.thread).saturating_sub(*from_ms), running.limit().ms);
+                (processor_ms(running.thread).saturating_sub(*from_ms), running.limit_ms());
             if running.is_in_command.load(Ordering::Relaxed) {
                 running.seen_in_command_ms.store(used_ms, Ordering::Relaxed);
             }
@@ -518,41 +547,33 @@ impl Scripts {
         self.running.lock().iter().map(|running| now_ms.saturating_sub(running.began_ms)).max().unwrap_or(0)
     }
 
-    /// SCRIPT KILL or FUNCTION KILL: ends all running scripts of that kind that have changed nothing yet.
+    /// SCRIPT KILL or FUNCTION KILL of `client`: aborts the other clients' long-running scripts of that kind.
+    /// A short script that happens to run on another worker is not meant.
     ///
     /// # Errors
     /// Redis's text when there is none to end.
-    pub fn kill(&self, what: KillTarget) -> Result<(), &'static str> {
-        let running = self.running.lock();
-        let (meant, others): (Vec<_>, Vec<_>) = running.iter().partition(|running| match running.kind {
-            CodeKind::Script => what == KillTarget::Scripts,
-            CodeKind::Function(_) => what == KillTarget::Functions,
-            // Loading a library ends by itself.
-            CodeKind::Library => false,
-        });
-        let is_other = |running: &&Arc<RunningScript>| !matches!(running.kind, CodeKind::Library);
-        if meant.is_empty() && others.iter().any(is_other) {
-            return Err(match what {
-                KillTarget::Scripts => {
-                    "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE."
+    pub fn kill(&self, what: KillTarget, client: u64) -> Result<(), &'static str> {
+        let mut result = Err("NOTBUSY No scripts in execution right now.");
+        let all = self.running.lock();
+        for running in
+            all.iter().filter(|it| it.client != Some(client) && (it.is_long() || it.ran_ms() > LONG_MS))
+        {
+            result = result.or(match (&running.kind, what) {
+                // Loading a library ends by itself.
+                (CodeKind::Library, _) => continue,
+                (CodeKind::Function(_), KillTarget::Scripts) => {
+                    Err("BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.")
                 }
-                KillTarget::Functions => {
-                    "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE."
+                (CodeKind::Script, KillTarget::Functions) => {
+                    Err("BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.")
+                }
+                _ => {
+                    running.abort(BY_USER.to_owned());
+                    Ok(())
                 }
             });
         }
-        let is_ended = |running: &&Arc<RunningScript>| {
-            let unless_it_writes = |stage: u8| (stage != WRITES).then_some(KILLED);
-            running.stage.fetch_update(Ordering::Relaxed, Ordering::Relaxed, unless_it_writes).is_ok()
-        };
-        let (harmless, written): (Vec<_>, Vec<_>) = meant.into_iter().partition(is_ended);
-        match (harmless.is_empty(), written.is_empty()) {
-            (false, _) => Ok(()),
-            (true, true) => Err("NOTBUSY No scripts in execution right now."),
-            (true, false) => Err(
-                "UNKILLABLE the script has written already. It runs to its end, or is rolled back at script-rollback-threshold",
-            ),
-        }
+        result
     }
 }
 
@@ -593,18 +614,26 @@ mod tests {
     }
 
     #[test]
-    fn only_a_script_that_has_changed_nothing_is_killed() {
+    fn a_script_that_has_written_is_killed_but_not_by_the_pipeline_of_its_own_client() {
+        let (scripts, limit) = (Scripts::default(), TimeLimit { ms: 0, ms_max: 0, setting: "" });
+        let running = scripts.begin_with_limits([limit; 2], CodeKind::Script, Some(1));
+        running.begin_to_write();
+        running.count_as_long_running();
+        assert!(scripts.kill(KillTarget::Scripts, 1).unwrap_err().starts_with("NOTBUSY"));
+        scripts.kill(KillTarget::Scripts, 2).unwrap();
+        running.begin_again();
+        assert!(running.aborted() == Some(BY_USER) && !running.begins_again());
+    }
+
+    #[test]
+    fn earned_time_raises_a_limit_up_to_its_maximum() {
         let scripts = Scripts::default();
-        let kill = || scripts.kill(KillTarget::Scripts);
-        assert!(kill().unwrap_err().starts_with("NOTBUSY"));
-        let running = scripts.begin(0, CodeKind::Script);
-        running.begin_to_write().unwrap();
-        assert!(kill().unwrap_err().starts_with("UNKILLABLE"));
-        assert_eq!(running.must_end(), None);
-        let harmless = scripts.begin(0, CodeKind::Script);
-        kill().unwrap();
-        assert!(harmless.must_end().is_some() && running.must_end().is_none());
-        assert!(harmless.begin_to_write().is_err() && running.begin_to_write().is_ok());
+        for (ms, ms_max, expected) in [(5, 120, 55), (5, 20, 20), (5, 0, 5), (0, 120, 0)] {
+            let running =
+                scripts.begin_with_limits([TimeLimit { ms, ms_max, setting: "" }; 2], CodeKind::Script, None);
+            running.set_earned_ms(50);
+            assert_eq!(running.limit_ms(), expected);
+        }
     }
 
     #[test]
@@ -636,11 +665,12 @@ mod tests {
         let scripts = Scripts::default();
         let function = scripts.begin(0, CodeKind::function(&[b"fcall", b"f", b"0"]));
         let _loads = scripts.begin(0, CodeKind::Library);
-        assert!(scripts.kill(KillTarget::Scripts).unwrap_err().contains("FUNCTION KILL"));
+        function.count_as_long_running();
+        assert!(scripts.kill(KillTarget::Scripts, 1).unwrap_err().contains("FUNCTION KILL"));
         assert_eq!(function.must_end(), None);
-        scripts.kill(KillTarget::Functions).unwrap();
+        scripts.kill(KillTarget::Functions, 1).unwrap();
         assert!(function.must_end().is_some());
         drop(function);
-        assert!(scripts.kill(KillTarget::Functions).unwrap_err().starts_with("NOTBUSY"));
+        assert!(scripts.kill(KillTarget::Functions, 1).unwrap_err().starts_with("NOTBUSY"));
     }
 }

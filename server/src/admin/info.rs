@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use holdfast_commands::context::CommandResult;
 use holdfast_ids::DatabaseId;
-use holdfast_lua::scripts::LuaMemory;
 use holdfast_protocol::command_table::RowNumber;
 use holdfast_storage::log::LogHealth;
 use holdfast_storage::slots::{ExpiryEstimate, WatcherSurvey};
@@ -201,7 +200,7 @@ fn memory(node: &Node, text: &mut String) {
     let config = node.config.snapshot();
     let (pending, freed) = holdfast_storage::deferred_free_counts();
     let (libraries, limit) = (node.libraries.now(), platform::memory_limit_bytes());
-    let (machine, lua) = (platform::total_memory_bytes(), LuaMemory::total_bytes() as u64);
+    let (machine, lua) = (platform::total_memory_bytes(), holdfast_lua::memory::total_bytes() as u64);
     fields!(text,
         "used_memory": memory.used,
         "used_memory_human": human(memory.used),
@@ -430,6 +429,8 @@ fn stats(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
         "sync_partial_err": catch_ups.partial_refused,
         "elements_in_flight": crate::client::delivery::count_in_flight(&node.store),
         "elements_redelivered": stats.redelivered_elements.get(),
+        "rollbacks": stats.rollbacks.get(),
+        "recent_rollbacks": stats.recent_rollbacks(platform::monotonic_ms()),
         "elements_undone": stats.undone_elements.get(),
         "expired_keys": stats.expired_keys.get(),
         // The same counter under Redis's name and under Valkey's.

@@ -135,6 +135,8 @@ pub struct ClientInfo {
     pub is_forwarded: AtomicBool,
     /// The forwarding member has reported that the client closed its side of the connection.
     pub has_hung_up: AtomicBool,
+    /// Its next SCRIPT KILL or FUNCTION KILL has ended a script already (`scripting/kill.rs`).
+    pub has_killed_ahead: AtomicBool,
     /// The member that the client is connected to is stopping. The client's blocking commands, including a
     /// current one, take no more elements and wait until the connection is closed.
     pub gets_no_jobs: AtomicBool,
@@ -525,6 +527,7 @@ impl Clients {
             session_epoch: SessionEpoch::default(),
             is_forwarded: AtomicBool::new(false),
             has_hung_up: AtomicBool::new(false),
+            has_killed_ahead: AtomicBool::new(false),
             gets_no_jobs: AtomicBool::new(false),
             has_last_job: AtomicBool::new(false),
             is_closing: AtomicBool::new(false),

@@ -240,6 +240,7 @@ const NOTES: &[(&str, &str)] = &[
         "Times are collected in any case, for LATENCY HISTOGRAM, in powers of two: a percentile is up to twice what it was.",
     ),
     ("script-rollback-threshold", "holdfast's own. A higher `busy-reply-threshold` counts instead."),
+    ("script-time-max", "holdfast's own. It never lowers the two thresholds."),
     ("replica-lag-max", "holdfast's own. A write waits at most so long for a shard's only replica."),
     (
         "slow-replica-wait",

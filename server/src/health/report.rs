@@ -142,6 +142,8 @@ pub struct NodeStats {
     pub fork_note: String,
     /// How long its fsyncs take if they are slow, milliseconds; else 0.
     pub slow_fsync_ms: u64,
+    /// How many scripts and transactions it has rolled back lately.
+    pub recent_rollbacks: u64,
     /// Its archive.
     pub archive: Archive,
     /// Its part in a pair of clusters.

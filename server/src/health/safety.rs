@@ -71,6 +71,7 @@ pub fn problems(nodes: &[Node], now_s: u64) -> Vec<Problem> {
             disk(node),
             slow_disk(node),
             checkpoints(node),
+            rollbacks(node),
             certificate(node, now_s),
             secret(node),
             archive(node, nodes),
@@ -324,6 +325,18 @@ fn checkpoints(node: &Node) -> Found {
         count => format!("its last {count} checkpoints have failed"),
     };
     Some((what, "its log says why; until a checkpoint succeeds, the disk fills".to_owned()))
+}
+
+fn rollbacks(node: &Node) -> Found {
+    let count = node.stats.as_ref()?.recent_rollbacks;
+    (count > 1).then(|| {
+        let what = format!("{count} scripts or transactions were rolled back lately: a queue may be stuck");
+        (
+            what,
+            "its log names the limit: raise it, or split the work (docs/operations/runbook/alerts.md)"
+                .to_owned(),
+        )
+    })
 }
 
 fn certificate(node: &Node, now_s: u64) -> Found {

@@ -341,6 +341,7 @@ pub fn stats(own: &Fields) -> NodeStats {
         quarantine: text("quarantined_folders"),
         fork_note: text("log_fork_note"),
         slow_fsync_ms: number("log_slow_fsync_ms").unwrap_or(0),
+        recent_rollbacks: number("recent_rollbacks").unwrap_or(0),
         archive: Archive {
             url: text("archive_url"),
             state: text("archive_state"),
@@ -524,10 +525,11 @@ mod tests {
         assert!(is_well("cluster_can_vote:1 min_replicas_missing:0") && is_well(&format!("{full}1")));
         assert!(is_well("standby_role:standby standby_behind_ms:900"));
         assert!(is_well("standby_slowest:aa standby_backlog_bytes:1 standby_backlog_max_bytes:10"));
-        assert!(is_well("paused_actions:none longest_running_script_ms:30"));
+        assert!(is_well("paused_actions:none longest_running_script_ms:30 recent_rollbacks:1"));
         for trouble in [
             "paused_actions:write",
             "longest_running_script_ms:2500",
+            "recent_rollbacks:2",
             "info_hangs:1",
             "cluster_can_vote:0",
             "min_replicas_missing:1",

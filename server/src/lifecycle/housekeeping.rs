@@ -4,14 +4,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use holdfast_ids::{DatabaseId, SlotId};
+use holdfast_ids::SlotId;
 use holdfast_storage::checkpoint::pass::PassError;
-use holdfast_storage::keyspace::ExpiredFields;
-use holdfast_storage::mutation::{DeleteReason, Mutation};
 use holdfast_storage::repair::scrub::ScrubStats;
 use holdfast_storage::repair::sources::no_source;
-use holdfast_storage::slots::{Scratch, expiry};
-use smallvec::SmallVec;
+use holdfast_storage::slots::Scratch;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::defrag::Defrag;
@@ -21,13 +18,16 @@ use crate::cluster::route;
 use crate::config::MaxmemoryPolicy;
 use crate::node::Node;
 use crate::node::user_changes::FollowedUsers;
-use crate::request::eviction;
-use crate::{blocking, platform};
+use crate::platform;
+use crate::request::eviction::{self, Room};
+use crate::request::expired::{self, Batch};
 
 /// Time between two searches for expired keys (Redis: 10 Hz).
 const EXPIRY_PERIOD_MS: u64 = 100;
 /// How much of a period the search may take (Redis: 25 %).
 const EXPIRY_BUDGET_US: u64 = 25_000;
+/// The pause after a search that has left expired keys behind. Its thread serves no clients.
+const EXPIRY_BEHIND_REST_MS: u64 = 25;
 /// How often `scrub-rate` is checked while there is nothing to do.
 const SCRUB_PERIOD_MS: u64 = 1000;
 /// Least pause after a pass of the scrub through all log and images.
@@ -35,20 +35,16 @@ const SCRUB_PAUSE_MS: u64 = 10_000;
 /// Passes begin no more often than if they had this many bytes to read: at the default rate, once in 17
 /// minutes. Otherwise a small node would read the same files all day.
 const SCRUB_PASS_BYTES: u64 = 10 << 30;
-/// Most keys deleted per acquisition of a slot's lock, so that other threads get the lock in between.
-const EXPIRY_BATCH: usize = 32;
-/// Most hash fields deleted per acquisition of a slot's lock.
-const FIELD_BATCH: usize = 256;
 
 /// Deletes expired keys slot by slot, for a limited share of the time. Runs on a thread of its own,
 /// which also defragments memory, and polls for changes that other nodes have made to the ACL users.
 pub async fn expire_keys(node: Arc<Node>) {
     let mut scratch = Scratch::default();
     let mut last = SlotId::default();
-    let mut due = Vec::new();
+    let mut rest_ms = EXPIRY_PERIOD_MS;
     let (mut followed, mut defrag) = (FollowedUsers::default(), Defrag::default());
     loop {
-        platform::sleep_ms(EXPIRY_PERIOD_MS).await;
+        platform::sleep_ms(std::mem::replace(&mut rest_ms, EXPIRY_PERIOD_MS)).await;
         followed.follow(&node).await;
         defrag.take_turn(&node, EXPIRY_BUDGET_US);
         if !node.active_expiry() {
@@ -59,88 +55,42 @@ pub async fn expire_keys(node: Arc<Node>) {
         if !slots.is_empty() {
             let served = slots.partition_point(|id| *id <= last);
             slots.rotate_left(served);
-            last = expire_for_a_while(&node, &mut scratch, &slots, &mut due);
+            last = expire_for_a_while(&node, &mut scratch, &slots);
             let took_us = platform::monotonic_us().saturating_sub(began_us);
             node.stats.expiry_us.add(took_us);
-            node.stats.expiry_time_outs.add((took_us > EXPIRY_BUDGET_US).into());
+            if took_us > EXPIRY_BUDGET_US {
+                node.stats.expiry_time_outs.add(1);
+                rest_ms = EXPIRY_BEHIND_REST_MS;
+            }
             node.latency.add_if_slow("expire-cycle", took_us / 1000);
         }
     }
 }
 
 /// Goes through `slots` until all were seen or the time is used up. Returns the last slot that had its turn.
-fn expire_for_a_while(
-    node: &Node,
-    scratch: &mut Scratch,
-    slots: &[SlotId],
-    due: &mut Vec<Box<[u8]>>,
-) -> SlotId {
+fn expire_for_a_while(node: &Node, scratch: &mut Scratch, slots: &[SlotId]) -> SlotId {
     let deadline_us = platform::monotonic_us() + EXPIRY_BUDGET_US;
-    let events = Recorder::new(&node.config.snapshot());
-    let mut newest_lsn = None;
-    let (mut slot, now_ms) = (SlotId::default(), platform::wall_clock_ms());
-    'slots: for &id in slots {
-        slot = id;
-        let mut due_in: SmallVec<[DatabaseId; 1]> =
-            node.store.slots().with(id, |slot| expiry::due_databases(slot, now_ms).collect());
-        while let Some(&database) = due_in.last() {
-            let now_ms = platform::wall_clock_ms();
-            let mut data = node.store.lock(&[id], now_ms, scratch);
-            if !data.may_change() {
-                return slot;
-            }
-            if let Some(events) = &events {
-                data.set_listener(events);
-            }
-            due.clear();
-            data.select(database);
-            data.take_expired(id, EXPIRY_BATCH, due);
-            for key in due.iter() {
-                data.mutate(&Mutation::Delete { key: (&**key).into(), reason: DeleteReason::Expired });
-            }
-            node.stats.expired_keys.add(due.len() as u64);
-            let mut due_fields = Vec::new();
-            data.take_expired_fields(id, FIELD_BATCH, &mut due_fields);
-            for expired in &due_fields {
-                match expired {
-                    ExpiredFields::Hash { key, fields } => {
-                        data.expire_fields(key, fields.iter().map(|field| &**field));
-                    }
-                    ExpiredFields::Stream { key, count } => {
-                        data.mutate(&Mutation::IdempotencyExpired { key: (&**key).into(), count: *count });
-                    }
-                }
-            }
-            let is_more_due = data.visit(id, |keys| keys.is_due(now_ms));
-            // A client that is blocked in XREADGROUP is notified when its stream has expired.
-            match blocking::commit_and_serve(node, data, events.as_ref()) {
-                Ok(lsn) => newest_lsn = newest_lsn.max(Some(lsn)),
-                // The log keeps the error. Every command that writes is answered with it.
-                Err(_) => return slot,
-            }
-            if !is_more_due {
-                due_in.pop();
-            }
-            if platform::monotonic_us() > deadline_us {
-                // The other slots get their turn before this one goes on.
-                break 'slots;
-            }
+    let has_time = || platform::monotonic_us() <= deadline_us;
+    let (events, mut last) = (Recorder::new(&node.config.snapshot()), SlotId::default());
+    for &id in slots {
+        last = id;
+        while expired::delete_batch(node, id, scratch, events.as_ref()) == Batch::More && has_time() {}
+        if !has_time() {
+            break;
         }
     }
-    if let Some(lsn) = newest_lsn
-        && let Err(error) = node.store.log().write_up_to(lsn)
-    {
+    let log = node.store.log();
+    if let Err(error) = log.write_up_to(log.end().lsn) {
         tracing::warn!(%error, "expired keys are deleted in memory; their records wait for the log");
     }
-    slot
+    last
 }
 
 /// Once a second: measures memory and rates, closes idle clients, and starts a checkpoint when one is due.
 pub async fn once_a_second(node: Arc<Node>) {
-    let mut sampled_ms = platform::monotonic_ms();
+    let (mut sampled_ms, mut was_busy) = (platform::monotonic_ms(), false);
     loop {
         platform::sleep_ms(1000).await;
-        node.scripts.interrupt_late();
         assert!(
             !node.scripts.is_stuck(platform::ThreadId::processor_ms),
             "a script still runs half a minute after it had to end, and cannot be interrupted: this node ends its process, so that a replica can take over"
@@ -157,9 +107,15 @@ pub async fn once_a_second(node: Arc<Node>) {
         node.psync_replicas.keep_log(&node.store, node.config.snapshot().wal_retain_size);
         node.keep_log_for_standbys();
         node.save_standby_role();
-        close_idle_clients(&node);
-        for client in node.clients.close_late_logins(node.config.snapshot().login_timeout * 1000, now_ms) {
-            node.refused_logins.add(client.address, "", "none came within login-timeout", now_ms);
+        // The clients of a busy worker only seem idle or slow: it has not read their requests yet.
+        let is_busy =
+            node.scripts.longest_running_ms(now_ms) > 500 || node.service.worker_beats.is_any_busy(now_ms);
+        if !std::mem::replace(&mut was_busy, is_busy) && !is_busy {
+            close_idle_clients(&node);
+            for client in node.clients.close_late_logins(node.config.snapshot().login_timeout * 1000, now_ms)
+            {
+                node.refused_logins.add(client.address, "", "none came within login-timeout", now_ms);
+            }
         }
         node.refused_logins.sum_up(now_ms);
         node.refused_commands.sum_up(now_ms);
@@ -195,12 +151,10 @@ fn keep_to_maxmemory(node: &Node) {
     let (mut scratch, mut rng) = (Scratch::default(), platform::rng());
     while node.is_over_memory(&config)
         && !node.is_replica()
-        // This task has to interrupt such a script, so it must not wait for its locks.
-        && !node.scripts.has_long_running()
         && config.maxmemory_policy != MaxmemoryPolicy::Noeviction
         && platform::monotonic_ms().saturating_sub(began_ms) < BUDGET_MS
     {
-        if !eviction::make_room(node, &config, 0, &mut scratch, &mut rng) {
+        if eviction::make_room(node, &config, 0, &mut scratch, &mut rng) != Room::Enough {
             return;
         }
     }

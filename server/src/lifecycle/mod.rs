@@ -7,6 +7,8 @@ pub(crate) mod worker_loop;
 mod defrag;
 /// Background work: expiry, checkpoints, the scrub, limits.
 pub(crate) mod housekeeping;
+/// Keeps the node reachable while a script or a record takes long.
+mod long_work;
 /// Stops a node gracefully, so that no client loses a write.
 pub(crate) mod graceful_stop;
 /// Notifies systemd.

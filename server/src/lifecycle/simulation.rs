@@ -23,7 +23,7 @@ use crate::archive::state::Report;
 use crate::archive::upload;
 use crate::config::{Invocation, SharedConfig};
 use crate::net::listener;
-use crate::net::worker::Accepted;
+use crate::net::workers::{Offer, Workers};
 use crate::node::{BusParts, Node};
 use crate::platform;
 
@@ -74,11 +74,12 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
     );
     let listeners = listener::bind(&snapshot.bind, snapshot.port, 0, "port")?;
     let parts = BusParts::new(Users::from_files(&config)?, &store);
-    let (sender, accepted) = mpsc::unbounded_channel();
+    let (workers, queues) = Workers::new(1);
+    let accepted = queues.into_iter().next().expect("there is one worker");
     let (mut cluster, mut standalone) = (None, None);
     if snapshot.cluster_enabled {
         let bus = start::bus_config(&config, &parts.users, Default::default())?;
-        let callbacks = start::server_callbacks(&parts, &config, vec![sender.clone()], Arc::default());
+        let callbacks = start::server_callbacks(&parts, &config, workers.clone(), Arc::default());
         let started = holdfast_replication::bus::start_task(bus, store.clone(), callbacks).await;
         cluster = Some(started.map_err(|error| error.to_string())?);
     } else {
@@ -92,7 +93,7 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
     tokio::task::spawn_local(crate::delivery::run(node.clone()));
     tokio::task::spawn_local(crate::node::shared_settings::follow(node.clone()));
     for listener in listeners {
-        let accept = listener::accept(node.clone(), listener, None, vec![sender.clone()]);
+        let accept = listener::accept(node.clone(), listener, None, workers.clone());
         tokio::task::spawn_local(async move {
             if let Err(error) = accept.await {
                 tracing::error!(%error, "no more connections are accepted");
@@ -101,7 +102,7 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
     }
     tokio::task::spawn_local(crate::replica_set::service::watch_master(node.clone()));
     if snapshot.service_port != 0 {
-        tokio::task::spawn_local(listener::accept_on_service_port(node.clone(), None, vec![sender.clone()]));
+        tokio::task::spawn_local(listener::accept_on_service_port(node.clone(), None, workers.clone()));
     }
     tokio::task::spawn_local(housekeeping::once_a_second(node.clone()));
     tokio::task::spawn_local(housekeeping::take_checkpoints(node.clone(), checkpoints));
@@ -149,8 +150,8 @@ fn workers_hang() -> bool {
 }
 
 /// Runs the node's worker, which stands still as long as the simulation says that it hangs.
-async fn run_worker(node: Arc<Node>, accepted: UnboundedReceiver<Accepted>) {
-    let mut work = Box::pin(worker_loop::run(node.clone(), accepted));
+async fn run_worker(node: Arc<Node>, accepted: UnboundedReceiver<Offer>) {
+    let mut work = Box::pin(worker_loop::run(node.clone(), accepted, false));
     loop {
         let has_ended = poll_fn(|context| match workers_hang() {
             true => Poll::Ready(false),

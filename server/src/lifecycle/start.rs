@@ -21,10 +21,10 @@ use holdfast_storage::log::{LogConfig, OpenError};
 use holdfast_storage::platform::{files, panics, threads};
 use holdfast_storage::store::{Damage, NewDirectory, Restart, Store, StoreConfig, StoreError};
 use ring::pbkdf2;
-use tokio::sync::mpsc::{self, UnboundedSender};
+use tokio::sync::mpsc;
 
 use super::systemd::{self, Watchdog};
-use super::{graceful_stop, housekeeping, worker_loop};
+use super::{graceful_stop, housekeeping, long_work, worker_loop};
 use crate::acl::Users;
 use crate::archive::upload;
 use crate::client::pause::Pause;
@@ -37,7 +37,7 @@ use crate::metrics::{self, Endpoints};
 use crate::net::listener;
 use crate::net::ports::{self, Kind, Place};
 use crate::net::tls::Tls;
-use crate::net::worker::Accepted;
+use crate::net::workers::Workers;
 use crate::node::shared_settings;
 use crate::node::shutdown::ShutdownRequest;
 use crate::node::{BusParts, Node};
@@ -347,7 +347,7 @@ fn serve(
     service_port.0.bind()?;
     platform::set_source_address(bus_settings::source_address(snapshot));
     let parts = BusParts::new(users, &store);
-    let (senders, receivers): (Vec<_>, Vec<_>) = (0..workers).map(|_| mpsc::unbounded_channel()).unzip();
+    let (senders, receivers) = Workers::new(workers);
     let (mut cluster, mut standalone) = (None, None);
     if snapshot.cluster_enabled {
         let bus = bus_config(&config, &parts.users, certificates)?;
@@ -368,9 +368,10 @@ fn serve(
     let mut watchdog = Watchdog::new(snapshot);
     for (index, accepted) in receivers.into_iter().enumerate() {
         let node = node.clone();
-        let name = format!("worker-{index}");
+        let is_spare = index == workers;
+        let name = if is_spare { "spare-worker".to_owned() } else { format!("worker-{index}") };
         let heartbeat = watchdog.watch_thread(&name);
-        let work = move || block_on(heartbeat.run(worker_loop::run(node, accepted)));
+        let work = move || block_on(heartbeat.run(worker_loop::run(node, accepted, is_spare)));
         threads::spawn(&name, work).map_err(|error| format!("cannot start a worker: {error}"))?;
     }
     let (expiry, heartbeat) = (node.clone(), watchdog.watch_thread("expiry"));
@@ -406,6 +407,7 @@ fn serve(
             let accept = |_, tls| listener::accept_on_service_port(member.clone(), tls, workers.clone());
             ports::keep_open(&member, service_port, &tls, accept).await;
         });
+        tokio::spawn(long_work::watch(node.clone(), senders.clone()));
         tokio::spawn(housekeeping::once_a_second(node.clone()));
         tokio::spawn(housekeeping::take_checkpoints(node.clone(), checkpoints));
         tokio::spawn(housekeeping::scrub(node.clone()));
@@ -456,7 +458,7 @@ pub(crate) fn bus_config(
 pub(crate) fn server_callbacks(
     parts: &BusParts,
     config: &SharedConfig,
-    workers: Vec<UnboundedSender<Accepted>>,
+    workers: Arc<Workers>,
     endpoints: Arc<Endpoints>,
 ) -> ServerCallbacks {
     let give_to_worker = listener::accept_nodes(workers);
@@ -496,6 +498,7 @@ pub(crate) async fn stop(node: &Arc<Node>, request: ShutdownRequest) -> Result<(
     if request.hand_over {
         graceful_stop::hand_over(node).await;
     }
+    node.shutdown.note_closing();
     service::close_clients(node).await;
     delivery::finish(node).await;
     if request.checkpoint {

@@ -96,13 +96,15 @@ impl WatchedThread {
         self.heartbeat.progress_ms.store(now_ms(), Ordering::Relaxed);
     }
 
-    /// Notes whether the thread has used the processor since the last look.
-    fn note_work(&mut self, now_ms: u64) {
+    /// Notes and returns whether the thread has used the processor since the last look.
+    fn note_work(&mut self, now_ms: u64) -> bool {
         let cpu_seconds =
             self.heartbeat.thread.get().map_or(0.0, |&thread| platform::thread_cpu_seconds(thread));
-        if cpu_seconds > self.cpu_seconds {
+        let has_worked = cpu_seconds > self.cpu_seconds;
+        if has_worked {
             (self.cpu_seconds, self.worked_ms) = (cpu_seconds, now_ms);
         }
+        has_worked
     }
 }
 
@@ -139,6 +141,8 @@ impl Finding {
 pub struct Watchdog {
     interval: Option<Duration>,
     threads: Vec<WatchedThread>,
+    /// The work that was last seen to take long, and when.
+    last_busy: Option<(String, u64)>,
 }
 
 impl Watchdog {
@@ -149,7 +153,7 @@ impl Watchdog {
         let interval_ms = (2 * config.cluster_node_timeout).max(CLUSTER_INTERVAL_MS_MIN);
         let in_cluster = config.cluster_enabled.then(|| Duration::from_millis(interval_ms));
         let interval = sd_notify::watchdog_enabled().into_iter().chain(in_cluster).min();
-        Self { interval, threads: Vec::new() }
+        Self { interval, threads: Vec::new(), last_busy: None }
     }
 
     /// Adds a thread to be watched.
@@ -169,8 +173,17 @@ impl Watchdog {
     /// needs a thread of its own: any other may have to wait for a slot that a long command has locked.
     pub async fn feed_watchdog(mut self, node: Arc<Node>) {
         let Some(interval) = self.interval else { return };
-        let mut last = Finding::Well;
+        let (mut last, mut used_seconds) = (Finding::Well, 0.0);
         loop {
+            // A replica applies long records on a thread that is not watched. An idle node uses much less
+            // time.
+            let (system, user) = platform::cpu_seconds();
+            let lately = system + user - std::mem::replace(&mut used_seconds, system + user);
+            if node.scripts.has_long_running()
+                && lately > (interval / BEATS_PER_INTERVAL).as_secs_f64() / 20.0
+            {
+                self.last_busy = Some(("a script or a record".to_owned(), now_ms()));
+            }
             // The bus locks no slot, so no command can keep it from answering.
             let finding = match bus_hangs(&node, interval / 2).await {
                 true => Finding::Hung("bus".to_owned()),
@@ -198,13 +211,24 @@ impl Watchdog {
     /// a running command uses CPU, and a deadlocked thread does not.
     fn look(&mut self, longest: Duration) -> Finding {
         let now_ms = now_ms();
-        self.threads.iter_mut().for_each(|thread| thread.note_work(now_ms));
+        // The threads do not beat at the same moment. So one that waits for a command can be late a little
+        // before the command's own thread is, and still be late just after the command.
+        let is_recent = |at_ms: u64| now_ms.saturating_sub(at_ms) <= longest.as_millis() as u64 / 2;
+        for thread in &mut self.threads {
+            if thread.note_work(now_ms) && !is_recent(thread.heartbeat.progress_ms.load(Ordering::Relaxed)) {
+                self.last_busy = Some((thread.name.clone(), now_ms));
+            }
+        }
+        self.last_busy.take_if(|(_, at_ms)| !is_recent(*at_ms));
         let is_over = |since_ms: u64| now_ms.saturating_sub(since_ms) > longest.as_millis() as u64;
         let is_late = |thread: &&WatchedThread| is_over(thread.heartbeat.progress_ms.load(Ordering::Relaxed));
         let late: Vec<&WatchedThread> = self.threads.iter().filter(is_late).collect();
         match (late.iter().find(|thread| !is_over(thread.worked_ms)), late.first()) {
             (Some(busy), _) => Finding::Busy(busy.name.clone()),
-            (None, Some(hung)) => Finding::Hung(hung.name.clone()),
+            (None, Some(hung)) => match &self.last_busy {
+                Some((busy, _)) => Finding::Busy(busy.clone()),
+                None => Finding::Hung(hung.name.clone()),
+            },
             (None, None) => Finding::Well,
         }
     }
@@ -241,8 +265,17 @@ mod tests {
     }
 
     #[test]
+    fn a_thread_that_has_waited_for_a_long_command_gets_time_to_go_on() {
+        let mut watchdog = Watchdog { interval: Some(LONGEST * 2), threads: Vec::new(), last_busy: None };
+        watchdog.watch_thread("waits");
+        assert_eq!(look(&mut watchdog), Finding::Hung("waits".to_owned()));
+        watchdog.last_busy = Some(("works".to_owned(), u64::MAX));
+        assert_eq!(watchdog.look(LONGEST), Finding::Busy("works".to_owned()));
+    }
+
+    #[test]
     fn a_blocked_thread_hangs_unless_it_may_wait_for_one_that_works() {
-        let mut watchdog = Watchdog { interval: Some(LONGEST * 2), threads: Vec::new() };
+        let mut watchdog = Watchdog { interval: Some(LONGEST * 2), threads: Vec::new(), last_busy: None };
         let (waits, blocks) = (watchdog.watch_thread("waits"), watchdog.watch_thread("blocks"));
         let (end_wait, wait) = tokio::sync::oneshot::channel::<()>();
         let (unblock, blocked) = mpsc::channel::<()>();

@@ -15,14 +15,17 @@ use tokio::task::LocalSet;
 
 use crate::net::connection;
 use crate::net::worker::{Accepted, Worker};
+use crate::net::workers::Offer;
 use crate::node::Node;
 use crate::platform::{self, BatchSender};
 use crate::replica_set::service::{self, Links};
 use crate::request::RunScratch;
 use crate::request::reply_gate::ReplyGate;
 
-/// Runs a worker until the node shuts down, which closes `accepted`.
-pub async fn run(node: Arc<Node>, mut accepted: UnboundedReceiver<Accepted>) {
+/// Runs a worker until the node shuts down, which closes `offers`. The spare worker begins only with its
+/// first offer, so that it costs nothing until then, and gets none of the tasks that only one worker does.
+pub async fn run(node: Arc<Node>, mut offers: UnboundedReceiver<Offer>, is_spare: bool) {
+    let mut first = if is_spare { offers.recv().await } else { None };
     node.stats.first_worker.get_or_init(platform::ThreadId::current);
     let scratch = RefCell::new(RunScratch::new(&node));
     let gate = ReplyGate::new(batch_sender(&node));
@@ -34,7 +37,8 @@ pub async fn run(node: Arc<Node>, mut accepted: UnboundedReceiver<Accepted>) {
             let gate = tokio::task::spawn_local(release_replies(worker.clone()));
             crate::partitioned::hook_into(&worker.node, &mut worker.scratch.borrow_mut());
             let links = Links::start(&worker);
-            while let Some(accepted) = accepted.recv().await {
+            while let Some(offer) = if first.is_some() { first.take() } else { offers.recv().await } {
+                let Some(accepted) = offer.take() else { continue };
                 let (stream, client) = match accepted {
                     Accepted::Client { stream, client } => (stream, client),
                     Accepted::Node(connection) if connection.kind() == FrameKind::Clients => {

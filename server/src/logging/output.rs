@@ -1,5 +1,6 @@
 //! Writes the lines on a thread of its own, because the log may be on a slow disk, or go to a journal that
-//! has stopped reading. Whoever logs waits a moment for the line, so a crash usually loses none.
+//! has stopped reading. The calling thread waits briefly until its line is written, so a crash rarely loses
+//! one.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use tracing_subscriber::fmt::MakeWriter;
 /// them by changing the level.
 pub const AUDIT: &str = "audit";
 
-/// After a line has taken longer than this, nobody waits until the queue is empty again.
+/// How long a caller waits for its line. After one timeout, callers skip the wait until the queue is empty.
 const WAIT_MAX: Duration = Duration::from_millis(50);
 /// How long the end of the process waits for the last lines.
 const FINISH_MAX: Duration = Duration::from_secs(5);

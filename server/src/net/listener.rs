@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use holdfast_net::links::connect::BusConnection;
-use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::JoinSet;
 
 use super::tls::Tls;
 use super::worker::{Accepted, ConnectedClient};
+use super::workers::Workers;
 use crate::config::Config;
 use crate::config::file_limit::OWN_FILES;
 use crate::node::Node;
@@ -53,12 +53,11 @@ pub fn bind(addresses: &[String], port: u16, backlog: i32, option: &str) -> Resu
 }
 
 /// Gives the connections of other nodes' servers to the workers in turn.
-pub fn accept_nodes(workers: Vec<UnboundedSender<Accepted>>) -> impl Fn(BusConnection) + Send + Sync {
+pub fn accept_nodes(workers: Arc<Workers>) -> impl Fn(BusConnection) + Send + Sync {
     let next = AtomicUsize::new(0);
     move |connection| {
-        let worker = &workers[next.fetch_add(1, Ordering::Relaxed) % workers.len()];
         // If the node is stopping, the connection is closed.
-        worker.send(Accepted::Node(Box::new(connection))).ok();
+        workers.offer(&next, Accepted::Node(Box::new(connection)));
     }
 }
 
@@ -68,7 +67,7 @@ pub async fn accept(
     node: Arc<Node>,
     listener: Bound,
     tls: Option<Tls>,
-    workers: Vec<UnboundedSender<Accepted>>,
+    workers: Arc<Workers>,
 ) -> io::Result<()> {
     accept_as(&node, listener, tls.as_ref(), &workers, false).await
 }
@@ -78,13 +77,13 @@ pub async fn accept_on_all(
     node: &Arc<Node>,
     listeners: Vec<Bound>,
     tls: Option<Tls>,
-    workers: &[UnboundedSender<Accepted>],
+    workers: &Arc<Workers>,
 ) {
     let mut accepting = JoinSet::new();
     for listener in listeners {
         let address = listener.local_addr().map(|address| address.to_string()).unwrap_or_default();
         tracing::info!(address, tls = tls.is_some(), "ready to accept connections");
-        let accept = accept(node.clone(), listener, tls.clone(), workers.to_vec());
+        let accept = accept(node.clone(), listener, tls.clone(), workers.clone());
         platform::spawn_in(&mut accepting, async move {
             if let Err(error) = accept.await {
                 tracing::error!(%error, address, "no more connections are accepted here");
@@ -105,11 +104,7 @@ fn bind_service_port(config: &Config) -> Result<Vec<Bound>, String> {
 
 /// Listens on `service-port` only while it has a target, so that a load balancer's TCP check finds the usable
 /// members.
-pub async fn accept_on_service_port(
-    node: Arc<Node>,
-    tls: Option<Tls>,
-    workers: Vec<UnboundedSender<Accepted>>,
-) {
+pub async fn accept_on_service_port(node: Arc<Node>, tls: Option<Tls>, workers: Arc<Workers>) {
     let mut service_route = node.service.service_route.subscribe();
     let is_closed = |service_route: &ServiceRoute| matches!(service_route.target, ServiceTarget::Closed(_));
     let cannot_listen = &node.service.cannot_listen;
@@ -145,12 +140,13 @@ async fn accept_as(
     node: &Arc<Node>,
     listener: Bound,
     tls: Option<&Tls>,
-    workers: &[UnboundedSender<Accepted>],
+    workers: &Arc<Workers>,
     is_service_port: bool,
 ) -> io::Result<()> {
     let listener = platform::listen(listener)?;
     let local = listener.local_addr()?;
-    for worker in workers.iter().cycle() {
+    let next = AtomicUsize::new(0);
+    loop {
         let (stream, address) = loop {
             match listener.accept().await {
                 Ok(accepted) => break accepted,
@@ -175,10 +171,10 @@ async fn accept_as(
                     tracing::debug!(%error, "a client's socket options could not be set");
                 }
                 let released = platform::release(stream, tls.map(Tls::current));
-                match released.map(|stream| worker.send(Accepted::Client { stream, client })) {
-                    Ok(Ok(())) => {}
+                match released.map(|stream| workers.offer(&next, Accepted::Client { stream, client })) {
+                    Ok(true) => {}
                     // The workers have ended.
-                    Ok(Err(_)) => return Ok(()),
+                    Ok(false) => return Ok(()),
                     // Other connections are not affected.
                     Err(error) => {
                         tracing::warn!(%error, "an accepted connection could not be given to a worker")
@@ -195,5 +191,4 @@ async fn accept_as(
             }
         }
     }
-    Ok(())
 }

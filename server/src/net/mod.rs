@@ -3,6 +3,8 @@
 
 /// State that a worker's connections share.
 pub(crate) mod worker;
+/// Gives new connections to the workers.
+pub(crate) mod workers;
 /// Reads a certificate's expiry time and user names.
 pub(crate) mod certificate;
 /// One client's connection.

@@ -55,6 +55,9 @@ pub struct ServiceState {
     pub cannot_listen: AtomicBool,
     /// Whether a worker is too busy to serve its links.
     pub worker_beats: WorkerBeats,
+    /// The number of the newest long script that a master has announced. Each announcement counts as a
+    /// change.
+    pub long_script: watch::Sender<u64>,
 }
 
 impl ServiceState {
@@ -76,6 +79,7 @@ impl Default for ServiceState {
             job_holds: AtomicUsize::new(0),
             cannot_listen: AtomicBool::new(false),
             worker_beats: WorkerBeats::default(),
+            long_script: watch::Sender::new(0),
         }
     }
 }

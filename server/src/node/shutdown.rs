@@ -1,5 +1,7 @@
 //! Asks the node to stop.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use holdfast_storage::platform::locks::Mutex;
 use tokio::sync::Notify;
 
@@ -17,6 +19,7 @@ pub struct ShutdownRequest {
 pub struct Shutdown {
     request: Mutex<Option<ShutdownRequest>>,
     requested: Notify,
+    is_closing: AtomicBool,
 }
 
 impl Shutdown {
@@ -24,6 +27,16 @@ impl Shutdown {
     pub fn request(&self, request: ShutdownRequest) {
         *self.request.lock() = Some(request);
         self.requested.notify_one();
+    }
+
+    /// Notes that the stop is past its handover.
+    pub fn note_closing(&self) {
+        self.is_closing.store(true, Ordering::Relaxed);
+    }
+
+    /// See [`Self::note_closing`].
+    pub fn is_closing(&self) -> bool {
+        self.is_closing.load(Ordering::Relaxed)
     }
 
     /// Ends when the node was asked to stop.

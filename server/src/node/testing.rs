@@ -19,6 +19,7 @@ use crate::client::clients::ClientInfo;
 use crate::client::session::Session;
 use crate::config::{Invocation, SharedConfig};
 use crate::lifecycle::start;
+use crate::net::workers::Workers;
 use crate::node::{BusParts, Node};
 use crate::platform;
 use crate::request::reply_gate::Output;
@@ -60,8 +61,8 @@ impl TestNode {
             let bus =
                 start::bus_config(&config, &parts.users, Default::default()).expect("a port for the bus");
             // There is no worker, so connections of other nodes' servers are closed.
-            let (worker, _) = mpsc::unbounded_channel();
-            let callbacks = start::server_callbacks(&parts, &config, vec![worker], Arc::default());
+            let (workers, _) = Workers::new(1);
+            let callbacks = start::server_callbacks(&parts, &config, workers, Arc::default());
             let started = holdfast_replication::start(bus, store.clone(), callbacks);
             cluster = Some(started.expect("the bus starts"));
         } else {

@@ -146,6 +146,14 @@ impl SocketObserver {
         self.ask(|socket| socket.peer_addr().is_ok()).unwrap_or(false)
     }
 
+    /// Copies the first unread bytes, leaves them in the socket, and returns their number. 0 under TLS.
+    pub fn peek(&self, bytes: &mut [u8]) -> usize {
+        use rustix::net::{RecvFlags, recv};
+        let Self::Plain(_) = self else { return 0 };
+        // If the connection has failed, its worker finds it closed.
+        self.ask(|socket| recv(socket, bytes, RecvFlags::PEEK).map_or(0, |(count, _)| count)).unwrap_or(0)
+    }
+
     fn ask<R>(&self, question: impl FnOnce(&TcpStream) -> R) -> Option<R> {
         match self {
             Self::Plain(half) => half.upgrade().map(|half| question(socket_of(&half))),

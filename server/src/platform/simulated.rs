@@ -36,6 +36,11 @@ impl SocketObserver {
         false
     }
 
+    /// Always 0: nothing else runs while a simulated worker is busy.
+    pub fn peek(&self, _: &mut [u8]) -> usize {
+        0
+    }
+
     /// Always 0: the simulated network has no acknowledgements.
     pub fn unacknowledged_bytes(&self) -> usize {
         0

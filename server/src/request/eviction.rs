@@ -1,5 +1,9 @@
 //! Evicts keys when the data exceed `maxmemory`, as `maxmemory-policy` says, choosing each from a few samples
 //! as Redis does. An eviction is logged like any deletion, so that replicas and restarts see the same.
+//! No key is evicted, and no write refused, while expired keys or fields take memory.
+
+use std::ops::Range;
+use std::time::Duration;
 
 use holdfast_commands::partitioned_set::is_partitioned;
 use holdfast_ids::{DATABASE_COUNT_MAX, DatabaseId, SlotId};
@@ -7,6 +11,7 @@ use holdfast_storage::mutation::{DeleteReason, Mutation};
 use holdfast_storage::slots::{MigrationPhase, Scratch, Slot, SlotCounts, Slots};
 use smallvec::SmallVec;
 
+use super::expired::{self, Batch};
 use crate::client::key_events::Recorder;
 use crate::config::{Config, MaxmemoryPolicy};
 use crate::node::Node;
@@ -21,6 +26,11 @@ const DRAWS_MAX: usize = 32;
 const KEYS_PER_COMMAND: usize = 64;
 /// Maximum number of keys evicted before one command, however many bytes it adds.
 const KEYS_PER_COMMAND_MAX: usize = 1 << 16;
+/// How many batches of expired keys one attempt deletes. It deletes more than it needs, because finding their
+/// slots takes as long as a batch.
+const EXPIRED_BATCHES: Range<usize> = 8..128;
+/// How long the search for a key waits for a locked slot.
+const SLOT_TIMEOUT: Duration = Duration::from_millis(2);
 
 /// A key that could be evicted. The candidate with the highest urgency is chosen.
 struct Candidate {
@@ -30,22 +40,64 @@ struct Candidate {
     urgency: u64,
 }
 
-/// Evicts keys while the data are over the limit. Returns whether a command that adds `new_bytes` may run.
+/// Whether a command that adds data may run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Room {
+    /// It may.
+    Enough,
+    /// Not yet: more has expired than one attempt deletes, or a long command holds the keys that are next.
+    Later,
+    /// Nothing more can be deleted.
+    Full,
+}
+
+/// Deletes expired keys and then evicts others, while the data are over the limit. The command adds
+/// `new_bytes`.
 pub fn make_room(
     node: &Node,
     config: &Config,
     new_bytes: usize,
     scratch: &mut Scratch,
     rng: &mut fastrand::Rng,
-) -> bool {
-    // An import target evicts nothing, because the source decides which keys exist.
-    if config.maxmemory_policy == MaxmemoryPolicy::Noeviction || node.store.slots().is_import_target() {
-        return !node.is_over_memory(config) || !node.store.slots().are_open_to_commands();
-    }
+) -> Room {
     let began_ms = platform::monotonic_ms();
-    let has_room = evict(node, config, new_bytes, scratch, rng);
+    let room = match delete_expired(node, config, new_bytes, scratch) {
+        Room::Full => evict(node, config, new_bytes, scratch, rng),
+        room => room,
+    };
     node.latency.add_if_slow("eviction-cycle", platform::monotonic_ms().saturating_sub(began_ms));
-    has_room
+    room
+}
+
+/// The first half of [`make_room`], which every policy has.
+pub(super) fn delete_expired(node: &Node, config: &Config, new_bytes: usize, scratch: &mut Scratch) -> Room {
+    let (slots, now_ms) = (node.store.slots(), platform::wall_clock_ms());
+    if !node.may_expire() || node.pause.wait_if_held(true, now_ms).is_some() {
+        return Room::Full;
+    }
+    let (events, bytes_before) = (Recorder::new(config), slots.memory_bytes());
+    let (mut batches, mut room) = (0, Room::Full);
+    'slots: for id in slots.due_slots(now_ms) {
+        let mut batch = Batch::More;
+        while batch == Batch::More {
+            batch = expired::delete_batch(node, id, scratch, events.as_ref());
+            batches += usize::from(matches!(batch, Batch::More | Batch::Last));
+            if batch == Batch::Busy || batches >= EXPIRED_BATCHES.end {
+                room = Room::Later;
+            }
+            // Without a script, each busy slot has cost a wait.
+            if batches >= EXPIRED_BATCHES.end
+                || batch == Batch::Busy && !node.scripts.has_long_running()
+                || batches >= EXPIRED_BATCHES.start && !node.is_over_memory(config)
+            {
+                break 'slots;
+            }
+        }
+    }
+    let has_paid = batches >= EXPIRED_BATCHES.end
+        && config.maxmemory_policy != MaxmemoryPolicy::Noeviction
+        && slots.memory_bytes() + (new_bytes as u64) < bytes_before;
+    if has_paid || !node.is_over_memory(config) { Room::Enough } else { room }
 }
 
 fn evict(
@@ -54,7 +106,7 @@ fn evict(
     new_bytes: usize,
     scratch: &mut Scratch,
     rng: &mut fastrand::Rng,
-) -> bool {
+) -> Room {
     let policy = config.maxmemory_policy;
     let mut freed = 0;
     for evicted in 0..KEYS_PER_COMMAND_MAX {
@@ -62,28 +114,32 @@ fn evict(
         // Closed slots belong to another master, now or soon. The command waits, or is refused for that
         // reason.
         if is_enough || !node.is_over_memory(config) || !node.store.slots().are_open_to_commands() {
-            return true;
+            break;
         }
-        let events = Recorder::new(config);
-        let Some(bytes) = evict_one(node, policy, scratch, rng, events.as_ref()) else {
-            return evicted > 0 && !node.is_over_memory(config);
-        };
-        freed += bytes;
+        // An import target evicts nothing, because the source decides which keys exist.
+        if policy == MaxmemoryPolicy::Noeviction || node.store.slots().is_import_target() {
+            return Room::Full;
+        }
+        match evict_one(node, policy, scratch, rng, Recorder::new(config).as_ref()) {
+            Ok(bytes) => freed += bytes,
+            Err(room) if node.is_over_memory(config) => return room,
+            Err(_) => break,
+        }
     }
-    true
+    Room::Enough
 }
 
-/// Evicts one key and returns how many bytes it had; `None`: no key can be evicted.
+/// Evicts one key and returns how many bytes it had.
 fn evict_one(
     node: &Node,
     policy: MaxmemoryPolicy,
     scratch: &mut Scratch,
     rng: &mut fastrand::Rng,
     events: Option<&Recorder>,
-) -> Option<usize> {
+) -> Result<usize, Room> {
     let now_ms = platform::wall_clock_ms();
     let Candidate { slot, database, key, .. } = choose(node.store.slots(), policy, now_ms, rng)?;
-    let mut data = node.store.lock(&[slot], now_ms, scratch);
+    let mut data = expired::lock_unless_busy(node, slot, scratch).ok_or(Room::Later)?;
     data.select(database);
     if let Some(events) = events {
         data.set_listener(events);
@@ -94,8 +150,8 @@ fn evict_one(
         data.mutate(&Mutation::Delete { key: (&*key).into(), reason: DeleteReason::Evicted });
         node.stats.evicted_keys.add(1);
     }
-    blocking::commit_and_serve(node, data, events).ok()?;
-    Some(bytes.unwrap_or(0))
+    blocking::commit_and_serve(node, data, events).map_err(|_| Room::Full)?;
+    Ok(bytes.unwrap_or(0))
 }
 
 fn is_volatile_only(policy: MaxmemoryPolicy) -> bool {
@@ -105,7 +161,12 @@ fn is_volatile_only(policy: MaxmemoryPolicy) -> bool {
 
 /// The most urgent of a few keys. Every key that the policy allows is drawn with the same probability,
 /// however the keys are spread over databases and slots.
-fn choose(slots: &Slots, policy: MaxmemoryPolicy, now_ms: u64, rng: &mut fastrand::Rng) -> Option<Candidate> {
+fn choose(
+    slots: &Slots,
+    policy: MaxmemoryPolicy,
+    now_ms: u64,
+    rng: &mut fastrand::Rng,
+) -> Result<Candidate, Room> {
     let counts_of = |database| -> &SlotCounts {
         let counts = slots.counts(database);
         if is_volatile_only(policy) { &counts.volatile } else { &counts.keys }
@@ -126,16 +187,23 @@ fn choose(slots: &Slots, policy: MaxmemoryPolicy, now_ms: u64, rng: &mut fastran
     };
     let drawn = (0..DRAWS_MAX).filter_map(draw).take(SAMPLES).max_by_key(|candidate| candidate.urgency);
     // Before a write is refused for lack of memory, every slot with keys is asked.
-    drawn.or_else(|| {
+    let mut room = Room::Full;
+    let found = drawn.or_else(|| {
         totals.iter().find_map(|&(database, _)| {
-            let counts = counts_of(database);
-            counts.occupied().find_map(|id| {
-                slots.with(id, |slot| {
+            counts_of(database).occupied().find_map(|id| {
+                // Wait for one slot at most. The worker has other clients.
+                let timeout = if room == Room::Full { SLOT_TIMEOUT } else { Duration::ZERO };
+                let any = |slot: &Slot| {
                     (0..DRAWS_MAX).find_map(|_| sample(id, slot, database, policy, now_ms, rng))
+                };
+                slots.with_timeout(id, timeout, any).unwrap_or_else(|| {
+                    room = Room::Later;
+                    None
                 })
             })
         })
-    })
+    });
+    found.ok_or(room)
 }
 
 /// A random key of one slot and database; `None` if that key must not be evicted.
@@ -196,6 +264,7 @@ mod tests {
         let mut rng = fastrand::Rng::with_seed(1);
         let mut evicted = || {
             choose(test.node.store.slots(), MaxmemoryPolicy::AllkeysRandom, now_ms, &mut rng)
+                .ok()
                 .map(|found| found.key)
         };
         assert_eq!(evicted(), None);
@@ -211,7 +280,8 @@ mod tests {
             client.call(&format!("SELECT {database}"));
             (0..count).for_each(|number| assert_eq!(client.call(&format!("SET {prefix}{number} 1")), "OK"));
         }
-        let mut chosen = |policy| choose(test.node.store.slots(), policy, 1, &mut rng).map(|found| found.key);
+        let mut chosen =
+            |policy| choose(test.node.store.slots(), policy, 1, &mut rng).ok().map(|found| found.key);
         let keys: Vec<_> = (0..4000).filter_map(|_| chosen(MaxmemoryPolicy::AllkeysRandom)).collect();
         for (prefix, expected) in [(b"{tag}", 2000), (b"plain", 1200), (b"other", 800)] {
             let count = keys.iter().filter(|key| key.starts_with(prefix)).count();

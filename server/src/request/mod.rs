@@ -28,6 +28,8 @@ mod tally;
 mod routed;
 /// A worker's state that is reused for each request.
 mod scratch;
+/// Deletes expired keys and fields.
+pub(crate) mod expired;
 /// Eviction of keys above `maxmemory`.
 pub(crate) mod eviction;
 /// Whether a request may run, and what it needs.
@@ -104,7 +106,7 @@ pub fn run_request(
             session.select(selected);
             session.published.clear();
             session.monitor_lines.begin_again();
-            match retry::delay(stop, session, scratch.config.load()) {
+            match retry::delay(node, stop, session, scratch.config.load()) {
                 Ok(delay) => return Outcome::RetryAfter(delay),
                 // A client library would pass an error to the application, but reconnects after a close.
                 Err(_) if session.info.is_of_service_port => return Outcome::Close,

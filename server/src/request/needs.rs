@@ -9,7 +9,7 @@ use holdfast_replication::Handle;
 use holdfast_storage::log::LogHealth;
 use smallvec::SmallVec;
 
-use super::eviction;
+use super::eviction::{self, Room};
 use super::outcome::Stop;
 use super::routed::{Routed, check_route};
 use super::scratch::RunScratch;
@@ -65,11 +65,10 @@ impl Needs {
         let RunScratch { slots, rng, ids, config, routes, .. } = scratch;
         let (handler, config) = (call.handler, config.load());
         let routed = check_route(node, session, call, ids, routes.as_ref())?;
-        wait_for_replicas(node, call, config)?;
         if config.maxmemory > 0 {
             make_room(node, std::slice::from_ref(call), config, slots, rng)?;
         }
-        routed.confirm(check_writable(node, call.spec, config))?;
+        check_write(node, call, routed, config)?;
         if call.may_write() {
             check_disk_space(node, call.bytes())?;
         }
@@ -168,10 +167,11 @@ impl Needs {
     fn add(&mut self, node: &Node, call: &Call<'_>) {
         let Call { spec, handler, args, .. } = *call;
         match handler {
+            // These must not wait for a slot.
+            Handler::Script(_) if spec.name.ends_with("|kill") => {}
             Handler::Script(ScriptCommand::Call { .. }) => scripting::functions::prepare(node, args),
             Handler::Script(ScriptCommand::Functions) => scripting::functions::refresh(node),
-            // SCRIPT KILL must not wait for a slot.
-            Handler::Script(_) if spec.name != "script|kill" => {
+            Handler::Script(_) => {
                 scripting::stored::refresh(node);
                 self.locks_more |= scripting::changes_scripts(call);
             }
@@ -243,19 +243,35 @@ pub(super) fn check_queued(
     config: &Config,
 ) -> Result<Routed, Stop> {
     let routed = check_route(node, session, call, ids, routes)?;
-    wait_for_replicas(node, call, config)?;
+    if node.is_over_memory(config)
+        && call.spec.has(Flag::DenyOom)
+        && eviction::delete_expired(node, config, call.bytes(), &mut Node::scratch()) == Room::Later
+    {
+        return Err(Stop::TryAgain);
+    }
+    check_write(node, call, routed, config)?;
     if scripting::says_that_it_writes(node, call) {
         routed.confirm(node.may_write(config))?;
     }
-    routed.confirm(check_writable(node, call.spec, config))?;
     Ok(routed)
 }
 
-/// Holds a write back while `min-replicas-to-write` is about to be met. A script could not wait once it runs.
-#[inline]
-fn wait_for_replicas(node: &Node, call: &Call<'_>, config: &Config) -> Result<(), Stop> {
-    let waits = config.min_replicas_to_write > 0 && call.may_write() && node.expects_replicas(config);
-    if waits { Err(Stop::TryAgain) } else { Ok(()) }
+/// As [`check_writable`], but holds a write back while `min-replicas-to-write` is about to be met. That
+/// includes a script, which could not wait once it runs.
+#[inline(always)]
+fn check_write(node: &Node, call: &Call<'_>, routed: Routed, config: &Config) -> Result<(), Stop> {
+    let checked = check_writable(node, call.spec, config);
+    if config.min_replicas_to_write > 0 {
+        let lacks_replicas = matches!(checked, Err(CommandError::NoReplicas));
+        // A replica may have joined since the check.
+        let has_enough = || node.good_replicas(config).is_some_and(|(good, wanted)| good >= wanted);
+        if (lacks_replicas || call.handler.runs_writing_script()) && node.expects_replicas(config)
+            || lacks_replicas && has_enough()
+        {
+            return Err(Stop::TryAgain);
+        }
+    }
+    routed.confirm(checked)
 }
 
 /// Bytes of the arguments of those commands that may write.
@@ -281,7 +297,7 @@ fn make_room(
     config: &Config,
     slots: &mut holdfast_storage::slots::Scratch,
     rng: &mut fastrand::Rng,
-) -> CommandResult {
+) -> Result<(), Stop> {
     if !node.is_over_memory(config) {
         return Ok(());
     }
@@ -291,6 +307,9 @@ fn make_room(
         |call: &&Call<'_>| call.handler.runs_writing_script() || call.id == CommandId::HfFenced;
     let adding = calls.iter().filter(|call| needs_memory(call) || calls_others(call));
     let Some(bytes) = adding.map(Call::bytes).reduce(|sum, bytes| sum + bytes) else { return Ok(()) };
-    let has_room = eviction::make_room(node, config, bytes, slots, rng);
-    if !has_room && calls.iter().any(|call| needs_memory(&call)) { Err(CommandError::Oom) } else { Ok(()) }
+    match eviction::make_room(node, config, bytes, slots, rng) {
+        Room::Later => Err(Stop::TryAgain),
+        Room::Full if calls.iter().any(|call| needs_memory(&call)) => Err(CommandError::Oom.into()),
+        Room::Full | Room::Enough => Ok(()),
+    }
 }

@@ -10,6 +10,7 @@ use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use super::outcome::{Delay, Stop};
 use crate::client::session::Session;
 use crate::config::Config;
+use crate::node::Node;
 use crate::platform;
 
 /// The least and the most time between two tries. In between it is a twentieth of the time waited so far, so
@@ -24,7 +25,7 @@ const TIMEOUT_MS: u64 = 30_000;
 /// # Errors
 /// The request's answer: its own error, or TRYAGAIN when it was tried for too long.
 #[cold]
-pub(super) fn delay(stop: Stop, session: &mut Session, config: &Config) -> CommandResult<Delay> {
+pub(super) fn delay(node: &Node, stop: Stop, session: &mut Session, config: &Config) -> CommandResult<Delay> {
     match stop {
         Stop::Refused(error) => Err(error),
         Stop::Wait(released) => {
@@ -37,6 +38,11 @@ pub(super) fn delay(stop: Stop, session: &mut Session, config: &Config) -> Comma
                 .max(2 * config.cluster_node_timeout)
                 .saturating_add(config.busy_reply_threshold.max(config.script_rollback_threshold));
             let deadline_ms = *session.retry_deadline_ms.get_or_insert(now_ms.saturating_add(timeout_ms));
+            let deadline_ms = match node.scripts.has_long_running() {
+                // The script has a limit of its own.
+                true => *session.retry_deadline_ms.insert(deadline_ms.max(now_ms + TIMEOUT_MS)),
+                false => deadline_ms,
+            };
             if now_ms < deadline_ms {
                 let waited_ms = timeout_ms.saturating_sub(deadline_ms - now_ms);
                 return Ok(Box::pin(platform::sleep_ms(
@@ -61,6 +67,15 @@ mod tests {
         test.node.store.slots().close_to_commands();
         assert!(matches!(client.request("SET k v"), Outcome::RetryAfter(_)));
         assert!(client.session.retry_deadline_ms > Some(began_ms + 600_000 * 5 / 4));
+    }
+
+    #[test]
+    fn a_request_waits_for_as_long_as_a_script_runs() {
+        let test = TestNode::standalone();
+        let (mut client, _script) = (test.client(), test.node.scripts.begin_long_work());
+        test.node.store.slots().close_to_commands();
+        client.session.retry_deadline_ms = Some(0);
+        assert!(matches!(client.request("SET k v"), Outcome::RetryAfter(_)));
     }
 
     #[test]

@@ -133,6 +133,9 @@ pub(super) fn run_under_locks(
     let waits_for_disk = matches!(call.handler, Handler::Durable(_)) && data.has_changes();
     let mut keys_lsn = None;
     if data.has_changes() {
+        if matches!(call.handler, Handler::Script(_) | Handler::Transaction) {
+            date_at_end(&mut data, turn);
+        }
         node.writer_numbers.sign(&mut data, &session.info, &mut session.writer);
     } else if !needs.writes && matches!(call.handler, Handler::Data(_)) && data.database().is_selectable() {
         keys_lsn = Some(data.lsn_of_keys(call.keys(), || node.ack_level()));
@@ -175,6 +178,17 @@ pub(super) fn run_under_locks(
     Ok(outcome)
 }
 
+/// Gives the records of a long script or transaction the time of its end. With the time of its start, a
+/// restore to a moment in between would take the log's clock to have stepped back.
+#[inline(never)]
+fn date_at_end(data: &mut LockedSlots<'_>, turn: &mut Turn) {
+    const LONG_MS: u64 = 1000;
+    turn.clock.read();
+    if turn.clock.wall_ms() > data.now_ms() + LONG_MS {
+        data.set_now_ms(turn.clock.wall_ms());
+    }
+}
+
 /// Rolls back what a request has changed and published before `error` stopped it, and adds that fact to the
 /// error's text.
 ///
@@ -203,6 +217,7 @@ fn roll_back(
             return Ok(());
         }
         if !is_run_again {
+            node.stats.count_rollback(crate::platform::monotonic_ms());
             tracing::warn!(client, why, "a transaction or script was rolled back");
             *error = CommandError::Aborted(format!("{error} (all its changes were rolled back)").into());
         }

@@ -9,7 +9,7 @@ use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::help;
 
 use super::limited_run::run_limited;
-use super::{stored, vm};
+use super::{kill, stored, vm};
 use crate::client::session::Session;
 use crate::node::Node;
 
@@ -44,7 +44,7 @@ pub fn manage(node: &Node, session: &Session, context: &mut DataContext<'_, '_>)
             reply.ok();
         }
         (b"kill", []) => {
-            node.scripts.kill(KillTarget::Scripts).map_err(text)?;
+            kill::run(node, &session.info, KillTarget::Scripts)?;
             reply.ok();
         }
         (b"debug", [mode]) if mode.eq_ignore_ascii_case(b"no") => reply.ok(),

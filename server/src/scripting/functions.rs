@@ -19,7 +19,7 @@ use holdfast_storage::slots::{LockedSlots, Scratch};
 use holdfast_storage::types::ValueRef;
 
 use super::limited_run::run_limited;
-use super::vm;
+use super::{kill, vm};
 use crate::acl::lines::STORED_KEY;
 use crate::client::session::Session;
 use crate::node::Node;
@@ -130,9 +130,12 @@ pub fn call(
 /// FUNCTION LOAD, DELETE, FLUSH, LIST, STATS, DUMP, RESTORE, KILL, HELP. Changes are committed with the
 /// request's others.
 pub fn manage(node: &Node, session: &mut Session, context: &mut DataContext<'_, '_>) -> CommandResult {
+    if is(context.arguments[1], "KILL") {
+        return kill::run(node, &session.info, KillTarget::Functions).map(|()| context.reply.ok());
+    }
     let loaded = seen_by(node, session);
-    // KILL and STATS have to answer whatever goes on, unless they are part of a transaction.
-    if context.data.holds_any() || !["KILL", "STATS"].iter().any(|name| is(context.arguments[1], name)) {
+    // STATS has to answer whatever goes on, unless it is part of a transaction.
+    if context.data.holds_any() || !is(context.arguments[1], "STATS") {
         check_current(node, &loaded)?;
     }
     let Some(changes) = plan(node, &loaded, context)? else { return Ok(()) };
@@ -228,10 +231,6 @@ fn plan<'l>(
             }
             reply.ok();
             return Ok(Some(libraries));
-        }
-        (b"kill", []) => {
-            node.scripts.kill(KillTarget::Functions).map_err(text)?;
-            reply.ok();
         }
         (b"help", []) => help::reply(reply, arguments),
         _ => return Err(CommandError::subcommand_syntax(arguments)),

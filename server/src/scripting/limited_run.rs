@@ -38,7 +38,7 @@ pub fn run_limited(
     }
     let read_only = read_only || flags.is_some_and(|flags| flags.no_writes);
     let kind = request.map_or(CodeKind::Script, CodeKind::function);
-    let running = node.scripts.begin_with_limits(time_limits(node, &config), kind);
+    let running = node.scripts.begin_with_limits(time_limits(node, &config), kind, Some(session.info.id));
     let (selected, readonly) = (session.database(), session.readonly);
     session.counted_error = None;
     let may = Permissions {
@@ -82,19 +82,23 @@ pub fn run_limited(
 
 /// A script's two time limits: before its first write, and after it.
 fn time_limits(node: &Node, config: &Config) -> [TimeLimit; 2] {
-    let busy = TimeLimit { ms: config.busy_reply_threshold, setting: "busy-reply-threshold" };
+    let is_replica = node.is_replica();
+    let ms_max = if is_replica { 0 } else { config.script_time_max };
+    let busy = TimeLimit { ms: config.busy_reply_threshold, ms_max, setting: "busy-reply-threshold" };
     // While a script holds slots on a replica, the master's newer changes wait for it, and so does a failover
     // to this node.
-    let timeout_ms = if node.is_replica() { config.replica_lag_max / 4 } else { 0 };
+    let timeout_ms = if is_replica { config.replica_lag_max / 4 } else { 0 };
     let reading = match busy.ms {
         ms if timeout_ms > 0 && (ms == 0 || ms > timeout_ms) => TimeLimit {
             ms: timeout_ms,
+            ms_max,
             setting: "a replica may hold back its master's changes, a quarter of replica-lag-max",
         },
         _ => busy,
     };
     // Many configurations have a low `busy-reply-threshold`, because in Redis it ends no script. So a script
     // that has written gets the higher of the two limits.
-    let rollback = TimeLimit { ms: config.script_rollback_threshold, setting: "script-rollback-threshold" };
+    let rollback =
+        TimeLimit { ms: config.script_rollback_threshold, ms_max, setting: "script-rollback-threshold" };
     [reading, if busy.ms == 0 || busy.ms > rollback.ms { busy } else { rollback }]
 }

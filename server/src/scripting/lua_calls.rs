@@ -244,6 +244,7 @@ unsafe fn run_command(state: *mut lua_State) -> bool {
             push_field(state, b"err", |state| push_string(state, output));
         }
     }
+    of_running_script(|calls| calls.drop_large_output());
     is_done
 }
 

@@ -4,6 +4,10 @@
 //! clients wait. Whenever a limit of ours ends a script, its changes are rolled back. Modules in layer order,
 //! lowest first.
 
+/// The time that a script earns by touching data.
+mod earned_time;
+/// SCRIPT KILL and FUNCTION KILL.
+pub mod kill;
 /// `redis.call`: the commands that a script runs.
 mod redis_call;
 /// The hot path of scripts, on Lua's C interface.

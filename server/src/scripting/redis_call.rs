@@ -10,12 +10,14 @@ use std::sync::Arc;
 
 use holdfast_commands::context::{CommandResult, DataContext};
 use holdfast_ids::SlotId;
+use holdfast_lua::memory;
 use holdfast_lua::scripts::RunningScript;
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::command_table::{CommandId, CommandSpec, Flag, RowNumber, resolve};
 use holdfast_protocol::resp::{Arguments, Protocol, ReplyWriter};
 use holdfast_storage::slots::{LockedSlots, NotHeld};
 
+use super::earned_time::EarnedTime;
 use crate::call::dispatch::{Handler, is_unflagged_write};
 use crate::call::group_limit::GroupLimit;
 use crate::call::{Call, Within, check_writable_with_slots};
@@ -25,11 +27,16 @@ use crate::config::Config;
 use crate::node::Node;
 use crate::node::permission::{self, Place};
 
-/// Most bytes of writing commands in one script. Its changes stay in memory until the script is done.
+/// Most bytes of the commands with which one script publishes, or adds data while there is no `maxmemory`.
 const WRITTEN_BYTES_MAX: usize = 512 << 20;
 
-/// Most bytes of a reply to a script. A larger reply would not fit into Lua's memory.
+/// Most bytes of a reply to a script while there is no `maxmemory`. It would not fit into Lua's memory.
 const REPLY_BYTES_MAX: usize = 1 << 30;
+
+/// A node may take twice `maxmemory` and 128 MiB. Of the latter, scripts get this much.
+const MARGIN_BYTES: u64 = 80 << 20;
+/// A script's memory outside Lua is counted in steps of this size.
+const COUNTED_BYTES: usize = 1 << 20;
 
 const NOT_FROM_SCRIPT: &str = "ERR This Redis command is not allowed from script";
 
@@ -57,8 +64,11 @@ pub struct RedisCalls<'r, 'c, 's> {
     may: Permissions,
     /// How the request names the script: by its text, its SHA1, or the name of a function.
     name: &'c [u8],
-    /// Bytes of the script's commands so far that change or publish something.
+    /// Bytes that count towards [`WRITTEN_BYTES_MAX`].
     written_bytes: usize,
+    /// The memory outside Lua that was last counted.
+    outside_bytes: usize,
+    earned: EarnedTime,
     limit: GroupLimit,
     /// Earlier commands of its transaction have changed something.
     follows_changes: bool,
@@ -96,12 +106,39 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             may,
             name: arguments[1],
             written_bytes: 0,
+            outside_bytes: 0,
+            earned: EarnedTime::new(running.ms_max()),
             limit: GroupLimit { request_bytes: arguments.iter().map(|word| word.len()).sum() },
             protocol: Protocol::Resp2,
             random_state: None,
             reply,
             output: Vec::new(),
             is_called: false,
+        }
+    }
+
+    /// Lets the script use the memory that the data leave of the node's margin. Data that it removes make no
+    /// room, because a checkpoint may keep them.
+    pub fn limit_memory(&self) {
+        if let maxmemory @ 1.. = self.config.maxmemory {
+            let left = maxmemory.saturating_mul(2).saturating_sub(self.node.all_memory_bytes());
+            memory::begin_script((left.min(1 << 60) + MARGIN_BYTES) as usize);
+        }
+    }
+
+    fn count_memory(&mut self) {
+        let bytes = self.output.len() + self.written_bytes + self.data.uncommitted_growth_bytes();
+        if bytes.abs_diff(self.outside_bytes) >= COUNTED_BYTES {
+            self.outside_bytes = bytes;
+            memory::set_outside_bytes(bytes);
+        }
+    }
+
+    /// Frees the output once Lua has it, unless it is small.
+    pub fn drop_large_output(&mut self) {
+        if self.output.len() >= COUNTED_BYTES {
+            self.output = Vec::new();
+            self.count_memory();
         }
     }
 
@@ -213,8 +250,14 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
                 Place::Script,
             )?;
         }
-        if spec.has(Flag::Write) || spec.has(Flag::Pubsub) {
+        let buffer_bytes_max = memory::buffer_bytes_max().unwrap_or(REPLY_BYTES_MAX);
+        if spec.has(Flag::Pubsub) || spec.has(Flag::DenyOom) && self.config.maxmemory == 0 {
             self.written_bytes += call.bytes();
+            if self.written_bytes > buffer_bytes_max {
+                return Err(CommandError::OwnLimit(
+                    "OOM the script's messages do not fit into memory".into(),
+                ));
+            }
             if self.written_bytes > WRITTEN_BYTES_MAX {
                 return Err(CommandError::OwnLimit(
                     "ERR the script changes or publishes more than 512 MB, which are kept until it is done"
@@ -237,12 +280,13 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             if spec.has(Flag::DenyOom) && !self.may.use_memory {
                 return Err(CommandError::Oom);
             }
-            self.running.begin_to_write().map_err(|text| CommandError::Text(text.into()))?;
+            self.running.begin_to_write();
         }
         self.limit.check(self.node, self.data, spec, self.config)?;
         self.hold_slots(&call)?;
+        self.earned.before(&call, self.data, self.running);
         self.output.clear();
-        let reply = ReplyWriter::new(&mut self.output, self.protocol).with_output_limit(REPLY_BYTES_MAX);
+        let reply = ReplyWriter::new(&mut self.output, self.protocol).with_output_limit(buffer_bytes_max);
         let mut context = DataContext {
             arguments: args,
             data: &mut *self.data,
@@ -258,10 +302,13 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         self.node.show_to_monitors(args, self.session, true);
         call.reply_at_once(&next?, &mut context.reply)
             .map_err(|_| CommandError::OwnLimit(NOT_FROM_SCRIPT.into()))?;
-        match context.reply.position() < context.reply.bytes_max() {
-            true => Ok(()),
-            false => Err(CommandError::OwnLimit("ERR the reply is too long for a script".into())),
+        if context.reply.position() >= context.reply.bytes_max() {
+            self.output = Vec::new();
+            return Err(CommandError::OwnLimit("ERR the reply is too long for a script".into()));
         }
+        self.earned.after(&call, self.data, &self.output, self.node.store.slots(), self.running);
+        self.count_memory();
+        Ok(())
     }
 
     /// Locks the slots of a command's keys.

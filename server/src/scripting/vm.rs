@@ -15,8 +15,8 @@ use holdfast_lua::errors::{
 };
 use holdfast_lua::function_libraries::{Library, ScriptFlags, is_valid_name, without_shebang};
 use holdfast_lua::libraries::{self, JsonSettings};
-use holdfast_lua::scripts::{LuaMemory, RunningScript, Scripts, Sha};
-use holdfast_lua::{coroutines, interrupt, numbers, values};
+use holdfast_lua::scripts::{RunningScript, Scripts, Sha};
+use holdfast_lua::{coroutines, interrupt, memory, numbers, values};
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::Protocol;
 use mlua::chunk::ChunkMode;
@@ -27,8 +27,8 @@ use super::random;
 use super::redis_call::RedisCalls;
 use crate::node::Node;
 
-/// Most memory that one worker's Lua state may use, in bytes.
-const MEMORY_BYTES_MAX: usize = 512 << 20;
+/// A Lua state that keeps more than this after a script is replaced.
+const KEPT_BYTES_MAX: usize = 64 << 20;
 /// Longest line that a script can log, in bytes, as in Redis.
 const LOG_BYTES_MAX: usize = 1024;
 /// Most scripts, and most libraries, that one Lua state keeps compiled. Above that, the state is replaced by
@@ -39,7 +39,6 @@ const KNOWN_TEXT_BYTES_MAX: usize = 16 << 10;
 
 thread_local! {
     static VM: RefCell<Option<Vm>> = const { RefCell::new(None) };
-    static MEMORY: RefCell<LuaMemory> = RefCell::default();
 }
 
 /// Runs `work` with this worker's Lua state, which is created when it is first needed.
@@ -58,8 +57,8 @@ pub fn with<R>(node: &Node, work: impl FnOnce(&mut Vm) -> CommandResult<R>) -> C
         libraries::free_large_buffer();
         if vm.is_spent() {
             *slot = None;
+            memory::watch(None);
         }
-        MEMORY.with_borrow_mut(|memory| memory.set(slot.as_ref().map_or(0, |vm| vm.lua.used_memory())));
         result
     })
 }
@@ -99,7 +98,7 @@ impl Vm {
         let host = host(&lua, &json_settings, version)?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name("@holdfast");
         let (run, run_function, load_library) = prelude.call(host)?;
-        lua.set_memory_limit(MEMORY_BYTES_MAX)?;
+        memory::watch(Some(&lua));
         interrupt::check_scripts(&lua)?;
         let run = KeptFunction::new(&lua, run)?;
         let run_function = KeptFunction::new(&lua, run_function)?;
@@ -109,10 +108,8 @@ impl Vm {
 
     /// Whether scripts have left so much in this state that a new state has to replace it.
     fn is_spent(&self) -> bool {
-        const MUCH: usize = MEMORY_BYTES_MAX / 8;
-        self.scripts.len().max(self.libraries.len()) >= COMPILED_MAX
-            || self.lua.used_memory() > MUCH
-                && (self.lua.gc_collect().is_err() || self.lua.used_memory() > MUCH)
+        !memory::end_work(&self.lua).is_ok_and(|bytes| bytes <= KEPT_BYTES_MAX)
+            || self.scripts.len().max(self.libraries.len()) >= COMPILED_MAX
     }
 
     /// Returns the SHA1 of an EVAL script, and makes sure that `scripts` contains the script.
@@ -247,6 +244,7 @@ impl Vm {
         mut calls: RedisCalls<'_, '_, '_>,
     ) -> CommandResult<Result<CommandResult, Table>> {
         self.json_settings.take();
+        calls.limit_memory();
         let running = calls.running;
         let run = || lua_calls::run(&self.lua, functions, keys, arguments);
         let ended = end_check::with(running, || lua_calls::with_calls(&mut calls, run));

@@ -255,6 +255,11 @@ pub struct Stats {
     pub expired_keys: Counter,
     /// Popped elements that were put back because their reply was never sent.
     pub undone_elements: Counter,
+    /// Scripts and transactions that a limit or SCRIPT KILL has rolled back.
+    pub rollbacks: Counter,
+    /// See [`Self::recent_rollbacks`]; and when the last one was, monotonic clock, ms.
+    rollbacks_in_series: Counter,
+    last_rollback_ms: Counter,
     /// Elements in flight that have returned to their lists.
     pub redelivered_elements: Counter,
     /// Keys that were evicted because memory was needed.
@@ -273,6 +278,18 @@ pub struct Stats {
 }
 
 impl Stats {
+    /// Counts a script or transaction that was rolled back.
+    pub fn count_rollback(&self, now_ms: u64) {
+        self.rollbacks.add(1);
+        self.rollbacks_in_series.set(self.recent_rollbacks(now_ms) + 1);
+        self.last_rollback_ms.set(now_ms);
+    }
+
+    /// The number of rollbacks since the last ten minutes without one.
+    pub fn recent_rollbacks(&self, now_ms: u64) -> u64 {
+        if now_ms < self.last_rollback_ms.get() + 600_000 { self.rollbacks_in_series.get() } else { 0 }
+    }
+
     /// One command's counters.
     pub fn command(&self, row: RowNumber) -> &CommandStats {
         &self.per_command.0[row.number()]
@@ -362,6 +379,8 @@ impl Stats {
             &self.over_memory_now_ms,
             &self.expired_keys,
             &self.undone_elements,
+            &self.rollbacks,
+            &self.rollbacks_in_series,
             &self.redelivered_elements,
             &self.evicted_keys,
             &self.keyspace_hits,

@@ -8,6 +8,7 @@ use holdfast_ids::{DatabaseId, SlotId};
 
 use super::slot::{MigrationPhase, Slot};
 use crate::keyspace::Keyspace;
+use crate::platform::locks::Mutex;
 
 const NEVER: u64 = u64::MAX;
 
@@ -17,6 +18,8 @@ pub(super) struct NextExpiries {
     slots: Box<[AtomicU64]>,
     /// No slot's time is before this, so that an idle node reads a single word.
     earliest: AtomicU64,
+    /// Held during [`Self::due`], which computes `earliest` anew.
+    searching: Mutex<()>,
 }
 
 impl Default for NextExpiries {
@@ -24,6 +27,7 @@ impl Default for NextExpiries {
         Self {
             slots: SlotId::all().map(|_| AtomicU64::new(NEVER)).collect(),
             earliest: AtomicU64::new(NEVER),
+            searching: Mutex::default(),
         }
     }
 }
@@ -44,8 +48,9 @@ impl NextExpiries {
         }
     }
 
-    /// The slots whose time has come, ascending. Only one thread may call this at a time.
+    /// The slots whose time has come, ascending.
     pub(super) fn due(&self, now_ms: u64) -> Vec<SlotId> {
+        let _searching = self.searching.lock();
         if now_ms < self.earliest.load(SeqCst) {
             return Vec::new();
         }

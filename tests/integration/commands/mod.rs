@@ -4,6 +4,7 @@ mod blocking;
 mod conversations;
 mod databases;
 mod differential;
+mod eviction;
 mod info;
 mod key_events;
 mod locks;

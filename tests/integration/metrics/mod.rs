@@ -95,7 +95,6 @@ fn the_page_asks_without_a_command_and_sees_what_holds_clients_up() {
     client.set_timeout(TIMEOUT);
     client.send(&["EVAL", "while true do end", "0"]).expect("it is sent");
     wait_for_state("BUSY: a script has run");
-    // If this connection lands on the script's own worker, the script runs until its time limit instead.
     let mut killer = TcpStream::connect(cluster.nodes[1].address()).expect("the port is open");
     killer.write_all(b"SCRIPT KILL\r\n").expect("it is sent");
     client.read().expect("the script ends");

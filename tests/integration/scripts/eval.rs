@@ -314,7 +314,7 @@ fn no_script_stops_the_node() {
         other.try_call(args).map(|reply| reply.flat()).unwrap_or_default()
     };
     wait_until("the script runs", || {
-        field(&ask(&["INFO", "clients"]), "longest_running_script_ms").is_some_and(|ms| ms != "0")
+        field(&ask(&["INFO", "clients"]), "longest_running_script_ms").is_some_and(|ms| ms.len() > 2)
     });
     // Clients that need a key which the script holds have to wait, but they block no worker.
     let mut waiting: Vec<Client> = (0..8).map(|_| node.client()).collect();
@@ -405,7 +405,7 @@ fn colliding_strings(pairs: u32) -> Vec<Vec<u8>> {
 
 #[test]
 fn members_that_were_chosen_to_collide_are_read_by_a_script_or_end_only_the_script() {
-    let node = Node::temporary(SUITE.binary, &["--busy-reply-threshold", "1000"]);
+    let node = Node::temporary(SUITE.binary, &["--busy-reply-threshold", "1000", "--script-time-max", "0"]);
     let (mut client, members) = (node.client(), colliding_strings(18));
     client.call(&[&[b"SADD".to_vec(), b"tags".to_vec()], &members[..]].concat());
     let mut eval = |script: &str| client.call(&["EVAL", &format!("{script} return redis.call('ping')"), "0"]);

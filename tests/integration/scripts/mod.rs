@@ -3,4 +3,5 @@
 mod answers;
 mod eval;
 mod functions;
+mod long;
 mod safety;

@@ -24,7 +24,20 @@ use crate::lua_stack::{push_string, raise_if_ended, string_at};
 
 /// Largest output that a library produces from one value, in bytes. The text for a table that contains itself
 /// several times would never end.
-pub const BYTES_MAX: usize = 512 << 20;
+const BYTES_MAX: usize = 512 << 20;
+
+/// Fails when a library's output is too long.
+#[inline]
+pub fn check_length(out: &[u8]) -> Outcome {
+    match out.len() {
+        ..=0xF_FFFF => Ok(()),
+        length if length > BYTES_MAX => fail_at_own_limit("more than 512 MB cannot be encoded"),
+        length if crate::memory::buffer_bytes_max().is_some_and(|max| length > max) => {
+            fail_at_own_limit("not enough memory")
+        }
+        _ => Ok(()),
+    }
+}
 
 thread_local! {
     static BUFFER: UnsafeCell<Vec<u8>> = const { UnsafeCell::new(Vec::new()) };

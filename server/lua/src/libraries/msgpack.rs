@@ -4,7 +4,9 @@ use std::ops::ControlFlow;
 
 use mlua::Lua;
 
-use super::call::{BYTES_MAX, Call, Failure, Outcome, Table, Value, add_function, fail, fail_at_own_limit};
+use super::call::{
+    Call, Failure, Outcome, Table, Value, add_function, check_length, fail, fail_at_own_limit,
+};
 
 /// Deepest nesting of tables. Tables nested deeper are packed as nil.
 const DEPTH_MAX: usize = 16;
@@ -80,9 +82,7 @@ fn length(count: usize, short: (u8, usize), forms: [u8; 3], out: &mut Vec<u8>) {
 }
 
 fn pack(call: &Call<'_>, value: Value<'_>, out: &mut Vec<u8>, depth: usize) -> Outcome {
-    if out.len() > BYTES_MAX {
-        return fail_at_own_limit("more than 512 MB cannot be packed");
-    }
+    check_length(out)?;
     match value {
         Value::Boolean(truth) => out.push(0xc2 + u8::from(truth)),
         Value::Number(number) => pack_number(number, out),

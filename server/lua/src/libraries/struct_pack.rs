@@ -2,7 +2,7 @@
 
 use mlua::{Lua, Table};
 
-use super::call::{BYTES_MAX, Call, Failure, Outcome, Value, add_function, fail, fail_at_own_limit};
+use super::call::{Call, Failure, Outcome, Value, add_function, check_length, fail};
 
 /// Largest size of an integer that a format may name, in bytes.
 const SIZE_MAX: usize = 32;
@@ -153,9 +153,7 @@ impl<'f> Items<'f> {
 fn pack(call: &mut Call<'_>, out: &mut Vec<u8>) -> Outcome {
     let (mut items, mut argument) = (Items::new(call.text(1)), 1);
     while let Some(item) = items.next(call)? {
-        if out.len() > BYTES_MAX {
-            return fail_at_own_limit("more than 512 MB cannot be packed");
-        }
+        check_length(out)?;
         out.resize(out.len() + items.padding(&item, out.len()), 0);
         argument += usize::from(item.kind != ItemType::Padding);
         match item.kind {

@@ -5,10 +5,11 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::thread::JoinHandle;
 
 use holdfast_test_support::redis::{RedisClient, RedisServer};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 use crate::lifecycle::worker_loop;
 use crate::net::listener;
+use crate::net::workers::Workers;
 use crate::node::testing::{TestNode, free_port};
 
 /// A node with one worker, on a thread of its own until this is dropped.
@@ -43,10 +44,11 @@ impl Drop for ServingNode {
 async fn serve(port: u16, stopped: oneshot::Receiver<()>) {
     let test = TestNode::open(&["--port", &port.to_string()]);
     let node = &test.node;
-    let (sender, accepted) = mpsc::unbounded_channel();
-    tokio::task::spawn_local(worker_loop::run(node.clone(), accepted));
+    let (workers, queues) = Workers::new(1);
+    let offers = queues.into_iter().next().unwrap();
+    tokio::task::spawn_local(worker_loop::run(node.clone(), offers, false));
     for listener in listener::bind(&node.config.snapshot().bind, port, 16, "port").unwrap() {
-        tokio::task::spawn_local(listener::accept(node.clone(), listener, None, vec![sender.clone()]));
+        tokio::task::spawn_local(listener::accept(node.clone(), listener, None, workers.clone()));
     }
     stopped.await.ok();
 }

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use bytes::{Buf, Bytes};
+use holdfast_lua::scripts::KillTarget;
 use holdfast_net::wire::body;
 use holdfast_net::wire::frame::FrameKind;
 use tokio::sync::Notify;
@@ -87,6 +88,8 @@ pub struct Channel {
     pub may_read_ahead: Cell<bool>,
     /// [`Kind::Probe`] has arrived, and is not answered yet.
     pub is_probed: Cell<bool>,
+    /// The client's last input was SCRIPT KILL or FUNCTION KILL, and the master has not answered it.
+    pub asks_to_kill: Cell<Option<KillTarget>>,
     number: u64,
     outbox: Rc<Outbox>,
     state: RefCell<State>,
@@ -182,6 +185,7 @@ impl Channel {
             client,
             may_read_ahead: Cell::new(false),
             is_probed: Cell::new(false),
+            asks_to_kill: Cell::new(None),
             number,
             outbox,
             state: RefCell::new(state),
@@ -214,6 +218,7 @@ impl Channel {
     /// Data have arrived, as a part of `frame`. `false`: the other side has sent more than it may.
     pub fn on_data(&self, bytes: &[u8], frame: &Bytes) -> bool {
         let mut state = self.state.borrow_mut();
+        self.asks_to_kill.set(None);
         state.received.push(bytes, frame);
         state.wake();
         state.last.is_none() && state.received.len() + state.taken <= WINDOW_BYTES

@@ -65,6 +65,12 @@ pub enum Kind {
     Fate = 16,
     /// From the master, which holds popped elements back until the member has sent this back.
     Probe = 17,
+    /// From a master, again and again while a script runs long: it may not read the present links. The body
+    /// is a number that is different for each such script.
+    Busy = 18,
+    /// To a busy master, on a new link: a client has sent SCRIPT KILL or FUNCTION KILL on an older one. The
+    /// body is its CLIENT ID, and `true` for FUNCTION KILL.
+    Kill = 19,
 }
 
 /// One message.
@@ -91,7 +97,7 @@ impl<'a> Message<'a> {
     /// Takes the first message off a frame's body. `None`: it is cut short, or of an unknown kind.
     pub fn read(frame: &mut &'a [u8]) -> Option<Self> {
         use Kind::*;
-        const KINDS: [Kind; 17] = [
+        const KINDS: [Kind; 19] = [
             Open,
             Data,
             Credit,
@@ -109,6 +115,8 @@ impl<'a> Message<'a> {
             Ticket,
             Fate,
             Probe,
+            Busy,
+            Kill,
         ];
         let (number, rest) = frame.split_first()?;
         let kind = *KINDS.get(usize::from(*number).checked_sub(1)?)?;

@@ -82,6 +82,8 @@ const ROWS: &[(&str, &str, &str)] = &[
     ("min_replicas_missing", "holdfast_min_replicas_missing", "Replicas that min-replicas-to-write misses"),
     ("elements_in_flight", "holdfast_elements_in_flight", "Popped elements whose receipt is not confirmed"),
     ("elements_redelivered", "holdfast_elements_redelivered_total", "Elements in flight that have returned to their lists"),
+    ("rollbacks", "holdfast_rollbacks_total", "Scripts and transactions that were rolled back"),
+    ("recent_rollbacks", "holdfast_recent_rollbacks", "Rollbacks since the last ten minutes without one"),
     ("elements_undone", "holdfast_elements_undone_total", "Popped elements that were put back unsent"),
     ("log_written_lsn", "holdfast_log_written_bytes_total", "Log that was written"),
     ("log_durable_lsn", "holdfast_log_durable_bytes_total", "Log that is on the disk"),

@@ -10,6 +10,7 @@ use std::task::{Context, Poll};
 
 use bytes::{BufMut, Bytes};
 use holdfast_ids::Epoch;
+use holdfast_lua::scripts::KillTarget;
 use holdfast_net::wire::body;
 use tokio::io::AsyncReadExt;
 
@@ -243,6 +244,7 @@ impl Requests<'_> {
             let mut limited = (&mut *shared).limit(room);
             let read = std::task::ready!(pin!(self.input.read_buf(&mut limited)).poll(context));
             if !shared.is_empty() {
+                channel.asks_to_kill.set(KillTarget::of_input(&shared));
                 // Before the request, so that its pop can settle them.
                 for ticket in Deliveries::take_confirmed(client) {
                     channel.send_value(Kind::Fate, &(Fate::Received, ticket));

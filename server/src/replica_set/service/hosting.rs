@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use holdfast_ids::Epoch;
-use holdfast_lua::scripts::Sha;
+use holdfast_lua::scripts::{KillTarget, Sha};
 use holdfast_net::links::connect::{BusConnection, adopt};
 use holdfast_net::wire::body;
 
@@ -95,6 +95,14 @@ fn on_message(worker: &Rc<Worker>, link: &Rc<Link>, message: Message<'_>) -> Res
                 Kind::LoadedScript => node.scripts.keep_loaded(Sha::of(message.body), message.body),
                 _ => node.scripts.keep_evaluated(Sha::of(message.body), message.body),
             }
+        }
+        (Kind::Busy, _) => {
+            _ = node.service.long_script.send_replace(body::decode(message.body).map_err(unreadable)?)
+        }
+        (Kind::Kill, _) => {
+            let (id, is_function) = body::decode(message.body).map_err(unreadable)?;
+            let target = if is_function { KillTarget::Functions } else { KillTarget::Scripts };
+            node.clients.get(id).inspect(|client| scripting::kill::run_ahead(node, client, target));
         }
         (Kind::Handover, _) => {
             node.service.arrivals.announce(Some(body::decode(message.body).map_err(unreadable)?))

@@ -1,5 +1,9 @@
 //! A worker's links to other members, on which it forwards its clients. A link is dialed when a client needs
 //! it or a handover to its member begins, and stays while it works.
+//!
+//! The master's worker at the other end reads nothing while it runs a script. So when the master announces a
+//! long script, new clients get a new link, which another worker takes. The old link ends with its last
+//! client.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -8,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use holdfast_ids::NodeId;
+use holdfast_lua::scripts::KillTarget;
 use holdfast_net::wire::body;
 use holdfast_net::wire::frame::FrameKind;
 use tokio::sync::watch;
@@ -16,7 +21,7 @@ use super::link::Link;
 use crate::client::clients::ClientInfo;
 use crate::client::delivery::Fate;
 use crate::client::forwarding::channel::{Channel, Last};
-use crate::client::forwarding::messages::Kind;
+use crate::client::forwarding::messages::{Kind, Message};
 use crate::net::worker::Worker;
 use crate::node::Node;
 use crate::node::service_state::WorkerBeats;
@@ -24,6 +29,8 @@ use crate::platform;
 
 /// Pause after a dial that has failed.
 const DIAL_AGAIN_MS: u64 = 50;
+/// Time between two checks whether a replaced link still has clients.
+const CHECK_PERIOD_MS: u64 = 1000;
 
 /// The links of one worker.
 pub struct Links {
@@ -35,6 +42,8 @@ pub struct Links {
 /// A link that this worker has dialed.
 pub(super) struct Dialed {
     link: Link,
+    /// The newest long script that was announced when it was dialed.
+    long_script: u64,
     /// Whether the link is up. `None` while it is being dialed.
     is_up: watch::Sender<Option<bool>>,
 }
@@ -62,7 +71,8 @@ impl Links {
         if worker.node.config.snapshot().service_port != 0 {
             tokio::task::spawn_local(links.clone().dial_successors());
         }
-        if worker.node.replica_set().is_some() {
+        // No simulated command takes time.
+        if worker.node.replica_set().is_some() || holdfast_storage::platform::threads::are_real() {
             tokio::task::spawn_local(beat(worker.node.clone()));
         }
         links
@@ -93,20 +103,57 @@ impl Links {
     }
 
     fn dialed(self: &Rc<Self>, member: NodeId) -> Rc<Dialed> {
+        let long_script = *self.node.service.long_script.borrow();
         let dial = || {
-            let dialed = Rc::new(Dialed { link: Link::default(), is_up: watch::Sender::new(None) });
+            let dialed =
+                Rc::new(Dialed { link: Link::default(), long_script, is_up: watch::Sender::new(None) });
             let (links, run) = (self.clone(), dialed.clone());
             tokio::task::spawn_local(async move {
-                links.run(member, &run).await;
-                links.by_member.borrow_mut().remove(&member);
+                tokio::select! {
+                    biased;
+                    () = links.run(member, &run) => {}
+                    () = links.until_needless(member, &run) => {}
+                }
+                links.by_member.borrow_mut().retain(|_, dialed| !Rc::ptr_eq(dialed, &run));
                 run.is_up.send_replace(Some(false));
             });
             dialed
         };
-        self.by_member.borrow_mut().entry(member).or_insert_with(dial).clone()
+        let mut by_member = self.by_member.borrow_mut();
+        by_member.retain(|_, dialed| dialed.long_script == long_script);
+        by_member.entry(member).or_insert_with(dial).clone()
     }
 
-    async fn run(&self, member: NodeId, Dialed { link, is_up }: &Dialed) {
+    /// Returns when a long script was announced and the link has no more clients. Until then it passes their
+    /// SCRIPT KILL to the master on a new link.
+    async fn until_needless(self: &Rc<Self>, member: NodeId, old: &Rc<Dialed>) {
+        let mut announced = self.node.service.long_script.subscribe();
+        // Cannot fail: the node owns the sender.
+        announced.wait_for(|number| *number != old.long_script).await.map(drop).ok();
+        self.by_member.borrow_mut().retain(|_, dialed| !Rc::ptr_eq(dialed, old));
+        loop {
+            if platform::within_ms(CHECK_PERIOD_MS, announced.changed()).await.is_some() {
+                for channel in old.link.channels.borrow().values() {
+                    if let Some(target) = channel.asks_to_kill.take()
+                        && let Ok(body) = body::encode(&(channel.client.id, target == KillTarget::Functions))
+                    {
+                        self.dialed(member).link.outbox.put(Message {
+                            kind: Kind::Kill,
+                            channel: 0,
+                            body: &body,
+                        });
+                    }
+                }
+            }
+            // Each client that uses the link, or waits for it, has a reference.
+            if Rc::strong_count(old) == 1 {
+                // The last messages are sent meanwhile.
+                return platform::sleep_ms(CHECK_PERIOD_MS).await;
+            }
+        }
+    }
+
+    async fn run(&self, member: NodeId, Dialed { link, is_up, .. }: &Dialed) {
         let Some(set) = self.node.replica_set() else { return };
         let connection = match set.dial_server(member, FrameKind::Clients).await {
             Ok(connection) => connection,
@@ -178,7 +225,7 @@ impl Links {
     }
 }
 
-/// Shows that this worker runs its tasks, and so serves its links.
+/// Shows that this worker runs its tasks, and so serves its links and clients.
 async fn beat(node: Arc<Node>) {
     let beats = &node.service.worker_beats;
     let worker = beats.add(platform::monotonic_ms());

@@ -18,10 +18,13 @@ mod links;
 mod client;
 /// Tells the successor in a handover what to wait for.
 mod succession;
+/// Tells the other members that a script runs long.
+mod long_script;
 /// Follows the registry to set the port's target, and to move or close sessions.
 mod master_watch;
 
 pub use client::serve;
 pub use hosting::host;
 pub use links::Links;
+pub use long_script::announce_long_script;
 pub use master_watch::{close_clients, watch_master};

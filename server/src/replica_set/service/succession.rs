@@ -114,7 +114,7 @@ async fn send_scripts(
     Ok(())
 }
 
-async fn send(writer: &mut BusWriter, kind: Kind, body: &[u8]) -> Result<(), String> {
+pub(super) async fn send(writer: &mut BusWriter, kind: Kind, body: &[u8]) -> Result<(), String> {
     let mut frame = Vec::new();
     Message { kind, channel: 0, body }.write(&mut frame);
     writer.send(&frame).await.map_err(|error| error.to_string())

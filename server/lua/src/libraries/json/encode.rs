@@ -4,7 +4,7 @@ use std::io::Write;
 use std::ops::ControlFlow;
 
 use super::settings::{Invalid, Settings};
-use crate::libraries::call::{BYTES_MAX, Call, Outcome, Table, Value, fail, fail_at_own_limit};
+use crate::libraries::call::{Call, Outcome, Table, Value, check_length, fail, fail_at_own_limit};
 use crate::numbers::write_general;
 
 /// Deepest nesting of tables, whatever limit a script sets, because each level takes some of the worker's
@@ -33,11 +33,7 @@ struct Writer<'s, 'c> {
 impl Writer<'_, '_> {
     /// Called for each value, and for each piece of a string.
     fn check_length(&self) -> Outcome {
-        if self.out.len() > BYTES_MAX {
-            fail_at_own_limit("Cannot serialise: more than 512 MB")
-        } else {
-            Ok(())
-        }
+        check_length(self.out)
     }
 
     fn value(&mut self, value: Value<'_>, depth: i64) -> Outcome {

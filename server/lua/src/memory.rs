@@ -1,0 +1,134 @@
+//! Limits the memory of this thread's Lua state, and counts that of all states.
+//!
+//! Lua 5.1 collects garbage only when its memory has doubled, and not when an allocation fails. So a script
+//! could use only half of its limit. Near the limit this module starts collections itself.
+
+use std::cell::RefCell;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use mlua::{Lua, WeakLua};
+
+/// The limit of one state while the node has no `maxmemory`, and outside scripts.
+pub const BYTES_MAX: usize = 512 << 20;
+/// No collection is started for less garbage than this. So much may stay in a state after a script.
+const GARBAGE_BYTES: usize = 4 << 20;
+
+/// Memory of the Lua states of all workers of this process, with [`Memory::outside_bytes`].
+static TOTAL_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+thread_local! {
+    static MEMORY: RefCell<Memory> = RefCell::default();
+}
+
+#[derive(Default)]
+struct Memory {
+    lua: Option<WeakLua>,
+    /// See [`begin_script`].
+    shared_bytes: Option<usize>,
+    /// See [`set_outside_bytes`].
+    outside_bytes: usize,
+    /// This thread's part of [`TOTAL_BYTES`].
+    counted_bytes: usize,
+    /// The state's size after the last collection, or a smaller size since.
+    live_bytes: usize,
+}
+
+impl Memory {
+    /// Counts the state's memory and sets its limit. Returns both.
+    fn update(&mut self) -> (usize, usize) {
+        let lua = self.lua.as_ref().and_then(WeakLua::try_upgrade);
+        let used = lua.as_ref().map_or(0, Lua::used_memory);
+        self.live_bytes = self.live_bytes.min(used);
+        let own = used + self.outside_bytes;
+        // Small changes are skipped, to avoid contention on the total.
+        if own.abs_diff(self.counted_bytes) >= 4096 {
+            TOTAL_BYTES.fetch_add(own.wrapping_sub(self.counted_bytes), Ordering::Relaxed);
+            self.counted_bytes = own;
+        }
+        let limit = self.shared_bytes.map_or(BYTES_MAX, |shared| {
+            let of_others = total_bytes().saturating_sub(self.counted_bytes);
+            // The allocator rounds sizes up. A small script must run even beside one that takes all the rest.
+            (shared.saturating_sub(of_others + self.outside_bytes) / 16 * 15).max(2 * GARBAGE_BYTES)
+        });
+        if let Some(lua) = lua {
+            lua.set_memory_limit(limit).expect("the state uses mlua's allocator");
+        }
+        (used, limit)
+    }
+}
+
+impl Drop for Memory {
+    fn drop(&mut self) {
+        TOTAL_BYTES.fetch_sub(self.counted_bytes, Ordering::Relaxed);
+    }
+}
+
+/// Memory of all Lua states, bytes.
+pub fn total_bytes() -> usize {
+    TOTAL_BYTES.load(Ordering::Relaxed)
+}
+
+/// Sets this thread's state.
+pub fn watch(lua: Option<&Lua>) {
+    MEMORY.with_borrow_mut(|memory| {
+        memory.lua = lua.map(Lua::weak);
+        memory.update();
+    });
+}
+
+/// Until [`end_work`], this thread's script may take what other states leave of `shared_bytes`.
+pub fn begin_script(shared_bytes: usize) {
+    MEMORY.with_borrow_mut(|memory| {
+        memory.shared_bytes = Some(shared_bytes);
+        memory.update();
+    });
+}
+
+/// Notes how much memory the running script takes outside Lua: a command's reply, new data, messages.
+pub fn set_outside_bytes(bytes: usize) {
+    MEMORY.with_borrow_mut(|memory| {
+        memory.outside_bytes = bytes;
+        memory.update();
+    });
+}
+
+/// The largest buffer that the running script may fill outside Lua; `None` without `maxmemory`. It is half of
+/// the free memory, because a buffer is copied when it grows, and when Lua takes it.
+pub fn buffer_bytes_max() -> Option<usize> {
+    MEMORY.with_borrow(|memory| {
+        Some((memory.shared_bytes?.saturating_sub(total_bytes()) / 2).max(GARBAGE_BYTES))
+    })
+}
+
+/// Collects garbage if half of the memory that the last collection left free is in use again.
+pub(crate) fn collect_if_short(lua: &Lua) -> mlua::Result<()> {
+    collect_above(lua, |free_bytes| GARBAGE_BYTES.max(free_bytes / 2)).map(drop)
+}
+
+/// Call this after each use of the state. Returns its size, with little garbage.
+///
+/// # Errors
+/// When the collection fails.
+pub fn end_work(lua: &Lua) -> mlua::Result<usize> {
+    MEMORY.with_borrow_mut(|memory| (memory.shared_bytes, memory.outside_bytes) = (None, 0));
+    // A collection during the script has counted the script's own values as live.
+    if lua.used_memory() > BYTES_MAX / 16 {
+        MEMORY.with_borrow_mut(|memory| memory.live_bytes = 0);
+    }
+    collect_above(lua, |_| GARBAGE_BYTES)
+}
+
+fn collect_above(lua: &Lua, growth_max: impl FnOnce(usize) -> usize) -> mlua::Result<usize> {
+    let ((used, limit), live) = MEMORY.with_borrow_mut(|memory| (memory.update(), memory.live_bytes));
+    if used - live <= growth_max(limit.saturating_sub(live)) {
+        return Ok(used);
+    }
+    // A collection allocates, too, when it shrinks Lua's table of strings.
+    lua.set_memory_limit(0)?;
+    let collected = lua.gc_collect();
+    let (used, _) = MEMORY.with_borrow_mut(|memory| {
+        memory.live_bytes = usize::MAX;
+        memory.update()
+    });
+    collected.map(|()| used)
+}

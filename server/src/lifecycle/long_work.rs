@@ -1,0 +1,68 @@
+//! Keeps the node reachable while a script runs long, or while a replica applies one group of records for
+//! long. Nothing here waits for a slot.
+
+use std::sync::Arc;
+
+use tokio::task::JoinSet;
+
+use crate::net::workers::Workers;
+use crate::node::Node;
+use crate::platform;
+use crate::replica_set::service::announce_long_script;
+use crate::scripting::kill;
+
+/// Time between two looks.
+const PERIOD_MS: u64 = 100;
+/// A handover or a stop does not wait for a script that has run for this long, and has earned as much.
+const AWAITED_MS_MAX: u64 = 1000;
+
+/// Runs as long as the node does.
+pub async fn watch(node: Arc<Node>, workers: Arc<Workers>) {
+    let (mut unapplied, mut applying) = (None, None);
+    // When the announced script began, and the tasks that announce it.
+    let mut announced = None;
+    loop {
+        platform::sleep_ms(PERIOD_MS).await;
+        let written = node.store.log().positions().written_lsn();
+        let before =
+            std::mem::replace(&mut unapplied, Some(node.store.applied_lsn()).filter(|lsn| *lsn < written));
+        // Readers of these slots must not block their workers, which also forward the clients of
+        // `service-port`.
+        applying = (before.is_some() && before == unapplied)
+            .then(|| applying.take().unwrap_or_else(|| node.scripts.begin_long_work()));
+
+        node.scripts.interrupt_late();
+        let now_ms = platform::monotonic_ms();
+        let ran_ms = node.scripts.longest_running_ms(now_ms);
+        workers.offer_again(ran_ms >= PERIOD_MS);
+        announced.take_if(|(began_ms, _)| *began_ms != now_ms - ran_ms);
+        if ran_ms >= PERIOD_MS && applying.is_none() {
+            announced.get_or_insert_with(|| (now_ms - ran_ms, announce(&node)));
+            kill::look_at_sockets(&node);
+            make_way(&node);
+        }
+    }
+}
+
+fn announce(node: &Arc<Node>) -> JoinSet<()> {
+    let (mut tasks, number) = (JoinSet::new(), platform::rng().u64(..));
+    if let Some(set) = node.replica_set().filter(|_| !node.is_replica()) {
+        for member in set.view().nodes.iter().filter(|member| !member.myself) {
+            platform::spawn_in(&mut tasks, announce_long_script(node.clone(), member.record.id, number));
+        }
+    }
+    tasks
+}
+
+/// Ends the scripts that could hold up a stop or a change of the master for minutes.
+fn make_way(node: &Node) {
+    for script in node.scripts.running().iter().filter(|it| it.ran_ms().min(it.earned_ms()) >= AWAITED_MS_MAX)
+    {
+        if !node.store.slots().are_open_to_commands() {
+            // It runs on the next master.
+            script.begin_again();
+        } else if node.shutdown.is_closing() {
+            script.abort("ERR the script was ended, because the node stops".to_owned());
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Deletes expired keys and fields in small batches, for the background search and for eviction.
+
+use holdfast_ids::SlotId;
+use holdfast_storage::keyspace::ExpiredFields;
+use holdfast_storage::mutation::{DeleteReason, Mutation};
+use holdfast_storage::slots::{LockedSlots, Scratch, expiry};
+
+use crate::client::key_events::Recorder;
+use crate::node::Node;
+use crate::{blocking, platform};
+
+/// Most keys, and most hash fields, that are deleted before other threads get the slot's lock.
+const KEY_BATCH: usize = 32;
+const FIELD_BATCH: usize = 256;
+
+/// The state of a slot after [`delete_batch`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Batch {
+    /// It has more that has expired.
+    More,
+    /// The last of it was deleted.
+    Last,
+    /// Nothing can be deleted there: nothing is due, the slot is closed, or the log has failed.
+    Nothing,
+    /// A long command holds it.
+    Busy,
+}
+
+/// Locks a slot, unless a long command holds it.
+pub(super) fn lock_unless_busy<'a>(
+    node: &'a Node,
+    id: SlotId,
+    scratch: &'a mut Scratch,
+) -> Option<LockedSlots<'a>> {
+    let slots = node.store.slots();
+    if node.scripts.has_long_running() && !slots.are_unlocked(&[id], false) {
+        return None;
+    }
+    slots.lock_unless(&[id], false, platform::wall_clock_ms(), node.store.log(), scratch, &|| true)
+}
+
+/// Deletes some of the expired keys and fields of a slot, in any database.
+pub fn delete_batch(node: &Node, id: SlotId, scratch: &mut Scratch, events: Option<&Recorder>) -> Batch {
+    let Some(mut data) = lock_unless_busy(node, id, scratch) else { return Batch::Busy };
+    let first_due = |data: &LockedSlots<'_>| expiry::due_databases(data.slot(id), data.now_ms()).next();
+    let Some(database) = first_due(&data).filter(|_| data.may_change()) else { return Batch::Nothing };
+    if let Some(events) = events {
+        data.set_listener(events);
+    }
+    data.select(database);
+    let (mut keys, mut fields) = (Vec::with_capacity(KEY_BATCH), Vec::new());
+    data.take_expired(id, KEY_BATCH, &mut keys);
+    for key in &keys {
+        data.mutate(&Mutation::Delete { key: (&**key).into(), reason: DeleteReason::Expired });
+    }
+    node.stats.expired_keys.add(keys.len() as u64);
+    data.take_expired_fields(id, FIELD_BATCH, &mut fields);
+    for expired in &fields {
+        match expired {
+            ExpiredFields::Hash { key, fields } => {
+                data.expire_fields(key, fields.iter().map(|field| &**field))
+            }
+            ExpiredFields::Stream { key, count } => {
+                data.mutate(&Mutation::IdempotencyExpired { key: (&**key).into(), count: *count });
+            }
+        }
+    }
+    let batch = match first_due(&data) {
+        _ if !data.has_changes() => Batch::Nothing,
+        Some(_) => Batch::More,
+        None => Batch::Last,
+    };
+    // A client that is blocked in XREADGROUP is notified when its stream has expired. After a failure the log
+    // keeps the error, and every write is answered with it.
+    blocking::commit_and_serve(node, data, events).map_or(Batch::Nothing, |_| batch)
+}

@@ -1,0 +1,49 @@
+//! What a full node gives up.
+
+use holdfast_harness::client::Client;
+use holdfast_harness::process::Node;
+use holdfast_test_support::wait::wait_until;
+
+fn limit_memory(client: &mut Client, policy: &str) {
+    let limit = client.info::<u64>("used_memory") - 300_000;
+    assert_eq!(client.say(&format!("CONFIG SET maxmemory-policy {policy} maxmemory {limit}")), "OK");
+}
+
+#[test]
+fn expired_keys_and_fields_go_before_a_key_is_evicted_or_a_write_refused() {
+    let node = Node::temporary(crate::BINARY, &["--enable-debug-command", "yes"]);
+    let (mut client, value) = (node.client(), "v".repeat(2000));
+    assert_eq!(client.say("DEBUG SET-ACTIVE-EXPIRE 0"), "OK");
+    for (policy, fill, write) in [
+        ("allkeys-lru", "'set', i, ARGV[1], 'px', 1", "SET new 1"),
+        ("volatile-ttl", "'set', '{tag}' .. i, ARGV[1], 'px', 1", "SET new 1"),
+        ("allkeys-random", "'hsetex', 'hash' .. i, 'px', 1, 'fields', 1, i, ARGV[1]", "SET new 1"),
+        ("noeviction", "'set', i, ARGV[1], 'px', 1", "MULTI;SET new 1;EXEC"),
+        ("noeviction", "'set', i, ARGV[1], 'px', 1", "EVAL return(redis.call('set','new',1)) 0"),
+    ] {
+        client.run_all(&["CONFIG SET maxmemory 0", "FLUSHALL", "SET session 1 EX 9999"]);
+        client.call(&[
+            "EVAL",
+            &format!("redis.call('select', 3) for i = 1, 1000 do redis.call({fill}) end"),
+            "0",
+            &value,
+        ]);
+        client.say("SET last 1 PX 2");
+        wait_until("all has expired", || client.say("EXISTS last") == "0");
+        limit_memory(&mut client, policy);
+        client.run_all(&Vec::from_iter(write.split(';')));
+        assert_eq!(client.say("EXISTS session new"), "2", "{policy}");
+        assert_eq!(client.info::<u64>("evicted_keys"), 0, "{policy}");
+    }
+}
+
+#[test]
+fn a_large_key_makes_room_before_its_memory_is_freed() {
+    let node = Node::temporary(crate::BINARY, &[]);
+    let mut client = node.client();
+    client.call(&["EVAL", "for i = 1, 20000 do redis.call('sadd', 'large', ('x'):rep(100) .. i) end", "0"]);
+    client.say("EXPIRE large 9999");
+    limit_memory(&mut client, "volatile-lru");
+    (0..20).for_each(|number| assert_eq!(client.say(&format!("SET {number} 1 EX 9999")), "OK"));
+    assert_eq!(client.info::<u64>("evicted_keys"), 1);
+}
