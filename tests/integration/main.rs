@@ -7,6 +7,7 @@ mod atomicity;
 mod cluster;
 mod commands;
 mod import;
+mod large_keys;
 mod metrics;
 mod node;
 mod operations;

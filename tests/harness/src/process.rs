@@ -251,6 +251,13 @@ impl Node {
         self.status_kib("VmRSS:")
     }
 
+    /// The highest resident memory since the last call, or since the start, in KiB.
+    pub fn take_peak_kib(&self) -> u64 {
+        let peak = self.status_kib("VmHWM:");
+        std::fs::write(format!("/proc/{}/clear_refs", self.pid()), "5").expect("Linux resets the peak");
+        peak
+    }
+
     /// Virtual memory of the process, in KiB. It includes memory that was never touched.
     pub fn virtual_kib(&self) -> u64 {
         self.status_kib("VmSize:")

@@ -2,7 +2,7 @@
 //! docs/operations/standby.md.
 
 /// Services, writers and a link that can fail.
-mod support;
+pub mod support;
 /// What comes along, and what the source may do meanwhile.
 mod following;
 /// Planned switches, with a fault at every step.

@@ -1,0 +1,70 @@
+//! One value fills most of `maxmemory`. No write command and no tool may take a node above its memory margin,
+//! drop a replica, close a connection, or leave copies that differ. With `--nocapture` each call's cost is
+//! shown.
+
+mod calls;
+mod bench;
+mod tools;
+
+use holdfast_test_support::long_run::setting;
+
+use bench::{Bench, Size};
+use calls::{KINDS, calls_for};
+
+/// Runs `work` for each kind of value, or for those in `HOLDFAST_TEST_KINDS`. `HOLDFAST_TEST_MIB` sets their
+/// size.
+fn check_kinds(name: &str, kinds: &[&'static str], mut size: Size, work: impl Fn(&mut Bench, &str)) {
+    size.value_mib = setting("HOLDFAST_TEST_MIB").unwrap_or(size.value_mib);
+    let is_wanted = |kind: &&&str| {
+        std::env::var("HOLDFAST_TEST_KINDS").ok().is_none_or(|all| all.split(',').any(|one| one == **kind))
+    };
+    let mut faults = Vec::new();
+    for kind in kinds.iter().filter(is_wanted) {
+        let mut bench = Bench::new(&format!("{name}-{kind}"), kind, size);
+        work(&mut bench, kind);
+        faults.extend(bench.finish().into_iter().inspect(|fault| println!("FAULT {fault}")));
+    }
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
+
+fn check_chosen(bench: &mut Bench, kind: &str) {
+    calls_for(kind).iter().filter(|call| call.is_chosen(kind)).for_each(|call| bench.check(call, false));
+}
+
+const SMALL: Size = Size { value_mib: 72, element_bytes: 1000, is_real: false };
+
+#[test]
+fn chosen_commands_and_the_tools_stay_within_the_margin() {
+    let kinds = ["list", "sorted-set", "stream", "hash", "set", "string", "tag"];
+    check_kinds("chosen", &kinds, SMALL, |bench, kind| {
+        if kind == "list" {
+            tools::check_tools(bench);
+        }
+        check_chosen(bench, kind);
+    });
+}
+
+#[test]
+#[ignore = "it takes a quarter of an hour: .ci/stress runs it"]
+fn every_write_command_and_every_tool_stays_within_the_margin() {
+    check_kinds("every", &KINDS.map(|(kind, _)| kind), SMALL, |bench, kind| {
+        tools::check_tools(bench);
+        for call in calls_for(kind) {
+            bench.check(&call, false);
+            if !call.is_script {
+                bench.check(&call, true);
+            }
+        }
+    });
+}
+
+#[test]
+#[ignore = "it takes 20 GB of memory and of disk: .ci/stress runs it"]
+fn timed_two_gigabytes_with_a_standby_stay_within_a_real_memory_limit() {
+    check_kinds(
+        "real",
+        &["list", "sorted-set"],
+        Size { value_mib: 2000, is_real: true, ..SMALL },
+        check_chosen,
+    );
+}
