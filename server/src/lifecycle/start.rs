@@ -128,6 +128,7 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     }
     file_limit::apply(&snapshot);
     holdfast_storage::platform::heap::share_sparse_pages();
+    holdfast_storage::platform::heap::shorten_purge_delay();
     if let Err(error) = huge_pages::forbid_while_small() {
         tracing::info!(%error, "huge pages are left as the system has set them");
     }
