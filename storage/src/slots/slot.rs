@@ -450,7 +450,7 @@ impl Slot {
     }
 
     /// Ends all copies; they must begin anew.
-    pub(super) fn end_copies(&mut self) {
+    pub(crate) fn end_copies(&mut self) {
         self.copies.clear();
     }
 

@@ -26,6 +26,8 @@ const PROGRESS: &[u8] = b":standby progress";
 const SLOTS: &[u8] = b":standby slots";
 const REPLACED: &[u8] = b":standby replaced";
 const STAGED: &str = ":standby staged ";
+/// A longer batch is staged in pieces of this length, because a request has a limit.
+pub const PIECE_BYTES: usize = 8 << 20;
 /// A batch that is too long for one request is staged, and may itself apply what is staged for a slot.
 const UNSTAGE_DEPTH_MAX: usize = 2;
 
@@ -38,6 +40,9 @@ pub enum StepError {
     /// A record cannot be read, or contradicts the slot's data.
     #[error(transparent)]
     Record(#[from] MigrationError),
+    /// They would take the node above its memory margin.
+    #[error("OOM The standby's keys do not fit into its maxmemory: raise it")]
+    Memory,
 }
 
 /// A shard's notes, except for those of single slots.
@@ -209,10 +214,20 @@ pub fn slots_of(mut steps: &[u8]) -> Result<Vec<SlotId>, UnknownFormat> {
     Ok(slots)
 }
 
-/// Whether these steps may take more memory.
-pub fn add_data(mut steps: &[u8]) -> bool {
-    std::iter::from_fn(|| take_step(&mut steps).ok())
-        .any(|(step, ..)| matches!(step, Step::Apply | Step::Stage | Step::Unstage))
+/// Checks that a node whose data take `used` bytes may apply these steps. Steps that add nothing always pass, so
+/// that the service can store its report, and make room.
+///
+/// # Errors
+/// [`StepError::Memory`].
+pub fn check_memory(mut steps: &[u8], used: u64, maxmemory: u64) -> Result<(), StepError> {
+    let (mut adds, mut loads_slot) = (false, false);
+    while let Ok((step, _, bytes)) = take_step(&mut steps) {
+        adds |= matches!(step, Step::Apply | Step::Stage | Step::Unstage);
+        loads_slot |= step == Step::Flush || step == Step::Stage && !bytes.starts_with(&Id::default().0);
+    }
+    // The source may be just at the same limit. One of its commands may then copy or rename its largest key.
+    let limit = maxmemory.saturating_add(if loads_slot { maxmemory / 4 } else { maxmemory });
+    if adds && maxmemory > 0 && used > limit { Err(StepError::Memory) } else { Ok(()) }
 }
 
 /// Whether a standby has logged this mutation to say that it flushes the slot only to load it again.
@@ -329,6 +344,12 @@ fn unstage(
         while take_item(&mut rest).is_ok() {}
         let whole = steps.len() - rest.len();
         apply_within(data, &steps[..whole], depth, comparisons)?;
+        data.count_memory(slots_of(&steps[..whole])?.into_iter());
+        if !data.has_memory_for(PIECE_BYTES) {
+            // A checkpoint may keep the pieces that were removed.
+            data.slot_to_copy(SlotId::default()).end_copies();
+            data.has_memory_for(PIECE_BYTES).then_some(()).ok_or(StepError::Memory)?;
+        }
         steps.drain(..whole);
     }
     if steps.is_empty() { Ok(()) } else { Err(UnknownFormat.into()) }

@@ -203,7 +203,7 @@ fn a_standby_keeps_its_password_and_says_when_its_memory_is_full() {
     let service = Service::follow(&from, &to, &["--user", "service"]);
     service.wait_for("keeps its user default");
     assert_has(&standby.say("DBSIZE"), &["NOAUTH"]);
-    source.client().run_all(&["SETRANGE a 7000000 x"]);
+    source.client().run_all(&["SETRANGE a 13000000 x"]);
     wait_for("the key", TIMEOUT, || Some(admin.say("EXISTS a")).filter(|it| it != "1"));
     let status = || tool(&format!("standby status --user service --to {to}")).unwrap_or_else(|text| text);
     wait_for("the warning", TIMEOUT, || {

@@ -82,6 +82,22 @@ async fn at_the_start_of_an_epoch_no_replica_that_lacks_acknowledged_writes_join
 }
 
 #[tokio::test(flavor = "current_thread")]
+async fn a_replica_is_not_late_while_it_gets_a_long_group_and_keeps_none_of_that_time_afterwards() {
+    let (master, [fast, slow]) = (master_of(&[2, 3], &[1, 2, 3]).await, [2, 3].map(|it| NodeId([it; 20])));
+    let connections = [fast, slow].map(|node| master.replicas.begin_streaming(node, master.end()));
+    for is_long in [true, false] {
+        master.fill(0..1000);
+        master.replicas.on_ack(fast, connections[0], progress_at(master.end()));
+        (0..100_000)
+            .filter(|_| is_long)
+            .for_each(|_| master.replicas.on_send_piece(slow, Lsn::ZERO..master.end()));
+        platform::sleep_ms(2 * LAG_MAX_MS).await;
+        assert_eq!(master.replicas.plan_in_sync_change(&limits(LAG_MAX_MS, 60_000)).is_none(), is_long);
+        master.replicas.on_ack(slow, connections[1], progress_at(master.end()));
+    }
+}
+
+#[tokio::test(flavor = "current_thread")]
 async fn acknowledgements_before_the_replica_truncated_its_log_are_ignored() {
     let master = master_of(&[2], &[1, 2]).await;
     let replica = NodeId([2; 20]);

@@ -11,7 +11,7 @@ use holdfast_storage::log::ReplyPoint;
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::standby::format::{Needs, Opened, Phase, Role, SlotList, Standing, State, Step};
 use holdfast_storage::standby::source::position_at;
-use holdfast_storage::standby::steps::{self, Comparisons, Notes};
+use holdfast_storage::standby::steps::{self, Comparisons, Notes, StepError};
 
 use super::state::{failed, is_attached, led_slots, reply_with, state, survey};
 use crate::admin::context::{Next, encoded};
@@ -25,9 +25,6 @@ use crate::{platform, scripting};
 
 /// Upper bound for the fencing tokens of a role, which leaves them room to grow without overflow.
 const TOKENS_MAX: i64 = 1 << 62;
-/// A standby may hold this many times `maxmemory`. Its source may be just at the same limit when it copies a
-/// key, and a value that is renamed is staged beside the old one.
-const MEMORY_TIMES: u64 = 2;
 /// Every fencing token is above this, because it includes the time. A lower number is a client's own.
 const TOKENS_MIN: i64 = 1 << 44;
 
@@ -233,17 +230,14 @@ pub fn apply(
 ) -> CommandResult<Next> {
     let (slots, limit) = (steps::slots_of(batch).map_err(failed)?, node.config.snapshot().maxmemory);
     check_space(node, batch.len())?;
-    // The service must still be able to store its report, and to make room.
-    if steps::add_data(batch)
-        && limit > 0
-        && node.store.slots().memory_bytes() > limit.saturating_mul(MEMORY_TIMES)
-    {
-        return Err(text("OOM The standby's keys do not fit into its maxmemory: raise it"));
-    }
+    let refused = |error: StepError| match error {
+        StepError::Memory => text(error.to_string()),
+        StepError::Format(_) | StepError::Record(_) => text(format!("DIFFERS {error}")),
+    };
+    steps::check_memory(batch, node.store.slots().memory_bytes(), limit).map_err(refused)?;
     let mut comparisons = Comparisons::default();
     let applied = as_next_batch(node, session, context.data, (number, &slots), |data| {
-        steps::apply(data, batch, Some(&mut comparisons))
-            .map_err(|error| text(format!("DIFFERS {error}")))?;
+        steps::apply(data, batch, Some(&mut comparisons)).map_err(refused)?;
         Ok(data.era())
     });
     let answer = |reply: &mut ReplyWriter<'_>, differing: Vec<u16>| {

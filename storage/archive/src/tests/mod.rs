@@ -2,6 +2,8 @@
 
 /// Tests with second writers, damage, wrong clocks and pruning.
 mod distrust;
+/// A group of records that needs several objects.
+mod long_group;
 
 use std::collections::BTreeMap;
 use std::path::Path;

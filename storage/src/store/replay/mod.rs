@@ -26,8 +26,8 @@ const GROUP_SLOTS: usize = 128;
 const GROUPS: usize = SLOT_COUNT as usize / GROUP_SLOTS;
 /// A batch is applied when it has this many bytes: some fifty small records of each slot.
 const BATCH_BYTES: usize = 512 << 10;
-/// A batch is also applied when this much log has added nothing to it. It may delete a large value, whose memory
-/// the following records need.
+/// A batch is also applied when this much log has added nothing to it. It may delete a large value, whose
+/// memory the following records need.
 const IDLE_BYTES: u64 = 4 << 20;
 /// The most records of the next slot that are prefetched while a slot's records are applied.
 const PREFETCHED_RECORDS: usize = 64;

@@ -119,3 +119,22 @@ fn a_record_that_cannot_be_applied_is_reported_before_later_damage() {
         assert!(matches!(&error, OpenError::Visitor { path, .. } if *path == sealed.path), "{error}");
     }
 }
+
+/// It may delete a value that must not be in memory beside the later ones.
+#[test]
+fn a_lone_record_is_applied_before_much_later_log_of_other_slots() {
+    let (slots, temp) = (Slots::default(), tempfile::tempdir().unwrap());
+    let log = open(temp.path(), &mut |_: &RecordView<'_>| Ok(())).unwrap();
+    push(&log, 9000, 1, 0);
+    let end = (1..)
+        .map(|sequence| push(&log, 0, sequence, 0))
+        .find(|end| end.0 > IDLE_BYTES + 2 * BATCH_BYTES as u64)
+        .unwrap();
+    log.write_up_to(end).unwrap();
+    let applied = on_threads(&slots, 1, |replay| {
+        let push = &mut |record: &RecordView<'_>| replay.record(record);
+        log.for_each_record_of(&|_| true, Lsn::ZERO..end, push).unwrap();
+        slots.with(SlotId::new(9000).unwrap(), |slot| slot.sequence())
+    });
+    assert_eq!(applied.unwrap(), SlotSequence(1));
+}

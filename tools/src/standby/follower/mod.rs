@@ -28,7 +28,7 @@ use holdfast_storage::standby::format::{
     Arrival, Chunk, Head, Id, Link, NO_SLOT, Origin, Position, Progress, ShardProgress, SlotDigest, SlotList,
     SlotState, State, Step, encode, take_item,
 };
-use holdfast_storage::standby::steps::MigrationEvent;
+use holdfast_storage::standby::steps::{MigrationEvent, PIECE_BYTES};
 
 use comparison::{Round, Sent};
 use lag::{Lag, Moment};
@@ -38,8 +38,6 @@ use crate::runtime::Instant;
 
 /// A batch of images ends at this length.
 const BATCH_BYTES: usize = 256 << 10;
-/// A longer batch is staged in pieces of this length, because a request has a limit.
-const PIECE_BYTES: usize = 8 << 20;
 /// As [`Progress::loss_epoch`], it equals none of the source's. A source that has gone back in time may not
 /// know of its loss.
 const WENT_BACK: u64 = u64::MAX;
