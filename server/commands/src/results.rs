@@ -4,6 +4,7 @@
 
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_storage::mutation::{Bin, DeleteReason, ListEnd, Mutation};
+use holdfast_storage::platform::heap;
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::key_hash::hash_of;
 
@@ -24,6 +25,18 @@ pub fn check_memory(data: &LockedSlots<'_>, bytes: usize) -> CommandResult {
 /// As [`check_memory`].
 pub fn check_growth(data: &LockedSlots<'_>, length: usize, end: u64) -> CommandResult {
     check_memory(data, (end as usize).saturating_sub(length))
+}
+
+/// Hands out pieces that the caller frees, and gives their memory back to the system. The allocator would do
+/// that only after a delay, and does not use it for blocks of other sizes meanwhile.
+pub fn releasing<T>(pieces: Vec<T>) -> impl Iterator<Item = T> {
+    const PIECES_PER_PURGE: usize = 32;
+    pieces.into_iter().zip(1..).map(|(piece, number)| {
+        if usize::is_multiple_of(number, PIECES_PER_PURGE) {
+            heap::purge();
+        }
+        piece
+    })
 }
 
 /// The members with certain hashes. Tables of all members can take more memory than their sets, so sets are
@@ -141,7 +154,7 @@ impl Gathered {
 
     /// Calls `each` with the elements, and frees them meanwhile.
     pub fn consume(self, mut each: impl FnMut(&[u8]) -> CommandResult) -> CommandResult {
-        self.pieces.into_iter().try_for_each(|piece| elements_of(&piece).try_for_each(&mut each))
+        releasing(self.pieces).try_for_each(|piece| elements_of(&piece).try_for_each(&mut each))
     }
 
     /// Replaces whatever `key` holds by the result, and returns its number of elements. An empty result
@@ -153,7 +166,7 @@ impl Gathered {
         if data.get(key).is_some() {
             data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
         }
-        for piece in self.pieces {
+        for piece in releasing(self.pieces) {
             let (key, elements) = (key.into(), elements_of(&piece));
             data.mutate(&match self.collection {
                 Collection::List => {

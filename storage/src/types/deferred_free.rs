@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 
 use super::limits::MAXMEMORY;
-use crate::platform::threads;
+use crate::platform::{heap, threads};
 
 /// Collections that take less memory are freed at once, which takes some ten microseconds at most.
 pub const DEFER_BYTES_MIN: usize = 64 << 10;
@@ -114,6 +114,10 @@ fn free(garbage: &Receiver<Garbage>, is_low_priority: bool) {
     }
     for (value, bytes) in garbage {
         drop(value);
+        if bytes > BACKLOG_BYTES {
+            // Or the memory would stay with the process for a while after it has left the backlog.
+            heap::purge();
+        }
         BACKLOG.fetch_sub(bytes, Ordering::Relaxed);
         PENDING.fetch_sub(1, Ordering::Relaxed);
         FREED.fetch_add(1, Ordering::Relaxed);

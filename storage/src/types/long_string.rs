@@ -2,6 +2,8 @@
 //! moment. A very long one therefore reserves addresses for all that it can become. They take no memory until
 //! they are written.
 
+use crate::platform::heap;
+
 /// A string that grows beyond this reserves [`RESERVED_BYTES`].
 const LONG_BYTES: usize = 16 << 20;
 /// The longest string that APPEND and SETRANGE make.
@@ -12,6 +14,8 @@ pub(super) fn reserve(text: &mut Vec<u8>, length: usize) {
     if length > LONG_BYTES.max(text.capacity()) && length <= RESERVED_BYTES {
         // If the system limits addresses, the string grows as any vector does.
         text.try_reserve_exact(RESERVED_BYTES - text.len()).ok();
+        // The allocator would keep the old blocks for a while.
+        heap::purge();
     }
 }
 

@@ -9,7 +9,7 @@ use holdfast_storage::types::StringRef;
 
 use crate::context::{CommandResult, DataContext, TypedValues};
 use crate::distinct::{distinct, first_and_distinct};
-use crate::results::{PIECE_BYTES, check_memory};
+use crate::results::{PIECE_BYTES, check_memory, releasing};
 
 /// A longer result is stored in pieces.
 const WHOLE_BYTES_MAX: usize = 16 << 20;
@@ -120,7 +120,7 @@ pub fn bitop(context: &mut DataContext<'_, '_>) -> CommandResult {
     };
     let pieces: Vec<_> = (0..length).step_by(piece_bytes).map(piece_at).collect();
     if length > 0 && data.has_room_for(length + pieces.len() * (destination.len() + 32)) {
-        for (offset, piece) in pieces {
+        for (offset, piece) in releasing(pieces) {
             let (key, bytes) = (destination.into(), piece.into());
             data.mutate(&match offset {
                 0 => Mutation::SetString { key, value: bytes, expiry: Expiry::Clear },

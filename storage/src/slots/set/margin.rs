@@ -9,7 +9,7 @@ use crate::types::deferred_free::backlog_bytes;
 use crate::types::limits::MAXMEMORY;
 
 /// The part of the 128 MiB that data may take. The program and its buffers need the rest.
-const SPARE_BYTES: usize = 48 << 20;
+const SPARE_BYTES: usize = 32 << 20;
 /// This much is always granted, also on a node whose `maxmemory` was set far below its data.
 const UNCHECKED_BYTES: usize = 4 << 20;
 
