@@ -206,7 +206,7 @@ impl Changed {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::tests::{OWNER, open};
+    use crate::log::tests::{OWNER, config, open};
 
     #[test]
     fn a_position_stays_in_the_history_after_any_number_of_failovers_and_bytes_but_not_after_a_salvage() {
@@ -214,7 +214,9 @@ mod tests {
             let directory = tempfile::tempdir().unwrap();
             let history = (1..=epochs).map(|number| (Epoch(number), Lsn(base + 100 * number))).collect();
             open(directory.path()).unwrap().0.reset(OWNER, Lsn(5 << 40), history).unwrap();
-            is_in_history(&open(directory.path()).unwrap().0, Position { lsn, epoch })
+            let (from, mut visit) = (Lsn(5 << 40), |_: &RecordView<'_>| Ok::<_, crate::log::VisitError>(()));
+            let (log, _) = Log::open(directory.path(), OWNER, &config(), from, from, &mut visit).unwrap();
+            is_in_history(&log, Position { lsn, epoch })
         };
         assert!(has(400, 0, 3, 350) && has(400, 0, 399, 39_950) && has(5, 0, 0, 50));
         assert!(!has(400, 0, 3, 39_950) && !has(400, 0, 399, 350) && !has(5, 1000, 3, 350));
