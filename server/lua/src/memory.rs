@@ -6,12 +6,15 @@
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use holdfast_storage::platform::heap;
 use mlua::{Lua, WeakLua};
 
 /// The limit of one state while the node has no `maxmemory`, and outside scripts.
 pub const BYTES_MAX: usize = 512 << 20;
 /// No collection is started for less garbage than this. So much may stay in a state after a script.
 const GARBAGE_BYTES: usize = 4 << 20;
+/// When more than this was freed, it returns to the system before the script or its rollback takes more.
+const PURGED_BYTES: usize = 32 << 20;
 
 /// Memory of the Lua states of all workers of this process, with [`Memory::outside_bytes`].
 static TOTAL_BYTES: AtomicUsize = AtomicUsize::new(0);
@@ -40,6 +43,9 @@ impl Memory {
         let used = lua.as_ref().map_or(0, Lua::used_memory);
         self.live_bytes = self.live_bytes.min(used);
         let own = used + self.outside_bytes;
+        if self.counted_bytes.saturating_sub(own) > PURGED_BYTES {
+            heap::purge();
+        }
         // Small changes are skipped, to avoid contention on the total.
         if own.abs_diff(self.counted_bytes) >= 4096 {
             TOTAL_BYTES.fetch_add(own.wrapping_sub(self.counted_bytes), Ordering::Relaxed);
@@ -47,8 +53,9 @@ impl Memory {
         }
         let limit = self.shared_bytes.map_or(BYTES_MAX, |shared| {
             let of_others = total_bytes().saturating_sub(self.counted_bytes);
-            // The allocator rounds sizes up. A small script must run even beside one that takes all the rest.
-            (shared.saturating_sub(of_others + self.outside_bytes) / 16 * 15).max(2 * GARBAGE_BYTES)
+            // The allocator adds up to a third. A small script must run even beside one that takes all the
+            // rest.
+            (shared.saturating_sub(of_others + self.outside_bytes) / 4 * 3).max(2 * GARBAGE_BYTES)
         });
         if let Some(lua) = lua {
             lua.set_memory_limit(limit).expect("the state uses mlua's allocator");

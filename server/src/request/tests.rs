@@ -611,9 +611,9 @@ fn a_transaction_that_renames_a_large_value_runs_to_its_end_but_cannot_do_that_a
     client.call("SETRANGE new 14000000 x");
     test.node.measure_memory();
     assert_eq!(transaction(&mut client, &["RENAME new live", "SET version 2"]), ["OK"; 2]);
-    assert!(
-        aborted_transaction(&mut client, &["RENAME live new", "RENAME new live"].repeat(5)).contains("OOM")
-    );
+    let back_and_forth = ["RENAME live new", "RENAME new live"];
+    assert_eq!(transaction(&mut client, &back_and_forth.repeat(2)), ["OK"; 4]);
+    assert!(aborted_transaction(&mut client, &back_and_forth.repeat(30)).contains("512 MB"));
 }
 
 #[test]

@@ -133,7 +133,9 @@ pub(super) fn run_under_locks(
     let waits_for_disk = matches!(call.handler, Handler::Durable(_)) && data.has_changes();
     let mut keys_lsn = None;
     if data.has_changes() {
-        if matches!(call.handler, Handler::Script(_) | Handler::Transaction) {
+        if matches!(call.handler, Handler::Script(_) | Handler::Transaction)
+            || data.uncommitted_record_bytes() > store.log().record_size()
+        {
             date_at_end(&mut data, turn);
         }
         node.writer_numbers.sign(&mut data, &session.info, &mut session.writer);
@@ -178,8 +180,8 @@ pub(super) fn run_under_locks(
     Ok(outcome)
 }
 
-/// Gives the records of a long script or transaction the time of its end. With the time of its start, a
-/// restore to a moment in between would take the log's clock to have stepped back.
+/// Gives the records of a long command, script or transaction the time of its end. With the time of its
+/// start, a restore to a moment in between would take the log's clock to have stepped back.
 #[inline(never)]
 fn date_at_end(data: &mut LockedSlots<'_>, turn: &mut Turn) {
     const LONG_MS: u64 = 1000;

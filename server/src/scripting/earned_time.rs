@@ -21,7 +21,7 @@ use crate::call::Call;
 use crate::platform;
 
 /// The time for one unit. A queue's script needs about a tenth of that for each job that it removes.
-const UNIT_US: u64 = 50;
+const UNIT_US: u64 = 100;
 const UNIT_BYTES: usize = 1024;
 /// Nothing is recorded until a script's commands have had this many arguments, or a reply of this many bytes,
 /// or until it is long-running. What it has created until then counts as existing.

@@ -30,10 +30,7 @@ use mlua::ffi::{self, lua_State};
 use mlua::{Function, Lua, Table, Value};
 use smallvec::SmallVec;
 
-use super::redis_call::RedisCalls;
-
-/// Most bytes in the arguments of one command.
-const ARGUMENT_BYTES_MAX: usize = 512 << 20;
+use super::redis_call::{ARGUMENT_BYTES_MAX, RedisCalls};
 
 type AnyCalls = RedisCalls<'static, 'static, 'static>;
 
@@ -326,6 +323,11 @@ unsafe fn push_field(state: *mut lua_State, name: &[u8], push_value: impl FnOnce
 /// # Safety
 /// An error skips the caller's destructors.
 unsafe fn push_reply(state: *mut lua_State, reply: &mut EncodedReply<'_>) {
+    if reply.0.is_empty() {
+        // SAFETY: only a running script has a reply, so `CALLS` is set. This frees the previous piece, which
+        // no caller reads again: each has parsed its count before it pushes its first element.
+        reply.0 = unsafe { &mut *CALLS.get() }.next_piece();
+    }
     let line = reply.line();
     let (kind, line) = (line[0], &line[1..]);
     let number = || holdfast_storage::number::parse_i64(line).unwrap_or(-1);

@@ -6,6 +6,8 @@
 
 /// The time that a script earns by touching data.
 mod earned_time;
+/// Cuts a large reply into pieces.
+mod reply_pieces;
 /// SCRIPT KILL and FUNCTION KILL.
 pub mod kill;
 /// `redis.call`: the commands that a script runs.

@@ -15,9 +15,11 @@ use holdfast_lua::scripts::RunningScript;
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::command_table::{CommandId, CommandSpec, Flag, RowNumber, resolve};
 use holdfast_protocol::resp::{Arguments, Protocol, ReplyWriter};
+use holdfast_storage::platform::heap;
 use holdfast_storage::slots::{LockedSlots, NotHeld};
 
 use super::earned_time::EarnedTime;
+use super::reply_pieces::ReplyPieces;
 use crate::call::dispatch::{Handler, is_unflagged_write};
 use crate::call::group_limit::GroupLimit;
 use crate::call::{Call, Within, check_writable_with_slots};
@@ -27,16 +29,21 @@ use crate::config::Config;
 use crate::node::Node;
 use crate::node::permission::{self, Place};
 
-/// Most bytes of the commands with which one script publishes, or adds data while there is no `maxmemory`.
-const WRITTEN_BYTES_MAX: usize = 512 << 20;
+/// Most bytes that one script publishes. Its messages stay in memory until it is done.
+const PUBLISHED_BYTES_MAX: usize = 512 << 20;
 
 /// Most bytes of a reply to a script while there is no `maxmemory`. It would not fit into Lua's memory.
 const REPLY_BYTES_MAX: usize = 1 << 30;
 
-/// A node may take twice `maxmemory` and 128 MiB. Of the latter, scripts get this much.
-const MARGIN_BYTES: u64 = 80 << 20;
+/// How much more of the node's margin scripts may take than new data, which also need buffers for the log.
+const MARGIN_BYTES: usize = 24 << 20;
 /// A script's memory outside Lua is counted in steps of this size.
 const COUNTED_BYTES: usize = 1 << 20;
+/// With `maxmemory`, a longer reply with several elements is given to Lua in pieces.
+const WHOLE_BYTES_MAX: usize = 16 << 20;
+
+/// Most bytes in the arguments of one command.
+pub const ARGUMENT_BYTES_MAX: usize = 512 << 20;
 
 const NOT_FROM_SCRIPT: &str = "ERR This Redis command is not allowed from script";
 
@@ -64,8 +71,8 @@ pub struct RedisCalls<'r, 'c, 's> {
     may: Permissions,
     /// How the request names the script: by its text, its SHA1, or the name of a function.
     name: &'c [u8],
-    /// Bytes that count towards [`WRITTEN_BYTES_MAX`].
-    written_bytes: usize,
+    /// Bytes that count towards [`PUBLISHED_BYTES_MAX`].
+    published_bytes: usize,
     /// The memory outside Lua that was last counted.
     outside_bytes: usize,
     earned: EarnedTime,
@@ -79,6 +86,8 @@ pub struct RedisCalls<'r, 'c, 's> {
     /// The reply to the script's client.
     pub reply: &'r mut ReplyWriter<'c>,
     output: Vec<u8>,
+    /// The rest of a large reply, after `output`.
+    pieces: ReplyPieces,
     /// Whether the current command has reached its handler. An error is counted as `failed` if so, and as
     /// `rejected` if not.
     is_called: bool,
@@ -105,7 +114,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             running,
             may,
             name: arguments[1],
-            written_bytes: 0,
+            published_bytes: 0,
             outside_bytes: 0,
             earned: EarnedTime::new(running.ms_max()),
             limit: GroupLimit { request_bytes: arguments.iter().map(|word| word.len()).sum() },
@@ -113,6 +122,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             random_state: None,
             reply,
             output: Vec::new(),
+            pieces: ReplyPieces::default(),
             is_called: false,
         }
     }
@@ -120,18 +130,27 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
     /// Lets the script use the memory that the data leave of the node's margin. Data that it removes make no
     /// room, because a checkpoint may keep them.
     pub fn limit_memory(&self) {
-        if let maxmemory @ 1.. = self.config.maxmemory {
-            let left = maxmemory.saturating_mul(2).saturating_sub(self.node.all_memory_bytes());
-            memory::begin_script((left.min(1 << 60) + MARGIN_BYTES) as usize);
+        if self.config.maxmemory > 0 {
+            memory::begin_script(self.data.memory_left().min(1 << 60) + MARGIN_BYTES);
         }
     }
 
     fn count_memory(&mut self) {
-        let bytes = self.output.len() + self.written_bytes + self.data.uncommitted_growth_bytes();
+        let bytes = self.output.len()
+            + self.pieces.bytes()
+            + self.published_bytes
+            + self.data.uncommitted_growth_bytes();
         if bytes.abs_diff(self.outside_bytes) >= COUNTED_BYTES {
             self.outside_bytes = bytes;
             memory::set_outside_bytes(bytes);
         }
+    }
+
+    /// Replaces the output by the next piece of its reply.
+    pub fn next_piece(&mut self) -> &[u8] {
+        self.output = self.pieces.take();
+        self.count_memory();
+        &self.output
     }
 
     /// Frees the output once Lua has it, unless it is small.
@@ -145,7 +164,8 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
     /// Runs a command. [`Self::output`] has its encoded reply then, which may be an error that the command
     /// wrote itself. `false`: the command was refused or failed, and the output has the text of the error.
     pub fn call(&mut self, args: Arguments<'_>) -> bool {
-        self.is_called = false;
+        // Pieces are left if Lua had no memory for the last reply.
+        (self.is_called, self.pieces) = (false, ReplyPieces::default());
         let running = self.running;
         let Err(error) = running.run_command(|| self.run(args)) else { return true };
         let (stats, text) = (&self.node.stats, error.to_string());
@@ -179,7 +199,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
     /// The text of the error, when the arguments are not a valid command.
     pub fn is_allowed(&self, args: Arguments<'_>) -> Result<bool, &'static str> {
         // Limit the size of the arguments, because the ACL check cannot be interrupted.
-        if args.iter().map(|word| word.len()).sum::<usize>() > WRITTEN_BYTES_MAX {
+        if args.iter().map(|word| word.len()).sum::<usize>() > ARGUMENT_BYTES_MAX {
             let text = "ERR the arguments of a script's command take more than 512 MB";
             self.abort_if_changed(text);
             return Err(text);
@@ -251,18 +271,12 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             )?;
         }
         let buffer_bytes_max = memory::buffer_bytes_max().unwrap_or(REPLY_BYTES_MAX);
-        if spec.has(Flag::Pubsub) || spec.has(Flag::DenyOom) && self.config.maxmemory == 0 {
-            self.written_bytes += call.bytes();
-            if self.written_bytes > buffer_bytes_max {
-                return Err(CommandError::OwnLimit(
-                    "OOM the script's messages do not fit into memory".into(),
-                ));
-            }
-            if self.written_bytes > WRITTEN_BYTES_MAX {
-                return Err(CommandError::OwnLimit(
-                    "ERR the script changes or publishes more than 512 MB, which are kept until it is done"
-                        .into(),
-                ));
+        if spec.has(Flag::Pubsub) {
+            self.published_bytes += call.bytes();
+            if self.published_bytes > buffer_bytes_max.min(PUBLISHED_BYTES_MAX) {
+                let text =
+                    "ERR the script publishes more than 512 MB, or than fits into memory until it is done";
+                return Err(CommandError::OwnLimit(text.into()));
             }
         }
         if !self.may.change && (spec.has(Flag::Write) || is_unflagged_write(id)) {
@@ -307,6 +321,11 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             return Err(CommandError::OwnLimit("ERR the reply is too long for a script".into()));
         }
         self.earned.after(&call, self.data, &self.output, self.node.store.slots(), self.running);
+        if self.output.len() > WHOLE_BYTES_MAX && self.config.maxmemory > 0 && self.output[0] != b'$' {
+            self.pieces = ReplyPieces::of(&self.output, 4 * COUNTED_BYTES);
+            self.next_piece();
+            heap::purge();
+        }
         self.count_memory();
         Ok(())
     }

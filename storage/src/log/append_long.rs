@@ -13,7 +13,8 @@ use super::writer::{PendingGroup, Writer};
 
 /// About this many bytes are written at once.
 const WRITE_BYTES: usize = 1 << 20;
-/// A long group is synced after each this many bytes. One sync of gigabytes would look like a disk that hangs.
+/// A long group is synced after each this many bytes. One sync of gigabytes would look like a disk that
+/// hangs.
 const SYNC_BYTES: u64 = 32 << 20;
 
 impl Log {

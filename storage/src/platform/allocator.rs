@@ -14,6 +14,10 @@ use libmimalloc_sys::{
 /// Every block of mimalloc begins at a multiple of this, because every size class is a multiple of it.
 const WORD: usize = size_of::<usize>();
 
+/// When a block of this size moves, its old memory returns to the system at once. Otherwise a buffer that
+/// doubles again and again takes up to three times its length.
+const PURGED_BYTES: usize = 16 << 20;
+
 /// For `#[global_allocator]`.
 pub struct Allocator;
 
@@ -38,10 +42,13 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         let (block, align) = (block.cast(), layout.align());
         // SAFETY: the caller promises that the block is from this allocator, and still in use.
-        unsafe {
+        let moved = unsafe {
             if align <= WORD { mi_realloc(block, size) } else { mi_realloc_aligned(block, size, align) }
+        };
+        if layout.size() >= PURGED_BYTES && moved != block {
+            super::heap::purge();
         }
-        .cast()
+        moved.cast()
     }
 
     #[inline]

@@ -22,9 +22,10 @@ pub fn share_sparse_pages() {
     mi_option_set_default(PAGE_MAX_RECLAIM, 64);
 }
 
-/// Makes the allocator return free memory after 50 ms instead of a second. It reuses freed blocks only for blocks
-/// of a similar size, so a command that turns one large value into another would hold both. Measured: SUNIONSTORE
-/// of 72 MB peaks at 234 MB instead of 304. With 10 ms, a GET of 1 MB took half as much time again.
+/// Makes the allocator return free memory after 50 ms instead of a second. It reuses freed blocks only for
+/// blocks of a similar size, so a command that turns one large value into another would hold both. Measured:
+/// SUNIONSTORE of 72 MB peaks at 234 MB instead of 304. With 10 ms, a GET of 1 MB took half as much time
+/// again.
 pub fn shorten_purge_delay() {
     /// `mi_option_purge_delay` in mimalloc.h, ms.
     const PURGE_DELAY: c_int = 15;

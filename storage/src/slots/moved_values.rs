@@ -6,8 +6,9 @@
 //! in the target's slot:   ":arrives " number   Restore or SetString, and further parts   ":arrived"
 //! ```
 //!
-//! The number is decimal, and grows with each move in a group. ":arrives" begins a record. A reader may ignore the marks, because each
-//! slot's records are complete without them. So the recovery of a slot never needs another slot's log.
+//! The number is decimal, and grows with each move in a group. ":arrives" begins a record. A reader may
+//! ignore the marks, because each slot's records are complete without them. So the recovery of a slot never
+//! needs another slot's log.
 
 use holdfast_ids::DatabaseId;
 

@@ -27,7 +27,8 @@ pub enum Refusal {
 pub(super) struct Uncommitted {
     /// Upper bound for the bytes of the uncommitted records.
     pub(super) record_bytes: usize,
-    /// Set once the records have become too long for memory: their file, and `record_bytes` at the last spill.
+    /// Set once the records have become too long for memory: their file, and `record_bytes` at the last
+    /// spill.
     pub(super) spilled: Option<Box<(SpillFile, usize)>>,
     /// Bytes of records for which there is space.
     pub(super) room_bytes: usize,

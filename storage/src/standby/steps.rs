@@ -214,8 +214,8 @@ pub fn slots_of(mut steps: &[u8]) -> Result<Vec<SlotId>, UnknownFormat> {
     Ok(slots)
 }
 
-/// Checks that a node whose data take `used` bytes may apply these steps. Steps that add nothing always pass, so
-/// that the service can store its report, and make room.
+/// Checks that a node whose data take `used` bytes may apply these steps. Steps that add nothing always pass,
+/// so that the service can store its report, and make room.
 ///
 /// # Errors
 /// [`StepError::Memory`].

@@ -57,8 +57,13 @@ pub(super) struct Batch {
 pub(super) struct WaitingRecords {
     batches: VecDeque<Batch>,
     bytes: usize,
-    /// How long the first batch has waited for the ones before it.
+    /// How long the first batch has waited for the ones before it, apart from the slowest. The short records
+    /// behind one long one are applied quickly, and a pause of the log would cost the place in the in-sync
+    /// set.
     queued_ms: u64,
+    /// The longest time for one batch since the queue was empty, and when the last batch was done.
+    slowest_ms: u64,
+    removed_at_ms: u64,
     /// When more bytes than this wait behind the first batch, the log accepts nothing until some are applied.
     pub(super) bytes_max: usize,
     /// The start of the first batch or, without one, of the records that are being written or applied.
@@ -75,6 +80,8 @@ impl Default for WaitingRecords {
             batches: VecDeque::new(),
             bytes: 0,
             queued_ms: 0,
+            slowest_ms: 0,
+            removed_at_ms: 0,
             bytes_max: BYTES_MAX,
             unapplied_from,
             failure: None,
@@ -122,15 +129,20 @@ impl WaitingRecords {
 
     /// Removes the first batch, because the slots have all of it.
     pub(super) fn remove_first(&mut self, now_ms: u64) {
+        let began_ms = self.first().map_or(now_ms, |batch| batch.queued_at_ms.max(self.removed_at_ms));
+        self.slowest_ms =
+            if self.batches.len() > 1 { self.slowest_ms.max(now_ms.saturating_sub(began_ms)) } else { 0 };
+        self.removed_at_ms = now_ms;
         self.bytes -= self.batches.pop_front().map_or(0, |batch| batch.length);
-        self.queued_ms = self.first().map_or(0, |next| now_ms.saturating_sub(next.queued_at_ms));
+        self.queued_ms =
+            self.first().map_or(0, |next| now_ms.saturating_sub(next.queued_at_ms + self.slowest_ms));
         self.settle();
     }
 
     /// Drops all waiting records, because the slots are loaded anew.
     pub(super) fn clear(&mut self) {
         self.batches = VecDeque::new();
-        (self.bytes, self.queued_ms, self.failure) = (0, 0, None);
+        (self.bytes, self.queued_ms, self.slowest_ms, self.failure) = (0, 0, 0, None);
         self.settle();
     }
 }
@@ -142,12 +154,12 @@ mod tests {
     #[test]
     fn the_log_waits_for_a_queue_that_is_old_but_not_for_one_long_record() {
         let mut waiting = WaitingRecords::default();
-        for (at, now_ms) in [(0, 0), (1, 0), (2, 60_000)] {
+        for (at, now_ms) in [(0, 0), (1, 0), (2, 0), (3, 60_000)] {
             waiting.push(Lsn(at), Unapplied::InMemory([0].into(), 0), now_ms);
         }
-        for is_full in [false, true, false] {
+        for (is_full, now_ms) in [(false, 40_000), (false, 60_000), (true, 60_000), (false, 60_000)] {
             assert_eq!(waiting.is_full(), is_full);
-            waiting.remove_first(60_000);
+            waiting.remove_first(now_ms);
         }
     }
 }

@@ -52,7 +52,7 @@ pub struct Options {
     /// Measure only these sections of --all, separated by commas, and print the report
     #[arg(long, value_delimiter = ',')]
     pub section: Vec<String>,
-    /// Measure only these rows of the section front or replica-set, separated by commas
+    /// Measure only these rows of the section front, large or replica-set, separated by commas
     #[arg(long, value_delimiter = ',')]
     pub rows: Vec<String>,
     /// Directory of performance.md; --all writes there (default: docs/reference), --section only if this is
@@ -66,6 +66,9 @@ pub struct Options {
     /// of memory
     #[arg(long)]
     pub ten_million: bool,
+    /// An older build of holdfast, with which the section large compares its counts of instructions
+    #[arg(long)]
+    pub baseline: Option<PathBuf>,
     /// Also write the table to this file
     #[arg(long)]
     pub out: Option<PathBuf>,

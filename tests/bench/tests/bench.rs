@@ -56,12 +56,13 @@ fn the_servers_can_be_measured_as_cluster_nodes() {
 
 /// Every section, in parts that run side by side. Most of the time they wait for redis-server, which
 /// takes two seconds until it serves as a cluster node.
-const PARTS: [&[&str]; 5] = [
+const PARTS: [&[&str]; 6] = [
     &["single", "pipelined", "workers", "always", "always-reads"],
     &["in-sync", "restart", "checkpoint", "replica"],
     &["growth", "shapes", "applications", "partitioned", "import"],
     &["front"],
     &["replica-set"],
+    &["large"],
 ];
 
 fn sections_run(part: usize) {
@@ -71,7 +72,12 @@ fn sections_run(part: usize) {
     let options = ["--section", &names, "--scale", "0.002", "--docs", docs.to_str().unwrap()];
     // The other rows of `front` wait for minutes, or have a timeout that is too short for a busy machine.
     let rows = ["--rows", "loss,writes,memory,empty,start,reshard,blpop"];
-    let rows = if names == "front" { &rows[..] } else { &[] };
+    let rows = match names.as_str() {
+        "front" => &rows[..],
+        // The others start two dozen servers.
+        "large" => &["--rows", "list"],
+        _ => &[],
+    };
     let text = bench(&[&options[..], &["--peer", "redis"], rows].concat());
     assert!(text.contains(" rows: ") && !text.contains("not measured"), "{text}");
     let document = std::fs::read_to_string(docs.join("performance.md")).unwrap();
@@ -105,6 +111,11 @@ fn the_front_table_is_measured_at_a_tiny_size() {
 #[test]
 fn a_replica_set_is_measured_at_a_tiny_size() {
     sections_run(4);
+}
+
+#[test]
+fn large_keys_are_measured_at_a_tiny_size() {
+    sections_run(5);
 }
 
 #[test]

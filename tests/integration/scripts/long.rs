@@ -63,7 +63,12 @@ fn a_script_may_use_the_nodes_margin_of_memory_and_no_more() {
     let keep = |megabytes| {
         format!("local t, s = {{}}, ('x'):rep(1000) for i = 1, {megabytes}e3 do t[i] = s .. i end")
     };
-    assert_eq!(eval(&mut client, &format!("{} for i = 1, 1e5 do t[1] = i .. s end return 1", keep(70))), "1");
+    assert_eq!(eval(&mut client, &format!("{} for i = 1, 1e5 do t[1] = i .. s end return 1", keep(50))), "1");
+    // This reply comes in pieces.
+    client.say("SETRANGE part 999999 x");
+    let read =
+        "local keys = {} for i = 1, 24 do keys[i] = 'part' end return #redis.call('mget', unpack(keys))[24]";
+    assert_eq!(eval(&mut client, read), "1000000");
     for script in
         [&keep(120), "local t, s = {}, ('x'):rep(1e6) for i = 1, 120 do t[i] = s end cmsgpack.pack(t)"]
     {

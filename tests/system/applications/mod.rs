@@ -18,6 +18,8 @@ mod web;
 mod consumers;
 /// Queues of jobs on a replica set.
 mod replica_set;
+/// Queues with millions of jobs.
+mod backlog;
 /// Client libraries that ask Sentinels for the master.
 mod sentinel_clients;
 

@@ -4,6 +4,7 @@
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 
 use anyhow::Result;
+use holdfast_storage::log::LogConfig;
 use holdfast_storage::rdb;
 use holdfast_storage::slots::pieces::{Piece, for_each_piece};
 use holdfast_storage::types::{Value, ValueRef, value_format};
@@ -25,7 +26,9 @@ pub(crate) fn large_value(payload: &[u8], limits: Limits) -> Option<Value> {
 
 /// Whether a value with this payload should go in pieces.
 pub(crate) fn is_large(value: ValueRef<'_>, payload: &[u8], limits: Limits) -> bool {
-    payload.len() > limits.batch || value_format::encoded_len(value) > limits.batch as u64
+    // A longer RESTORE is logged in parts, which a later undo would take for a client's write.
+    let whole_bytes_max = limits.batch.min(LogConfig::default().record_size / 2);
+    payload.len() > limits.batch || value_format::encoded_len(value) >= whole_bytes_max as u64
 }
 
 /// Makes the requests for one value.

@@ -35,8 +35,8 @@ impl Pace {
         self.probe.get_or_insert((end, now_ms));
     }
 
-    /// Notes that a piece of a long group is sent now. A replica can acknowledge only the whole group, so each
-    /// piece gives it time. One that has stopped gets no more pieces than its socket holds.
+    /// Notes that a piece of a long group is sent now. A replica can acknowledge only the whole group, so
+    /// each piece gives it time. One that has stopped gets no more pieces than its socket holds.
     pub fn on_send_piece(&mut self, piece: core::ops::Range<Lsn>, now_ms: u64) {
         let more_ms = piece.end.since(piece.start) / SLOWEST_BYTES_PER_MS;
         self.grace = Some((piece.end, self.grace_until_ms().max(now_ms) + more_ms));

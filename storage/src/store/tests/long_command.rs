@@ -277,6 +277,7 @@ fn long_groups_wait_in_order_for_a_full_disk_and_a_rollback_reads_them_meanwhile
         let temp = tempfile::tempdir().unwrap();
         let store = open(temp.path());
         copy_three_times(&store);
+        store.log().sync().unwrap();
         faults::fail(temp.path(), failing, libc::ENOSPC);
         for names in [&["other", "x"][..], &["from", "a", "b", "c"], &["x", "y"], &["c", "d"], &["y", "z"]] {
             rename_along(&store, names, false);

@@ -35,6 +35,8 @@ mod partitioned;
 mod import;
 /// A replica set: failures, forwarding, job queues.
 mod replica_set;
+/// Keys as large as the memory, and millions of keys.
+mod large;
 /// Shapes of work that once cost many times as much as on the peers.
 mod shapes;
 /// The table on README's front page.
@@ -83,6 +85,7 @@ pub const SECTIONS: &[Section] = &[
     },
     Section { name: "import", title: "Moving in", run: import::ways_in },
     Section { name: "replica-set", title: "A replica set", run: replica_set::rows },
+    Section { name: "large", title: "The day of the backlog", run: large::rows },
     Section { name: "shapes", title: "Shapes of work", run: shapes::table },
     Section { name: "front", title: "README's table", run: front::table },
 ];

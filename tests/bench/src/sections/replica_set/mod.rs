@@ -2,7 +2,7 @@
 //! `--rows` chooses among its rows. Modules in layer order, lowest first.
 
 /// The servers that are compared.
-mod setups;
+pub(super) mod setups;
 /// Rows about processor time, latency, memory and jobs.
 mod costs;
 /// Rows about keys without hash tags, large values and recorded programs.

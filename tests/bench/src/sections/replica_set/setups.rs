@@ -21,6 +21,21 @@ use crate::servers::OPTIONS;
 /// A formed replica set with the benchmark's options. Its first member is the master. On a network, each
 /// member has a machine, and the node timeout is [`SHORT_NODE_TIMEOUT`] instead of the default.
 pub fn replica_set(context: &SectionContext<'_>, members: usize, network: Option<&Network>) -> ReplicaSet {
+    let set = unformed(context, members, network);
+    if members == 2 {
+        // Only one of two members votes, so `form` would wait in vain for a second voter.
+        assert!(set.ask(0, &["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]).is_ok());
+        set.join(1);
+        set.wait_caught_up(0, 1);
+    } else {
+        set.form();
+    }
+    (0..members).for_each(|index| drop(set.service_client(index)));
+    set
+}
+
+/// The running members of a [`replica_set`], before they have met.
+pub fn unformed(context: &SectionContext<'_>, members: usize, network: Option<&Network>) -> ReplicaSet {
     let target = context.below.to_string_lossy().into_owned().leak();
     let suite = Suite::new(&Kind::Holdfast.program().program, target, "replica-set").with_short_timers();
     let options = [OPTIONS, &["--io-threads", "1", "--checkpoint-log-size", "64gb"]].concat();
@@ -36,15 +51,6 @@ pub fn replica_set(context: &SectionContext<'_>, members: usize, network: Option
         }
     }
     set.restart_all();
-    if members == 2 {
-        // Only one of two members votes, so `form` would wait in vain for a second voter.
-        assert!(set.ask(0, &["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]).is_ok());
-        set.join(1);
-        set.wait_caught_up(0, 1);
-    } else {
-        set.form();
-    }
-    (0..members).for_each(|index| drop(set.service_client(index)));
     set
 }
 
@@ -55,7 +61,7 @@ fn move_to(node: &mut Node, network: &Network, machine: usize) {
 }
 
 /// Repeats a command until its reply has this text.
-fn wait_for_text(address: SocketAddr, args: &[&str], text: &str) {
+pub fn wait_for_text(address: SocketAddr, args: &[&str], text: &str) {
     wait_for(text, TIMEOUT, || match Client::connect(address).and_then(|mut client| client.try_call(args)) {
         Ok(reply) => Some(reply.flat()).filter(|reply| !reply.contains(text)),
         Err(error) => Some(error.to_string()),
