@@ -5,6 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use holdfast_storage::platform::threads;
+use holdfast_storage::types::limits::MAXMEMORY;
 
 use crate::platform;
 
@@ -18,7 +19,10 @@ pub fn forbid_while_small() -> io::Result<()> {
         return Ok(());
     }
     let watch = || {
-        while platform::resident_memory().bytes < LARGE_BYTES {
+        // A node with a small `maxmemory` is so large only for a moment, and its margin has no room for them.
+        while platform::resident_memory().bytes < LARGE_BYTES
+            || (1..2 * LARGE_BYTES).contains(&(MAXMEMORY.get() as u64))
+        {
             threads::sleep(Duration::from_secs(1));
         }
         if let Err(error) = platform::allow_huge_pages(true) {

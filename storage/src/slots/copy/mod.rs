@@ -54,8 +54,6 @@ use large_value::ValueLocation;
 
 /// No copy is ended to save less memory than this.
 const NOTABLE_BYTES: usize = if cfg!(test) { 100 << 10 } else { 8 << 20 };
-/// All copies together may keep this much more than `maxmemory`.
-const SPARE_BYTES: usize = 4 * NOTABLE_BYTES;
 
 /// Receives the copied data of a slot: as [`large_value::Emit`], with the database as first argument.
 pub(crate) type EmitOfSlot<'e> = &'e mut dyn FnMut(DatabaseId, &[u8], Option<u64>, &[u8], bool);
@@ -184,7 +182,7 @@ impl SlotCopies {
     fn limit_kept(&mut self, all_kept_bytes: usize, maxmemory: usize) {
         let is_too_much = |running: &&Running| {
             running.copy.kept_bytes() >= NOTABLE_BYTES
-                && all_kept_bytes > maxmemory.max(running.keys_bytes) + SPARE_BYTES
+                && all_kept_bytes > maxmemory.max(running.keys_bytes) + NOTABLE_BYTES
         };
         if maxmemory > 0
             && let Some(running) = self.running.iter().rfind(is_too_much)
