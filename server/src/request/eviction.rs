@@ -1,6 +1,7 @@
 //! Evicts keys when the data exceed `maxmemory`, as `maxmemory-policy` says, choosing each from a few samples
 //! as Redis does. An eviction is logged like any deletion, so that replicas and restarts see the same.
-//! No key is evicted, and no write refused, while expired keys or fields take memory.
+//! No key is evicted, and no write refused, while expired keys or fields take memory. But eviction does not
+//! wait for those in the slots of a long script, because that would stop all writes for minutes.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -77,12 +78,14 @@ pub(super) fn delete_expired(node: &Node, config: &Config, new_bytes: usize, scr
     }
     let (events, bytes_before) = (Recorder::new(config), slots.memory_bytes());
     let (mut batches, mut room) = (0, Room::Full);
+    let evicts = config.maxmemory_policy != MaxmemoryPolicy::Noeviction;
     'slots: for id in slots.due_slots(now_ms) {
         let mut batch = Batch::More;
         while batch == Batch::More {
             batch = expired::delete_batch(node, id, scratch, events.as_ref());
             batches += usize::from(matches!(batch, Batch::More | Batch::Last));
-            if batch == Batch::Busy || batches >= EXPIRED_BATCHES.end {
+            let waits = batch == Batch::Busy && !(evicts && node.scripts.has_long_running());
+            if waits || batches >= EXPIRED_BATCHES.end {
                 room = Room::Later;
             }
             // Without a script, each busy slot has cost a wait.
@@ -94,9 +97,8 @@ pub(super) fn delete_expired(node: &Node, config: &Config, new_bytes: usize, scr
             }
         }
     }
-    let has_paid = batches >= EXPIRED_BATCHES.end
-        && config.maxmemory_policy != MaxmemoryPolicy::Noeviction
-        && slots.memory_bytes() + (new_bytes as u64) < bytes_before;
+    let has_paid =
+        batches >= EXPIRED_BATCHES.end && evicts && slots.memory_bytes() + (new_bytes as u64) < bytes_before;
     if has_paid || !node.is_over_memory(config) { Room::Enough } else { room }
 }
 

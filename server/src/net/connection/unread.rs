@@ -1,9 +1,6 @@
 //! Input that a connection has read and not yet run. Between turns that is the beginning of a request, and
 //! nearly always nothing.
 
-/// When a buffer of this length has grown, free memory is returned to the system at once.
-const PURGED_BYTES_MIN: usize = 32 << 20;
-
 /// The input buffer. Consumed bytes stay at the front until it is worthwhile to move the rest.
 #[derive(Default)]
 pub struct Unread {
@@ -37,10 +34,6 @@ impl Unread {
     pub fn with_room(&mut self, bytes: usize) -> &mut Vec<u8> {
         if self.bytes.capacity() - self.bytes.len() < bytes {
             self.bytes.reserve(bytes);
-            // The smaller buffers before this one would stay resident, and are as large together.
-            if self.bytes.len() >= PURGED_BYTES_MIN {
-                holdfast_storage::platform::heap::purge();
-            }
         }
         &mut self.bytes
     }
