@@ -90,6 +90,9 @@ pub struct Channel {
     pub is_probed: Cell<bool>,
     /// The client's last input was SCRIPT KILL or FUNCTION KILL, and the master has not answered it.
     pub asks_to_kill: Cell<Option<KillTarget>>,
+    /// Input was forwarded since the master's last reply. More input may then be a part of a value, or follow
+    /// an AUTH or a MULTI that the master has not read.
+    pub awaits_reply: Cell<bool>,
     number: u64,
     outbox: Rc<Outbox>,
     state: RefCell<State>,
@@ -186,6 +189,7 @@ impl Channel {
             may_read_ahead: Cell::new(false),
             is_probed: Cell::new(false),
             asks_to_kill: Cell::new(None),
+            awaits_reply: Cell::new(false),
             number,
             outbox,
             state: RefCell::new(state),
@@ -219,6 +223,7 @@ impl Channel {
     pub fn on_data(&self, bytes: &[u8], frame: &Bytes) -> bool {
         let mut state = self.state.borrow_mut();
         self.asks_to_kill.set(None);
+        self.awaits_reply.set(false);
         state.received.push(bytes, frame);
         state.wake();
         state.last.is_none() && state.received.len() + state.taken <= WINDOW_BYTES

@@ -237,6 +237,7 @@ impl Requests<'_> {
             if !self.unsent.is_empty() {
                 let sent = channel.try_write(&self.unsent).unwrap_or(0);
                 self.unsent = self.unsent.slice(sent..);
+                channel.awaits_reply.set(true);
                 continue;
             }
             let mut shared = self.worker.input.borrow_mut();
@@ -244,7 +245,8 @@ impl Requests<'_> {
             let mut limited = (&mut *shared).limit(room);
             let read = std::task::ready!(pin!(self.input.read_buf(&mut limited)).poll(context));
             if !shared.is_empty() {
-                channel.asks_to_kill.set(KillTarget::of_input(&shared));
+                let is_next = !channel.awaits_reply.replace(true);
+                channel.asks_to_kill.set(KillTarget::of_input(&shared).filter(|_| is_next));
                 // Before the request, so that its pop can settle them.
                 for ticket in Deliveries::take_confirmed(client) {
                     channel.send_value(Kind::Fate, &(Fate::Received, ticket));
