@@ -131,6 +131,8 @@ impl LockedSlots<'_> {
             _ => None,
         };
         let progress = progress.and_then(<[u8]>::split_first_chunk);
+        // The name and the progress take memory, too.
+        let lacks_room = key.len() as u64 >= room && !self.keyspace(key).contains(key, 0);
         match (piece, progress.map(|(next, tail)| (u64::from_le_bytes(*next), tail))) {
             (Piece::Drop, progress) => {
                 if progress.is_some() {
@@ -139,6 +141,9 @@ impl LockedSlots<'_> {
                 return Ok(());
             }
             (_, Some((next, _))) if number < next => return Ok(()),
+            (Piece::Begin | Piece::Text(..) | Piece::Part(_), _) if lacks_room => {
+                return Err(PieceFault::NoRoom);
+            }
             (Piece::Begin, None) if number == 0 => self.drop_transfer(transfer),
             (_, Some((next, _))) if number > next => return Err(PieceFault::Stale),
             (Piece::Begin, _) | (_, None) => return Err(PieceFault::Stale),
@@ -148,6 +153,12 @@ impl LockedSlots<'_> {
             }
             (Piece::Part(front), _) if front.len() > PIECE_BYTES => return Err(PieceFault::Invalid),
             (Piece::Part(front), _) if front.len() as u64 > room => return Err(PieceFault::NoRoom),
+            // A tail is for one long item. Many short ones would take several times their bytes.
+            (Piece::Part(front), Some((_, [_, ..])))
+                if value_format::item_count(front).is_none_or(|count| count > PIECE_BYTES as u64 / 4) =>
+            {
+                return Err(PieceFault::Invalid);
+            }
             (Piece::Part(front), Some((_, tail))) => {
                 let part = [front, tail].concat();
                 if self.admits(part.len()) {
@@ -276,6 +287,17 @@ mod tests {
 
     fn seen(store: &Store) -> Option<(u64, Option<u64>)> {
         locked(store, 1, |data| Some((digest::of_value(data.peek(b"k")?), data.expiry_ms(b"k"))))
+    }
+
+    #[test]
+    fn without_room_no_transfer_begins_and_no_name_is_stored() {
+        let temp = tempfile::tempdir().unwrap();
+        let store = open(temp.path());
+        for (number, piece) in [(0, Piece::Begin), (1, Piece::Text(0, b""))] {
+            let taken = locked(&store, 1, |data| data.take_piece(TRANSFER, number, piece, 0));
+            assert_eq!(taken, Err(PieceFault::NoRoom));
+            take(&store, number, piece).unwrap();
+        }
     }
 
     #[test]

@@ -233,7 +233,7 @@ impl Stream {
         }
         self.entries.add(id, pairs);
         self.counters.last_id = id;
-        self.counters.added += 1;
+        self.counters.added = self.counters.added.saturating_add(1);
         true
     }
 

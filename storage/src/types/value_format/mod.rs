@@ -325,6 +325,11 @@ pub fn append_part(value: Value, part: &[u8]) -> Result<Value, ValueFault> {
     read_items(Begun { kind, value, left }, Reader { bytes: &part[reader.at..], at: 0 })
 }
 
+/// The number of items that the first bytes of a collection announce.
+pub(crate) fn item_count(bytes: &[u8]) -> Option<u64> {
+    Reader { bytes, at: HEADER_SIZE }.array().map(u64::from_le_bytes)
+}
+
 /// Whether these bytes are a sorted set in which a score is -0.
 pub(crate) fn has_negative_zero(bytes: &[u8]) -> bool {
     let mut reader = Reader { bytes, at: HEADER_SIZE + COUNT_SIZE };
