@@ -297,6 +297,11 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             self.running.begin_to_write();
         }
         self.limit.check(self.node, self.data, spec, self.config)?;
+        // Lua has a string only once, however often it is among the arguments.
+        if spec.has(Flag::DenyOom) && self.config.maxmemory > 0 && !self.data.has_memory_for(call.bytes()) {
+            let text = "OOM the arguments of a script's command do not fit into memory";
+            return Err(CommandError::OwnLimit(text.into()));
+        }
         self.hold_slots(&call)?;
         self.earned.before(&call, self.data, self.running);
         self.output.clear();
