@@ -330,8 +330,14 @@ impl ShardReader {
     /// Prints the records of one command. Its lines are not mixed with those of another shard.
     fn print_group(&mut self, shard: ShardId, since_ms: u64, out: &mut dyn Write) -> Result<()> {
         let (Some(records), Some(position)) = (&mut self.records, &mut self.position) else { return Ok(()) };
-        let mut held = None;
-        while let Some(record) = records.take()? {
+        let (mut held, mut read) = (None, self.read);
+        let is_whole = loop {
+            let record = match records.take() {
+                Ok(Some(record)) => record,
+                Ok(None) | Err(ArchiveError::Damaged { .. }) => break false,
+                Err(error) => return Err(error.into()),
+            };
+            read = Some(record.end());
             let (header, changes) = (record.header, self.changes.read(&record)?);
             let is_wanted = record.lsn.0 >= position.1
                 && header.wall_clock_ms >= since_ms
@@ -350,15 +356,19 @@ impl ShardReader {
                 held.replace(line).iter().try_for_each(|line| writeln!(out, "{line}"))?;
             }
             if header.flags & MORE_FOLLOWS == 0 {
-                self.read = Some(record.end());
                 if record.end().0 > position.1 {
                     *position = (position.0, record.end().0, header.epoch.0);
                 }
-                break;
+                break true;
             }
+        };
+        self.read = read;
+        if !is_whole {
+            // An object of a long group is missing or damaged. `head` meets it next, and reports the gap.
+            self.records = None;
         }
         if let Some(mut last) = held {
-            last["more_follows"] = false.into();
+            last["more_follows"] = (!is_whole).into();
             writeln!(out, "{last}")?;
         }
         Ok(())
