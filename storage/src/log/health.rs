@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use holdfast_ids::Cause;
 
 use super::error::{AppendError, LogHealth};
+use super::long_group::SpaceClaim;
 use super::reserve::{LentReserve, is_full};
 use super::state::Log;
 use crate::platform::files;
@@ -114,6 +115,13 @@ impl Log {
             let waiting = self.end().lsn.0.saturating_sub(self.positions().written_lsn().0);
             files::free_bytes(&self.directory).map_or(true, |free_bytes| free_bytes >= waiting + bytes)
         }
+    }
+
+    /// As [`Self::has_space_for`], but no other command gets the same space while the result lives.
+    pub(crate) fn claim_space(&self, bytes: u64) -> Option<SpaceClaim> {
+        let of_others = self.claimed_bytes.fetch_add(bytes, Ordering::AcqRel);
+        let claim = SpaceClaim { all: self.claimed_bytes.clone(), bytes };
+        (bytes <= self.reserve.bytes() / 2 || self.has_space_for(of_others + bytes)).then_some(claim)
     }
 
     /// Treats the disk as full until it has this many free bytes, because a checkpoint needs that space to

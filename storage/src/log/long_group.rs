@@ -3,6 +3,7 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use holdfast_ids::Lsn;
@@ -72,6 +73,19 @@ impl SpillFile {
     }
 }
 
+/// Disk space that a running command counts on, until this is dropped.
+pub(crate) struct SpaceClaim {
+    /// The sum of all claims.
+    pub(super) all: Arc<AtomicU64>,
+    pub(super) bytes: u64,
+}
+
+impl Drop for SpaceClaim {
+    fn drop(&mut self) {
+        self.all.fetch_sub(self.bytes, Ordering::AcqRel);
+    }
+}
+
 /// The records of one group.
 #[derive(Default)]
 pub(crate) struct LongGroup {
@@ -130,6 +144,17 @@ mod tests {
 
     use super::*;
     use crate::log::format::{RecordKind, decode_record};
+
+    #[test]
+    fn two_commands_cannot_count_on_the_same_free_space() {
+        let temp = tempfile::tempdir().unwrap();
+        let (log, ..) = crate::log::tests::open(temp.path()).unwrap();
+        let most = files::free_bytes(temp.path()).unwrap() / 10 * 7;
+        let first = log.claim_space(most).unwrap();
+        assert!(log.claim_space(most).is_none());
+        drop(first);
+        assert!(log.claim_space(most).is_some());
+    }
 
     #[test]
     fn a_spilled_record_leaves_no_file_and_is_refused_if_the_disk_has_changed_it() {

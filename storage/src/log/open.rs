@@ -198,6 +198,7 @@ impl Log {
             token_base: Mutex::default(),
             health: AtomicU8::new(GOOD),
             wanted_free_bytes: AtomicU64::new(0),
+            claimed_bytes: Arc::default(),
             failure: Mutex::default(),
             is_closed: AtomicBool::new(false),
             writing: OperationTimer::default(),

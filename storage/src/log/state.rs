@@ -90,6 +90,8 @@ pub struct Log {
     pub(super) health: AtomicU8,
     /// See [`Log::refuse_until_free`].
     pub(super) wanted_free_bytes: AtomicU64,
+    /// See [`Log::claim_space`].
+    pub(super) claimed_bytes: Arc<AtomicU64>,
     pub(super) failure: Mutex<String>,
     /// The node is stopping: the log writes nothing more.
     pub(super) is_closed: AtomicBool,

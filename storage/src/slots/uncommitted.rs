@@ -6,7 +6,7 @@ use holdfast_ids::{DatabaseId, SlotId};
 
 use super::slot::Slot;
 use super::writers::WriterNumber;
-use crate::log::long_group::SpillFile;
+use crate::log::long_group::{SpaceClaim, SpillFile};
 use crate::platform::locks::{MappedMutexGuard, Mutex, MutexGuard};
 
 /// Records up to this many bytes are accepted without a look at the disk: the log has a reserve for them.
@@ -32,6 +32,8 @@ pub(super) struct Uncommitted {
     pub(super) spilled: Option<Box<(SpillFile, usize)>>,
     /// Bytes of records for which there is space.
     pub(super) room_bytes: usize,
+    /// Keeps other commands from counting on that space.
+    pub(super) claim: Option<SpaceClaim>,
     /// By how many bytes the data have grown, as of the last `LockedSlots::count_memory`.
     pub(super) grown_bytes: i64,
     /// The writer of the changes.
@@ -66,6 +68,7 @@ impl Default for Uncommitted {
             record_bytes: 0,
             spilled: None,
             room_bytes: UNCHECKED_BYTES,
+            claim: None,
             grown_bytes: 0,
             writer: WriterNumber::default(),
             added_keys: Mutex::default(),

@@ -521,7 +521,7 @@ impl Drop for LockedSlots<'_> {
         // Blocked clients that the command did not serve stay blocked. Their keys' next change is reported
         // again.
         while self.take_changed_key().is_some() {}
-        if self.has_changes {
+        if self.has_changes || self.scratch.uncommitted.claim.is_some() {
             self.scratch.records.iter_mut().for_each(SlotRecords::clear);
             self.scratch.uncommitted = Uncommitted::default();
         }

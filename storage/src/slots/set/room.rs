@@ -30,14 +30,16 @@ impl LockedSlots<'_> {
         let spilled = self.scratch.uncommitted.spilled.as_ref().map_or(0, |spilled| spilled.0.len());
         let to_spill =
             |all: usize| if all > self.log.group_size() { (all as u64).saturating_sub(spilled) } else { 0 };
+        self.scratch.uncommitted.claim = None;
         let found = [wanted + STEP_BYTES, wanted]
             .into_iter()
-            .find(|&all| self.log.has_space_for(all as u64 + to_spill(all)));
-        match found {
-            Some(bytes) => self.scratch.uncommitted.room_bytes = bytes,
-            None => self.refused = Some(Refusal::NoSpace),
-        }
-        found.is_some()
+            .find_map(|all| Some((all, self.log.claim_space(all as u64 + to_spill(all))?)));
+        let Some((bytes, claim)) = found else {
+            self.refused = Some(Refusal::NoSpace);
+            return false;
+        };
+        (self.scratch.uncommitted.room_bytes, self.scratch.uncommitted.claim) = (bytes, Some(claim));
+        true
     }
 
     /// Applies several mutations of one command, or none of them if the log's disk has no space for all.
