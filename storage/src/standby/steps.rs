@@ -43,6 +43,9 @@ pub enum StepError {
     /// They would take the node above its memory margin.
     #[error("OOM The standby's keys do not fit into its maxmemory: raise it")]
     Memory,
+    /// The log's disk cannot take what is staged.
+    #[error("the log's disk has no space for the staged changes")]
+    Space,
 }
 
 /// A shard's notes, except for those of single slots.
@@ -327,11 +330,17 @@ fn unstage(
     comparisons: &mut Option<&mut Comparisons>,
 ) -> Result<(), StepError> {
     let mut steps = Vec::new();
-    let count = if let Some(ValueRef::List(pieces)) = data.notes(SlotId::default()).peek(key, 0) {
-        pieces.len()
-    } else {
-        0
-    };
+    let (mut count, mut bytes) = (0, 0);
+    if let Some(ValueRef::List(pieces)) = data.notes(SlotId::default()).peek(key, 0) {
+        count = pieces.len();
+        // A piece begins with its uncompressed length.
+        for length in pieces.iter().filter_map(|piece| piece.first_chunk::<4>().copied()) {
+            bytes += u32::from_le_bytes(length) as usize;
+        }
+    }
+    if !data.has_room_to_go_on(bytes) {
+        return Err(StepError::Space);
+    }
     for _ in 0..count {
         let Some(ValueRef::List(pieces)) = data.notes(SlotId::default()).peek(key, 0) else {
             return Err(UnknownFormat.into());

@@ -7,7 +7,7 @@ use holdfast_commands::locks;
 use holdfast_ids::SlotId;
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_protocol::resp::ReplyWriter;
-use holdfast_storage::log::ReplyPoint;
+use holdfast_storage::log::{LogHealth, ReplyPoint};
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::standby::format::{Needs, Opened, Phase, Role, SlotList, Standing, State, Step};
 use holdfast_storage::standby::source::position_at;
@@ -231,6 +231,7 @@ pub fn apply(
     let (slots, limit) = (steps::slots_of(batch).map_err(failed)?, node.config.snapshot().maxmemory);
     check_space(node, batch.len())?;
     let refused = |error: StepError| match error {
+        StepError::Space => CommandError::misconf(&LogHealth::NoSpace),
         StepError::Memory => text(error.to_string()),
         StepError::Format(_) | StepError::Record(_) => text(format!("DIFFERS {error}")),
     };

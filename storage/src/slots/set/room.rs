@@ -42,6 +42,14 @@ impl LockedSlots<'_> {
         true
     }
 
+    /// As [`Self::has_room_for`], also after the first change. The caller rolls back if there is none.
+    pub(crate) fn has_room_to_go_on(&mut self, bytes: usize) -> bool {
+        let before = (std::mem::replace(&mut self.may_refuse, true), self.refused);
+        let has_room = self.has_room_for(bytes);
+        (self.may_refuse, self.refused) = before;
+        has_room
+    }
+
     /// Applies several mutations of one command, or none of them if the log's disk has no space for all.
     pub fn mutate_all(&mut self, mutations: &[Mutation<'_>]) {
         if self.has_room_for(mutations.iter().map(Mutation::bytes_max).sum()) {
