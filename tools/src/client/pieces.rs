@@ -21,14 +21,14 @@ pub(crate) fn large_value(payload: &[u8], limits: Limits) -> Option<Value> {
     /// Redis's compression shrinks a value by less than this factor.
     const SHRINKS_MAX: usize = 100;
     let value = (payload.len() > limits.batch / SHRINKS_MAX).then(|| rdb::read_trusted(payload).ok())??;
-    is_large(value.as_ref(), payload, limits).then_some(value)
+    is_large(value.as_ref(), payload.len(), limits).then_some(value)
 }
 
-/// Whether a value with this payload should go in pieces.
-pub(crate) fn is_large(value: ValueRef<'_>, payload: &[u8], limits: Limits) -> bool {
+/// Whether a value with a payload of this length should go in pieces.
+pub(crate) fn is_large(value: ValueRef<'_>, payload_bytes: usize, limits: Limits) -> bool {
     // A longer RESTORE is logged in parts, which a later undo would take for a client's write.
     let whole_bytes_max = limits.batch.min(LogConfig::default().record_size / 2);
-    payload.len() > limits.batch || value_format::encoded_len(value) >= whole_bytes_max as u64
+    payload_bytes > limits.batch || value_format::encoded_len(value) >= whole_bytes_max as u64
 }
 
 /// Makes the requests for one value.

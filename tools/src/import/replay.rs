@@ -171,7 +171,7 @@ impl Replay {
         self.batches.database = *database;
         let (master, at_ms) = (self.master_of(name)?, expires_at_ms.map(|at_ms| at_ms.to_string()));
         match (value.as_ref(), &at_ms) {
-            (value, _) if is_large(value, payload, self.batches.target.limits) => {
+            (value, _) if is_large(value, payload.len(), self.batches.target.limits) => {
                 let transfer = self.batches.send_pieces(master, name, value)?;
                 self.batches.add_end(master, transfer, expires_at_ms.unwrap_or(0));
             }

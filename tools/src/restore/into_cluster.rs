@@ -231,7 +231,7 @@ impl Sender<'_> {
         };
         let (expiry_ms, replaces) = (key.expiry_ms.unwrap_or(0), self.terms.replaces && !key.is_partial);
         let entry = Entry { name, payload: Vec::new(), expiry_ms, is_written_since, replaces };
-        if payload.length > self.target.limits.batch {
+        if pieces::is_large(key.value, payload.length, self.target.limits) {
             return self.send_in_pieces(database, &entry, key.value);
         }
         let (entries, bytes) = self.batches.entry(database).or_default();
