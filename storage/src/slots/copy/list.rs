@@ -53,7 +53,12 @@ impl ListWalk {
         let (elements, is_at_ends) = match mutation {
             Mutation::ListPop { count, .. } => (*count as usize, true),
             Mutation::ListTrim { length, .. } => (list.len().saturating_sub(*length as usize), true),
-            Mutation::ListSet { .. } | Mutation::ListInsert { .. } => (NODE_LEN_MAX, false),
+            Mutation::ListSet { index, .. } | Mutation::ListInsert { index, .. } => {
+                return self.save_node(list, *index);
+            }
+            Mutation::ListRemove { indexes, .. } if indexes.len() == 1 => {
+                return self.save_node(list, indexes[0]);
+            }
             Mutation::ListRemove { indexes, .. } => (indexes.len() * NODE_LEN_MAX, false),
             Mutation::ListRemoveEqual { .. } => (list.len(), false),
             // These mutations change only a node at an end.
@@ -65,6 +70,12 @@ impl ListWalk {
         // Each element may have a node of its own.
         self.share(list, if is_at_ends { elements } else { usize::MAX });
         self.changed_bytes += elements.min(list.len()) * list.memory_bytes().div_ceil(list.len().max(1));
+    }
+
+    /// The node with this element is about to change. It counts once, however often that happens.
+    fn save_node(&mut self, list: &List, index: u64) {
+        self.share(list, usize::MAX);
+        self.changed_bytes += list.shared_bytes_at(index as usize);
     }
 
     pub(super) fn kept_bytes(&self) -> usize {
@@ -90,6 +101,21 @@ mod tests {
         }
         let kept = walk.head.iter().chain(walk.tail.iter().rev()).flat_map(SharedNode::elements);
         assert!(kept.map(|element| element[0]).eq((0..200).rev()));
+    }
+
+    #[test]
+    fn a_node_that_changes_often_counts_once() {
+        let mut list = List::default();
+        (0..200).for_each(|number| list.push(ListEnd::Left, &[number; 3000]));
+        let mut walk = ListWalk::of(&list);
+        for _ in 0..100 {
+            walk.save_before(
+                &list,
+                &Mutation::ListSet { key: b"k"[..].into(), index: 7, value: b"x"[..].into() },
+            );
+            list.set(7, b"x");
+        }
+        assert!((3000..6000).contains(&walk.kept_bytes()));
     }
 
     #[test]

@@ -227,6 +227,18 @@ impl List {
         })
     }
 
+    /// Memory of the node that has the element at `index`, bytes; 0 unless the node is shared.
+    pub(crate) fn shared_bytes_at(&self, index: usize) -> usize {
+        match self.0.view() {
+            Kind::Large(large) if index < self.len() => {
+                let nodes = large.header();
+                let packed = &nodes.nodes[nodes.locate(index).0].packed;
+                if Arc::strong_count(packed) > 1 { packed.memory_bytes() } else { 0 }
+            }
+            Kind::Small(_) | Kind::Large(_) => 0,
+        }
+    }
+
     /// The nodes of the list; a small list becomes a large one first.
     fn make_large(&mut self) -> &mut Nodes {
         if let Kind::Small(packed) = self.0.view_mut() {
