@@ -221,6 +221,15 @@ mod tests {
     }
 
     #[test]
+    fn a_limit_selects_from_all_elements_of_a_long_list() {
+        let mut tester = filled();
+        assert_eq!(tester.run("SORT l ALPHA LIMIT 5 10"), tester.run("ZRANGE z 5 14"));
+        tester.run("LMOVE l l LEFT RIGHT");
+        tester.run("LMOVE l l LEFT RIGHT");
+        assert_eq!(tester.run("SORT l ALPHA LIMIT 0 3"), tester.run("ZRANGE z 0 2"));
+    }
+
+    #[test]
     fn a_removal_is_logged_as_its_range() {
         let mut tester = filled();
         (1..=500).for_each(|number| drop(tester.run(&format!("XADD x {number} f v"))));

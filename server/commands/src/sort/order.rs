@@ -51,18 +51,26 @@ fn by_weight<'d, W>(
     weight: impl Fn(usize, &'d [u8]) -> CommandResult<W>,
     compare: impl Fn(&(W, &[u8]), &(W, &[u8])) -> Ordering,
 ) -> CommandResult<Gathered> {
-    let table_bytes = length * size_of::<(W, &[u8])>();
+    // Only the elements before the end of LIMIT are needed.
+    let range = query.range(length);
+    let most = (2 * range.end).max(4096).min(length);
+    let table_bytes = most * size_of::<(W, &[u8])>();
     check_memory(data, table_bytes)?;
-    let mut weighed = Vec::with_capacity(length);
+    let in_order = |one: &(W, &'d [u8]), other: &(W, &'d [u8])| {
+        let order = compare(one, other);
+        if query.descending { order.reverse() } else { order }
+    };
+    let mut weighed: Vec<(W, &'d [u8])> = Vec::with_capacity(most);
     for (index, element) in elements.enumerate() {
+        if weighed.len() == most {
+            weighed.select_nth_unstable_by(range.end, in_order);
+            weighed.truncate(range.end);
+        }
         weighed.push((weight(index, element)?, element));
     }
     // A stable sort would need more memory.
-    weighed.sort_unstable_by(|one, other| {
-        let order = compare(one, other);
-        if query.descending { order.reverse() } else { order }
-    });
-    let wanted = weighed[query.range(length)].iter().map(|(_, element)| *element);
+    weighed.sort_unstable_by(in_order);
+    let wanted = weighed[range].iter().map(|(_, element)| *element);
     check_memory(data, table_bytes + wanted.clone().map(<[u8]>::len).sum::<usize>())?;
     Gathered::of(data, Collection::List, wanted)
 }
