@@ -98,23 +98,32 @@ fn sets<'d>(data: &'d LockedSlots<'_>, keys: &[&[u8]]) -> CommandResult<Vec<Opti
 /// The combined set.
 fn combine(data: &LockedSlots<'_>, keys: &[&[u8]], operation: Operation) -> CommandResult<Gathered> {
     let sets = &sets(data, keys)?;
-    let shares = || Share::all(data, sets.iter().flatten().map(|set| set.len()).sum());
+    let shares = |in_table: &[&Set]| Share::all(data, in_table.iter().map(|set| set.len()).sum());
     match operation {
         Operation::Intersection => Gathered::of(data, Collection::Set, intersection(sets)),
         Operation::Union => {
-            let members = shares().flat_map(|share| {
+            // A set with more members than this is its own table.
+            const FEW: usize = 1024;
+            let mut others: Vec<&Set> = sets.iter().flatten().copied().collect();
+            let place =
+                (0..others.len()).filter(|&at| others[at].len() > FEW).max_by_key(|&at| others[at].len());
+            let largest = place.map(|at| others.remove(at));
+            let members = shares(&others).flat_map(|share| {
                 let mut seen = HashSet::new();
-                let all = sets.iter().flatten().flat_map(|set| set.iter());
-                all.filter(move |member| share.has(member) && seen.insert(member.clone()))
+                others.iter().flat_map(|set| set.iter()).filter(move |member| {
+                    share.has(member)
+                        && largest.is_none_or(|set| !set.contains(member))
+                        && seen.insert(member.clone())
+                })
             });
-            Gathered::of(data, Collection::Set, members)
+            Gathered::of(data, Collection::Set, largest.into_iter().flat_map(Set::iter).chain(members))
         }
         Operation::Difference => {
             let Some((Some(first), others)) = sets.split_first() else {
                 return Ok(Gathered::new(Collection::Set));
             };
             let others: Vec<&Set> = others.iter().flatten().copied().collect();
-            let members = shares().flat_map(|share| {
+            let members = shares(&others).flat_map(|share| {
                 let removed = in_others(first, &others, share);
                 first.iter().filter(move |member| share.has(member) && !removed.contains(member))
             });
