@@ -2,7 +2,7 @@
 
 use super::kept::Kept;
 use super::large_value::{Emit, LargeValueCopy};
-use super::members::scan_count;
+use super::members::{end_of_scan, scan_count};
 use crate::keyspace::Keyspace;
 use crate::types::deferred_free::free_later;
 use crate::types::entry::Entry;
@@ -17,7 +17,7 @@ pub(super) const LARGE_BYTES: usize = 64 << 10;
 pub(super) struct KeysCopy {
     /// Keys before this scan position have been copied; `None` when all have.
     next: Option<u64>,
-    /// Small keys as they were before a mutation changed them. The scan skips them. They have the same form
+    /// Small keys as they were before a mutation changed them, until the scan reaches them. They have the same form
     /// as in the keyspace, so each takes as much memory as its deletion frees.
     saved: Table<Entry>,
     /// Other keys that the scan must skip, because they are new or were copied out of turn.
@@ -47,7 +47,6 @@ impl KeysCopy {
             value_format::encode(entry.value(), &mut value);
             emit(entry.key(), entry.expires_at_ms(), &value, false);
         };
-        self.emit_saved(keys, budget, &mut emit_small);
         if let Some(mut large) = self.large.pop() {
             self.values_bytes -= large.kept_bytes();
             let is_through = large.step(keys, budget);
@@ -59,36 +58,35 @@ impl KeysCopy {
                 self.push_large(large);
             }
         } else if let Some(next) = self.next {
-            let after =
-                keys.scan_entries(next, scan_count(budget, keys.memory_bytes(), keys.len()), |entry| {
-                    match entry.memory_bytes() {
-                        _ if self.is_skipped(entry.key()) => {}
-                        ..=LARGE_BYTES => emit_small(entry),
-                        _ => self.push_large(LargeValueCopy::of(entry)),
-                    }
-                });
-            self.next = (after != 0).then_some(after);
+            self.scan(keys, next, budget, &mut emit_small);
         }
         self.count_kept();
         self.next.is_none() && self.large.is_empty() && self.saved.is_empty()
     }
 
-    fn emit_saved(&mut self, keys: &Keyspace, budget: usize, emit: &mut impl FnMut(&Entry)) {
-        let (mut names, mut bytes) = (Vec::new(), 0);
-        self.saved.scan(&KeyInElement, 0, scan_count(budget, 0, 0), |entry| {
-            if bytes < budget {
-                bytes += entry.memory_bytes();
-                names.push(entry.key().to_vec());
-                emit(entry);
-            }
-        });
-        self.values_bytes -= bytes;
-        for key in names {
-            self.saved.remove(&KeyInElement, hash_of(&key), |entry| entry.key() == key);
-            if self.is_ahead(&key) && keys.entry_and_size(&key).is_some() {
-                self.to_skip.add(&key);
+    /// Scans the keyspace and the saved keys side by side. A saved key that was copied out of turn would need
+    /// further memory in `to_skip`.
+    fn scan(&mut self, keys: &Keyspace, from: u64, budget: usize, emit: &mut impl FnMut(&Entry)) {
+        let (mut names, count) = (Vec::new(), scan_count(budget, self.values_bytes, self.saved.len()));
+        let end = end_of_scan(
+            self.saved.scan(&KeyInElement, from, count, |entry| names.push(entry.key().to_vec())),
+        );
+        let after =
+            keys.scan_entries(from, scan_count(budget, keys.memory_bytes(), keys.len()), |entry| match entry
+                .memory_bytes()
+            {
+                _ if scan_position_of_key(entry.key()) >= end || self.is_skipped(entry.key()) => {}
+                ..=LARGE_BYTES => emit(entry),
+                _ => self.push_large(LargeValueCopy::of(entry)),
+            });
+        let end = end.min(end_of_scan(after));
+        for key in names.into_iter().filter(|key| scan_position_of_key(key) < end) {
+            if let Some(old) = self.saved.remove(&KeyInElement, hash_of(&key), |entry| entry.key() == key) {
+                self.values_bytes -= old.memory_bytes();
+                emit(&old);
             }
         }
+        self.next = (end != u64::MAX).then_some(end);
     }
 
     fn push_large(&mut self, large: LargeValueCopy) {

@@ -18,6 +18,11 @@ pub(super) fn scan_count(budget: usize, bytes: usize, length: usize) -> usize {
     (budget / (bytes / length.max(1)).max(1)).clamp(1, 256)
 }
 
+/// The position before which a scan that has returned `cursor` has shown everything.
+pub(super) fn end_of_scan(cursor: u64) -> u64 {
+    if cursor == 0 { u64::MAX } else { cursor }
+}
+
 /// Old members that are not copied yet.
 pub(super) enum Saved {
     Hash(Hash),
@@ -39,7 +44,7 @@ pub(super) struct MembersWalk {
     cursor: Cursor,
     /// Number of members that are not copied yet. Without it, the walk could chase new members for ever.
     left: usize,
-    /// The walk goes on only when this is empty.
+    /// Except in a hash, the walk goes on only when this is empty.
     saved: Saved,
     /// Members of the collection that are new, or were copied out of turn.
     to_skip: Set,
@@ -154,6 +159,11 @@ impl MembersWalk {
     }
 
     pub(super) fn step(&mut self, value: Option<ValueRef<'_>>, budget: usize, part: &mut PartWriter) -> bool {
+        if let Some(ValueRef::Hash(hash)) = value
+            && let Some(is_done) = self.scan_with_saved(hash, budget, part)
+        {
+            return is_done;
+        }
         let (mut in_saved, mut copied) = (Cursor::default(), Vec::new());
         in_saved.advance(self.saved.as_ref(), budget, part, &mut |member| {
             copied.push(member.to_vec());
@@ -176,6 +186,35 @@ impl MembersWalk {
             is_wanted
         });
         self.cursor.is_done || self.left == 0
+    }
+
+    /// A step through a hash and its saved fields side by side; `None` when none is saved. A field that was
+    /// copied out of turn would need further memory in `to_skip`.
+    fn scan_with_saved(&mut self, hash: &Hash, budget: usize, part: &mut PartWriter) -> Option<bool> {
+        let Self { cursor, left, saved: Saved::Hash(saved), to_skip } = self else { return None };
+        if saved.is_empty() {
+            return None;
+        }
+        let count = |hash: &Hash| scan_count(budget, hash.memory_bytes(), hash.len());
+        let (from, mut names) = (cursor.position, Vec::new());
+        let end = end_of_scan(saved.scan(from, count(&*saved), |field, _| names.push(field.to_vec())));
+        let after = hash.scan(from, count(hash), |field, value| {
+            if (from..end).contains(&scan_position_of_key(field))
+                && !to_skip.contains(field)
+                && !saved.contains(field)
+            {
+                part.field(hash, field, value);
+                *left -= 1;
+            }
+        });
+        let end = end.min(end_of_scan(after));
+        for field in names.into_iter().filter(|field| scan_position_of_key(field) < end) {
+            part.field(saved, &field, saved.get(&field).expect("the scan has shown it"));
+            saved.remove(&field);
+            *left -= 1;
+        }
+        cursor.position = end;
+        Some(end == u64::MAX || *left == 0)
     }
 
     pub(super) fn save_before(&mut self, value: ValueRef<'_>, mutation: &Mutation<'_>) {
