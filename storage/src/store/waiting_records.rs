@@ -116,7 +116,8 @@ impl WaitingRecords {
     pub(super) fn push(&mut self, at: Lsn, records: Unapplied, now_ms: u64) {
         let length = match &records {
             Unapplied::InMemory(bytes, _) => bytes.len(),
-            Unapplied::Long(group) => group.len() as usize,
+            // It is on the disk, so only the number of such groups needs a bound.
+            Unapplied::Long(group) => (group.len() as usize).min(BYTES_MAX / 4),
         };
         self.bytes += length;
         self.batches.push_back(Batch { at, records, length, queued_at_ms: now_ms });

@@ -257,3 +257,25 @@ fn the_feed_names_log_that_is_missing_or_damaged_and_goes_on() {
     assert_eq!(feed(), ["k0", "gap", "k2", "gap", "k4", "gap"]);
     assert_eq!(feed(), Vec::<String>::new());
 }
+
+#[test]
+fn large_values_come_back_each_time_and_the_feed_names_a_gap_inside_their_group() {
+    let storage = Storage::folder();
+    let (mut server, node) = storage.node("node", &["--archive", &storage.url()]);
+    let (mut client, fill) = (server.client(), "for i = 1, 12 do redis.call('set', i, ('x'):rep(15e5)) end");
+    client.call(&["EVAL", fill, "0"]);
+    client.run_all(&["CLIENT SETNAME purge", "DEL 1"]);
+    let undo = storage.remedy(&node, "deleted by purge");
+    for _ in 0..2 {
+        succeeded(&storage.line(&undo));
+        assert_eq!(client.say("STRLEN 1"), "1500000");
+        client.run_all(&["FLUSHALL"]);
+    }
+    assert!(server.terminate().success());
+    let is_open = |path: &PathBuf| path.to_string_lossy().ends_with("-open.lz4");
+    std::fs::write(files_in(storage.root.path()).into_iter().filter(is_open).max().unwrap(), "garbled")
+        .unwrap();
+    let lines = succeeded(&storage.line(&format!("feed --once --archive {}", storage.url())));
+    let before = lines.split_once("\"gap\"").expect("a gap").0;
+    assert!(before.contains("\"more_follows\":true") && !before.contains("\"more_follows\":false"));
+}

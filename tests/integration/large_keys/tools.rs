@@ -21,6 +21,12 @@ pub fn check_tools(bench: &mut Bench) {
         run(&format!("backup file://{folder}/backup --node {node}"));
         run(&format!("restore --archive file://{folder}/backup --replace --into {node}"));
     });
+    step(bench, "rollback", &|bench| {
+        let script =
+            "redis.pcall('RENAME', 'big', 'new') for i = 1, 1e9 do redis.call('SET', i, ('x'):rep(1e5)) end";
+        let reply = bench.client.call(&["EVAL", script, "0"]).flat();
+        bench.demand(reply.contains("rolled back"), reply);
+    });
     step(bench, "undo", &|bench| {
         bench.client.run_all(&["CLIENT SETNAME careless", "FLUSHALL"]);
         let diff = run(&format!("wal diff --limit 0 --node {node}"));

@@ -74,6 +74,21 @@ fn a_script_may_use_the_nodes_margin_of_memory_and_no_more() {
     {
         assert!(eval(&mut client, script).contains("not enough memory"), "{script}");
     }
+    let push = "local t, s = {}, ('x'):rep(1e6) for i = 1, 120 do t[i] = s end redis.call('rpush', 'list', unpack(t))";
+    assert!(eval(&mut client, push).contains("OOM"));
+}
+
+#[test]
+fn a_full_cache_takes_writes_while_a_long_script_holds_an_expired_key() {
+    let options =
+        ["--maxmemory", "6mb", "--maxmemory-policy", "allkeys-lru", "--enable-debug-command", "yes"];
+    let node = Node::temporary(SUITE.binary, &[&ONE_WORKER[..], &options].concat());
+    let mut runs = node.client();
+    runs.run_all(&["DEBUG SET-ACTIVE-EXPIRE 0", "SET {held}old 1 PX 1"]);
+    start(&node, &mut runs, &["EVAL_RO", "while true do end", "1", "held"], 100);
+    let mut other = node.client();
+    (0..10).for_each(|number| assert_eq!(other.say(&format!("SETRANGE {number} 999999 x")), "1000000"));
+    assert_eq!(other.say("SCRIPT KILL"), "OK");
 }
 
 #[test]
@@ -101,10 +116,15 @@ fn only_a_client_that_may_kill_a_script_does_so_while_its_worker_is_busy() {
 fn a_script_is_killed_through_a_replicas_service_port_and_does_not_hold_up_a_stop() {
     let mut set = ReplicaSet::formed(SUITE, "kill", &ONE_WORKER);
     let (mut runs, mut old) = (set.client(0), set.service_client(1));
+    let mut in_value = set.service_client(1);
+    add_jobs(&mut in_value, 1);
     add_jobs(&mut old, 30);
     start(&set.nodes[0], &mut runs, &["EVAL", ENDLESS, "0"], 600);
+    in_value.send_raw(b"*2\r\n$4\r\nECHO\r\n$11\r\n").expect("sent");
     // The clients of the busy worker are not idle.
     let mut direct = set.client(0);
+    direct.say("PING");
+    in_value.send_raw(b"script kill\r\n").expect("sent");
     direct.run_all(&["CONFIG SET timeout 1", "BLPOP nothing 1.5", "CONFIG SET timeout 0"]);
     wait_until("a new client is served", || {
         let mut new = set.service_client(1);
