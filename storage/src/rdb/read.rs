@@ -36,7 +36,9 @@ pub fn contents(kind: u8, reader: &mut Reader<'_>, is_valkeys: bool) -> Option<V
         STRING => Some(match reader.string()? {
             // An unpacked string is not copied, unless it is short enough to be a number.
             Cow::Owned(text) if text.len() > 20 => Value::Bytes(text),
-            text => reader.check_room(text.len()).map(|()| Value::string(&text))?,
+            text @ (Cow::Borrowed(_) | Cow::Owned(_)) => {
+                reader.check_room(text.len()).map(|()| Value::string(&text))?
+            }
         }),
         kind @ (LIST | LIST_ZIPLIST | LIST_ZIPLISTS | LIST_LISTPACKS) => {
             let list = list(kind, reader)?;

@@ -156,11 +156,8 @@ impl<'c, 's> Copier<'c, 's> {
                     continue;
                 }
             };
-            match payload {
-                Some(payload) => dumped.push(Dumped { name, payload, ttl_ms }),
-                // The key has expired, or was deleted, since SCAN named it.
-                None => {}
-            }
+            // The key has expired, or was deleted, since SCAN named it.
+            dumped.extend(payload.map(|payload| Dumped { name, payload, ttl_ms }));
         }
         let mut large = Vec::new();
         dumped.retain_mut(|one| {

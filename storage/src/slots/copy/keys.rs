@@ -17,8 +17,8 @@ pub(super) const LARGE_BYTES: usize = 64 << 10;
 pub(super) struct KeysCopy {
     /// Keys before this scan position have been copied; `None` when all have.
     next: Option<u64>,
-    /// Small keys as they were before a mutation changed them, until the scan reaches them. They have the same form
-    /// as in the keyspace, so each takes as much memory as its deletion frees.
+    /// Small keys as they were before a mutation changed them, until the scan reaches them. They have the
+    /// same form as in the keyspace, so each takes as much memory as its deletion frees.
     saved: Table<Entry>,
     /// Other keys that the scan must skip, because they are new or were copied out of turn.
     to_skip: Set,
