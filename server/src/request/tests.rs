@@ -594,7 +594,8 @@ fn a_transaction_or_script_that_makes_much_more_data_than_maxmemory_out_of_short
     let mut client = test.client();
     client.call("SETRANGE large 999999 x");
     // Only the records grow here: each copy replaces the last one.
-    assert!(aborted_transaction(&mut client, &["COPY large other REPLACE"; 60]).contains("OOM"));
+    assert_eq!(transaction(&mut client, &["COPY large other REPLACE"; 60]), ["1"; 60]);
+    client.call("DEL other");
     // Here only the data grow.
     let commands: Vec<String> = (0..60).map(|number| format!("SETRANGE {number} 999999 x")).collect();
     let commands: Vec<&str> = ["SELECT 1"].into_iter().chain(commands.iter().map(String::as_str)).collect();

@@ -131,7 +131,9 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
     /// room, because a checkpoint may keep them.
     pub fn limit_memory(&self) {
         if self.config.maxmemory > 0 {
-            memory::begin_script(self.data.memory_left().min(1 << 60) + MARGIN_BYTES);
+            // `memory_left` follows the process's `maxmemory`, which another thread may have just set to 0.
+            let most = 2 * self.config.maxmemory.min(1 << 60) as usize + (32 << 20);
+            memory::begin_script(self.data.memory_left().min(most) + MARGIN_BYTES);
         }
     }
 
