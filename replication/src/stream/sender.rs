@@ -472,7 +472,7 @@ impl Stream {
                     platform::on_own_thread().await;
                 }
                 let was_in_group = cursor.is_in_group();
-                match self.read(&mut cursor, written, writer).await {
+                match self.read(&mut cursor, written).await {
                     // Repaired only once: if it still cannot be read after that, there is another problem.
                     Err(SendError::Read(fault @ ReadError::File { .. })) if repaired != Some(at) => {
                         self.sender.repair(at, fault).await?;
@@ -504,21 +504,15 @@ impl Stream {
         }
     }
 
-    async fn read(&self, cursor: &mut Cursor, written: Lsn, writer: &mut Writer) -> Result<(), SendError> {
-        if written.since(cursor.lsn()) <= NEAR_BYTES && !self.log().is_writing_long_group() {
+    async fn read(&self, cursor: &mut Cursor, written: Lsn) -> Result<(), SendError> {
+        if written.since(cursor.lsn()) <= NEAR_BYTES {
             return Ok(cursor.read(self.log(), written, CHUNK_BYTES).map(drop)?);
         }
         let (log, mut moved) = (self.sender.member.store.log().clone(), std::mem::take(cursor));
         let work = move || (moved.read(&log, written, CHUNK_BYTES).map(drop), moved);
-        let mut reading = std::pin::pin!(platform::spawn_blocking(work));
-        let done = loop {
-            match platform::within_ms(self.sender.node_timeout_ms / 5 + 1, &mut reading).await {
-                Some(done) => break done,
-                None => self.heartbeat(writer).await?,
-            }
-        };
         let read;
-        (read, *cursor) = done.map_err(|error| SendError::Image(error.to_string()))?;
+        (read, *cursor) =
+            platform::spawn_blocking(work).await.map_err(|error| SendError::Image(error.to_string()))?;
         Ok(read?)
     }
 

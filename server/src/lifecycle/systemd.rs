@@ -184,6 +184,11 @@ impl Watchdog {
             {
                 self.last_busy = Some(("a script or a record".to_owned(), now_ms()));
             }
+            // The disk's time for one piece shows whether it hangs.
+            let log = node.store.log();
+            if log.is_writing_long_group() && u128::from(log.busy_ms()) < interval.as_millis() {
+                self.last_busy = Some(("a long write of the log".to_owned(), now_ms()));
+            }
             // The bus locks no slot, so no command can keep it from answering.
             let finding = match bus_hangs(&node, interval / 2).await {
                 true => Finding::Hung("bus".to_owned()),

@@ -16,6 +16,7 @@ use super::long_group::LongGroup;
 use super::recovery::note_epoch;
 use super::state::Log;
 use super::writer::{PendingGroup, Writer};
+use crate::platform::locks::MutexGuard;
 
 /// A copy of the records that were appended but not yet written.
 pub(crate) struct Unwritten<'l> {
@@ -115,7 +116,7 @@ impl Log {
         if self.positions.written_lsn() >= lsn {
             return Ok(());
         }
-        let mut writer = self.writer.lock();
+        let writer = self.lock_end();
         if self.positions.written_lsn() >= lsn {
             // Another worker wrote these records together with its own.
             return Ok(());
@@ -127,7 +128,7 @@ impl Log {
             return Err(AppendError::Ended);
         }
         let _busy = self.writing.begin();
-        let result = self.write_appended(&mut writer);
+        let (mut writer, result) = self.write_appended(writer);
         let written = writer.active.end_lsn;
         if let Err(error) = result {
             // Before the lock is released, or another thread could repeat a sync that has failed.
@@ -147,18 +148,26 @@ impl Log {
     }
 
     /// Writes all that has been appended so far. What cannot be written stays pending.
-    fn write_appended(&self, writer: &mut Writer) -> io::Result<()> {
+    fn write_appended<'l>(
+        &'l self,
+        mut writer: MutexGuard<'l, Writer>,
+    ) -> (MutexGuard<'l, Writer>, io::Result<()>) {
         const KEPT_BYTES: usize = 1 << 20;
         let mut pending = self.pending.lock();
         let end = pending.end();
         while let Some(first) = pending.long.front_mut() {
             if writer.active.end_lsn >= end {
-                return Ok(());
+                return (writer, Ok(()));
             }
             let (before, group) = (std::mem::take(&mut first.before), first.group.clone());
             drop(pending);
-            self.write_or_put_back(writer, &before)?;
-            self.write_long(writer, &group)?;
+            let mut written = self.write_or_put_back(&mut writer, &before);
+            if written.is_ok() {
+                (writer, written) = self.write_long(writer, &group);
+            }
+            if written.is_err() {
+                return (writer, written);
+            }
             self.pending.lock().long.pop_front();
             // Closing its file takes long.
             drop(group);
@@ -168,11 +177,11 @@ impl Log {
         pending.start = pending.end();
         let mut batch = std::mem::replace(&mut pending.bytes, std::mem::take(&mut writer.spare_buffer));
         drop(pending);
-        self.write_or_put_back(writer, &batch)?;
+        let written = self.write_or_put_back(&mut writer, &batch);
         batch.clear();
         batch.shrink_to(KEPT_BYTES);
         writer.spare_buffer = batch;
-        Ok(())
+        (writer, written)
     }
 
     /// After an error the unwritten records are pending again, ahead of those appended meanwhile.
@@ -307,7 +316,7 @@ impl Log {
     pub fn close(&self) -> Result<Lsn, AppendError> {
         self.write_up_to(self.end().lsn)?;
         {
-            let _writer = self.writer.lock();
+            let _writer = self.lock_end();
             self.is_closed.store(true, Ordering::Release);
         }
         self.sync()

@@ -3,6 +3,7 @@
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use holdfast_ids::Lsn;
 
@@ -10,6 +11,9 @@ use super::error::AppendError;
 use super::long_group::{LongGroup, RecordBytes, SpillFile};
 use super::state::Log;
 use super::writer::{PendingGroup, Writer};
+use crate::platform::files::File;
+use crate::platform::locks::MutexGuard;
+use crate::platform::threads;
 
 /// About this many bytes are written at once.
 const WRITE_BYTES: usize = 1 << 20;
@@ -43,43 +47,76 @@ impl Log {
         Ok(first..pending.start)
     }
 
-    /// Whether a long group is about to be written. Reading the log may then wait for a long time.
+    /// Whether a long group is appended and not written yet. Other writes may then wait for a long time.
     pub fn is_writing_long_group(&self) -> bool {
         !self.pending.lock().long.is_empty()
     }
 
-    /// Writes a group at the log's end. The end moves only when all of it is written.
-    pub(super) fn write_long(&self, writer: &mut Writer, group: &LongGroup) -> io::Result<()> {
-        let length = group.len();
-        if writer.active.end_offset() + length > writer.active.reserved {
-            self.rotate(writer, length)?;
+    /// Takes the writer lock, for a caller that moves the log's end or replaces the active segment.
+    #[inline]
+    pub(super) fn lock_end(&self) -> MutexGuard<'_, Writer> {
+        loop {
+            if let Some(writer) = Some(self.writer.lock()).filter(|writer| !writer.is_end_in_use) {
+                return writer;
+            }
+            threads::sleep(Duration::from_millis(1));
         }
-        let active = &mut writer.active;
+    }
+
+    /// Writes a group at the log's end, which moves only when all of it is written. That may take minutes, so
+    /// the lock is released meanwhile: INFO and the readers of the log need it.
+    pub(super) fn write_long<'l>(
+        &'l self,
+        mut writer: MutexGuard<'l, Writer>,
+        group: &LongGroup,
+    ) -> (MutexGuard<'l, Writer>, io::Result<()>) {
+        let length = group.len();
+        if writer.active.end_offset() + length > writer.active.reserved
+            && let Err(error) = self.rotate(&mut writer, length)
+        {
+            return (writer, Err(error));
+        }
+        let (file, first, offset) =
+            (writer.active.file.clone(), writer.active.end_lsn, writer.active.end_offset());
         // The kernel reports a failure to only one sync. So this must not sync records that the log's thread
         // may be syncing, too.
-        let may_sync = active.end_lsn == active.first_lsn;
-        let (mut piece, mut offset, mut synced) = (Vec::new(), active.end_offset(), active.end_offset());
-        for (index, lsn) in group.places(active.end_lsn) {
+        let may_sync = first == writer.active.first_lsn;
+        self.positions.set_written(first);
+        writer.is_end_in_use = true;
+        drop(writer);
+        let copied = self.copy_group(group, first, &file, offset, may_sync);
+        let mut writer = self.writer.lock();
+        writer.is_end_in_use = false;
+        for (header, bytes) in group.records.iter().filter(|_| copied.is_ok()) {
+            writer.active.note_record(header.slot.number(), bytes.len());
+        }
+        (writer, copied)
+    }
+
+    fn copy_group(
+        &self,
+        group: &LongGroup,
+        first: Lsn,
+        file: &File,
+        mut offset: u64,
+        may_sync: bool,
+    ) -> io::Result<()> {
+        let (mut piece, mut synced) = (Vec::new(), offset);
+        for (index, lsn) in group.places(first) {
             group.read(index, lsn, &mut piece)?;
             if piece.len() < WRITE_BYTES && index + 1 < group.records.len() {
                 continue;
             }
-            active.file.write_all_at(&piece, offset)?;
+            file.write_all_at(&piece, offset)?;
             offset += piece.len() as u64;
             piece.clear();
             if may_sync && offset - synced >= SYNC_BYTES {
                 // Not a full disk, whatever the kernel says: a failed sync must never be tried again.
-                active.file.sync_data().map_err(io::Error::other)?;
+                file.sync_data().map_err(io::Error::other)?;
                 synced = offset;
             }
-            // A sync may be waiting for the writer lock.
             self.writing.note_progress();
-            self.syncing.note_progress();
         }
-        group
-            .records
-            .iter()
-            .for_each(|(header, bytes)| active.note_record(header.slot.number(), bytes.len()));
         Ok(())
     }
 }

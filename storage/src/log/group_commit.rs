@@ -261,7 +261,7 @@ impl Log {
     /// where a recycled segment has old records.
     fn write_ahead(&self, writer: &mut Writer) -> Result<(), AppendError> {
         const BYTES_AHEAD: u64 = 256 << 10;
-        if self.commit.policy() != FsyncPolicy::Always {
+        if self.commit.policy() != FsyncPolicy::Always || writer.is_end_in_use {
             return Ok(());
         }
         match writer.active.write_ahead(BYTES_AHEAD) {

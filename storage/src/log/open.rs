@@ -189,6 +189,7 @@ impl Log {
                 watermark,
                 history,
                 spare_buffer: Vec::new(),
+                is_end_in_use: false,
             }),
             removing: Mutex::new(()),
             commit,

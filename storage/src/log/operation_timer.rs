@@ -22,10 +22,9 @@ impl OperationTimer {
         RunningOperation(self)
     }
 
-    /// The running operation has finished a step, so its time begins again. Does nothing if none is running.
+    /// The running operation has finished a step, so its time begins again.
     pub(super) fn note_progress(&self) {
-        let again = |since_us| if since_us == 0 { 0 } else { clock::monotonic_us().max(1) };
-        self.since_us.update(Ordering::Relaxed, Ordering::Relaxed, again);
+        self.since_us.store(clock::monotonic_us().max(1), Ordering::Relaxed);
     }
 
     /// How long the current operation has been running, in ms; 0 when there is none.

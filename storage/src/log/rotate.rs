@@ -73,7 +73,7 @@ impl Log {
     /// When the log takes no writes, or the next segment cannot be made.
     pub(crate) fn end_segment(&self) -> Result<(), AppendError> {
         self.remove_recycled();
-        let mut writer = self.writer.lock();
+        let mut writer = self.lock_end();
         if self.is_poisoned() {
             return Err(self.refusal());
         }

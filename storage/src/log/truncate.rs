@@ -36,7 +36,7 @@ impl Log {
         self.write_up_to(self.end().lsn)?;
         let _removing = self.removing.lock();
         let _exclusive = self.commit.exclusive.lock();
-        let mut writer = self.writer.lock();
+        let mut writer = self.lock_end();
         self.finish_rotation(&mut writer)
             .map_err(|error| self.handle_io_error("making a segment durable", &error))?;
         // A failed copy leaves the log as it was. `handle_io_error` lets it recover from a full disk; any
@@ -56,7 +56,7 @@ impl Log {
     pub fn truncate(&self, at: Lsn) -> Result<(), AppendError> {
         let _removing = self.removing.lock();
         let _exclusive = self.commit.exclusive.lock();
-        let mut writer = self.writer.lock();
+        let mut writer = self.lock_end();
         self.finish_rotation(&mut writer)
             .map_err(|error| self.fail_for_good("making a segment durable", &error))?;
         self.truncate_files(&mut writer, at).map_err(|error| self.fail_for_good("cutting the log", &error))
@@ -184,7 +184,7 @@ impl Log {
     ) -> Result<Option<PathBuf>, AppendError> {
         let _removing = self.removing.lock();
         let _exclusive = self.commit.exclusive.lock();
-        let mut writer = self.writer.lock();
+        let mut writer = self.lock_end();
         if self.is_poisoned() {
             return Err(self.refusal());
         }

@@ -68,6 +68,8 @@ pub(super) struct Writer {
     pub(super) watermark: Watermark,
     pub(super) history: EpochHistory,
     pub(super) spare_buffer: Vec<u8>,
+    /// A thread is writing a long group behind the end of the active segment, without this lock.
+    pub(super) is_end_in_use: bool,
 }
 
 /// Exists while the active segment itself is not durable yet.

@@ -33,6 +33,9 @@ pub(super) struct Source<'s> {
 /// How long a checkpoint waits until the in-sync replicas have the log. Then it fails, and another one is
 /// tried later.
 const COMMIT_MS_MAX: u64 = 10_000;
+/// It waits longer by the time that the missing log takes at this rate, because one command may log
+/// gigabytes.
+const SLOWEST_BYTES_PER_MS: u64 = 10_000;
 /// The timeout while the node stops: its replicas may be stopping too, and its log has everything.
 const COMMIT_MS_MAX_AT_STOP: u64 = 1000;
 /// How often a checkpoint checks whether the replicas have the log.
@@ -67,11 +70,12 @@ impl<'s> Source<'s> {
         }
         let positions = self.store.log.positions();
         let began_ms = clock::monotonic_ms();
+        let uncommitted_bytes = lsn.0.saturating_sub(positions.committed_lsn().0);
         let timeout_ms = || {
             if self.store.checkpointer.pace().is_at_full_speed() {
                 COMMIT_MS_MAX_AT_STOP
             } else {
-                COMMIT_MS_MAX
+                COMMIT_MS_MAX + uncommitted_bytes / SLOWEST_BYTES_PER_MS
             }
         };
         // In a simulated world the caller may be unable to wait. Images can then cover too much; this is

@@ -295,6 +295,37 @@ fn long_groups_wait_in_order_for_a_full_disk_and_a_rollback_reads_them_meanwhile
 }
 
 #[test]
+fn syncs_rotations_and_other_writes_leave_a_long_group_alone_while_it_is_written() {
+    let temp = tempfile::tempdir().unwrap();
+    let store = open(temp.path());
+    store.log().set_fsync_policy(FsyncPolicy::Always);
+    let set = |key: &[u8], length: usize| {
+        let mut scratch = Scratch::default();
+        let mut data = store.lock(&[SlotId::from_key(key)], 1, &mut scratch);
+        data.mutate(&Mutation::SetString {
+            key: key.into(),
+            value: vec![7; length].into(),
+            expiry: Expiry::Clear,
+        });
+        store.log().write_up_to(data.commit().unwrap()).unwrap();
+    };
+    let others: [&(dyn Fn() + Sync); 3] =
+        [&|| set(b"short", 1), &|| _ = store.log().sync().unwrap(), &|| store.log().end_segment().unwrap()];
+    for other in others {
+        std::thread::scope(|scope| {
+            let long = scope.spawn(|| (0..3).for_each(|_| set(b"long", 3 << 20)));
+            while !long.is_finished() {
+                other();
+            }
+        });
+    }
+    let digest = store.digest();
+    store.log().close().unwrap();
+    drop(store);
+    assert_eq!(open(temp.path()).digest(), digest);
+}
+
+#[test]
 fn a_start_reads_the_rest_of_a_long_group_a_second_time() {
     let (temp, mut scratch) = (tempfile::tempdir().unwrap(), Scratch::default());
     let store = open(temp.path());
