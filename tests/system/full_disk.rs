@@ -238,7 +238,7 @@ fn a_result_that_the_disk_has_no_space_for_is_refused_and_changes_nothing() {
     assert!(client.call(&["RENAME", "value", "{value}:new"]).is_ok());
     // Each of the three copies below would fit alone. In one packet they all run before the first is written.
     std::fs::remove_file(disk.path.join("ballast")).unwrap();
-    fill(&disk.path.join("ballast"), 30 << 20);
+    fill(&disk.path.join("ballast"), 45 << 20);
     let copies =
         ["one", "two", "three"].map(|to| holdfast_harness::client::encode(&["COPY", "{value}:new", to]));
     client.send_raw(&copies.concat()).unwrap();

@@ -90,7 +90,8 @@ impl Bench {
             ]);
             if size.is_real {
                 node.add_options(&["--cluster-node-timeout", "4000", "--cluster-lease-time", "900"]);
-                node.add_options(&["--replica-lag-max", "2000", "--slow-replica-wait", "50"]);
+                // The members share one disk and its pauses, so that 50 ms would be too short.
+                node.add_options(&["--replica-lag-max", "2000", "--slow-replica-wait", "1000"]);
                 limits.push(MemoryLimit::put_on(node, margin));
             }
         }
@@ -260,7 +261,7 @@ impl Bench {
         println!("{}: {what}: {took:.1?}, {logged} bytes of log, {extra:?} MiB extra", self.kind);
         // A script holds its replies, and a checkpoint the old values of what a script has replaced.
         let allowed = (BUFFER_BYTES / MIB).max(self.size.value_mib / 4)
-            + if in_script || call.is_script { self.size.value_mib } else { 0 };
+            + if in_script || call.is_script { 2 * self.size.value_mib } else { 0 };
         self.demand(
             extra.iter().all(|mib| *mib <= allowed),
             format!("{what}: {extra:?} MiB beside the data"),

@@ -6,6 +6,7 @@ use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_storage::slots::LockedSlots;
 
 use crate::context::{CommandResult, DataContext, whole};
+use crate::results::check_memory;
 
 /// RENAME key newkey
 pub fn rename(context: &mut DataContext<'_, '_>) -> CommandResult {
@@ -61,6 +62,9 @@ pub fn copy(context: &mut DataContext<'_, '_>) -> CommandResult {
         return Err(CommandError::SameObject);
     }
     let copies = whole(data.get(from))?.is_some() && (replace || !exists(data, there, to));
+    if copies {
+        check_memory(data, data.keyspace(from).memory_usage(from, 0).unwrap_or(0))?;
+    }
     if copies && replace {
         data.copy_value(from, there, to);
     } else if copies {

@@ -140,8 +140,8 @@ impl SlotCopies {
         self.running.iter_mut().for_each(|running| running.gives_way |= running.number == number);
     }
 
-    /// About `bytes` bytes of the value at `key` are about to leave, and a copy cannot take them over as they
-    /// are. If they are much of the keyspace, beginning anew costs no more time than saving them, and no
+    /// About `bytes` bytes of the value at `key` are about to leave.
+    /// If they are much of the keyspace, beginning anew costs no more time than saving them, and no
     /// memory.
     pub(crate) fn give_way(&mut self, database: DatabaseId, keys: &Keyspace, key: &[u8], bytes: usize) {
         if bytes >= NOTABLE_BYTES.max(keys.memory_bytes() / 8) {
@@ -244,6 +244,12 @@ impl SlotCopies {
         for running in self.running.iter_mut().filter(|running| running.current_database == database) {
             running.keys_bytes = running.keys_bytes.max(keys.memory_bytes());
             running.copy.begin_mutation(keys, mutation.key().unwrap_or_default());
+        }
+        // A slow copy would keep a deleted value while the next one of its size is made.
+        if let (mutations_of!(Replacing), Some(key)) = (mutation, mutation.key())
+            && let Some((_, bytes)) = keys.entry_and_size(key)
+        {
+            self.give_way(database, keys, key, bytes);
         }
         let mut copies = self.of_database(database);
         if !copies.is_empty() && !save_before(&mut copies, keys, mutation)? {

@@ -349,6 +349,20 @@ fn a_value_that_leaves_ends_only_a_copy_that_gives_way() {
 }
 
 #[test]
+fn a_copy_that_may_give_way_does_not_keep_a_deleted_value() {
+    let (mut keys, mut copies) = (Keyspace::default(), SlotCopies::default());
+    change(
+        &mut copies,
+        &mut keys,
+        &Mutation::SpliceString { key: b"long".into(), offset: 1 << 20, bytes: b"x".into() },
+    );
+    let [willing, other] = [(); 2].map(|()| copies.begin([FIRST].into_iter()));
+    copies.let_give_way(willing);
+    change(&mut copies, &mut keys, &deletion("long"));
+    assert!(copies.running.iter().map(|running| running.number).eq([other]));
+}
+
+#[test]
 fn the_newest_copy_ends_when_all_keep_more_than_maxmemory() {
     let (mut keys, mut copies) = (filled(), SlotCopies::default());
     let ([oldest, _], bytes) = ([(); 2].map(|()| copies.begin([FIRST].into_iter())), keys.memory_bytes());
