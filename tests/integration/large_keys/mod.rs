@@ -66,7 +66,8 @@ fn timed_two_gigabytes_with_a_standby_stay_within_a_real_memory_limit() {
         &["list", "sorted-set"],
         Size { value_mib: 2000, is_real: true, ..SMALL },
         |bench, kind| {
-            // The chosen script would log 6 GB, and all members together would need seven times that on the disk.
+            // The chosen script would log 6 GB, and all members together would need seven times that on the
+            // disk.
             let calls = calls_for(kind).into_iter().filter(|call| call.is_chosen(kind) && !call.is_script);
             calls.for_each(|call| bench.check(&call, false));
         },
