@@ -277,6 +277,11 @@ impl Bench {
         if call.is_script || !self.is_filled() {
             self.digest(&what);
         }
+        if replied > 8 * MIB {
+            // A known gap (docs/status.md): the reply counts against `maxmemory` until the next sample of the
+            // clients' memory, which no command shows.
+            std::thread::sleep(Duration::from_secs(2));
+        }
     }
 
     /// Stops the nodes, removes their gigabytes if all was well, and returns the faults.
