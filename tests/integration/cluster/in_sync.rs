@@ -141,7 +141,7 @@ fn timed_every_view_shows_the_in_sync_set_and_why_a_replica_was_dropped() {
     cluster.wait_until_whole();
     shard(&cluster, of).assert_in_sync();
 
-    // The same goes for one that is killed before it has synced what it has just caught up on.
+    // If the replica dies with unsynced records, the master names its disk as the reason, not its link.
     assert_eq!(client.run_all(&[&format!("SET {key} again"), "WAITAOF 1 1 0"]).flat(), "1 1");
     cluster.kill9(replica);
     shard(&cluster, of).assert_out_of_sync(&mut client, "link_down");
