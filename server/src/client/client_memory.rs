@@ -2,10 +2,57 @@
 //! `maxmemory-clients` allows, the largest clients are disconnected.
 
 use std::cmp::Reverse;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
+
+use holdfast_storage::platform::locks::Mutex;
 
 use super::clients::{ClientInfo, Clients};
 use crate::config::Config;
+
+/// [`Sample::recount_largest`] looks at this many clients at most, each with at least this many bytes.
+const LARGEST_MAX: usize = 32;
+const LARGE_BYTES: usize = 256 << 10;
+
+/// The memory of all clients as last measured. An exact sum would cost every request a shared counter.
+#[derive(Default)]
+pub struct Sample {
+    bytes: AtomicU64,
+    /// The largest clients, each with its share of `bytes`.
+    largest: Mutex<Vec<(Weak<ClientInfo>, usize)>>,
+}
+
+impl Sample {
+    /// The total.
+    pub fn bytes(&self) -> u64 {
+        self.bytes.load(Relaxed)
+    }
+
+    /// Measures all clients.
+    pub fn take(&self, clients: &Clients) {
+        let mut all = Vec::from_iter(clients.all().iter().map(|it| (Arc::downgrade(it), it.memory_bytes())));
+        let total = all.iter().map(|(_, bytes)| *bytes as u64).sum();
+        all.retain(|(_, bytes)| *bytes >= LARGE_BYTES);
+        all.sort_by_key(|(_, bytes)| Reverse(*bytes));
+        all.truncate(LARGEST_MAX);
+        let mut largest = self.largest.lock();
+        *largest = all;
+        self.bytes.store(total, Relaxed);
+    }
+
+    /// Subtracts what the largest clients have freed since, such as a long reply that was sent.
+    pub fn recount_largest(&self) {
+        if self.bytes() < LARGE_BYTES as u64 {
+            return;
+        }
+        for (client, counted) in &mut *self.largest.lock() {
+            let freed = counted.saturating_sub(client.upgrade().map_or(0, |client| client.memory_bytes()));
+            *counted -= freed;
+            self.bytes.fetch_sub(freed as u64, Relaxed);
+        }
+    }
+}
 
 /// Recounts the memory of all clients and returns the total, in bytes.
 pub fn of_all(clients: &Clients) -> u64 {

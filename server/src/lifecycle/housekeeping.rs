@@ -130,7 +130,7 @@ pub async fn once_a_second(node: Arc<Node>) {
 /// Measures memory and rates, `elapsed_ms` after the last time.
 fn sample(node: &Node, elapsed_ms: u64) {
     let (stats, rates) = (&node.stats, &node.stats.rates);
-    node.note_sample(client_memory::of_all(&node.clients));
+    node.sample_memory();
     stats.sample_over_memory(node.is_over_memory(&node.config.snapshot()), elapsed_ms);
     rates.commands.sample(stats.commands.get(), elapsed_ms);
     stats.sample_durations(elapsed_ms);

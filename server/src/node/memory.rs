@@ -10,13 +10,19 @@ impl Node {
     /// than `maxmemory`.
     pub fn is_over_memory(&self, config: &Config) -> bool {
         let limit = config.maxmemory;
-        limit > 0 && self.all_memory_bytes() > limit
+        limit > 0 && self.all_memory_bytes() > limit && self.stays_over(limit)
+    }
+
+    #[cold]
+    fn stays_over(&self, limit: u64) -> bool {
+        self.client_memory.recount_largest();
+        self.all_memory_bytes() > limit
     }
 
     /// The memory that counts towards `maxmemory`, bytes.
     pub fn all_memory_bytes(&self) -> u64 {
         let slots = self.store.slots();
-        slots.own_bytes() + slots.memory_bytes() + self.buffer_bytes.load(Ordering::Relaxed)
+        slots.own_bytes() + slots.memory_bytes() + self.client_memory.bytes()
     }
 
     /// Memory of slots, data and clients' buffers, bytes, as last measured.
@@ -29,10 +35,9 @@ impl Node {
         self.peak_memory_bytes.fetch_max(used_bytes, Ordering::Relaxed).max(used_bytes)
     }
 
-    /// Stores the memory of clients that the housekeeping has measured, and updates
-    /// [`Self::used_memory_bytes`].
-    pub fn note_sample(&self, buffer_bytes: u64) {
-        self.buffer_bytes.store(buffer_bytes, Ordering::Relaxed);
+    /// Measures the memory of clients, and updates [`Self::used_memory_bytes`].
+    pub fn sample_memory(&self) {
+        self.client_memory.take(&self.clients);
         self.measure_memory();
         self.report_memory_left();
     }
@@ -55,5 +60,23 @@ impl Node {
         let left =
             if is_limited { config.maxmemory.saturating_sub(self.used_memory_bytes()) } else { u64::MAX };
         cluster.note_memory_left(left);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::testing::TestNode;
+
+    #[test]
+    fn a_long_reply_counts_against_maxmemory_only_until_it_is_sent() {
+        let (test, address) = (TestNode::standalone(), ([127, 0, 0, 1], 1).into());
+        let (mut writer, reader) = (test.client(), test.node.clients.connect(address, address, 0));
+        writer.call("CONFIG SET maxmemory 100mb");
+        reader.output_buffer_bytes.store(200 << 20, Ordering::Relaxed);
+        test.node.sample_memory();
+        assert!(writer.call("SET k v").starts_with("OOM"));
+        reader.output_buffer_bytes.store(0, Ordering::Relaxed);
+        assert_eq!(writer.call("SET k v"), "OK");
     }
 }

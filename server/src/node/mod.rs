@@ -56,6 +56,7 @@ use crate::acl::Users;
 use crate::acl::denials::Denials;
 use crate::archive::state::ArchiveState;
 use crate::client::audit::RefusalLog;
+use crate::client::client_memory;
 use crate::client::clients::{ClientInfo, Clients};
 use crate::client::command_log::CommandLogs;
 use crate::client::delivery::Deliveries;
@@ -186,7 +187,7 @@ pub struct Node {
     scripts_may_call_all: AtomicBool,
     peak_memory_bytes: AtomicU64,
     used_memory_bytes: AtomicU64,
-    buffer_bytes: AtomicU64,
+    client_memory: client_memory::Sample,
     checkpoint_wanted: mpsc::UnboundedSender<&'static str>,
 }
 
@@ -258,7 +259,7 @@ impl Node {
             scripts_may_call_all: AtomicBool::new(false),
             peak_memory_bytes: AtomicU64::new(0),
             used_memory_bytes: AtomicU64::new(0),
-            buffer_bytes: AtomicU64::new(0),
+            client_memory: client_memory::Sample::default(),
             shutdown: Shutdown::default(),
             checkpoint_wanted,
             config,

@@ -23,8 +23,8 @@ use crate::platform;
 /// The time for one unit. A queue's script needs about a tenth of that for each job that it removes.
 const UNIT_US: u64 = 100;
 const UNIT_BYTES: usize = 1024;
-/// Nothing is recorded until a script's commands have had this many arguments, or a reply of this many bytes,
-/// or until it is long-running. What it has created until then counts as existing.
+/// Short scripts keep no account. It begins after this many arguments, after a reply of this many bytes, or
+/// when the script runs long. Keys that the script has created by then count as existing.
 const FREE_ARGUMENTS: usize = 4096;
 const FREE_REPLY_BYTES: usize = 64 << 10;
 /// A key of up to this many units is small. So is every key after this many large ones.
