@@ -32,8 +32,8 @@ pub enum ReplayError {
         /// Which mutation, and the decoder's message.
         source: DecodeError,
     },
-    /// The temporary file of a long group cannot be read.
-    #[error("the record at LSN {lsn} cannot be read from its temporary file: {why}")]
+    /// A record that waited on the disk cannot be read.
+    #[error("the record at LSN {lsn} cannot be read back from the disk: {why}")]
     Unreadable {
         /// Where the record begins.
         lsn: Lsn,

@@ -132,7 +132,7 @@ impl Store {
         let length = *applied.as_ref().unwrap_or(&0);
         if length < bytes.len() {
             // Queue the records even after an error: the log has them, and the slots do not.
-            waiting.push(at, Unapplied::InMemory(bytes.into(), length), clock::monotonic_ms());
+            waiting.push_groups(at, bytes, length, self.log.positions().written_lsn(), clock::monotonic_ms());
         }
         waiting.settle();
         applied.inspect_err(|error| waiting.failure = Some(error.clone()))?;
@@ -161,11 +161,25 @@ impl Store {
                 Unapplied::InMemory(bytes, applied) => {
                     self.apply(at, bytes, *applied, Duration::MAX).map(drop)
                 }
+                Unapplied::InLog(length) => self.apply_from_log(at, *length),
                 Unapplied::Long(group) => self.slots.apply_long_group(group, at, Duration::MAX).map(drop),
             };
             applied.inspect_err(|error| self.receiving.lock().waiting.failure = Some(error.clone()))?;
             self.receiving.lock().waiting.remove_first(clock::monotonic_ms());
         }
+    }
+
+    fn apply_from_log(&self, at: Lsn, length: usize) -> Result<(), ReplayError> {
+        let mut bytes = Vec::with_capacity(length);
+        while bytes.len() < length {
+            let lsn = at.advance(bytes.len() as u64);
+            let unreadable = |why: String| ReplayError::Unreadable { lsn, why };
+            let end = self.log.read_records(lsn, length - bytes.len(), &mut bytes);
+            if end.map_err(|error| unreadable(error.to_string()))? == lsn {
+                return Err(unreadable("the log ends there".into()));
+            }
+        }
+        self.apply(at, &bytes, 0, Duration::MAX).map(drop)
     }
 
     /// Applies records of the log, which begin at `at`, from `offset` on. Ends early when a slot stays locked

@@ -12,7 +12,10 @@ use crate::log::long_group::LongGroup;
 use crate::slots::ReplayError;
 
 /// See [`WaitingRecords::bytes_max`].
-const BYTES_MAX: usize = 64 << 20;
+const BYTES_MAX: usize = 1 << 30;
+/// Records beyond this many waiting bytes are read from the log again, in batches of about this size.
+const IN_MEMORY_BYTES_MAX: usize = 8 << 20;
+const BATCH_BYTES: usize = 1 << 20;
 /// The log waits, too, when records have queued for longer than this before their turn. A promotion has to
 /// apply them all.
 const QUEUED_MS_MAX: u64 = 10_000;
@@ -40,6 +43,8 @@ impl UnappliedFrom {
 pub(super) enum Unapplied {
     /// With the number of bytes that are in the slots already.
     InMemory(Arc<[u8]>, usize),
+    /// Only in the log, where they take this many bytes.
+    InLog(usize),
     Long(Arc<LongGroup>),
 }
 
@@ -113,10 +118,27 @@ impl WaitingRecords {
         self.unapplied_from.set(self.first().map_or(UnappliedFrom::NOWHERE, |batch| batch.at));
     }
 
+    /// Adds whole groups, of which the slots have the first `applied` bytes. The log can be read up to
+    /// `written`, which on a full disk is not their end.
+    pub(super) fn push_groups(&mut self, at: Lsn, bytes: &[u8], applied: usize, written: Lsn, now_ms: u64) {
+        let is_readable = written >= at.advance(bytes.len() as u64);
+        if self.is_empty() || !is_readable || self.bytes + bytes.len() <= IN_MEMORY_BYTES_MAX {
+            return self.push(at, Unapplied::InMemory(bytes.into(), applied), now_ms);
+        }
+        // The first batch may be in another thread's hands.
+        match self.batches.range_mut(1..).next_back() {
+            Some(Batch { records: Unapplied::InLog(in_log), length, .. }) if *length < BATCH_BYTES => {
+                [in_log, length, &mut self.bytes].into_iter().for_each(|count| *count += bytes.len());
+            }
+            _ => self.push(at, Unapplied::InLog(bytes.len()), now_ms),
+        }
+    }
+
     pub(super) fn push(&mut self, at: Lsn, records: Unapplied, now_ms: u64) {
         let length = match &records {
             Unapplied::InMemory(bytes, _) => bytes.len(),
-            // It is on the disk, so only the number of such groups needs a bound.
+            Unapplied::InLog(length) => *length,
+            // One of them must never fill the queue.
             Unapplied::Long(group) => (group.len() as usize).min(BYTES_MAX / 4),
         };
         self.bytes += length;
@@ -151,6 +173,14 @@ impl WaitingRecords {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_queue_takes_little_memory_but_keeps_what_the_log_could_not_write() {
+        let (mut waiting, written) = (WaitingRecords::default(), Lsn(99_999 << 12));
+        (0..100_000).for_each(|number| waiting.push_groups(Lsn(number << 12), &[0; 1 << 12], 0, written, 0));
+        assert!(!waiting.is_full() && waiting.batches.len() < 2500, "{}", waiting.batches.len());
+        assert!(matches!(waiting.batches.back().unwrap().records, Unapplied::InMemory(..)));
+    }
 
     #[test]
     fn the_log_waits_for_a_queue_that_is_old_but_not_for_one_long_record() {

@@ -145,6 +145,17 @@ fn records_that_wait_for_a_slot_go_with_the_end_of_the_log_that_is_truncated() {
 }
 
 #[test]
+fn records_that_wait_only_in_the_log_are_applied_in_their_order() {
+    let shard = Shard::new();
+    for number in 0..50 {
+        shard.set("read", &format!("{number}{}", "x".repeat(300_000)));
+        assert!(shard.send_during_read("read", TIMEOUT));
+    }
+    shard.replica.apply_waiting().unwrap();
+    assert!(shard.are_equal());
+}
+
+#[test]
 fn the_log_waits_when_too_much_of_it_waits_for_a_slot() {
     let shard = Shard::new();
     shard.replica.receiving.lock().waiting.bytes_max = 100;
@@ -153,7 +164,7 @@ fn the_log_waits_when_too_much_of_it_waits_for_a_slot() {
         assert!(shard.send_during_read("read", TIMEOUT));
     }
     shard.set("other", "new");
-    assert!(!shard.send_during_read("read", Duration::from_millis(300)), "the memory has no bound");
+    assert!(!shard.send_during_read("read", Duration::from_millis(300)), "the queue has no bound");
     assert!(shard.are_equal());
 }
 
