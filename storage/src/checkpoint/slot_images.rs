@@ -8,6 +8,7 @@ use crate::checkpoint::image_format::{Entry, ImageBuilder, ImageKind, ImageStamp
 use crate::checkpoint::load::ImageVisitor;
 use crate::slots::copy::{CopyNumber, Stepped};
 use crate::slots::{Slot, Slots};
+use crate::types::limits::MAXMEMORY;
 use crate::types::value_format::{self, VALUE_FORMAT_VERSION};
 
 /// A slot that takes at most this many bytes of memory is copied in one step.
@@ -71,12 +72,13 @@ impl SlotImages<'_> {
             }
             true
         });
-        if is_whole { Ok(()) } else { self.copy_in_steps(id, image, store) }
+        if is_whole { Ok(()) } else { self.copy_in_steps(id, MAXMEMORY.get(), image, store) }
     }
 
     fn copy_in_steps<E>(
         &self,
         id: SlotId,
+        maxmemory: usize,
         image: &mut ImageBuilder,
         store: &mut dyn FnMut(&mut ImageBuilder) -> Result<(), E>,
     ) -> Result<(), E> {
@@ -92,8 +94,12 @@ impl SlotImages<'_> {
                 copy
             });
             let _end = EndCopy(self.slots, id, copy);
+            let allowed = maxmemory.max(self.slots.memory_bytes() as usize);
             loop {
                 let stepped = self.slots.with_fairly(id, |slot| {
+                    if let grown @ 1.. = (self.slots.memory_bytes() as usize).saturating_sub(allowed) {
+                        slot.make_copies_leave_room(grown, maxmemory);
+                    }
                     slot.copy_more(copy, COPY_STEP_BYTES, &mut |database, key, expiry_ms, value, is_more| {
                         image.select(database);
                         if is_more {
@@ -143,6 +149,7 @@ mod tests {
     use holdfast_ids::{DatabaseId, Lsn, SlotSequence};
 
     use super::*;
+    use crate::store::testing::{open, set};
 
     #[test]
     fn keys_of_an_image_that_was_loaded_in_part_are_counted_neither_now_nor_later() {
@@ -179,5 +186,26 @@ mod tests {
         assert_eq!(slots.key_count(), 3);
         slots.clear();
         assert_eq!((slots.key_count(), slots.memory_bytes()), (0, 0));
+    }
+
+    #[test]
+    fn an_image_that_keeps_much_begins_anew_when_other_slots_grow_beyond_maxmemory() {
+        let temp = tempfile::tempdir().unwrap();
+        let (store, beginnings) = (open(temp.path()), std::cell::Cell::new(0));
+        let fill = |tag: &str, bytes| {
+            (0..1000).for_each(|number| _ = set(&store, &format!("{{{tag}}}{number}"), &"v".repeat(bytes)));
+        };
+        fill("imaged", 2000);
+        let epoch = || Epoch(beginnings.replace(beginnings.get() + 1));
+        let images = SlotImages { slots: store.slots(), shard: store.shard_id(), epoch: &epoch };
+        let mut changes = vec![("other", 4000), ("imaged", 2000)];
+        let mut change = |_: &mut ImageBuilder| {
+            changes.pop().inspect(|(tag, bytes)| fill(tag, *bytes));
+            Ok::<(), ()>(())
+        };
+        images
+            .copy_in_steps(SlotId::from_key(b"imaged"), 3 << 20, &mut ImageBuilder::default(), &mut change)
+            .unwrap();
+        assert_eq!(beginnings.get(), 2);
     }
 }

@@ -407,6 +407,11 @@ impl Slot {
         stepped
     }
 
+    /// See [`SlotCopies::make_room`].
+    pub(crate) fn make_copies_leave_room(&mut self, bytes: usize, maxmemory: usize) {
+        self.copies.make_room(bytes, maxmemory);
+    }
+
     /// See [`SlotCopies::let_give_way`].
     pub(crate) fn let_copy_give_way(&mut self, copy: CopyNumber) {
         self.copies.let_give_way(copy);

@@ -191,6 +191,12 @@ impl SlotCopies {
         }
     }
 
+    /// The node's data have grown by `bytes` beyond `maxmemory`, which leaves that much less for copies. A
+    /// master refuses such growth while its copies keep much, but a replica cannot.
+    pub(crate) fn make_room(&mut self, bytes: usize, maxmemory: usize) {
+        self.limit_kept(kept_bytes() + bytes, maxmemory);
+    }
+
     /// Whether a copy is in progress.
     pub(crate) fn are_running(&self) -> bool {
         !self.running.is_empty()
@@ -255,7 +261,9 @@ impl SlotCopies {
         if !copies.is_empty() && !save_before(&mut copies, keys, mutation)? {
             self.clear();
         }
-        self.limit_kept(kept_bytes(), MAXMEMORY.get());
+        let copied =
+            if let Mutation::Copy { from, .. } = mutation { keys.entry_and_size(from) } else { None };
+        self.make_room(copied.map_or(0, |(_, bytes)| bytes), MAXMEMORY.get());
         Ok(())
     }
 }

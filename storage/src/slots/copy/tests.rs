@@ -363,6 +363,14 @@ fn a_copy_that_may_give_way_does_not_keep_a_deleted_value() {
 }
 
 #[test]
+fn copies_stay_apart_when_their_numbers_wrap() {
+    let mut copies = SlotCopies { last: u32::MAX - 1, ..SlotCopies::default() };
+    let [before, after] = [(); 2].map(|()| copies.begin([FIRST].into_iter()));
+    copies.end(after);
+    assert!(copies.running.iter().map(|running| running.number).eq([before]));
+}
+
+#[test]
 fn the_newest_copy_ends_when_all_keep_more_than_maxmemory() {
     let (mut keys, mut copies) = (filled(), SlotCopies::default());
     let ([oldest, _], bytes) = ([(); 2].map(|()| copies.begin([FIRST].into_iter())), keys.memory_bytes());

@@ -141,8 +141,10 @@ impl Slots {
         let slot = &mut held[position].slot;
         slot.apply_record_by(record, self.observer(), |slot, database, mutation| {
             moved.apply(slot, database, mutation)
-        })
-        .map(drop)
+        })?;
+        // A checkpoint has to notice that a long group makes the data grow.
+        self.update_memory(slot);
+        Ok(())
     }
 }
 
