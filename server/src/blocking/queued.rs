@@ -105,11 +105,12 @@ impl QueuedClient for QueueEntry {
         let (began_ns, args, mut bytes) = (platform::monotonic_ns(), self.args(), Vec::new());
         let mut reply = ReplyWriter::new(&mut bytes, self.protocol);
         data.begin(&args);
-        self.popped.iter().for_each(|_| data.expect_pop());
+        let config = self.node.config.snapshot();
+        self.popped.iter().for_each(|_| delivery::expect_pop(data, [key].into_iter(), &config));
         let taken = (self.command.take)(data, &mut reply, &args, Some(key));
         if let Some(popped) = &self.popped {
             let deliveries = &self.node.deliveries;
-            let elements = deliveries.take_pop(data, &self.client, &self.node.config.snapshot());
+            let elements = deliveries.take_pop(data, &self.client, &config);
             *popped.lock() = elements.map(|elements| Unclaimed::new(deliveries, elements));
         }
         // If the log refuses the change, as when its disk is full, the element stays in the key and the

@@ -31,6 +31,19 @@ const AFTER_FAILURE_MS: u64 = 5000;
 /// A pop settles the confirmed tickets of at most this many of the slots that its request holds.
 const SETTLED_SLOTS_MAX: usize = 32;
 
+fn is_at_least_once(key: &[u8], config: &Config) -> bool {
+    config.at_least_once_keys.iter().any(|pattern| glob::matches(pattern.as_bytes(), key))
+}
+
+/// Prepares for [`Deliveries::take_pop`], before a command pops from one of `keys`.
+#[inline(never)]
+pub fn expect_pop<'k>(data: &mut LockedSlots<'_>, mut keys: impl Iterator<Item = &'k [u8]>, config: &Config) {
+    data.expect_pop();
+    if config.maxmemory > 0 && keys.any(|key| is_at_least_once(key, config)) {
+        data.expect_flight();
+    }
+}
+
 /// Whether this command's pop can be undone, or kept in flight.
 #[inline]
 pub fn is_pop(id: CommandId) -> bool {
@@ -152,9 +165,8 @@ impl Deliveries {
         config: &Config,
     ) -> Option<Taken> {
         let pop = data.take_pop()?;
-        let matches = |pattern: &String| glob::matches(pattern.as_bytes(), pop.key());
         if !pop.is_of_list()
-            || !config.at_least_once_keys.iter().any(matches)
+            || !is_at_least_once(pop.key(), config)
             || sabotage::is_on(Switch::PopsNotKeptInFlight)
         {
             return Some(Taken::Plain(pop));

@@ -95,7 +95,7 @@ pub(super) fn run_under_locks(
     turn.is_called = true;
     let is_pop = delivery::is_pop(call.id) && session.reply_mode == ReplyMode::On;
     if is_pop {
-        context.data.expect_pop();
+        delivery::expect_pop(context.data, call.keys(), config);
     }
     let mut next = work(session, &request, &mut context, turn);
     let bytes_max = context.reply.bytes_max();

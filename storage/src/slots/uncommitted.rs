@@ -21,6 +21,8 @@ pub enum Refusal {
     ImportTarget,
     /// The log's disk has no space for the record.
     NoSpace,
+    /// The change would exceed the memory margin.
+    NoMemory,
 }
 
 /// What a command, transaction or script has changed and not committed yet.

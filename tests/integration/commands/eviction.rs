@@ -47,3 +47,14 @@ fn a_large_key_makes_room_before_its_memory_is_freed() {
     (0..20).for_each(|number| assert_eq!(client.say(&format!("SET {number} 1 EX 9999")), "OK"));
     assert_eq!(client.info::<u64>("evicted_keys"), 1);
 }
+
+#[test]
+fn a_pop_is_refused_whole_if_its_elements_in_flight_would_exceed_the_margin() {
+    let node = Node::temporary(crate::BINARY, &["--maxmemory", "20mb", "--at-least-once-keys", "jobs"]);
+    let mut client = node.client();
+    let push = format!("RPUSH jobs{}", " j".repeat(100_000));
+    client.run_all(&[&*push; 10]);
+    assert!(client.call_line("LPOP jobs 1000000").is_error_code("OOM"));
+    assert_eq!(client.call_line("LPOP jobs 1000").array().len(), 1000);
+    assert_eq!(client.say("LLEN jobs"), "999000");
+}

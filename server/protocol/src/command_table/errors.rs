@@ -204,6 +204,7 @@ impl CommandError {
     pub fn refused(why: Refusal) -> Self {
         match why {
             Refusal::Closed | Refusal::ImportTarget => Self::ReadOnly,
+            Refusal::NoMemory => Self::Oom,
             Refusal::NoSpace => Self::misconf(&LogHealth::NoSpace),
         }
     }

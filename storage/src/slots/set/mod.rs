@@ -76,6 +76,8 @@ pub struct Scratch {
     stripe: Stripe,
     /// See [`LockedSlots::expect_pop`].
     expects_pop: bool,
+    /// See [`LockedSlots::expect_flight`].
+    expects_flight: bool,
     pop: Option<Pop>,
     /// See [`LockedSlots::fill_free_name`].
     fills_free_name: bool,

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use holdfast_ids::{DatabaseId, Epoch};
 
-use super::LockedSlots;
+use super::{LockedSlots, Refusal};
 use crate::apply::Applied;
 use crate::mutation::{Bin, DeleteReason, ListEnd, Mutation, SmallList};
 use crate::mutations_of;
@@ -19,6 +19,8 @@ use crate::types::key_hash::hash_of;
 
 /// The most elements of a pop that one mutation carries.
 const PIECE_LEN: usize = 256;
+/// About how much more memory an element takes in flight than in its list.
+const IN_FLIGHT_BYTES: usize = 80;
 
 fn pieces<T>(items: impl Iterator<Item = T>) -> impl Iterator<Item = SmallList<T>> {
     let mut items = items.peekable();
@@ -31,14 +33,26 @@ impl LockedSlots<'_> {
         self.scratch.expects_pop = true;
     }
 
+    /// That pop may go to [`Self::keep_in_flight`]. It is refused if there is no memory for that.
+    pub fn expect_flight(&mut self) {
+        self.scratch.expects_flight = true;
+    }
+
     /// What the command has popped since [`Self::expect_pop`].
     pub fn take_pop(&mut self) -> Option<Pop> {
-        self.scratch.expects_pop = false;
+        (self.scratch.expects_pop, self.scratch.expects_flight) = (false, false);
         self.scratch.pop.take()
     }
 
     /// Removes `count` elements from an end of a list, which must have them.
     pub fn pop_elements(&mut self, key: &[u8], end: ListEnd, count: u64) {
+        if self.scratch.expects_flight
+            && let Some(ValueRef::List(list)) = self.keyspace(key).peek(key, 0)
+            && !self.has_memory_for(count as usize * (list.memory_bytes() / list.len() + IN_FLIGHT_BYTES))
+        {
+            self.refused = Some(Refusal::NoMemory);
+            return;
+        }
         let mut pop = self.begin_pop(key, Some(end));
         if let (Some(pop), Some(ValueRef::List(list))) = (&mut pop, self.keyspace(key).peek(key, 0)) {
             let expiry_ms = pop.key.expiry_ms.load(Relaxed);
