@@ -14,7 +14,8 @@ const MIB: u64 = 1 << 20;
 /// What buffers may add during one call: of the log, the checkpoint, the archive and the allocator. It is
 /// less than the smallest value, so one needless copy shows although the margin would hide it.
 const BUFFER_BYTES: u64 = 56 * MIB;
-const DROPPED: &str = "a replica is out of the in-sync set";
+pub const DIGEST: &str = "DEBUG DIGEST-VALUE big new {big}new {big}1";
+pub const DROPPED: &str = "a replica is out of the in-sync set";
 
 /// How large the check is.
 #[derive(Clone, Copy)]
@@ -193,19 +194,24 @@ impl Bench {
         let mut peaks = Vec::from_iter(self.nodes().map(|node| node.take_peak_kib() << 10));
         // A reply counts against its client's limit. Its buffer grows by doubling.
         peaks[0] = peaks[0].saturating_sub(2 * reply_bytes);
+        self.demand_margin(what, &peaks);
+        peaks
+    }
+
+    /// Demands that these peaks are within the margin, and returns them in MiB.
+    pub fn demand_margin(&mut self, what: &str, peaks: &[u64]) -> Vec<u64> {
         let (shown, margin) = (Vec::from_iter(peaks.iter().map(|peak| peak / MIB)), self.margin / MIB);
         self.demand(
             shown.iter().all(|peak| *peak <= margin),
             format!("{what}: peaks of {shown:?} MiB, above {margin}"),
         );
-        peaks
+        shown
     }
 
     /// The digest that all nodes have.
     pub fn digest(&mut self, what: &str) -> String {
         self.wait_for_copies();
-        let mut digests =
-            Vec::from_iter(self.nodes().map(|node| node.say("DEBUG DIGEST-VALUE big new {big}new {big}1")));
+        let mut digests = Vec::from_iter(self.nodes().map(|node| node.say(DIGEST)));
         let members = (0..3).filter(|_| self.kind == "tag").map(|member| self.set.digest(member));
         let are_same = |all: &[String]| all.iter().all(|one| *one == all[0] && !one.contains("ERR"));
         self.demand(
@@ -276,11 +282,6 @@ impl Bench {
         assert!(are_open, "{what}: a connection was closed\n{}", self.set.logs());
         if call.is_script || !self.is_filled() {
             self.digest(&what);
-        }
-        if replied > 8 * MIB {
-            // A known gap (docs/status.md): the reply counts against `maxmemory` until the next sample of the
-            // clients' memory, which no command shows.
-            std::thread::sleep(Duration::from_secs(2));
         }
     }
 

@@ -49,6 +49,7 @@ fn chosen_commands_and_the_tools_stay_within_the_margin() {
 fn every_write_command_and_every_tool_stays_within_the_margin() {
     check_kinds("every", &KINDS.map(|(kind, _)| kind), SMALL, |bench, kind| {
         tools::check_tools(bench);
+        tools::check_migration(bench);
         for call in calls_for(kind) {
             bench.check(&call, false);
             if !call.is_script {
@@ -70,6 +71,9 @@ fn timed_two_gigabytes_with_a_standby_stay_within_a_real_memory_limit() {
             // disk.
             let calls = calls_for(kind).into_iter().filter(|call| call.is_chosen(kind) && !call.is_script);
             calls.for_each(|call| bench.check(&call, false));
+            if kind == "list" {
+                tools::check_restore(bench);
+            }
         },
     );
 }

@@ -1,26 +1,37 @@
 //! Each tool and each way to copy a node, on the large value.
 
-use holdfast_harness::cluster::redis_cli;
+use holdfast_harness::cluster::{ClusterUnderTest, redis_cli, slot_of};
 
-use super::bench::Bench;
+use super::bench::{Bench, DIGEST, DROPPED};
+use crate::slot_migration::migrations::{move_slots, two_masters};
 use crate::tool::{succeeded, tool};
 
-pub fn check_tools(bench: &mut Bench) {
+/// Runs `work`, which must leave the value as it was.
+fn step(bench: &mut Bench, what: &str, work: &dyn Fn(&mut Bench)) {
+    let digest = bench.digest(&format!("before {what}"));
+    work(bench);
+    let is_same = bench.digest(what) == digest;
+    bench.demand(is_same, format!("{what}: the value has changed"));
+    let peaks = bench.check_peaks(what, 0);
+    println!("{what}: peaks of {:?} MiB", Vec::from_iter(peaks.iter().map(|peak| peak >> 20)));
+}
+
+fn run(line: &str) -> String {
+    tool(line).unwrap_or_else(|screen| panic!("{line}: {screen}"))
+}
+
+pub fn check_restore(bench: &mut Bench) {
     bench.fill();
-    let (node, folder) = (bench.set.addresses().swap_remove(0), bench.set.directory().display().to_string());
-    let digest = bench.digest("before the tools");
-    let step = |bench: &mut Bench, what: &str, work: &dyn Fn(&mut Bench)| {
-        work(bench);
-        let is_same = bench.digest(what) == digest;
-        bench.demand(is_same, format!("{what}: the value has changed"));
-        let peaks = bench.check_peaks(what, 0);
-        println!("{what}: peaks of {:?} MiB", Vec::from_iter(peaks.iter().map(|peak| peak >> 20)));
-    };
-    let run = |line: &str| tool(line).unwrap_or_else(|screen| panic!("{line}: {screen}"));
-    step(bench, "backup and restore", &|_| {
-        run(&format!("backup file://{folder}/backup --node {node}"));
-        run(&format!("restore --archive file://{folder}/backup --replace --into {node}"));
+    step(bench, "backup and restore", &|bench| {
+        let (node, backup) = (&bench.set.addresses()[0], bench.set.directory().join("backup"));
+        run(&format!("backup file://{} --node {node}", backup.display()));
+        run(&format!("restore --archive file://{} --replace --into {node}", backup.display()));
     });
+}
+
+pub fn check_tools(bench: &mut Bench) {
+    check_restore(bench);
+    let (node, folder) = (bench.set.addresses().swap_remove(0), bench.set.directory().display().to_string());
     step(bench, "rollback", &|bench| {
         let script =
             "redis.pcall('RENAME', 'big', 'new') for i = 1, 1e9 do redis.call('SET', i, ('x'):rep(1e5)) end";
@@ -58,4 +69,25 @@ pub fn check_tools(bench: &mut Bench) {
         }
     });
     step(bench, "rehearsal", &|_| drop(run(&format!("restore --verify --node {node}"))));
+}
+
+/// Moves the slot of the value that [`check_tools`] has exported to another shard and back, during
+/// checkpoints.
+pub fn check_migration(bench: &mut Bench) {
+    let (maxmemory, slot) = (bench.client.info::<String>("maxmemory"), slot_of("big"));
+    let cluster = ClusterUnderTest::formed(crate::suite("large-keys"), "moved", &["--maxmemory", &maxmemory]);
+    let file = bench.set.directory().join("dump.rdb");
+    tool(&format!("import --from {} --to {}", file.display(), cluster.addresses()[0])).unwrap();
+    let (one, other) = two_masters(&cluster, slot);
+    for (from, to) in [(one, other), (other, one)] {
+        cluster.nodes.iter().for_each(|node| drop(node.say("BGSAVE")));
+        move_slots(&cluster, from, to, slot, slot);
+    }
+    cluster.assert_equal_digests();
+    let is_same = cluster.nodes[one].say(DIGEST) == bench.digest("slot migration");
+    bench.demand(is_same, "slot migration: the value has changed".into());
+    let keeps_replicas = cluster.nodes.iter().all(|node| !node.log().contains(DROPPED));
+    bench.demand(keeps_replicas, "slot migration: a replica was dropped".into());
+    let peaks = Vec::from_iter(cluster.nodes.iter().map(|node| node.take_peak_kib() << 10));
+    println!("slot migration: peaks of {:?} MiB", bench.demand_margin("slot migration", &peaks));
 }

@@ -5,7 +5,7 @@
 //! `HOLDFAST_TEST_ROUNDS` sets how many nodes `growth::` kills, and `HOLDFAST_TEST_SEED` their order.
 
 /// Requests migrations, and waits until they have reached a step.
-mod migrations;
+pub mod migrations;
 use holdfast_harness::sample_data;
 /// Migrations that a client requests by the commands of Valkey 9 and Redis 8.4.
 mod by_command;

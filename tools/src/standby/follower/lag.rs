@@ -49,3 +49,19 @@ impl Lag {
         self.ends.clear();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forgotten_ends_never_make_the_lag_look_shorter() {
+        let (mut lag, last) = (Lag::default(), 3 * ENDS_MAX as u64);
+        (1..=last)
+            .for_each(|at| lag.note(Instant::now(), &Head { now_ms: at, end_lsn: at, ..Head::default() }));
+        for (applied, reached) in [(last - 1, ENDS_MAX as u64 - 1), (last, last)] {
+            lag.advance(applied, true);
+            assert_eq!(lag.reached.unwrap().wall_ms, reached);
+        }
+    }
+}
