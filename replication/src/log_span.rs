@@ -25,6 +25,20 @@ impl LogSpan {
         let end = LogPoint { epoch: log.epoch(), lsn: log.positions().written_lsn() };
         Self { history: log.epoch_history(), first_lsn: log.first_lsn(), end }
     }
+
+    /// Adds epoch zero to the history if the log begins in it. That epoch has no record, and a replica set is
+    /// in it until its first failover. Only for a log that could be opened: its history has the epoch of each
+    /// of its other records.
+    pub fn with_epoch_zero(&self) -> Self {
+        let mut span = self.clone();
+        if let Some(&(epoch, start)) = self.history.first()
+            && epoch > Epoch::ZERO
+            && (start > self.first_lsn || start == self.first_lsn && epoch.number() == Epoch(1))
+        {
+            span.history.insert(0, (Epoch::ZERO, Lsn::ZERO));
+        }
+        span
+    }
 }
 
 /// The LSN up to which the two logs hold the same bytes; `None` if they have no epoch in common.

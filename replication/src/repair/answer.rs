@@ -57,7 +57,7 @@ pub fn answer(
     if mine.shard != description.shard {
         return Err(AnswerError::OtherShard(mine.shard));
     }
-    let common = common_point(&mine.span, &description.span);
+    let common = common_point(&mine.span.with_epoch_zero(), &description.span);
     let same = common.unwrap_or(Lsn::ZERO);
     let from = match wanted {
         Wanted::Records(from) => from,

@@ -31,7 +31,9 @@ pub fn rejoin(master: &LogSpan, replica: &LogSpan) -> Rejoin {
     if replica.end > master.end && !is_fork {
         return Rejoin::MasterBehind;
     }
-    let Some(at) = common_point(master, replica) else { return Rejoin::FullCopy };
+    let Some(at) = common_point(&master.with_epoch_zero(), &replica.with_epoch_zero()) else {
+        return Rejoin::FullCopy;
+    };
     if at < master.first_lsn || at < replica.first_lsn {
         return Rejoin::FullCopy;
     }
@@ -101,12 +103,24 @@ mod tests {
     }
 
     #[test]
+    fn the_first_failover_needs_no_full_copy_although_the_logs_have_released_their_beginning() {
+        for master in [span(&[(2, 500)], 300, 900), span(&[(1, 500)], 500, 900)] {
+            assert_eq!(rejoin(&master, &span(&[], 200, 500)), Rejoin::Continue(Lsn(500)));
+            assert_eq!(rejoin(&master, &span(&[], 200, 700)), Rejoin::TruncateTo(Lsn(500)));
+        }
+        assert_eq!(
+            rejoin(&span(&[(2, 500)], 300, 900), &span(&[(1, 450)], 200, 700)),
+            Rejoin::TruncateTo(Lsn(450))
+        );
+    }
+
+    #[test]
     fn an_incomplete_epoch_history_proves_nothing_about_older_bytes() {
         // The master's bytes below 500 may be of any epoch. The replica's are of epoch zero.
-        let master = span(&[(7, 500), (8, 600)], 300, 900);
-        assert_eq!(rejoin(&master, &span(&[], 0, 400)), Rejoin::FullCopy);
+        let master = span(&[(7, 500), (8, 600)], 500, 900);
+        assert_eq!(rejoin(&master, &span(&[], 0, 550)), Rejoin::FullCopy);
         // This replica was away for more failovers than the master remembers.
-        assert_eq!(rejoin(&master, &span(&[(1, 0), (2, 100)], 0, 400)), Rejoin::FullCopy);
+        assert_eq!(rejoin(&master, &span(&[(1, 0), (2, 100)], 0, 550)), Rejoin::FullCopy);
         assert_eq!(rejoin(&master, &span(&[(7, 500)], 300, 550)), Rejoin::Continue(Lsn(550)));
     }
 

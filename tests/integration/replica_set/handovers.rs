@@ -554,3 +554,17 @@ fn the_old_master_no_longer_counts_itself_as_the_one_that_archives() {
         wait_until("only the new master to archive", || archives(to) && !archives(from));
     }
 }
+
+#[test]
+fn the_first_handover_needs_no_full_copy_although_the_logs_have_released_their_beginning() {
+    let set =
+        ReplicaSet::formed(SUITE, "released", &["--wal-segment-size", "1mb", "--wal-retain-size", "2mb"]);
+    set.wait_until("the first segments to be released", TIMEOUT, || {
+        set.ask(0, &["SET", "k", &"v".repeat(500_000)]);
+        set.nodes.iter().for_each(|node| drop(node.say("BGSAVE")));
+        (0..3).any(|member| set.client(member).info::<u64>("log_first_lsn") == 0).then(String::new)
+    });
+    set.wait_until_settled();
+    set.hand_over_to(1);
+    assert_eq!(set.client(set.wait_until_settled()).info::<u64>("sync_full"), 0);
+}
