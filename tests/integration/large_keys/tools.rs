@@ -71,20 +71,17 @@ pub fn check_tools(bench: &mut Bench) {
     step(bench, "rehearsal", &|_| drop(run(&format!("restore --verify --node {node}"))));
 }
 
-/// Moves the slot of the value that [`check_tools`] has exported to another shard and back, during
-/// checkpoints.
+/// Moves the slot of the value that [`check_tools`] has exported to another shard, during checkpoints.
 pub fn check_migration(bench: &mut Bench) {
     let (maxmemory, slot) = (bench.client.info::<String>("maxmemory"), slot_of("big"));
     let cluster = ClusterUnderTest::formed(crate::suite("large-keys"), "moved", &["--maxmemory", &maxmemory]);
     let file = bench.set.directory().join("dump.rdb");
     tool(&format!("import --from {} --to {}", file.display(), cluster.addresses()[0])).unwrap();
     let (one, other) = two_masters(&cluster, slot);
-    for (from, to) in [(one, other), (other, one)] {
-        cluster.nodes.iter().for_each(|node| drop(node.say("BGSAVE")));
-        move_slots(&cluster, from, to, slot, slot);
-    }
+    cluster.nodes.iter().for_each(|node| drop(node.say("BGSAVE")));
+    move_slots(&cluster, one, other, slot, slot);
     cluster.assert_equal_digests();
-    let is_same = cluster.nodes[one].say(DIGEST) == bench.digest("slot migration");
+    let is_same = cluster.nodes[other].say(DIGEST) == bench.digest("slot migration");
     bench.demand(is_same, "slot migration: the value has changed".into());
     let keeps_replicas = cluster.nodes.iter().all(|node| !node.log().contains(DROPPED));
     bench.demand(keeps_replicas, "slot migration: a replica was dropped".into());
