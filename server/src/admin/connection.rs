@@ -149,7 +149,6 @@ pub fn check_name(name: &[u8]) -> CommandResult {
 /// state.
 pub fn reset(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let (node, session) = (context.node, &mut *context.session);
-    session.check_own_messages()?;
     session.unwatch_all(node.store.slots());
     session.unsubscribe_all(&node.channels);
     node.monitors.remove(&session.info);

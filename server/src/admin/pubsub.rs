@@ -9,7 +9,7 @@ use holdfast_protocol::help;
 use holdfast_replication::Published;
 
 use super::context::{Next, NodeContext};
-use crate::client::key_event_queue::Publication;
+use crate::client::message_queue::Publication;
 use crate::client::pubsub::SubscriptionKind;
 
 /// `SUBSCRIBE channel [channel …]`
@@ -58,9 +58,12 @@ fn subscribe_to(
     kind: SubscriptionKind,
     word: &[u8],
 ) -> CommandResult<Next> {
-    let NodeContext { call, node, session, in_transaction } = context;
-    if !*in_transaction {
-        session.check_own_messages()?;
+    let NodeContext { call, node, session, .. } = context;
+    // A transaction's messages are queued only at its end.
+    for earlier in &mut session.published {
+        if !session.subscriptions.hears(&earlier.published.channel, earlier.published.is_sharded) {
+            earlier.skipped_client = Some(session.info.id);
+        }
     }
     for &name in &call.arguments[1..] {
         if session.subscriptions.add(kind, name) {
@@ -80,10 +83,7 @@ fn unsubscribe_from(
     kind: SubscriptionKind,
     word: &[u8],
 ) -> CommandResult<Next> {
-    let NodeContext { call, node, session, in_transaction } = context;
-    if !*in_transaction {
-        session.check_own_messages()?;
-    }
+    let NodeContext { call, node, session, .. } = context;
     let names: Vec<Box<[u8]>> = match &call.arguments[1..] {
         [] => session.subscriptions.of(kind).iter().cloned().collect(),
         names => names.iter().map(|&name| name.into()).collect(),
@@ -105,8 +105,7 @@ fn unsubscribe_from(
     }
     session.share_subscription_counts();
     // The target of a REDIRECT gets notifications for as long as it counts as a subscriber.
-    node.tracking.wait_for_notifications();
-    session.send_mail_first();
+    node.tracking.between_notifications(|| session.send_mail_first());
     Ok(Next::Reply)
 }
 
@@ -125,10 +124,12 @@ fn publish_to(context: &mut NodeContext<'_, '_, '_>, is_sharded: bool) -> Comman
     let [_, channel, message] = context.call.arguments else {
         return Err(CommandError::wrong_arity(context.call.arguments));
     };
-    context.call.reply.count(context.node.channels.count(channel, is_sharded));
-    let published = Published { channel: channel.to_vec(), message: message.to_vec(), is_sharded };
-    if context.node.cluster.is_some() || context.node.channels.count(channel, is_sharded) > 0 {
-        context.session.published.push(Publication { published, only_here: false });
+    let receivers = context.node.channels.count(channel, is_sharded);
+    context.call.reply.count(receivers);
+    let forwarded_for = context.node.cluster.is_some().then(|| context.session.info.clone());
+    if forwarded_for.is_some() || receivers > 0 {
+        let published = Published { channel: channel.to_vec(), message: message.to_vec(), is_sharded };
+        context.session.published.push(Publication { published, forwarded_for, skipped_client: None });
         context.call.data.report_published();
     }
     Ok(Next::Reply)
@@ -174,7 +175,7 @@ mod tests {
     fn publish(test: &TestNode) {
         for is_sharded in [false, true] {
             let published = Published { channel: "news".into(), message: "text".into(), is_sharded };
-            test.node.channels.deliver(&[&published], 0);
+            test.node.channels.deliver_from_other_node(published, 0);
         }
     }
 

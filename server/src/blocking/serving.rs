@@ -46,11 +46,11 @@ pub fn commit_and_serve(
     committed
 }
 
-fn commit(node: &Node, data: LockedSlots<'_>, events: Option<&Recorder>) -> Result<Lsn, AppendError> {
-    let era = data.era();
-    let lsn = data.commit()?;
-    if let Some(events) = events {
-        node.key_event_queue.push(ReplyPoint { lsn, era }, events.take());
+fn commit(node: &Node, mut data: LockedSlots<'_>, events: Option<&Recorder>) -> Result<Lsn, AppendError> {
+    let (era, lsn) = (data.era(), data.commit_and_hold()?);
+    if events.is_some_and(|events| node.publish(ReplyPoint { lsn, era }, &mut events.take())) {
+        drop(data);
+        node.channels.deliver();
     }
     Ok(lsn)
 }

@@ -88,8 +88,8 @@ pub struct ClientInfo {
     pub query_buffer_bytes: AtomicUsize,
     /// Reply bytes not yet sent.
     pub output_buffer_bytes: AtomicUsize,
-    /// Number of messages that the client has published and that still wait in the reply gate.
-    pub unheard_messages: AtomicUsize,
+    /// Memory of the messages that it has published and that were not sent to the other nodes yet, bytes.
+    pub unforwarded_bytes: AtomicUsize,
     /// Memory of the names of channels and patterns that it is subscribed to, bytes.
     pub subscriptions_bytes: AtomicUsize,
     /// Memory of the prefixes that it tracks, bytes.
@@ -504,7 +504,7 @@ impl Clients {
             watched: AtomicUsize::new(0),
             query_buffer_bytes: AtomicUsize::new(0),
             output_buffer_bytes: AtomicUsize::new(0),
-            unheard_messages: AtomicUsize::new(0),
+            unforwarded_bytes: AtomicUsize::new(0),
             subscriptions_bytes: AtomicUsize::new(0),
             prefixes_bytes: AtomicUsize::new(0),
             counted_bytes: AtomicUsize::new(0),

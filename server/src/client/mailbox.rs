@@ -5,7 +5,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use holdfast_ids::Lsn;
 use holdfast_protocol::resp::Protocol;
+use holdfast_storage::log::ReplyPoint;
 use holdfast_storage::platform::locks::Mutex;
 use smallvec::SmallVec;
 
@@ -16,6 +18,14 @@ pub struct Messages {
     pub bytes: Vec<u8>,
     /// Where each message begins. The RESP2 encoding differs only in that first byte.
     pub starts: SmallVec<[usize; 1]>,
+    /// The part of the log that must be safe before they are sent.
+    pub point: Option<ReplyPoint>,
+}
+
+/// What messages that are sent together wait for: the highest LSN. None is sent if any of their eras is over.
+pub fn common_point(points: impl IntoIterator<Item = ReplyPoint>) -> Option<ReplyPoint> {
+    let points = points.into_iter().filter(|point| point.lsn > Lsn::ZERO);
+    points.reduce(|one, other| ReplyPoint { lsn: one.lsn.max(other.lsn), era: one.era.min(other.era) })
 }
 
 impl Messages {
@@ -28,7 +38,7 @@ impl Messages {
 impl From<Vec<u8>> for Messages {
     /// A single message.
     fn from(bytes: Vec<u8>) -> Self {
-        Self { bytes, starts: SmallVec::from_buf([0]) }
+        Self { bytes, starts: SmallVec::from_buf([0]), point: None }
     }
 }
 
@@ -45,27 +55,28 @@ impl Mailbox {
         self.bytes.load(Ordering::Acquire)
     }
 
-    /// Moves messages to `out` until they have about `bytes_max` bytes.
-    pub fn take(&self, bytes_max: usize, protocol: Protocol, out: &mut Vec<u8>) {
-        self.take_except(|_| false, bytes_max, protocol, out);
+    /// Moves messages to `out` until they have about `bytes_max` bytes. Returns their [`common_point`].
+    pub fn take(&self, bytes_max: usize, protocol: Protocol, out: &mut Vec<u8>) -> Option<ReplyPoint> {
+        self.take_except(|_, _| false, bytes_max, protocol, out)
     }
 
-    /// As [`Self::take`], but leaves the messages for which `stays` holds. They count towards `bytes_max`.
+    /// As [`Self::take`], but leaves the messages for which `stays` holds. It gets the number of bytes before
+    /// them. They count towards `bytes_max`.
     pub fn take_except(
         &self,
-        stays: impl Fn(&Messages) -> bool,
+        stays: impl Fn(usize, &Messages) -> bool,
         bytes_max: usize,
         protocol: Protocol,
         out: &mut Vec<u8>,
-    ) {
+    ) -> Option<ReplyPoint> {
         let mut waiting = self.messages.lock();
-        let (mut taken, mut left) = (0, Vec::new());
+        let (mut taken, mut left, mut common) = (0, Vec::new(), None);
         while taken < bytes_max
             && let Some(messages) = waiting.pop_front()
         {
-            let Messages { bytes, starts } = &*messages;
+            let Messages { bytes, starts, point } = &*messages;
             taken += bytes.len();
-            if stays(&messages) {
+            if stays(taken - bytes.len(), &messages) {
                 left.push(messages);
                 continue;
             }
@@ -74,6 +85,7 @@ impl Mailbox {
             if protocol == Protocol::Resp2 && messages.is_of_tracking() {
                 continue;
             }
+            common = common_point(common.into_iter().chain(*point));
             let before = out.len();
             out.extend_from_slice(bytes);
             // MONITOR's lines are the same in both protocols.
@@ -86,6 +98,7 @@ impl Mailbox {
             waiting.push_front(messages);
         }
         self.bytes.fetch_sub(taken, Ordering::AcqRel);
+        common
     }
 
     /// Adds messages. Returns the total size of the waiting messages, in bytes.

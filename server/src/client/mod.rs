@@ -15,12 +15,12 @@ pub mod forwarding;
 pub(crate) mod stream;
 /// Memory of all clients together, and its limit.
 pub(crate) mod client_memory;
+/// Published messages in their order, until subscribers and other nodes have them.
+pub(crate) mod message_queue;
 /// Subscriptions, and the messages for subscribers.
 pub(crate) mod pubsub;
 /// A client as a line of CLIENT LIST.
 pub(crate) mod client_line;
-/// Messages that no client's request caused.
-pub(crate) mod key_event_queue;
 /// Keyspace notifications (`notify-keyspace-events`).
 pub(crate) mod key_events;
 /// Client-side caches (CLIENT TRACKING).

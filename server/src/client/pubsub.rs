@@ -4,15 +4,18 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
+use holdfast_ids::Lsn;
 use holdfast_protocol::glob;
 use holdfast_protocol::resp::{Protocol, ReplyWriter};
 use holdfast_replication::Published;
-use holdfast_storage::platform::locks::RwLock;
+use holdfast_storage::log::ReplyPoint;
+use holdfast_storage::platform::locks::{Mutex, RwLock};
 
 use super::clients::ClientInfo;
-use super::mailbox::Messages;
+use super::mailbox::{Messages, common_point};
+use super::message_queue::{MessageQueue, Publication, Queued};
 
 /// At most this many messages are batched into one mailbox entry.
 const TOGETHER_MAX: usize = 64;
@@ -48,7 +51,10 @@ struct State {
 /// The subscriptions of this node's clients.
 #[derive(Default)]
 pub struct Channels {
+    /// Locked while messages are delivered, and while subscriptions change.
+    queue: Mutex<MessageQueue>,
     state: RwLock<State>,
+    subscriptions: AtomicUsize,
 }
 
 impl State {
@@ -77,13 +83,19 @@ impl State {
 }
 
 impl Channels {
-    /// Adds a subscription.
+    /// Adds a subscription. It gets the messages that are published from now on.
     pub fn subscribe(&self, kind: SubscriptionKind, name: &[u8], client: &Arc<ClientInfo>) {
+        let mut queue = self.queue.lock();
+        self.deliver_queued(&mut queue);
+        self.subscriptions.fetch_add(1, Ordering::AcqRel);
         self.state.write().subscribers(kind).entry(name.into()).or_default().push(client.clone());
     }
 
-    /// Ends a subscription.
+    /// Ends a subscription that exists. All messages that were published until now are in the mailbox.
     pub fn unsubscribe(&self, kind: SubscriptionKind, name: &[u8], client: &ClientInfo) {
+        let mut queue = self.queue.lock();
+        self.deliver_queued(&mut queue);
+        self.subscriptions.fetch_sub(1, Ordering::AcqRel);
         let mut state = self.state.write();
         let subscribers = state.subscribers(kind);
         if let Some(clients) = subscribers.get_mut(name) {
@@ -105,30 +117,54 @@ impl Channels {
         state.names.get(channel).map_or(0, Vec::len) + by_pattern
     }
 
-    /// Delivers messages to all subscribers, in this order. A subscriber that has more than `hard_bytes`
-    /// unread is disconnected (0: no limit).
-    pub fn deliver(&self, published: &[&Published], hard_bytes: usize) {
-        self.deliver_to(|_| true, published, hard_bytes);
+    /// Gives messages their place in the order, and empties `messages`. Subscribers get them at the next
+    /// [`Self::deliver`]. One that has more than `hard_bytes` unread is disconnected then (0: no limit).
+    /// `false`: nobody can hear them, and no lock was taken.
+    pub fn publish(&self, point: ReplyPoint, messages: &mut Vec<Publication>, hard_bytes: usize) -> bool {
+        if self.subscriptions.load(Ordering::Acquire) == 0 {
+            messages.retain(|message| message.forwarded_for.is_some());
+        }
+        let has_any = !messages.is_empty();
+        if has_any {
+            self.queue.lock().push(point, messages.drain(..), hard_bytes);
+        }
+        has_any
+    }
+
+    /// Puts all published messages into their subscribers' mailboxes.
+    pub fn deliver(&self) {
+        self.deliver_queued(&mut self.queue.lock());
+    }
+
+    /// [`Self::deliver`], then [`MessageQueue::forward`].
+    pub fn deliver_and_forward(&self, reached: ReplyPoint, send: impl FnMut(Published)) -> bool {
+        let mut queue = self.queue.lock();
+        self.deliver_queued(&mut queue);
+        queue.forward(reached, send)
+    }
+
+    fn deliver_queued(&self, queue: &mut MessageQueue) {
+        queue.deliver(|queued, hard_bytes| self.deliver_to(|_| true, queued, hard_bytes));
     }
 
     /// Delivers a message that was published on another node. Subscribers of `service-port` are skipped:
     /// their sessions were on that node at the time, and received it there.
-    pub fn deliver_from_other_node(&self, published: &Published, hard_bytes: usize) {
-        self.deliver_to(|client| !client.is_of_service_port, &[published], hard_bytes);
+    pub fn deliver_from_other_node(&self, published: Published, hard_bytes: usize) {
+        let mut queue = self.queue.lock();
+        self.deliver_queued(&mut queue);
+        let safe = (ReplyPoint { lsn: Lsn::ZERO, era: 0 }, Publication::local(published));
+        self.deliver_to(|client| !client.is_of_service_port, &[safe], hard_bytes);
     }
 
-    fn deliver_to(
-        &self,
-        is_meant: impl Fn(&ClientInfo) -> bool,
-        published: &[&Published],
-        hard_bytes: usize,
-    ) {
-        let send = |clients: &[Arc<ClientInfo>], messages: Messages| {
-            send_to_clients(clients.iter().filter(|client| is_meant(client)), messages, hard_bytes);
-        };
+    fn deliver_to(&self, is_meant: impl Fn(&ClientInfo) -> bool, queued: &[Queued], hard_bytes: usize) {
         let state = self.state.read();
-        for run in published.chunk_by(|one, next| may_go_together(one, next)) {
-            let Published { channel, is_sharded, .. } = run[0];
+        for run in queued.chunk_by(|one, next| may_go_together(&one.1, &next.1)) {
+            let Publication { published: Published { channel, is_sharded, .. }, skipped_client, .. } =
+                &run[0].1;
+            let send = |clients: &[Arc<ClientInfo>], messages: Messages| {
+                let meant = clients.iter().filter(|it| is_meant(it) && Some(it.id) != *skipped_client);
+                send_to_clients(meant, messages, hard_bytes);
+            };
             let patterns: Vec<_> = if *is_sharded { Vec::new() } else { state.matching(channel).collect() };
             // No batching with patterns: a client that is subscribed by name and by pattern must get both
             // copies of a message before the next message.
@@ -170,16 +206,18 @@ impl Channels {
 }
 
 /// Whether two messages that follow each other have the same receivers, and are small.
-fn may_go_together(one: &Published, next: &Published) -> bool {
-    one.channel == next.channel
+fn may_go_together(one: &Publication, next: &Publication) -> bool {
+    let (skip_same, one, next) = (one.skipped_client == next.skipped_client, &one.published, &next.published);
+    skip_same
+        && one.channel == next.channel
         && one.is_sharded == next.is_sharded
         && one.bytes().max(next.bytes()) <= TOGETHER_BYTES_MAX
 }
 
 /// Encodes messages of one channel. `args` come before the text of each.
-fn push_messages(args: &[&[u8]], published: &[&Published]) -> Messages {
-    let mut messages = Messages::default();
-    for published in published {
+fn push_messages(args: &[&[u8]], queued: &[Queued]) -> Messages {
+    let mut messages = Messages { point: common_point(queued.iter().map(|it| it.0)), ..Messages::default() };
+    for (_, Publication { published, .. }) in queued {
         messages.starts.push(messages.bytes.len());
         let mut reply = ReplyWriter::new(&mut messages.bytes, Protocol::Resp3);
         reply.push(args.len() + 1);
@@ -225,6 +263,12 @@ mod tests {
         Published { channel: channel.into(), message: message.into(), is_sharded: false }
     }
 
+    fn deliver(channels: &Channels, messages: &[&Published], hard_bytes: usize) {
+        let mut messages = messages.iter().map(|&it| Publication::local(it.clone())).collect();
+        channels.publish(ReplyPoint { lsn: Lsn::ZERO, era: 0 }, &mut messages, hard_bytes);
+        channels.deliver();
+    }
+
     fn taken(client: &ClientInfo, bytes_max: usize, protocol: Protocol) -> String {
         let mut bytes = Vec::new();
         client.mail.take(bytes_max, protocol, &mut bytes);
@@ -240,7 +284,7 @@ mod tests {
             channels.subscribe(SubscriptionKind::Channel, b"b", client);
         }
         let messages = [published("a", "1"), published("a", "2"), published("b", "3"), published("a", "4")];
-        channels.deliver(&messages.each_ref(), 0);
+        deliver(&channels, &messages.each_ref(), 0);
         let expected = |first: char| -> String {
             let message =
                 |(channel, text)| format!("{first}3\r\n$7\r\nmessage\r\n$1\r\n{channel}\r\n$1\r\n{text}\r\n");
@@ -256,7 +300,7 @@ mod tests {
         let (channels, client) = (Channels::default(), Clients::default().unlisted());
         channels.subscribe(SubscriptionKind::Channel, b"a", &client);
         channels.subscribe(SubscriptionKind::Pattern, b"a*", &client);
-        channels.deliver(&[&published("a", "first"), &published("a", "second")], 0);
+        deliver(&channels, &[&published("a", "first"), &published("a", "second")], 0);
         let text = taken(&client, usize::MAX, Protocol::Resp3);
         let texts: Vec<_> = text.lines().filter(|line| ["first", "second"].contains(line)).collect();
         assert_eq!(texts, ["first", "first", "second", "second"]);
@@ -267,7 +311,7 @@ mod tests {
         let (channels, client) = (Channels::default(), Clients::default().unlisted());
         channels.subscribe(SubscriptionKind::Channel, b"a", &client);
         let large = published("a", &"x".repeat(TOGETHER_BYTES_MAX));
-        channels.deliver(&[&large, &large], 0);
+        deliver(&channels, &[&large, &large], 0);
         let first = taken(&client, 1, Protocol::Resp3);
         assert_eq!(client.mail.bytes(), first.len(), "one of two is left");
     }
@@ -277,12 +321,12 @@ mod tests {
         let (channels, client) = (Channels::default(), Clients::default().unlisted());
         channels.subscribe(SubscriptionKind::Channel, b"a", &client);
         let message = published("a", "text");
-        channels.deliver(&[&message], 100);
+        deliver(&channels, &[&message], 100);
         assert!(!client.killed.load(Ordering::Relaxed));
-        channels.deliver(&[&message, &message], 100);
+        deliver(&channels, &[&message, &message], 100);
         assert!(client.killed.load(Ordering::Relaxed));
         let bytes = client.mail.bytes();
-        channels.deliver(&[&message], 100);
+        deliver(&channels, &[&message], 100);
         assert_eq!(client.mail.bytes(), bytes);
     }
 }

@@ -468,7 +468,7 @@ pub(crate) fn server_callbacks(
         hold_writes: hold_writes(&parts.pause),
         deliver: Arc::new(move |published| {
             let hard_bytes = config.load().client_output_buffer_limit.pubsub.hard_bytes;
-            channels.deliver_from_other_node(&published, hard_bytes);
+            channels.deliver_from_other_node(published, hard_bytes);
         }),
         accept_server: Arc::new(move |connection| match connection.kind() {
             FrameKind::NodeStats => drop(platform::spawn(endpoints.clone().answer_node(connection))),

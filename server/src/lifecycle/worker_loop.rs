@@ -5,9 +5,8 @@
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::pin::pin;
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use holdfast_net::wire::frame::FrameKind;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -97,8 +96,6 @@ async fn release_replies(worker: Rc<Worker>) {
         let wake = wake.clone();
         move || wake.notify_one()
     });
-    let takes_key_events = worker.node.key_event_queue.claim(&wake);
-    let mut held_messages = false;
     let sockets = worker.node.cluster.as_ref().map(|cluster| cluster.replica_sockets());
     let mut acknowledgements = sockets.unwrap_or_default().watcher();
     loop {
@@ -111,33 +108,12 @@ async fn release_replies(worker: Rc<Worker>) {
             woken.as_mut().poll(context)
         })
         .await;
-        if takes_key_events {
-            for (point, publication) in worker.node.key_event_queue.take() {
-                // Skip the message if the log was truncated since: the change that it reports may have been
-                // rolled back.
-                if !store.log().positions().has_dropped(point) {
-                    worker.gate.hold_message(point.lsn, publication, Weak::new());
-                }
-            }
-        }
         waiter.begin_waiting();
-        let sent = worker.gate.flush(store.log(), worker.node.ack_level(), |publications| {
-            let published: Vec<_> = publications.iter().map(|publication| &publication.published).collect();
-            worker.node.deliver(&published);
-            for publication in publications {
-                if let (Some(cluster), false) = (&worker.node.cluster, publication.only_here) {
-                    cluster.publish(publication.published);
-                }
-            }
+        let sent = worker.gate.flush(store.log(), worker.node.ack_level(), |reached| {
+            worker.node.channels.deliver_and_forward(reached, |published| {
+                worker.node.cluster.as_ref().inspect(|cluster| cluster.publish(published));
+            })
         });
-        if worker.gate.holds_messages() != held_messages {
-            held_messages = !held_messages;
-            let workers = &worker.node.service.workers_with_messages;
-            match held_messages {
-                true => workers.fetch_add(1, Ordering::AcqRel),
-                false => workers.fetch_sub(1, Ordering::AcqRel),
-            };
-        }
         if !worker.gate.holds_something() {
             waiter.end_waiting();
         }

@@ -37,10 +37,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use holdfast_cluster::registry::change::NodeAddress;
-use holdfast_replication::Published;
+use holdfast_ids::Lsn;
 use holdfast_storage::checkpoint::pass::PassError;
-use holdfast_storage::log::{AckLevel, LogHealth};
+use holdfast_storage::log::{AckLevel, LogHealth, ReplyPoint};
 use holdfast_storage::platform::locks::Mutex;
+use holdfast_storage::platform::sabotage::{self, Switch};
 use holdfast_storage::slots::Scratch;
 use holdfast_storage::store::Store;
 use tokio::sync::mpsc;
@@ -60,7 +61,7 @@ use crate::client::client_memory;
 use crate::client::clients::{ClientInfo, Clients};
 use crate::client::command_log::CommandLogs;
 use crate::client::delivery::Deliveries;
-use crate::client::key_event_queue::KeyEventQueue;
+use crate::client::message_queue::Publication;
 use crate::client::monitors::Monitors;
 use crate::client::pause::Pause;
 use crate::client::pubsub::Channels;
@@ -156,8 +157,6 @@ pub struct Node {
     pub monitors: Monitors,
     /// Clients that keep a cache (CLIENT TRACKING).
     pub tracking: Arc<Tracking>,
-    /// Messages that no client's request caused.
-    pub key_event_queue: KeyEventQueue,
     /// The migration states of slots (CLUSTER SETSLOT).
     pub migration_states: MigrationStates,
     /// Whether one of the workers already runs the cleanup of deleted partitioned sorted sets.
@@ -240,7 +239,6 @@ impl Node {
             channels,
             monitors: Monitors::default(),
             tracking: Arc::default(),
-            key_event_queue: KeyEventQueue::default(),
             migration_states: MigrationStates::default(),
             deletes_ended_sets: AtomicBool::new(false),
             migrating_bytes: AtomicUsize::new(0),
@@ -340,10 +338,20 @@ impl Node {
         }
     }
 
-    /// Gives published messages to this node's subscribers.
-    pub fn deliver(&self, published: &[&Published]) {
+    /// As [`Channels::publish`]. Call this before the slots of the messages' command are unlocked.
+    pub fn publish(&self, mut point: ReplyPoint, messages: &mut Vec<Publication>) -> bool {
+        if sabotage::is_on(Switch::MessagesNotGated) {
+            point.lsn = Lsn::ZERO;
+        }
         let hard_bytes = self.config.snapshot().client_output_buffer_limit.pubsub.hard_bytes;
-        self.channels.deliver(published, hard_bytes);
+        self.tracking.between_notifications(|| {
+            let is_queued = self.channels.publish(point, messages, hard_bytes);
+            // Invalidations go to the mailboxes at once, and must not overtake these.
+            if is_queued && self.tracking.is_on() {
+                self.channels.deliver();
+            }
+            is_queued
+        })
     }
 
     /// Shows a request to the clients that run MONITOR, but only once if it is run again.

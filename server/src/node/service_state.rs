@@ -47,8 +47,6 @@ pub struct ServiceState {
     pub arrivals: Arrivals,
     /// The subscribers that have left for the next master.
     pub departures: Departures,
-    /// How many workers hold published messages back until the log is committed.
-    pub workers_with_messages: AtomicUsize,
     /// While this is above 0, no blocking command on `service-port` runs or is served: a member stops.
     pub job_holds: AtomicUsize,
     /// The last attempt to open the port has failed. Another program may have taken it while it was closed.
@@ -75,7 +73,6 @@ impl Default for ServiceState {
             service_route: watch::Sender::new(service_route),
             arrivals: Arrivals::default(),
             departures: Departures::default(),
-            workers_with_messages: AtomicUsize::new(0),
             job_holds: AtomicUsize::new(0),
             cannot_listen: AtomicBool::new(false),
             worker_beats: WorkerBeats::default(),

@@ -203,8 +203,6 @@ impl PartServer {
             }
             *at += request.length();
         }
-        // There are no subscribers to events in the database of the parts.
-        output.published.clear();
         scratch.end_turn(&self.node, session);
         Some(())
     }

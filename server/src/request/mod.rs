@@ -149,7 +149,7 @@ pub fn run_request(
     }
     if session.mail_bytes_due > 0 {
         let is_exec = found.is_some_and(|call| call.id == CommandId::Exec);
-        put_mail_before_reply(session, protocol, is_exec, output, start);
+        put_mail_before_reply(node, session, protocol, is_exec, output, start);
     }
     outcome
 }
@@ -158,6 +158,7 @@ pub fn run_request(
 /// before the request.
 #[cold]
 fn put_mail_before_reply(
+    node: &Node,
     session: &mut Session,
     protocol: Protocol,
     is_exec: bool,
@@ -168,8 +169,9 @@ fn put_mail_before_reply(
     // An invalidation must not overtake the transaction's read of its key.
     let may_have_read = is_exec && session.tracking_mode.is_some();
     let bytes = std::mem::take(&mut session.mail_bytes_due);
-    session.info.mail.take_except(
-        |mail| may_have_read && mail.is_of_tracking(),
+    let earlier = std::mem::take(&mut session.earlier_mail_bytes);
+    let point = session.info.mail.take_except(
+        |offset, mail| may_have_read && offset >= earlier && mail.is_of_tracking(),
         bytes,
         protocol,
         &mut messages,
@@ -179,8 +181,11 @@ fn put_mail_before_reply(
     if is_exec && protocol == Protocol::Resp2 && !session.info.is_monitor.load(Ordering::Relaxed) {
         return;
     }
-    output.bytes.splice(start..start, messages);
-    output.gate_in_order();
+    // The reply's own gate must not release the first bytes of the messages.
+    let reply = output.bytes.split_off(start);
+    output.truncate(start);
+    output.bytes.extend(messages.into_iter().chain(reply));
+    output.gate_mail(point, node.store.log(), node.ack_level());
 }
 
 #[inline(always)]

@@ -2,7 +2,6 @@
 //! WATCH differ only in their `work`; a script is the work of EVAL.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use holdfast_commands::context::DataContext;
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
@@ -96,6 +95,9 @@ pub(super) fn run_under_locks(
     let is_pop = delivery::is_pop(call.id) && session.reply_mode == ReplyMode::On;
     if is_pop {
         delivery::expect_pop(context.data, call.keys(), config);
+    } else if session.gets_pushes() {
+        // Not before a pop, because the output keeps the position of its reply.
+        session.send_earlier_mail_first(&node.channels);
     }
     let mut next = work(session, &request, &mut context, turn);
     let bytes_max = context.reply.bytes_max();
@@ -128,7 +130,7 @@ pub(super) fn run_under_locks(
         _ => None,
     };
 
-    // Commit: append the records to the log, and unlock the slots.
+    // Commit: append the records to the log, queue the messages, and unlock the slots.
     let (era, as_master) = (data.era(), data.may_change());
     let waits_for_disk = matches!(call.handler, Handler::Durable(_)) && data.has_changes();
     let mut keys_lsn = None;
@@ -142,13 +144,14 @@ pub(super) fn run_under_locks(
     } else if !needs.writes && matches!(call.handler, Handler::Data(_)) && data.database().is_selectable() {
         keys_lsn = Some(data.lsn_of_keys(call.keys(), || node.ack_level()));
     }
-    let committed = data.commit();
-
-    // Notify the served clients and the subscribers.
-    served.finish(node, &committed);
+    let committed = data.commit_and_hold();
     if let Ok(lsn) = committed {
-        publish(node, session, output, events, lsn);
+        publish(node, session, output, events, ReplyPoint { lsn, era });
     }
+    drop(data);
+
+    // Notify the served clients.
+    served.finish(node, &committed);
     if let Some(blocked) = blocked {
         // The client stays queued even if the log has failed: another worker may already be serving it.
         blocked.raise_shown_lsn(committed.unwrap_or_default());
@@ -299,27 +302,38 @@ fn check_lease(
 /// Queues the messages that the request has published, and its keyspace events. They are sent once everything
 /// that the client's replies have shown so far is safe in the log.
 #[inline]
-fn publish(node: &Node, session: &mut Session, output: &mut Output, events: Option<&Recorder>, lsn: Lsn) {
+fn publish(
+    node: &Node,
+    session: &mut Session,
+    output: &mut Output,
+    events: Option<&Recorder>,
+    point: ReplyPoint,
+) {
     if let Some(events) = events {
         session.published = events.take_with(std::mem::take(&mut session.published));
     }
-    session.shown_lsn = session.shown_lsn.max(lsn);
+    session.shown_lsn = session.shown_lsn.max(point.lsn);
     if !session.published.is_empty() {
-        hand_over_messages(node, session, output, lsn);
+        hand_over_messages(node, session, output, point);
     }
 }
 
 #[inline(never)]
-fn hand_over_messages(node: &Node, session: &mut Session, output: &mut Output, lsn: Lsn) {
+fn hand_over_messages(
+    node: &Node,
+    session: &mut Session,
+    output: &mut Output,
+    ReplyPoint { lsn, era }: ReplyPoint,
+) {
     // Clamp the LSN: after a change of roles the log may end earlier than what the client has seen.
     session.shown_lsn = session.shown_lsn.min(node.store.log().end().lsn.max(lsn));
-    let shown_lsn = session.shown_lsn;
-    session.info.unheard_messages.fetch_add(session.published.len(), Relaxed);
     output.awaits_own_message |= session
         .published
         .iter()
         .any(|own| session.subscriptions.hears(&own.published.channel, own.published.is_sharded));
-    output.published.extend(session.published.drain(..).map(|published| (shown_lsn, published)));
+    if node.publish(ReplyPoint { lsn: session.shown_lsn, era }, &mut session.published) {
+        output.messages_lsn = Some(session.shown_lsn);
+    }
 }
 
 /// The outcome of a command whose reply is not written yet.
@@ -383,9 +397,11 @@ mod tests {
         let written = client.output.first_held_lsn().unwrap();
         for (command, is_own) in [("PUBLISH other m", false), ("PUBLISH own m", true)] {
             client.request(command);
-            assert!(client.output.published.iter().map(|(lsn, _)| *lsn).eq([written]), "{command}");
+            assert_eq!(client.output.messages_lsn, Some(written), "{command}");
             assert_eq!(client.output.awaits_own_message, is_own);
         }
+        other.request("UNSUBSCRIBE");
+        assert_eq!(other.output.take_all().1, written);
     }
 
     #[test]

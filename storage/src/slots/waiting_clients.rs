@@ -29,12 +29,6 @@ impl LockedSlots<'_> {
         self.held[position].slot.unwatch(self.database, key, flag);
     }
 
-    /// Sets the flags of the clients that watch `key`, although it has not changed.
-    pub fn disturb_watchers(&mut self, key: &[u8]) {
-        let position = self.position_of_key(key);
-        self.held[position].slot.change_watchers(self.database, |watchers| watchers.set_flags(key));
-    }
-
     /// Queues a client that is blocked on `key`, behind all with a lower number.
     pub fn enqueue_client(&mut self, key: &[u8], number: u64, client: &QueuedClientRef) {
         self.add_watcher(key).enqueue_client(key, number, client);

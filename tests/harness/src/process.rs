@@ -82,6 +82,12 @@ impl Node {
         Self::temporary_of(|directory| Self::from_program(&["redis-server"], directory, &["--save", ""]))
     }
 
+    /// As [`Self::temporary`], but a peer. It saves nothing.
+    pub fn temporary_peer(peer: &crate::peers::Peer, options: &[&str]) -> Self {
+        let options = [options, &["--save", ""]].concat();
+        Self::temporary_of(|directory| Self::from_program(&peer.command(), directory, &options))
+    }
+
     fn temporary_of(new: impl FnOnce(&Path) -> Self) -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let mut node = new(directory.path());

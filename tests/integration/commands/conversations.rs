@@ -75,14 +75,7 @@ fn pipelines_get_the_replies_messages_and_invalidations_of_the_peers() {
     if peers.len() < 2 {
         return cannot_run("the newest Valkey and Redis are not installed");
     }
-    let directory = tempfile::tempdir().unwrap();
-    let start = |peer: &Peer| {
-        let options = [&EVENTS[..], &["--save", "", "--hz", "500"]].concat();
-        let mut server =
-            Node::from_program(&peer.command(), &directory.path().join(peer.to_string()), &options);
-        server.start();
-        server
-    };
+    let start = |peer| Node::temporary_peer(peer, &[&EVENTS[..], &["--hz", "500"]].concat());
     let (node, others) = (Node::temporary(BINARY, &EVENTS), Vec::from_iter(peers.iter().map(start)));
     let (first, rounds) = (setting("HOLDFAST_TEST_SEED").unwrap_or(1), setting("HOLDFAST_TEST_ROUNDS"));
     let (mut differences, mut compared) = (Vec::new(), 0);

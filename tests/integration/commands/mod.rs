@@ -8,6 +8,8 @@ mod eviction;
 mod info;
 mod key_events;
 mod locks;
+mod needless_writes;
+mod one_order;
 mod own_words;
 mod pubsub;
 mod small_replies;

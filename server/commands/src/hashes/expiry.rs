@@ -25,7 +25,7 @@ fn expire_at(data: &mut LockedSlots<'_>, key: &[u8], fields: &[&[u8]], at_ms: u6
         return expire_now(data, key, fields);
     }
     let fields = fields.iter().map(|&field| field.into()).collect();
-    data.mutate(&Mutation::FieldsExpireAt { key: key.into(), at_ms, fields });
+    data.mutate_or_report(&Mutation::FieldsExpireAt { key: key.into(), at_ms, fields });
 }
 
 fn persist(data: &mut LockedSlots<'_>, key: &[u8], fields: &[&[u8]]) {

@@ -43,7 +43,7 @@ fn expire_at(
     if changes && at_ms <= now_ms {
         data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
     } else if changes {
-        data.mutate(&Mutation::ExpireAt { key: key.into(), at_ms: at_ms.unsigned_abs() });
+        data.mutate_or_report(&Mutation::ExpireAt { key: key.into(), at_ms: at_ms.unsigned_abs() });
     } else if at_ms <= now_ms && condition.allows(data.expiry_ms(key), at_ms) {
         // As DEL of a list whose last element was popped.
         data.make_pops_final(key);

@@ -101,8 +101,6 @@ pub fn ltrim(context: &mut DataContext<'_, '_>) -> CommandResult {
         } else if kept.len() < length {
             data.mutate(&Mutation::ListTrim { key, start: kept.start as u64, length: kept.len() as u64 });
         } else {
-            // Nothing is logged, but in Redis this counts as a write for WATCH and for key events.
-            data.disturb_watchers(arguments[1]);
             data.report_needless(&Mutation::ListTrim { key, start: 0, length: length as u64 });
         }
     } else if (0..start).contains(&stop) {

@@ -50,8 +50,7 @@ pub fn transfer(
     ];
     if source == destination && (list.len() == 1 || from == to) {
         // The element stays where it is. Popping a list's only element would delete the key, and its expiry
-        // time with it. In Redis this counts as a write for WATCH and for key events.
-        data.disturb_watchers(source);
+        // time with it.
         changes.iter().for_each(|change| data.report_needless(change));
     } else {
         data.mutate_all(&changes);

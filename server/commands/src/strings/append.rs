@@ -23,8 +23,11 @@ pub fn append(context: &mut DataContext<'_, '_>) -> CommandResult {
     };
     let length = string.len();
     check_length(length as u64, value)?;
-    if !value.is_empty() {
-        data.mutate(&Mutation::SpliceString { key: key.into(), offset: length as u64, bytes: value.into() });
+    let appending = Mutation::SpliceString { key: key.into(), offset: length as u64, bytes: value.into() };
+    if value.is_empty() {
+        data.report_needless(&appending);
+    } else {
+        data.mutate(&appending);
     }
     reply.count(length + value.len());
     Ok(())

@@ -94,7 +94,7 @@ pub fn getex(context: &mut DataContext<'_, '_>) -> CommandResult {
                 data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
             }
             at_ms => {
-                data.mutate(&Mutation::ExpireAt { key: key.into(), at_ms });
+                data.mutate_or_report(&Mutation::ExpireAt { key: key.into(), at_ms });
             }
         },
         None if options.persist && data.expiry_ms(key).is_some() => {

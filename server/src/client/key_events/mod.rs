@@ -15,7 +15,7 @@ use holdfast_storage::mutation::{DeleteReason, Expiry, ListEnd, Mutation};
 use holdfast_storage::slots::KeyEventListener;
 
 use self::misses::Misses;
-use super::key_event_queue::Publication;
+use super::message_queue::Publication;
 use crate::config::{Config, KeyEvents};
 
 /// One event of one key.
@@ -91,7 +91,7 @@ impl Recorder {
             let database = database.0;
             let mut publish = |channel: Vec<u8>, message: &[u8]| {
                 let published = Published { channel, message: message.to_vec(), is_sharded: false };
-                publications.push(Publication { published, only_here: true });
+                publications.push(Publication::local(published));
             };
             if self.wanted.has('K') {
                 publish([format!("__keyspace@{database}__:").as_bytes(), &key].concat(), name.as_bytes());

@@ -17,13 +17,12 @@ use tokio::sync::Mutex;
 use tokio::sync::mpsc::Receiver;
 
 pub use self::login::{Login, Proof};
-use holdfast_protocol::command_table::errors::CommandResult;
 use holdfast_protocol::command_table::{CommandError, CommandId};
 use holdfast_protocol::glob;
 use holdfast_protocol::resp::{Arguments, Protocol};
 
 use super::clients::{ClientInfo, memory_of_name};
-use super::key_event_queue::Publication;
+use super::message_queue::Publication;
 use super::pubsub::{Channels, SubscriptionKind};
 use super::tracking::{Caching, TrackingMode};
 use super::writer_numbers::Grant;
@@ -212,6 +211,8 @@ pub struct Session {
     pub subscriptions: Subscriptions,
     /// See [`Self::send_mail_first`].
     pub mail_bytes_due: usize,
+    /// How many of these were there before the request ran.
+    pub earlier_mail_bytes: usize,
     /// For which keys the client is notified (CLIENT TRACKING); `None`: it has no cache.
     pub tracking_mode: Option<TrackingMode>,
     /// What the client has said with CLIENT CACHING.
@@ -259,6 +260,7 @@ impl Session {
             last_state_change: None,
             subscriptions: Subscriptions::default(),
             mail_bytes_due: 0,
+            earlier_mail_bytes: 0,
             tracking_mode: None,
             caching: Caching::Unset,
             database: DatabaseId::ZERO,
@@ -377,16 +379,21 @@ impl Session {
         self.mail_bytes_due = self.info.mail.bytes();
     }
 
-    /// Checks whether the client may change its subscriptions now. Messages that it has published must be
-    /// delivered first, by the subscriptions that it had then.
-    ///
-    /// # Errors
-    /// [`CommandError::SlotClosed`]: the command is run again, until these messages have been sent.
-    pub fn check_own_messages(&self) -> CommandResult {
-        match self.info.unheard_messages.load(Ordering::Relaxed) {
-            0 => Ok(()),
-            _ => Err(CommandError::SlotClosed),
+    /// Whether messages or invalidations can come between replies that show data.
+    #[inline]
+    pub fn gets_pushes(&self) -> bool {
+        self.protocol == Protocol::Resp3 && (self.tracking_mode.is_some() || self.subscriptions.count() > 0)
+    }
+
+    /// Has the messages of all earlier commands sent before the reply to the present request. Call this when
+    /// its slots are locked, and before it runs.
+    #[inline(never)]
+    pub fn send_earlier_mail_first(&mut self, channels: &Channels) {
+        if self.subscriptions.count() > 0 {
+            channels.deliver();
         }
+        self.send_mail_first();
+        self.earlier_mail_bytes = self.mail_bytes_due;
     }
 
     /// Ends all subscriptions.

@@ -200,11 +200,10 @@ impl Tracking {
         self.notify(tracker, None);
     }
 
-    /// Returns when the notifications that other threads are sending now are in their mailboxes.
-    pub fn wait_for_notifications(&self) {
-        if self.is_on() {
-            drop(self.state.lock());
-        }
+    /// Runs `work` while no other thread is sending a notification.
+    pub fn between_notifications<R>(&self, work: impl FnOnce() -> R) -> R {
+        let _state = self.is_on().then(|| self.state.lock());
+        work()
     }
 
     /// What a client has asked for; `None`: it has no cache.

@@ -293,7 +293,8 @@ impl Connection {
                 // replies.
                 StopReason::EndOfTurn => tokio::task::yield_now().await,
                 StopReason::OwnMessage => {
-                    self.wait_until_published().await?;
+                    self.outlet.output.borrow_mut().awaits_own_message = false;
+                    self.worker.node.channels.deliver();
                     self.take_in_mail().await?;
                 }
                 StopReason::OutputIsFull => {
@@ -429,8 +430,8 @@ impl Connection {
         {
             let mut output = self.outlet.output.borrow_mut();
             self.worker.gate.lend_buffer(&mut output);
-            mail.take(MAIL_BYTES, self.session.protocol, &mut output.bytes);
-            output.gate_in_order();
+            let point = mail.take(MAIL_BYTES, self.session.protocol, &mut output.bytes);
+            output.gate_mail(point, self.worker.node.store.log(), self.worker.node.ack_level());
         }
         self.submit();
         true
@@ -451,9 +452,8 @@ impl Connection {
 
     fn submit(&self) {
         let mut output = self.outlet.output.borrow_mut();
-        for (lsn, published) in std::mem::take(&mut output.published) {
-            output.unpublished_bytes += published.memory_bytes();
-            self.worker.gate.hold_message(lsn, published, Rc::downgrade(&self.outlet));
+        if let Some(lsn) = output.messages_lsn.take() {
+            self.worker.gate.note_messages(lsn);
         }
         // Submit even with nothing to send (CLIENT REPLY OFF), so that the gate writes the client's changes
         // to the log.

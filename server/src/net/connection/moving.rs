@@ -49,16 +49,6 @@ impl Connection {
     /// `None`: it cannot move, and its connection is closed.
     pub(super) async fn leave(&mut self) -> io::Result<Option<Box<Carried>>> {
         let (node, info) = (self.worker.node.clone(), self.session.info.clone());
-        // Wait for held messages: their publishers are told that this subscriber got them. Also test for
-        // closed slots: the successor may recall the session before this node knows that it is a replica, but
-        // this node's slots are closed by then.
-        while self.session.subscriptions.count() > 0
-            && (node.is_replica() || !node.store.slots().are_open_to_commands())
-            && node.service.workers_with_messages.load(Acquire) > 0
-        {
-            platform::sleep_ms(CHECK_PERIOD_MS).await;
-            self.check_connected()?;
-        }
         if info.is_awaited() && info.will_arrive() && self.session.backup.is_none() {
             node.service.departures.record(info.session_epoch.epoch().unwrap_or_default(), info.id);
         }
@@ -70,7 +60,7 @@ impl Connection {
         if !sabotage::is_on(Switch::RepliesLeftBehind) {
             self.drain_below(0).await?;
             // Also wait for the log for requests whose replies were turned off (CLIENT REPLY).
-            while self.outlet.output.borrow().waits_for_log() {
+            while self.outlet.output.borrow().waits_for_log() || info.unforwarded_bytes.load(Relaxed) > 0 {
                 platform::sleep_ms(CHECK_PERIOD_MS).await;
                 self.check_connected()?;
             }

@@ -6,8 +6,9 @@ use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::{Batch, ReplyWriter};
 use holdfast_storage::slots::prefetch_batch::{MemberArgs, Members, prefetch_members};
 
-use super::{Connection, OUTPUT_PAUSE_BYTES, SHARED_BYTES, StopReason, output_max};
+use super::{Connection, SHARED_BYTES, StopReason, output_max};
 use crate::client::client_memory;
+use crate::client::message_queue::must_pause;
 use crate::net::worker::Worker;
 use crate::request::{Outcome, RunScratch};
 
@@ -37,7 +38,7 @@ impl Connection {
             if output.awaits_own_message {
                 break StopReason::OwnMessage;
             }
-            if output.pending() > output_max || output.unpublished_bytes > OUTPUT_PAUSE_BYTES {
+            if output.pending() > output_max || must_pause(&self.session.info) {
                 break StopReason::OutputIsFull;
             }
             if consumed > SHARED_BYTES || scratch.is_long() {

@@ -9,9 +9,8 @@ use std::sync::atomic::Ordering;
 use tokio::io::AsyncReadExt;
 
 use super::unread::Unread;
-use super::{
-    Connection, OUTPUT_PAUSE_BYTES, SHARED_BYTES, Then, UNAUTHENTICATED_QUERY_BYTES_MAX, disconnected,
-};
+use super::{Connection, SHARED_BYTES, Then, UNAUTHENTICATED_QUERY_BYTES_MAX, disconnected};
+use crate::client::message_queue::must_pause;
 use crate::client::stream::FromClient;
 use crate::net::worker::Worker;
 use crate::platform;
@@ -76,28 +75,16 @@ impl Connection {
 
     /// Waits until at most `limit` bytes of output are unsent and the socket takes more. Unless `limit` is 0,
     /// as at the end of the connection, it also waits until most of the client's published messages are
-    /// delivered.
+    /// forwarded.
     ///
     /// # Errors
     /// When the client has disconnected, or when it sends no more and takes no output for
     /// [`LAST_OUTPUT_TIMEOUT_MS`].
     pub(super) async fn drain_below(&mut self, limit: usize) -> io::Result<()> {
-        let is_full = |output: &Output| {
-            let is_unpublished = limit > 0 && output.unpublished_bytes > OUTPUT_PAUSE_BYTES / 2;
-            output.pending() > limit || output.is_blocked || is_unpublished
-        };
+        let info = self.session.info.clone();
+        let is_full =
+            |output: &Output| output.pending() > limit || output.is_blocked || limit > 0 && must_pause(&info);
         self.wait_while(is_full).await
-    }
-
-    /// Waits until subscribers have got everything that the client has published. The messages are held back
-    /// as long as the client's earlier replies wait for the log.
-    ///
-    /// # Errors
-    /// As [`Self::drain_below`].
-    pub(super) async fn wait_until_published(&mut self) -> io::Result<()> {
-        self.wait_while(|output| output.unpublished_bytes > 0).await?;
-        self.outlet.output.borrow_mut().awaits_own_message = false;
-        Ok(())
     }
 
     pub(super) async fn wait_while(&mut self, must_wait: impl Fn(&Output) -> bool) -> io::Result<()> {

@@ -10,16 +10,13 @@ mod output;
 use std::cell::{Cell, LazyCell, RefCell};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use holdfast_ids::Lsn;
-use holdfast_storage::log::{AckLevel, Log};
+use holdfast_storage::log::{AckLevel, Log, ReplyPoint};
 use tokio::sync::Notify;
 
-use crate::client::key_event_queue::Publication;
-use crate::platform::sabotage::{self, Switch};
 use crate::platform::{BatchSender, monotonic_ns, probe, run_woken_here};
 
 pub use output::{Outlet, Output};
@@ -48,55 +45,14 @@ impl Ord for HeldOutlet {
     }
 }
 
-/// A published message that waits for its LSN. Messages with the same LSN stay in the order in which they
-/// were published.
-struct HeldMessage {
-    lsn: Lsn,
-    number: u64,
-    published: Publication,
-    /// The client that published the message, unless it has disconnected. A message about a key has none.
-    outlet: Weak<Outlet>,
-}
-
-impl HeldMessage {
-    /// Returns the message, and removes it from the publishing client's count of undelivered messages.
-    fn release(self) -> Publication {
-        if let Some(outlet) = self.outlet.upgrade() {
-            let mut output = outlet.output.borrow_mut();
-            output.unpublished_bytes -= self.published.memory_bytes();
-            outlet.info.unheard_messages.fetch_sub(1, Relaxed);
-            if output.wake_when_sent {
-                outlet.info.wake.send();
-            }
-        }
-        self.published
-    }
-}
-
-impl PartialEq for HeldMessage {
-    fn eq(&self, other: &Self) -> bool {
-        self.number == other.number
-    }
-}
-impl Eq for HeldMessage {}
-impl PartialOrd for HeldMessage {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-impl Ord for HeldMessage {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.lsn, self.number).cmp(&(other.lsn, other.number))
-    }
-}
-
 /// Holds back the replies of one worker's connections.
 pub struct ReplyGate {
     sender: RefCell<BatchSender>,
     /// Outlets whose output is sent in this turn. Empty between turns.
     due: RefCell<Vec<Rc<Outlet>>>,
-    held_messages: RefCell<BinaryHeap<Reverse<HeldMessage>>>,
-    next_message_number: Cell<u64>,
+    /// Set while messages of this worker's clients may be in the node's queue. The next turn writes the log
+    /// up to there.
+    messages_lsn: Cell<Option<Lsn>>,
     submitted: RefCell<Vec<Rc<Outlet>>>,
     held_outlets: RefCell<BinaryHeap<Reverse<HeldOutlet>>>,
     /// Notified by the worker's connections when they submit output, and by the log when a position moves.
@@ -121,8 +77,7 @@ impl ReplyGate {
         Self {
             sender: RefCell::new(sender),
             due: RefCell::default(),
-            held_messages: RefCell::default(),
-            next_message_number: Cell::default(),
+            messages_lsn: Cell::default(),
             submitted: RefCell::default(),
             held_outlets: RefCell::default(),
             wake: Arc::default(),
@@ -180,35 +135,22 @@ impl ReplyGate {
         submitted.swap(0, last);
     }
 
-    /// Queues a published message until the log is safe up to `lsn`. The client that published it is notified
-    /// when it leaves the queue.
-    pub fn hold_message(&self, lsn: Lsn, published: Publication, outlet: Weak<Outlet>) {
-        let lsn = if sabotage::is_on(Switch::MessagesNotGated) { Lsn::ZERO } else { lsn };
-        let number = self.next_message_number.get();
-        self.next_message_number.set(number + 1);
-        self.held_messages.borrow_mut().push(Reverse(HeldMessage { lsn, number, published, outlet }));
+    /// Notes that a client has published messages that wait for `lsn`.
+    pub fn note_messages(&self, lsn: Lsn) {
+        self.messages_lsn.set(self.messages_lsn.get().max(Some(lsn)));
         self.wake.notify_one();
     }
 
-    /// Pops the next held message whose LSN is at most `reached`.
-    fn next_safe_message(&self, reached: Lsn) -> Option<Publication> {
-        let mut held_messages = self.held_messages.borrow_mut();
-        if held_messages.peek().is_none_or(|Reverse(first)| first.lsn > reached) {
-            return None;
-        }
-        held_messages.pop().map(|Reverse(message)| message.release())
-    }
-
     /// One turn: writes the log up to what the submitted replies show, sends the replies that have reached
-    /// the configured level, and keeps the rest. Returns the bytes sent. Published messages that are safe by
-    /// now are handed to `publish`, all at once, before any reply is sent, so that a reply implies that its
-    /// messages were published.
-    pub fn flush(&self, log: &Log, level: AckLevel, publish: impl FnOnce(Vec<Publication>)) -> usize {
+    /// the configured level, and keeps the rest. Returns the bytes sent. After [`Self::note_messages`], each
+    /// turn tells `publish` how far the log is safe, until it answers that no message waits. That comes before
+    /// any reply is sent, so a reply implies that its messages are in the mailboxes.
+    pub fn flush(&self, log: &Log, level: AckLevel, publish: impl FnOnce(ReplyPoint) -> bool) -> usize {
         let mut submitted = std::mem::take(&mut *self.submitted.borrow_mut());
         let newest = submitted
             .iter()
             .filter_map(|outlet| outlet.output.borrow().last_held_lsn())
-            .chain(self.held_messages.borrow().iter().map(|Reverse(message)| message.lsn))
+            .chain(self.messages_lsn.get())
             .max();
         if let Some(lsn) = newest
             && log.positions().written_lsn() < lsn
@@ -237,12 +179,9 @@ impl ReplyGate {
                 !shows_data
             });
             self.break_off_held();
-            // These messages may report changes that were rolled back.
-            self.held_messages.borrow_mut().drain().for_each(|Reverse(message)| drop(message.release()));
         }
-        let safe: Vec<_> = std::iter::from_fn(|| self.next_safe_message(reached)).collect();
-        if !safe.is_empty() {
-            publish(safe);
+        if self.messages_lsn.get().is_some() {
+            self.messages_lsn.set(publish(ReplyPoint { lsn: reached, era }).then_some(Lsn::ZERO));
         }
         let mut due = self.due.borrow_mut();
         let is_due = |outlet: &Rc<Outlet>| !std::mem::replace(&mut outlet.output.borrow_mut().is_due, true);
@@ -344,14 +283,9 @@ impl ReplyGate {
         }
     }
 
-    /// Whether a message waits for the log.
-    pub fn holds_messages(&self) -> bool {
-        !self.held_messages.borrow().is_empty()
-    }
-
     /// Whether a reply or a message waits for the log.
     pub fn holds_something(&self) -> bool {
-        !self.held_outlets.borrow().is_empty() || !self.held_messages.borrow().is_empty()
+        !self.held_outlets.borrow().is_empty() || self.messages_lsn.get().is_some()
     }
 
     /// Closes all connections with held replies, without an answer: the log can never reach what these

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use holdfast_ids::Lsn;
+use holdfast_storage::log::{AckLevel, Log, ReplyPoint};
 use holdfast_storage::slots::Pop;
 
 use crate::client::clients::ClientInfo;
 use crate::client::delivery::{Deliveries, Taken};
 use crate::client::forwarding::messages::Kind;
-use crate::client::key_event_queue::Publication;
 use crate::client::stream::ToClient;
 use crate::platform::probe::SocketProbe;
 use crate::platform::sabotage::{self, Switch};
@@ -65,13 +65,10 @@ pub struct Output {
     pub(super) is_held: bool,
     /// The outlet's output is sent in this turn.
     pub(super) is_due: bool,
-    /// Messages that the client has published since its output was last submitted, each with the LSN that
-    /// must be safe before others may get it.
-    pub published: Vec<(Lsn, Publication)>,
+    /// What the messages wait for that the client has published since its output was last submitted.
+    pub messages_lsn: Option<Lsn>,
     /// Whether the client subscribes to a message that its last request has published.
     pub awaits_own_message: bool,
-    /// Memory of the published messages that are still held back, bytes.
-    pub unpublished_bytes: usize,
     /// The pops that are undone if the connection ends now, each with the beginning of its reply.
     pops: VecDeque<(Position, Pop)>,
     /// A released reply with a pop waits for a sign of life from the member that forwards the client.
@@ -170,6 +167,17 @@ impl Output {
         self.gate(Lsn::ZERO);
     }
 
+    /// Holds back messages from the mailbox until `log` is safe up to `point`. Closes the connection if they
+    /// may report a change that was rolled back. Skipping them would hide a loss from the subscriber.
+    pub fn gate_mail(&mut self, point: Option<ReplyPoint>, log: &Log, level: AckLevel) {
+        let Some(point) = point else { return self.gate_in_order() };
+        // Without this, each message of a steady stream would postpone those before it.
+        self.begin_turn(log.positions().written_lsn());
+        let is_safe = point.lsn <= log.positions().reached(level);
+        self.is_broken |= log.positions().has_dropped(point);
+        self.gate(if is_safe { Lsn::ZERO } else { point.lsn });
+    }
+
     /// Removes what was appended to `bytes` from `start` on, because it is replaced or not wanted.
     ///
     /// # Panics
@@ -219,9 +227,9 @@ impl Output {
         self.gates.back().map(|&(_, lsn)| lsn)
     }
 
-    /// Whether a reply or a published message waits for the log.
+    /// Whether a reply or a message waits for the log.
     pub fn waits_for_log(&self) -> bool {
-        !self.gates.is_empty() || self.unpublished_bytes > 0
+        !self.gates.is_empty()
     }
 
     /// Releases the replies that wait for `reached` or less. A broken output releases nothing: after a

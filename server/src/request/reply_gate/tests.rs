@@ -5,7 +5,6 @@ use std::net::{TcpListener, TcpStream};
 use std::task::{Context, Waker};
 
 use holdfast_ids::{CommitLimit, SlotId};
-use holdfast_replication::Published;
 use holdfast_storage::mutation::Mutation;
 use holdfast_storage::slots::Scratch;
 use holdfast_storage::store::{Store, StoreConfig};
@@ -65,23 +64,22 @@ impl Rig {
         self.gate.submit(&self.outlets[client]);
     }
 
-    fn publish(&self, client: usize, text: &str, lsn: Lsn) {
-        let published = Published { channel: Vec::new(), message: text.into(), is_sharded: false };
-        let (publication, outlet) = (Publication { published, only_here: false }, &self.outlets[client]);
-        outlet.output.borrow_mut().unpublished_bytes += publication.memory_bytes();
-        outlet.info.unheard_messages.fetch_add(1, Relaxed);
-        self.gate.hold_message(lsn, publication, Rc::downgrade(outlet));
+    fn mail(&self, client: usize, bytes: &[u8], point: ReplyPoint) {
+        let mut output = self.outlets[client].output.borrow_mut();
+        output.bytes.extend(bytes);
+        output.gate_mail(Some(point), self.store.log(), AckLevel::Committed);
+        self.gate.submit(&self.outlets[client]);
     }
 
-    /// One turn, with the log committed up to `others`. Returns the number of bytes sent, and the messages.
-    fn turn(&self, others: Lsn) -> (usize, String) {
-        let (log, mut messages) = (self.store.log(), Vec::new());
+    /// One turn, with the log committed up to `others`. Returns the number of bytes sent, and up to where
+    /// messages were released. Some wait until the whole log is committed.
+    fn turn(&self, others: Lsn) -> (usize, Option<Lsn>) {
+        let (log, mut released) = (self.store.log(), None);
         log.positions().set_commit_limit(CommitLimit::Written { others });
-        let sent = self.gate.flush(log, AckLevel::Committed, |all| {
-            assert!(!all.is_empty());
-            all.into_iter().for_each(|one| messages.extend(one.published.message));
-        });
-        (sent, String::from_utf8(messages).unwrap())
+        let sent = self
+            .gate
+            .flush(log, AckLevel::Committed, |reached| *released.insert(reached.lsn) < log.end().lsn);
+        (sent, released)
     }
 
     fn assert_received(&self, client: usize, text: &str) {
@@ -107,7 +105,7 @@ fn each_reply_leaves_when_its_own_lsn_is_committed() {
         rig.reply(0, b"cccc", second);
         rig.reply(2, b"dddddddd", second);
         assert_eq!((rig.turn(Lsn::ZERO).0, rig.gate.take_writes()), (0, 0));
-        assert!(rig.gate.holds_something() && !rig.gate.holds_messages());
+        assert!(rig.gate.holds_something());
         assert_eq!((rig.turn(first).0, rig.gate.take_writes()), (3, 2));
         assert!(!rig.was_woken(0));
         rig.outlets[0].output.borrow_mut().wake_when_sent = true;
@@ -138,17 +136,29 @@ fn only_a_held_reply_and_a_blocked_write_are_measured() {
 }
 
 #[test]
-fn messages_wait_for_their_lsn_and_keep_their_order() {
+fn the_gate_writes_the_log_for_published_messages_and_follows_it_until_none_waits() {
     with_rig(|rig| {
         let (first, second) = (rig.write(), rig.write());
-        rig.publish(0, "z", second);
-        "abcdefgh".split_inclusive(|_| true).for_each(|text| rig.publish(0, text, first));
-        assert_eq!(rig.turn(Lsn::ZERO).1, "");
-        assert!(rig.gate.holds_something() && rig.gate.holds_messages());
-        assert_eq!(rig.turn(first).1, "abcdefgh");
-        assert!(rig.outlets[0].output.borrow().waits_for_log());
-        assert_eq!(rig.turn(second).1, "z");
-        assert!(!rig.outlets[0].output.borrow().waits_for_log());
+        rig.gate.note_messages(second);
+        assert_eq!(rig.turn(first).1, Some(first));
+        assert!(rig.gate.holds_something());
+        assert_eq!([rig.turn(second).1, rig.turn(second).1], [Some(second), None]);
+    });
+}
+
+#[test]
+fn each_message_waits_for_its_own_lsn_and_none_of_an_earlier_era_is_sent() {
+    with_rig(|rig| {
+        let (lsns, era) = ([rig.write(), rig.write()], rig.store.log().positions().era());
+        for lsn in lsns {
+            rig.mail(0, b"m", ReplyPoint { lsn, era });
+            assert_eq!(rig.turn(Lsn::ZERO).0, 0);
+        }
+        assert_eq!(lsns.map(|lsn| rig.turn(lsn).0), [1, 1]);
+        rig.store.log().positions().drop_waiting_replies();
+        rig.turn(lsns[1]);
+        rig.mail(0, b"m", ReplyPoint { lsn: lsns[0], era });
+        assert!(rig.turn(lsns[1]).0 == 0 && rig.was_woken(0));
     });
 }
 
@@ -157,12 +167,11 @@ fn nothing_that_shows_data_leaves_once_the_node_has_lost_its_role() {
     with_rig(|rig| {
         let lsn = rig.write();
         rig.reply(0, b"held", lsn);
-        rig.publish(0, "message", lsn);
         rig.turn(Lsn::ZERO);
         rig.reply(1, b"submitted", lsn);
         rig.reply(2, b"PONG", Lsn::ZERO);
         rig.store.log().positions().drop_waiting_replies();
-        assert_eq!(rig.turn(lsn), (4, String::new()));
+        assert_eq!(rig.turn(lsn), (4, None));
         let is_closed =
             |client: usize| rig.outlets[client].output.borrow().is_broken && rig.was_woken(client);
         assert_eq!([0, 1, 2].map(is_closed), [true, true, false]);

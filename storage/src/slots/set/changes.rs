@@ -223,8 +223,27 @@ impl LockedSlots<'_> {
         }
     }
 
-    /// Tells the listener of a mutation that is not applied, because it would change nothing.
-    pub fn report_needless(&self, mutation: &Mutation<'_>) {
+    /// As [`Self::mutate`], followed by [`Self::report_needless`] if everything was as wanted already.
+    pub fn mutate_or_report(&mut self, mutation: &Mutation<'_>) {
+        if self.mutate(mutation).changed == 0 && self.refused.is_none() {
+            self.report_needless(mutation);
+        }
+    }
+
+    /// Tells watchers, caches and the listener of a mutation that is not applied or logged, because it would
+    /// change nothing. In Redis such a command still counts as a write.
+    pub fn report_needless(&mut self, mutation: &Mutation<'_>) {
+        let Some(key) = mutation.key() else { return };
+        let position = self.position_of_key(key);
+        let held = &mut self.held[position];
+        held.slot.change_watchers(self.database, |watchers| watchers.set_flags(key));
+        if let Some(observer) = self.slots.observer().filter(|_| mutation.is_seen_by_clients(self.database)) {
+            observer.changed(held.id, mutation);
+            // Otherwise the commit does this.
+            if !self.has_changes {
+                observer.changes_reported();
+            }
+        }
         self.listener.inspect(|listener| listener.changed(self.database, mutation, false, true));
     }
 
@@ -269,6 +288,15 @@ impl LockedSlots<'_> {
     /// When the log cannot take the records. Memory then has changes that the log does not have, and the node
     /// must stop serving.
     pub fn commit(mut self) -> Result<Lsn, AppendError> {
+        self.commit_and_hold()
+    }
+
+    /// As [`Self::commit`], but the slots stay locked until this is dropped.
+    ///
+    /// # Errors
+    /// As [`Self::commit`].
+    #[inline]
+    pub fn commit_and_hold(&mut self) -> Result<Lsn, AppendError> {
         if self.has_changes {
             self.append_records()?;
         }

@@ -1,0 +1,133 @@
+//! The one order of a node's messages and key events. A request queues its messages before it unlocks its
+//! slots, so the order agrees with that of the commands, whichever workers ran them.
+//!
+//! Messages go to the subscribers' mailboxes without waiting for the log. They wait in each subscriber's
+//! output instead, as its replies do. So they keep their place among replies, invalidations and the
+//! confirmations of subscriptions. Only messages for other nodes wait here.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use holdfast_ids::Lsn;
+use holdfast_replication::Published;
+use holdfast_storage::log::ReplyPoint;
+
+use super::clients::ClientInfo;
+
+/// A client's commands pause while its messages for other nodes take more memory than this.
+const UNFORWARDED_BYTES_MAX: usize = 1 << 20;
+/// An empty queue keeps memory for this many messages.
+const KEPT: usize = 1024;
+
+/// A message to publish.
+pub struct Publication {
+    /// The message.
+    pub published: Published,
+    /// Its publisher, if other nodes get the message, too.
+    pub forwarded_for: Option<Arc<ClientInfo>>,
+    /// The id of a client that does not get it, because it has subscribed later in the same transaction.
+    pub skipped_client: Option<u64>,
+}
+
+impl Publication {
+    /// A message that only this node's clients get.
+    pub fn local(published: Published) -> Self {
+        Self { published, forwarded_for: None, skipped_client: None }
+    }
+
+    fn memory_bytes(&self) -> usize {
+        size_of::<Queued>() + self.published.bytes()
+    }
+}
+
+/// A message, and the part of the log that must be safe before anybody hears it.
+pub type Queued = (ReplyPoint, Publication);
+
+/// Whether a client has to wait until more of its messages were forwarded. It is woken then.
+pub fn must_pause(client: &ClientInfo) -> bool {
+    client.unforwarded_bytes.load(Relaxed) > UNFORWARDED_BYTES_MAX
+}
+
+/// The messages on their way.
+#[derive(Default)]
+pub struct MessageQueue {
+    /// These are gathered for a worker's turn, because a run of messages shares one entry in each mailbox.
+    undelivered: Vec<Queued>,
+    unforwarded: VecDeque<Queued>,
+    /// The subscribers' output limit when the last message was published; 0: none.
+    hard_bytes: usize,
+}
+
+impl MessageQueue {
+    /// Adds the messages of one request.
+    pub fn push(
+        &mut self,
+        point: ReplyPoint,
+        messages: impl Iterator<Item = Publication>,
+        hard_bytes: usize,
+    ) {
+        self.hard_bytes = hard_bytes;
+        for message in messages {
+            if let Some(publisher) = &message.forwarded_for {
+                publisher.unforwarded_bytes.fetch_add(message.memory_bytes(), Relaxed);
+            }
+            self.undelivered.push((point, message));
+        }
+    }
+
+    /// Calls `deliver` with the messages that this node's subscribers still lack, and their output limit.
+    pub fn deliver(&mut self, deliver: impl FnOnce(&[Queued], usize)) {
+        if !self.undelivered.is_empty() {
+            deliver(&self.undelivered, self.hard_bytes);
+            self.unforwarded.extend(self.undelivered.drain(..).filter(|(_, it)| it.forwarded_for.is_some()));
+            self.undelivered.shrink_to(KEPT);
+        }
+    }
+
+    /// Calls `send` with the delivered messages that are safe now that the log has `reached` this point.
+    /// Returns whether others still wait.
+    pub fn forward(&mut self, reached: ReplyPoint, mut send: impl FnMut(Published)) -> bool {
+        let is_due = |(point, _): &mut Queued| (point.era, point.lsn) <= (reached.era, reached.lsn);
+        while let Some((point, message)) = self.unforwarded.pop_front_if(is_due) {
+            let bytes = message.memory_bytes();
+            // A message of an earlier era may report a change that was rolled back.
+            if point.era == reached.era || point.lsn == Lsn::ZERO {
+                send(message.published);
+            }
+            if let Some(publisher) = message.forwarded_for
+                && publisher.unforwarded_bytes.fetch_sub(bytes, Relaxed) > UNFORWARDED_BYTES_MAX
+            {
+                publisher.wake.send();
+            }
+        }
+        self.unforwarded.shrink_to(KEPT.max(4 * self.unforwarded.len()));
+        !self.unforwarded.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::clients::Clients;
+
+    #[test]
+    fn other_nodes_get_safe_messages_in_their_order_and_none_that_may_be_rolled_back() {
+        let (mut queue, client) = (MessageQueue::default(), Clients::default().unlisted());
+        for (text, lsn, era) in [("a", 5, 1), ("b", 0, 1), ("c", 9, 1), ("d", 0, 1), ("e", 7, 2)] {
+            let published = Published { channel: vec![0; 400_000], message: text.into(), is_sharded: false };
+            let message =
+                Publication { forwarded_for: Some(client.clone()), ..Publication::local(published) };
+            queue.push(ReplyPoint { lsn: Lsn(lsn), era }, [message].into_iter(), 0);
+        }
+        queue.deliver(|all, _| assert_eq!(all.len(), 5));
+        for (lsn, era, expected) in [(4, 1, ""), (8, 1, "ab"), (6, 2, "d"), (7, 2, "e")] {
+            let mut sent = Vec::new();
+            let waits = queue.forward(ReplyPoint { lsn: Lsn(lsn), era }, |it| sent.extend(it.message));
+            assert_eq!(
+                (&*sent, waits, must_pause(&client)),
+                (expected.as_bytes(), expected != "e", era == 1)
+            );
+        }
+    }
+}
