@@ -329,7 +329,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         }
         self.earned.after(&call, self.data, &self.output, self.node.store.slots(), self.running);
         if self.output.len() > WHOLE_BYTES_MAX && self.config.maxmemory > 0 && self.output[0] != b'$' {
-            self.pieces = ReplyPieces::of(&self.output, 4 * COUNTED_BYTES);
+            self.pieces = ReplyPieces::of(std::mem::take(&mut self.output), 4 * COUNTED_BYTES);
             self.next_piece();
             heap::purge();
         }

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use holdfast_storage::number::parse_i64;
+use holdfast_storage::platform::heap;
 
 /// The pieces of a reply that Lua has not read yet.
 #[derive(Default)]
@@ -12,8 +13,9 @@ pub struct ReplyPieces {
 }
 
 impl ReplyPieces {
-    /// Copies an encoded reply into pieces of about `piece_bytes`. No string is divided.
-    pub fn of(mut reply: &[u8], piece_bytes: usize) -> Self {
+    /// Moves an encoded reply into pieces of about `piece_bytes`. No string is divided.
+    pub fn of(mut whole: Vec<u8>, piece_bytes: usize) -> Self {
+        let mut reply = &mut whole[..];
         let (mut pieces, bytes, mut end) = (VecDeque::new(), reply.len(), 0);
         while let Some(length) = memchr::memchr(b'\r', &reply[end..]) {
             let string_bytes = match &reply[end..end + length] {
@@ -23,7 +25,8 @@ impl ReplyPieces {
             end += length + 2 + string_bytes.map_or(0, |bytes| bytes + 2);
             if end >= piece_bytes || end == reply.len() {
                 pieces.push_back(reply[..end].to_vec());
-                (reply, end) = (&reply[end..], 0);
+                heap::discard(&mut reply[..end]);
+                (reply, end) = (&mut reply[end..], 0);
             }
         }
         Self { pieces, bytes }
@@ -47,7 +50,7 @@ mod tests {
     #[test]
     fn a_string_stays_whole_whatever_it_contains() {
         let parts = ["*3\r\n", "$6\r\n\r\n$9\r\n\r\n", "$-1\r\n", ":7\r\n", ""];
-        let mut pieces = ReplyPieces::of(parts.concat().as_bytes(), 1);
+        let mut pieces = ReplyPieces::of(parts.concat().into_bytes(), 1);
         assert_eq!(parts.map(|_| pieces.take()), parts.map(str::as_bytes));
         assert_eq!(pieces.bytes(), 0);
     }

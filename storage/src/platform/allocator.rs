@@ -14,9 +14,37 @@ use libmimalloc_sys::{
 /// Every block of mimalloc begins at a multiple of this, because every size class is a multiple of it.
 const WORD: usize = size_of::<usize>();
 
-/// When a block of this size moves, its old memory returns to the system at once. Otherwise a buffer that
-/// doubles again and again takes up to three times its length.
-const PURGED_BYTES: usize = 16 << 20;
+/// When a block of this size grows, its old memory returns to the system while it is copied. Otherwise a
+/// buffer that doubles again and again takes up to three times its length.
+const LARGE_BYTES: usize = 16 << 20;
+
+unsafe extern "C" {
+    fn mi_usable_size(block: *const u8) -> usize;
+}
+
+/// # Safety
+/// As [`GlobalAlloc::realloc`], with a `size` above that of `layout`.
+#[cold]
+unsafe fn grow_large(block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+    const STEP_BYTES: usize = 4 << 20;
+    // SAFETY: both blocks have at least the old size. The old one is changed only once the new one exists.
+    unsafe {
+        if size <= mi_usable_size(block) {
+            return block;
+        }
+        let moved = Allocator.alloc(Layout::from_size_align_unchecked(size, layout.align()));
+        if !moved.is_null() {
+            for offset in (0..layout.size()).step_by(STEP_BYTES) {
+                let length = STEP_BYTES.min(layout.size() - offset);
+                moved.add(offset).copy_from_nonoverlapping(block.add(offset), length);
+                super::heap::discard_at(block.add(offset), length);
+            }
+            mi_free(block.cast());
+            super::heap::purge();
+        }
+        moved
+    }
+}
 
 /// For `#[global_allocator]`.
 pub struct Allocator;
@@ -40,15 +68,14 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        let (block, align) = (block.cast(), layout.align());
         // SAFETY: the caller promises that the block is from this allocator, and still in use.
-        let moved = unsafe {
-            if align <= WORD { mi_realloc(block, size) } else { mi_realloc_aligned(block, size, align) }
-        };
-        if layout.size() >= PURGED_BYTES && moved != block {
-            super::heap::purge();
+        unsafe {
+            match layout.align() {
+                _ if (LARGE_BYTES..size).contains(&layout.size()) => grow_large(block, layout, size),
+                ..=WORD => mi_realloc(block.cast(), size).cast(),
+                align => mi_realloc_aligned(block.cast(), size, align).cast(),
+            }
         }
-        moved.cast()
     }
 
     #[inline]
@@ -72,6 +99,20 @@ mod tests {
         blocks.into_iter().for_each(|block| unsafe { Allocator.dealloc(block, layout) });
         addresses.sort_unstable();
         addresses
+    }
+
+    #[test]
+    fn a_large_block_keeps_its_bytes_when_it_grows() {
+        let bytes = b"seven b".repeat(LARGE_BYTES / 6);
+        let [old, new] = [1, 3].map(|times| Layout::array::<u8>(times * bytes.len()).unwrap());
+        // SAFETY: each block is used within its layout, and only written bytes are read.
+        unsafe {
+            let block = Allocator.alloc(old);
+            block.copy_from(bytes.as_ptr(), bytes.len());
+            let block = Allocator.realloc(block, old, new.size());
+            assert!(std::slice::from_raw_parts(block, bytes.len()) == bytes);
+            Allocator.dealloc(block, new);
+        }
     }
 
     #[test]

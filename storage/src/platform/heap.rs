@@ -38,6 +38,26 @@ pub fn purge() {
     mi_collect(true);
 }
 
+/// Returns the pages within a part of a large buffer to the system, so that a buffer can be moved without
+/// being in memory twice. Their bytes become zero.
+pub fn discard(bytes: &mut [u8]) {
+    // SAFETY: the bytes are borrowed exclusively, and any value is a valid byte.
+    unsafe { discard_at(bytes.as_mut_ptr(), bytes.len()) }
+}
+
+/// As [`discard`], for bytes that need not be initialised.
+///
+/// # Safety
+/// The caller may overwrite them.
+pub(super) unsafe fn discard_at(bytes: *mut u8, length: usize) {
+    /// A multiple of every page size.
+    const PAGE_BYTES: usize = 64 << 10;
+    let start = bytes.addr().next_multiple_of(PAGE_BYTES);
+    let whole = (bytes.addr() + length).saturating_sub(start) / PAGE_BYTES * PAGE_BYTES;
+    // SAFETY: the pages are within the bytes, and stay mapped. After a failure they only stay in memory.
+    unsafe { libc::madvise(bytes.with_addr(start).cast(), whole, libc::MADV_DONTNEED) };
+}
+
 /// The allocator's own report.
 pub fn report() -> String {
     /// Output callback. It must not allocate, because mimalloc may hold its locks while it reports.
