@@ -13,8 +13,8 @@ use crate::standby::support::Service;
 const MIB: u64 = 1 << 20;
 /// What buffers may add during one call: of the log, the checkpoint, the archive and the allocator. It is
 /// less than the smallest value, so one needless copy shows although the margin would hide it.
-const BUFFER_BYTES: u64 = 56 * MIB;
-pub const DIGEST: &str = "DEBUG DIGEST-VALUE big new {big}new {big}1";
+pub const BUFFER_BYTES: u64 = 56 * MIB;
+pub const DIGEST: &str = "DEBUG DIGEST-VALUE big b new {big}new {big}1";
 pub const DROPPED: &str = "a replica is out of the in-sync set";
 
 /// How large the check is.
@@ -142,7 +142,9 @@ impl Bench {
     /// Makes the value, unless it is still nearly whole.
     pub fn fill(&mut self) {
         if self.client.say("EXISTS big") == "0" {
-            ["RENAME new big", "RENAME {big}new big"].iter().for_each(|line| drop(self.client.say(line)));
+            ["RENAME b big", "RENAME new big", "RENAME {big}new big"]
+                .iter()
+                .for_each(|line| drop(self.client.say(line)));
         }
         self.client.say("DEL new {big}new");
         if self.is_filled() {
@@ -179,6 +181,10 @@ impl Bench {
 
     fn wait_for_copies(&self) {
         (1..3).for_each(|replica| self.set.wait_caught_up(0, replica));
+        self.set.wait_until("the archive to take long records", Duration::from_secs(600), || {
+            let backlog = self.set.client(0).info::<u64>("archive_backlog_bytes");
+            (backlog > BUFFER_BYTES).then(|| format!("{backlog} bytes are left"))
+        });
         self.standby
             .iter()
             .for_each(|(service, node)| service.wait_until_caught_up(&node.address().to_string()));

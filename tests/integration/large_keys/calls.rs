@@ -33,7 +33,7 @@ const LEFT_OUT: [(&str, &str); 8] = [
 ];
 
 /// Widest forms that the documentation does not give. They replace the generated call of their command.
-const WRITTEN_OUT: [&str; 29] = [
+const WRITTEN_OUT: [&str; 30] = [
     "bitfield big INCRBY u8 0 1",
     "copy big new",
     "copy big {big}new",
@@ -45,6 +45,8 @@ const WRITTEN_OUT: [&str; 29] = [
     "lrem big 0 SAME",
     "ltrim big 0 FEW",
     "ltrim big MOST -1",
+    // The slot of `b` is before that of `big`, so the log has the new value before the deletion.
+    "rename big b",
     "rename big new",
     "rename big {big}new",
     "sort big ALPHA STORE new",
@@ -78,7 +80,7 @@ const SCRIPTS: [(&str, &str); 7] = [
 
 /// The calls that stand for the others where there is no time for all: their kind, and how they begin.
 const CHOSEN: [(&str, &str); 12] = [
-    ("list", "rename big new"),
+    ("list", "rename big b"),
     ("list", "ltrim big 0"),
     ("list", "lrem"),
     ("list", "for _, to"),

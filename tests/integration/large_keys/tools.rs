@@ -2,7 +2,7 @@
 
 use holdfast_harness::cluster::{ClusterUnderTest, redis_cli, slot_of};
 
-use super::bench::{Bench, DIGEST, DROPPED};
+use super::bench::{BUFFER_BYTES, Bench, DIGEST, DROPPED};
 use crate::slot_migration::migrations::{move_slots, two_masters};
 use crate::tool::{succeeded, tool};
 
@@ -66,6 +66,13 @@ pub fn check_tools(bench: &mut Bench) {
             bench.set.restart(replica);
             bench.set.wait_caught_up(0, replica);
             bench.idle[replica - 1] = bench.set.service_client(replica);
+            let node = &bench.set.nodes[replica];
+            let (peak, value) = (node.take_peak_kib() << 10, bench.client.info::<u64>("used_memory_dataset"));
+            node.say("MEMORY PURGE");
+            // A start replays the RENAME, and has the value under both names for a moment.
+            let extra = peak.saturating_sub((node.resident_kib() << 10) + value);
+            bench.demand(extra <= BUFFER_BYTES, format!("start: {extra} bytes beside the data"));
+            bench.demand_margin("start", &[peak]);
         }
     });
     step(bench, "rehearsal", &|_| drop(run(&format!("restore --verify --node {node}"))));
