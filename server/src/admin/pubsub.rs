@@ -193,7 +193,7 @@ mod tests {
             ("PSUBSCRIBE n*", "PUNSUBSCRIBE", "*4 $8 pmessage", "n* :0 "),
             ("SSUBSCRIBE news", "SUNSUBSCRIBE", "*3 $8 smessage", "news :0 "),
             ("CLIENT REPLY OFF, SUBSCRIBE news", "UNSUBSCRIBE", "*3 $7 message", "news :0 "),
-            ("HELLO 3, SUBSCRIBE news", "MULTI, UNSUBSCRIBE, EXEC", ">3 $7 message", "news :0 "),
+            ("HELLO 3, SUBSCRIBE news, MULTI", "UNSUBSCRIBE, EXEC", ">3 $7 message", "news :0 "),
             ("HELLO 3, SUBSCRIBE news", "RESET", ">3 $7 message", "+RESET "),
             ("HELLO 3, SUBSCRIBE news", "HELLO 2", ">3 $7 message", "modules *0 "),
             ("HELLO 3, CLIENT TRACKING ON, GET k", "CLIENT TRACKING OFF", ">2 $10 invalidate", "+OK "),

@@ -400,8 +400,8 @@ mod tests {
             assert_eq!(client.output.messages_lsn, Some(written), "{command}");
             assert_eq!(client.output.awaits_own_message, is_own);
         }
-        other.request("UNSUBSCRIBE");
-        assert_eq!(other.output.take_all().1, written);
+        let point = other.session.info.mail.take(usize::MAX, other.session.protocol, &mut Vec::new());
+        assert_eq!(point.unwrap().lsn, written);
     }
 
     #[test]

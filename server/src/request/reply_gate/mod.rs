@@ -142,9 +142,10 @@ impl ReplyGate {
     }
 
     /// One turn: writes the log up to what the submitted replies show, sends the replies that have reached
-    /// the configured level, and keeps the rest. Returns the bytes sent. After [`Self::note_messages`], each
-    /// turn tells `publish` how far the log is safe, until it answers that no message waits. That comes before
-    /// any reply is sent, so a reply implies that its messages are in the mailboxes.
+    /// the configured level, and keeps the rest. Returns the bytes sent.
+    ///
+    /// After [`Self::note_messages`], each turn tells `publish` how far the log is safe, until it answers
+    /// that no message waits. That comes first, so a reply implies that its messages are in the mailboxes.
     pub fn flush(&self, log: &Log, level: AckLevel, publish: impl FnOnce(ReplyPoint) -> bool) -> usize {
         let mut submitted = std::mem::take(&mut *self.submitted.borrow_mut());
         let newest = submitted

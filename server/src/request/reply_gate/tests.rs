@@ -150,6 +150,7 @@ fn the_gate_writes_the_log_for_published_messages_and_follows_it_until_none_wait
 fn each_message_waits_for_its_own_lsn_and_none_of_an_earlier_era_is_sent() {
     with_rig(|rig| {
         let (lsns, era) = ([rig.write(), rig.write()], rig.store.log().positions().era());
+        rig.turn(Lsn::ZERO);
         for lsn in lsns {
             rig.mail(0, b"m", ReplyPoint { lsn, era });
             assert_eq!(rig.turn(Lsn::ZERO).0, 0);
