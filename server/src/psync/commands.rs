@@ -16,7 +16,7 @@ use holdfast_ids::DatabaseId;
 use holdfast_lua::library_format;
 use holdfast_protocol::resp::as_client::write_request;
 use holdfast_storage::log::{RecordView, view_checked_record};
-use holdfast_storage::mutation::{Bin, Expiry, ListEnd, Mutation, decode_body};
+use holdfast_storage::mutation::{Bin, Expiry, Joiner, ListEnd, Mutation, decode_body};
 use holdfast_storage::rdb::{self, Dialect};
 use holdfast_storage::types::stream::{Counters, StreamId};
 use holdfast_storage::types::{Value, ValueRef, value_format};
@@ -399,12 +399,14 @@ pub fn translate(
     out: &mut Vec<u8>,
 ) -> Result<(), NeedsFile> {
     let (mut commands, mut libraries, mut at) = (Commands::up_to(bytes_max), Vec::new(), 0);
+    let mut joiner = Joiner::default();
     while at < group.len() {
         let record = view_checked_record(&group[at..], lsn.advance(at as u64));
         at += record.bytes.len();
         commands.database = DatabaseId::ZERO;
         let mut done = Ok(());
-        let read = decode_body(record.body, |mutation| {
+        let body = joiner.join(record.body).map_err(|_| UNREADABLE)?;
+        let read = decode_body(&body, |mutation| {
             done = done.and_then(|()| match commands.database {
                 _ if matches!(mutation, Mutation::Database { .. }) => commands.change(&mutation, &record),
                 DatabaseId::SYSTEM => commands.change_system(&mutation, &mut libraries),

@@ -9,7 +9,7 @@ use holdfast_ids::{DatabaseId, SLOT_COUNT, ShardId, SlotId, TokenBase};
 use holdfast_storage::checkpoint::image_format::{ChunkHeader, ImageDecoder, ImageError};
 use holdfast_storage::log::{RecordKind, RecordView};
 use holdfast_storage::migration::changes_keys;
-use holdfast_storage::mutation::{Mutation, decode_body};
+use holdfast_storage::mutation::{Fragment, Mutation, decode_body};
 use holdfast_storage::platform::sabotage::{self, Switch};
 use holdfast_storage::slots::Slot;
 use holdfast_storage::slots::writers::WriterNumber;
@@ -226,6 +226,7 @@ fn find_arrivals(
         if record.lsn < cut.lsn
             || header.kind != RecordKind::Mutations
             || !WriterNumber::of(&header).is_migration()
+            || Fragment::of(record.body).is_some()
         {
             continue;
         }

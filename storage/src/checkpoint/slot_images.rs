@@ -1,12 +1,15 @@
 //! Images of slots. An image is made while the slot serves commands: in one step when it is small, in several
 //! when it is large. Images are loaded into slots at a start and during a full copy.
 
+use std::borrow::Cow;
+
 use holdfast_ids::{Epoch, ShardId, SlotId};
 
 use crate::apply::ApplyError;
 use crate::checkpoint::image_format::{Entry, ImageBuilder, ImageKind, ImageStamp};
 use crate::checkpoint::load::ImageVisitor;
-use crate::slots::copy::{CopyNumber, Stepped};
+use crate::platform::heap;
+use crate::slots::copy::{CopyNumber, Kept, Stepped};
 use crate::slots::{Slot, Slots};
 use crate::types::limits::MAXMEMORY;
 use crate::types::value_format::{self, VALUE_FORMAT_VERSION};
@@ -96,28 +99,48 @@ impl SlotImages<'_> {
             let _end = EndCopy(self.slots, id, copy);
             let allowed = maxmemory.max(self.slots.memory_bytes() as usize);
             loop {
+                let mut part = Vec::new();
                 let stepped = self.slots.with_fairly(id, |slot| {
                     if let grown @ 1.. = (self.slots.memory_bytes() as usize).saturating_sub(allowed) {
                         slot.make_copies_leave_room(grown, maxmemory);
                     }
                     slot.copy_more(copy, COPY_STEP_BYTES, &mut |database, key, expiry_ms, value, is_more| {
                         image.select(database);
-                        if is_more {
-                            image.push_more(key, expiry_ms, value);
-                        } else {
-                            image.push(key, expiry_ms, value);
+                        image.begin_entry(key, expiry_ms, value.len(), is_more);
+                        match value {
+                            Cow::Borrowed(small) => image.extend(small),
+                            // It is the last thing that a step emits.
+                            Cow::Owned(bytes) => part = bytes,
                         }
                     })
                 });
                 // The slot has lost many or all of its data meanwhile, which ended the copy: begin again.
                 let Some(Stepped { is_done, .. }) = stepped else { break };
-                store(image)?;
+                store_part(part, image, store)?;
                 if is_done {
                     return Ok(());
                 }
             }
         }
     }
+}
+
+/// Ends the image's last entry with `part`. One with a huge element leaves memory as it is stored.
+fn store_part<E>(
+    mut part: Vec<u8>,
+    image: &mut ImageBuilder,
+    store: &mut dyn FnMut(&mut ImageBuilder) -> Result<(), E>,
+) -> Result<(), E> {
+    const PIECE_BYTES: usize = 2 << 20;
+    let (mut rest, mut kept) = (&mut part[..], Kept::default());
+    while let Some(piece) = rest.split_off_mut(..PIECE_BYTES) {
+        kept.set(rest.len());
+        image.extend(piece);
+        heap::discard(piece);
+        store(image)?;
+    }
+    image.extend(rest);
+    store(image)
 }
 
 /// Loads images into the slots.

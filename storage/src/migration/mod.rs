@@ -18,7 +18,7 @@ use holdfast_ids::{DatabaseId, Lsn, ShardId, SlotId, SlotSequence};
 use crate::apply::ApplyError;
 use crate::checkpoint::image_format::{Entry, ImageDecoder, ImageError};
 use crate::log::AppendError;
-use crate::mutation::{DecodeError, DeleteReason, Expiry, Mutation, decode_body};
+use crate::mutation::{DecodeError, DeleteReason, Expiry, Fragment, Mutation, decode_body};
 use crate::platform::clock;
 use crate::platform::sabotage::{self, Switch};
 use crate::slots::notes::{ARRIVAL_TOKEN, MOVING, MigrationNote, QUEUED, queued_to};
@@ -554,7 +554,9 @@ pub(crate) fn change_as(
 /// Applies the body of another shard's record. Its changes of the system's database are that shard's own.
 pub(crate) fn apply_body(set: &mut LockedSlots<'_>, slot: SlotId, body: &[u8]) -> Result<(), MigrationError> {
     let (mut failed, mut database) = (None, DatabaseId::ZERO);
-    let read = decode_body(body, |mutation| match mutation {
+    let body =
+        set.slot_mut(slot).joiner.join(body).map_err(|source| MigrationError::Body { slot, source })?;
+    let read = decode_body(&body, |mutation| match mutation {
         Mutation::Database { database: next } => database = next,
         _ if failed.is_some() || database == DatabaseId::SYSTEM => {}
         Mutation::SwapDatabases { one, other } if one.max(other) == DatabaseId::SYSTEM => {}
@@ -608,6 +610,9 @@ pub fn restoring(entry: Entry<'_>) -> Mutation<'_> {
 
 /// Whether a record's body changes clients' data. Every shard has its own system database.
 pub fn changes_keys(body: &[u8]) -> bool {
+    if let Some(fragment) = Fragment::of(body) {
+        return fragment.database != DatabaseId::SYSTEM;
+    }
     let (mut database, mut changes) = (DatabaseId::ZERO, false);
     let read = decode_body(body, |mutation| match mutation {
         Mutation::Database { database: next } => database = next,

@@ -44,7 +44,7 @@ impl BodyBuilder {
             self.bytes.resize(self.header_space + 1, 0);
         }
         self.count += 1;
-        mutation.encode(&mut Encoder(&mut self.bytes));
+        mutation.encode(&mut Encoder(&mut self.bytes, None));
     }
 
     /// Bytes of the mutations so far, including the free space in front. Meaningless without mutations.
@@ -155,7 +155,8 @@ fn short_string(body: &[u8]) -> Option<Mutation<'_>> {
     Some(Mutation::SetString { key: key.into(), value: value.into(), expiry })
 }
 
-/// Calls `each` with the mutations of a record's body, in order; returns how many there were.
+/// Calls `each` with the mutations of a record's body, in order; returns how many there were. A
+/// [`Joiner`](super::Joiner) has to see the body first, because it may be a fragment.
 ///
 /// # Errors
 /// When the body is not an array of known mutations; `each` was called for those before the first unknown

@@ -3,7 +3,7 @@
 //! declared below.
 //!
 //! ```text
-//! body     = array(count) mutation…
+//! body     = array(count) mutation… | fragment (see `fragments.rs`)
 //! mutation = array(1 + fields) opcode:uint field…
 //! field    = bin (bytes) | uint/int (numbers) | float64 (scores) | array (lists of fields)
 //! expiry   = int: 0 clear, -1 keep, else the time in ms; end = uint: 0 left, 1 right; reason = uint: 0, 1, 2 as declared
@@ -27,6 +27,8 @@ pub(crate) mod small_list;
 mod fields;
 /// The mutations of one record.
 mod body;
+/// One mutation that is cut into several records.
+pub(crate) mod fragments;
 /// Groups of mutations, for matches without a wildcard.
 mod groups;
 /// Divides a mutation that is too long for one record.
@@ -41,11 +43,12 @@ pub(crate) use body::peek_key;
 pub use body::{BodyBuilder, DecodeError, decode_body};
 pub use fields::{Bin, DeleteReason, Expiry, FieldValue};
 use fields::{Elements, Field};
+pub use fragments::{Fragment, Joiner};
 use msgpack::Encoder;
 pub use small_list::SmallList;
 
 /// Version of the mutation format; a reader refuses a higher one. Version 2 brought databases, streams,
-/// fields that expire and values in parts.
+/// fields that expire, values in parts and fragments.
 pub const MUTATION_FORMAT_VERSION: u8 = 2;
 
 /// Defines [`Mutation`] with its format: each variant has the fields in the order in which they are written,

@@ -13,8 +13,11 @@ pub(super) const BIN_8: u8 = 0xc4;
 /// Marker of an unsigned number of 64 bits.
 pub(super) const UINT_64: u8 = 0xcf;
 
-/// Appends values to these bytes.
-pub(super) struct Encoder<'o>(pub(super) &'o mut Vec<u8>);
+/// Takes encoded bytes, in order.
+type Sink<'o> = &'o mut dyn FnMut(&[u8]);
+
+/// Appends values to these bytes. If there is a sink, it gets each long string and the bytes before it.
+pub(super) struct Encoder<'o>(pub(super) &'o mut Vec<u8>, pub(super) Option<Sink<'o>>);
 
 impl Encoder<'_> {
     fn put(&mut self, bytes: &[u8]) {
@@ -96,15 +99,20 @@ impl Encoder<'_> {
     pub(super) fn bin(&mut self, bytes: &[u8]) {
         match u8::try_from(bytes.len()) {
             Ok(length) => self.put(&[BIN_8, length]),
-            Err(_) => self.long_bin_length(Self::length(bytes.len())),
+            Err(_) => return self.long_bin(bytes),
         }
         self.put(bytes);
     }
 
-    fn long_bin_length(&mut self, length: u32) {
-        match u16::try_from(length) {
+    #[inline(never)]
+    fn long_bin(&mut self, bytes: &[u8]) {
+        match u16::try_from(bytes.len()) {
             Ok(length) => self.number(0xc5, length.to_be_bytes()),
-            Err(_) => self.number(0xc6, length.to_be_bytes()),
+            Err(_) => self.number(0xc6, Self::length(bytes.len()).to_be_bytes()),
         }
+        let Some(sink) = &mut self.1 else { return self.put(bytes) };
+        sink(self.0);
+        sink(bytes);
+        self.0.clear();
     }
 }

@@ -1,11 +1,10 @@
 //! Divides a mutation that is too long for one record into several shorter ones with the same effect. A
-//! string can be divided anywhere, a collection between two of its elements. A key or an element is never
-//! divided: the commands limit their length ([`crate::log::KEY_BYTES_MAX`],
-//! [`crate::log::ELEMENT_BYTES_MAX`]).
+//! string can be divided anywhere, a collection between two of its elements. A part with a huge key
+//! or element is still too long, and is cut into [fragments](super::fragments).
 
-use crate::mutation::{Bin, Expiry, ListEnd, Mutation, SmallList};
+use crate::mutation::{Bin, Expiry, Mutation, SmallList};
 use crate::mutations_of;
-use crate::types::value_format::{self, Item};
+use crate::types::{ValueRef, value_format};
 
 /// The most bytes that a record needs for an element besides its contents, or for a mutation besides its key
 /// and elements.
@@ -28,10 +27,6 @@ pub(crate) fn split_mutation(mutation: &Mutation<'_>, bytes_max: usize, each: Ea
         Mutation::SpliceString { offset, bytes, .. } if !bytes.is_empty() => {
             splice(key, *offset, bytes, part_bytes, each);
         }
-        Mutation::Restore { value, expiry, .. } => match value_format::as_string(value) {
-            Some(text) => set_string(key, text, *expiry, part_bytes, each),
-            None => restore(key, value, *expiry, part_bytes, each),
-        },
         Mutation::StreamDelete { ids, .. } => {
             for ids in ids.chunks((part_bytes / OVERHEAD).max(1)) {
                 each(&Mutation::StreamDelete { key: borrowed(key), ids: ids.to_vec() });
@@ -123,6 +118,7 @@ pub(crate) fn split_mutation(mutation: &Mutation<'_>, bytes_max: usize, each: Ea
         | Mutation::ExpireAt { .. }
         | Mutation::Persist { .. }
         | mutations_of!(TwoKeys)
+        | Mutation::Restore { .. }
         | Mutation::RestoreMore { .. }
         | Mutation::ListPop { .. }
         | Mutation::ListSet { .. }
@@ -184,52 +180,30 @@ fn splice(key: &[u8], offset: u64, bytes: &[u8], part_bytes: usize, each: Each<'
     }
 }
 
-/// The first items replace what the key holds; the following ones are added to it.
-fn restore(key: &[u8], value: &[u8], expiry: Expiry, part_bytes: usize, each: Each<'_>) {
-    if let Some(parts) = value_format::split_value(value, part_bytes) {
-        for (index, part) in parts.into_iter().enumerate() {
-            match index {
-                0 => each(&Mutation::Restore { key: borrowed(key), value: part.into(), expiry }),
-                _ => each(&Mutation::RestoreMore { key: borrowed(key), value: part.into() }),
-            }
-        }
-        return;
+/// Calls `each` with the mutations that give `key` this value, without a copy of all of it in memory.
+pub(crate) fn split_value(
+    key: &[u8],
+    value: ValueRef<'_>,
+    expiry: Expiry,
+    record_size: usize,
+    each: Each<'_>,
+) {
+    // Every part repeats the key.
+    let part_bytes = (record_size / 2).max(key.len());
+    if let ValueRef::String(text) = value
+        && text.len() > part_bytes
+    {
+        let mut digits = itoa::Buffer::new();
+        return each(&Mutation::SetString { key: key.into(), value: text.bytes(&mut digits).into(), expiry });
     }
-    let Some(items) = value_format::items(value) else {
-        return each(&Mutation::Restore { key: borrowed(key), value: borrowed(value), expiry });
-    };
-    for (index, items) in groups(&items, part_bytes, Item::len).enumerate() {
-        if index == 0 {
-            let first = value_format::encode_items(value, items);
-            each(&Mutation::Restore { key: borrowed(key), value: first.into(), expiry });
-        } else {
-            each(&add_items(key, items));
-        }
-    }
-}
-
-/// The mutation that adds these items, all of one kind, to a collection.
-fn add_items<'a>(key: &'a [u8], items: &[Item<'a>]) -> Mutation<'a> {
-    let key = borrowed(key);
-    let names = || items.iter().map(|item| borrowed(item.name())).collect();
-    match items.first() {
-        Some(Item::Field(..)) => {
-            let pair = |item: &Item<'a>| match *item {
-                Item::Field(field, value) => Some((borrowed(field), borrowed(value))),
-                _ => None,
-            };
-            Mutation::HashSet { key, pairs: items.iter().filter_map(pair).collect() }
-        }
-        Some(Item::Scored(..)) => {
-            let entry = |item: &Item<'a>| match *item {
-                Item::Scored(score, member) => Some((score, borrowed(member))),
-                _ => None,
-            };
-            Mutation::SortedSetAdd { key, entries: items.iter().filter_map(entry).collect() }
-        }
-        Some(Item::Element(_)) => Mutation::ListPush { key, end: ListEnd::Right, values: names() },
-        Some(Item::Member(_)) | None => Mutation::SetAdd { key, members: names() },
-    }
+    let mut is_first = true;
+    value_format::encode_in_parts(value, part_bytes, &mut |part| {
+        let (key, value) = (key.into(), part.into());
+        each(&match std::mem::take(&mut is_first) {
+            true => Mutation::Restore { key, value, expiry },
+            false => Mutation::RestoreMore { key, value },
+        });
+    });
 }
 
 #[cfg(test)]
@@ -237,7 +211,7 @@ mod tests {
     use super::*;
     use crate::apply::apply;
     use crate::keyspace::Keyspace;
-    use crate::mutation::BodyBuilder;
+    use crate::mutation::{BodyBuilder, ListEnd};
     use crate::types::stream::StreamId;
 
     const KEY: &[u8] = b"key";
@@ -282,46 +256,27 @@ mod tests {
                 Some(string.clone()),
                 Mutation::SetString { key: key(), value: long.clone().into(), expiry: Expiry::Keep },
             ),
-            (Some(string.clone()), Mutation::SpliceString { key: key(), offset: 5, bytes: long.into() }),
+            (Some(string), Mutation::SpliceString { key: key(), offset: 5, bytes: long.into() }),
             (Some(hash.clone()), Mutation::HashSet { key: key(), pairs: pairs(more) }),
             (Some(hash.clone()), Mutation::HashDelete { key: key(), fields: bins(&some[10..]) }),
             (Some(hash.clone()), Mutation::HashDelete { key: key(), fields: bins(some) }),
             (Some(list.clone()), Mutation::ListPush { key: key(), end: ListEnd::Left, values: bins(more) }),
             (
-                Some(list.clone()),
+                Some(list),
                 Mutation::ListRemove { key: key(), indexes: (3..some.len() as u64 - 1).step_by(2).collect() },
             ),
             (Some(set.clone()), Mutation::SetAdd { key: key(), members: bins(more) }),
-            (Some(set.clone()), Mutation::SetRemove { key: key(), members: bins(&some[1..]) }),
+            (Some(set), Mutation::SetRemove { key: key(), members: bins(&some[1..]) }),
             (Some(sorted.clone()), Mutation::SortedSetAdd { key: key(), entries: entries(more) }),
-            (Some(sorted.clone()), Mutation::SortedSetRemove { key: key(), members: bins(&some[1..]) }),
+            (Some(sorted), Mutation::SortedSetRemove { key: key(), members: bins(&some[1..]) }),
         ];
         let expires = Mutation::FieldsExpireAt { key: key(), at_ms: 1 << 40, fields: bins(&some[5..]) };
         all.push((Some(hash.clone()), expires));
-        all.push((Some(hash.clone()), Mutation::FieldsExpired { key: key(), fields: bins(&some[10..]) }));
-        let expiring = {
-            let mut keys = Keyspace::default();
-            apply(&mut keys, &hash).unwrap();
-            apply(&mut keys, &Mutation::FieldsExpireAt { key: key(), at_ms: 9, fields: bins(&some[..7]) })
-                .unwrap();
-            let mut value = Vec::new();
-            value_format::encode(keys.peek(KEY, 0).unwrap(), &mut value);
-            Mutation::Restore { key: key(), value: value.into(), expiry: Expiry::Clear }
-        };
-        all.push((Some(set.clone()), expiring));
+        all.push((Some(hash), Mutation::FieldsExpired { key: key(), fields: bins(&some[10..]) }));
         let id = |ms| StreamId { ms, seq: 0 };
         let entry = Mutation::StreamAdd { key: key(), id: id(7), fields: pairs(&some[..1]) };
         let ids = (0..300).map(id).collect::<Vec<_>>();
-        all.push((Some(entry.clone()), Mutation::StreamDelete { key: key(), ids }));
-        for made in [string.clone(), hash, list, set, sorted, entry] {
-            let mut keys = Keyspace::default();
-            apply(&mut keys, &made).unwrap();
-            let mut value = Vec::new();
-            value_format::encode(keys.peek(KEY, 0).unwrap(), &mut value);
-            for (before, expiry) in [(None, Expiry::Clear), (Some(string.clone()), Expiry::Keep)] {
-                all.push((before, Mutation::Restore { key: key(), value: value.clone().into(), expiry }));
-            }
-        }
+        all.push((Some(entry), Mutation::StreamDelete { key: key(), ids }));
         all
     }
 

@@ -9,8 +9,9 @@ use crate::log::long_group::{LongGroup, RecordBytes, SpillFile};
 use crate::log::{
     AppendError, Log, MORE_FOLLOWS, RECORD_HEADER_SIZE, RecordHeader, RecordKind, finish_record,
 };
+use crate::mutation::fragments::for_each_fragment;
 use crate::mutation::split::split_mutation;
-use crate::mutation::{BodyBuilder, Mutation};
+use crate::mutation::{BodyBuilder, Fragment, Mutation};
 use crate::platform::sabotage::{self, Switch};
 
 /// The records of one slot. Space for the record's header is left in front of each body, so that finishing a
@@ -50,11 +51,6 @@ impl SlotRecords {
     /// Adds a mutation of this database. When it would make the record exceed `record_size`, it begins a new
     /// record, or is divided among several.
     pub(crate) fn push(&mut self, database: DatabaseId, mutation: &Mutation<'_>, record_size: usize) {
-        // The value of a large collection that moves to another slot can exceed the 4 GiB that one field of a
-        // record can hold.
-        if matches!(mutation, Mutation::Restore { value, .. } if value.len() > record_size) {
-            return self.push_split(database, mutation, record_size);
-        }
         let before = self.savepoint();
         self.put(database, mutation);
         if before.count > 0 && sabotage::is_on(Switch::ChangesLoggedSeparately) {
@@ -133,16 +129,29 @@ impl SlotRecords {
 
     #[cold]
     fn push_split(&mut self, database: DatabaseId, mutation: &Mutation<'_>, record_size: usize) {
-        split(mutation, record_size, &mut |part| self.push_part(database, part, record_size));
+        split(database, mutation, record_size, &mut |part| self.push_part(database, part, record_size));
     }
 
     /// As [`Self::push`], for a mutation that is not to be divided any further.
-    pub(crate) fn push_part(&mut self, database: DatabaseId, part: &Mutation<'_>, record_size: usize) {
+    pub(crate) fn push_part(&mut self, database: DatabaseId, part: Part<'_, '_>, record_size: usize) {
+        let part = match part {
+            Part::Mutation(mutation) => mutation,
+            Part::Fragment(fragment) => return self.push_fragment(fragment),
+        };
         let select = Mutation::Database { database };
         if self.last.len() + select.bytes_max() + part.bytes_max() > record_size {
             self.end_record();
         }
         self.put(database, part);
+    }
+
+    fn push_fragment(&mut self, fragment: Fragment<'_>) {
+        if fragment.is_first() {
+            self.end_record();
+            // The slot counts as changed only while its last record is not empty.
+            self.select(DatabaseId::ZERO);
+        }
+        self.full.push(RecordBytes::InMemory(fragment.encode(&[0; RECORD_HEADER_SIZE])));
     }
 
     /// Whether there are no changes.
@@ -220,9 +229,37 @@ impl SlotRecords {
     }
 }
 
+/// What goes into a record as it is.
+#[derive(Clone, Copy)]
+pub(crate) enum Part<'p, 'm> {
+    Mutation(&'p Mutation<'m>),
+    Fragment(Fragment<'p>),
+}
+
+impl Part<'_, '_> {
+    /// The most bytes that it takes in the log.
+    pub(crate) fn bytes_max(&self) -> usize {
+        match self {
+            Self::Mutation(mutation) => mutation.bytes_max(),
+            Self::Fragment(fragment) => RECORD_HEADER_SIZE + fragment.encoded_len(),
+        }
+    }
+}
+
 /// Calls `each` with the parts of a mutation that is too long for a record of this size.
-pub(crate) fn split(mutation: &Mutation<'_>, record_size: usize, each: &mut dyn FnMut(&Mutation<'_>)) {
-    split_mutation(mutation, record_size.saturating_sub(RECORD_HEADER_SIZE), each);
+pub(crate) fn split(
+    database: DatabaseId,
+    mutation: &Mutation<'_>,
+    record_size: usize,
+    each: &mut dyn FnMut(Part<'_, '_>),
+) {
+    /// No note is ever cut, however short the records are, so its readers need not join fragments.
+    const UNCUT_BYTES: usize = 256;
+    let bytes_max = record_size.saturating_sub(RECORD_HEADER_SIZE);
+    split_mutation(mutation, bytes_max, &mut |part| match part.bytes_max() > record_size.max(UNCUT_BYTES) {
+        true => for_each_fragment(database, part, bytes_max, &mut |fragment| each(Part::Fragment(fragment))),
+        false => each(Part::Mutation(part)),
+    });
 }
 
 fn header(slot: SlotId, sequence: SlotSequence, stamp: Stamp, more_follow: bool) -> RecordHeader {

@@ -15,7 +15,7 @@ use super::watched_changes::apply_watched;
 use crate::apply::{Applied, ApplyError, apply};
 use crate::keyspace::{Keyspace, expiry_as_logged};
 use crate::log::{RecordHeader, RecordView};
-use crate::mutation::{Mutation, decode_body};
+use crate::mutation::{Joiner, Mutation, decode_body};
 use crate::platform::sabotage::{self, Switch};
 use crate::types::ValueRef;
 
@@ -91,6 +91,8 @@ pub struct Slot {
     pub(super) is_loading: bool,
     /// Copies of the slot that are being made, step by step.
     copies: SlotCopies,
+    /// The fragments that have come of the next mutation.
+    pub(crate) joiner: Joiner,
     /// Bytes of memory that the totals count for this slot.
     counted_bytes: usize,
 }
@@ -344,6 +346,7 @@ impl Slot {
         self.unimaged_from = None;
         self.newest_lsn = newest_lsn;
         self.copies.clear();
+        self.joiner = Joiner::default();
         self.recent_changes = None;
         self.is_loading = false;
         self.databases_mut().for_each(|database| database.touch_all(|_| true));
@@ -535,6 +538,7 @@ impl Slot {
 
     /// Skips lost records, so that the record with the sequence `next` can be applied.
     pub(super) fn skip_to(&mut self, next: SlotSequence) {
+        self.joiner = Joiner::default();
         self.sequence = self.sequence.max(SlotSequence(next.0.saturating_sub(1)));
     }
 
@@ -606,15 +610,18 @@ impl Slot {
         // Only commands tell it the LSNs of their changes.
         self.recent_changes = None;
         let (mut failed, mut database) = (None, DatabaseId::ZERO);
-        decode_body(record.body, |mutation| {
-            if let Mutation::Database { database: next } = mutation {
-                database = next;
-            } else if failed.is_none() {
-                failed = apply(self, database, &mutation).err();
-                observer
-                    .filter(|_| mutation.is_seen_by_clients(database))
-                    .inspect(|it| it.changed(id, &mutation));
-            }
+        let body = self.joiner.join(record.body);
+        body.and_then(|body| {
+            decode_body(&body, |mutation| {
+                if let Mutation::Database { database: next } = mutation {
+                    database = next;
+                } else if failed.is_none() {
+                    failed = apply(self, database, &mutation).err();
+                    observer
+                        .filter(|_| mutation.is_seen_by_clients(database))
+                        .inspect(|it| it.changed(id, &mutation));
+                }
+            })
         })
         .map_err(|source| ReplayError::Body { slot: id, lsn: record.lsn, source })?;
         if let Some(source) = failed {

@@ -14,14 +14,15 @@
 //!
 //! [`NOTE_LASTS_MS`]: crate::slots::writers::NOTE_LASTS_MS
 
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
-use holdfast_ids::DatabaseId;
+use holdfast_ids::{DatabaseId, Lsn};
 
 use super::moved_values::Mark;
 use crate::log::{RecordHeader, RecordKind, RecordView};
-use crate::mutation::{DecodeError, DeleteReason, Mutation, decode_body};
+use crate::mutation::{DecodeError, DeleteReason, Joiner, Mutation, decode_body};
 
 /// A client's record is written at most this long after the client's latest note. So to identify all writers,
 /// a reader must start this much earlier in the log.
@@ -123,26 +124,49 @@ pub struct Changes<'r> {
 }
 
 /// Reads the records of one log, in their order, and knows their writers.
-pub struct ChangeReader([Option<Arc<Writer>>; 128]);
+pub struct ChangeReader {
+    writers: [Option<Arc<Writer>>; 128],
+    joiner: Joiner,
+    /// The end of the last record that was understood.
+    end: Option<Lsn>,
+    /// The body that the last record has completed.
+    joined: Vec<u8>,
+}
 
 impl Default for ChangeReader {
     fn default() -> Self {
-        Self([const { None }; 128])
+        Self { writers: [const { None }; 128], joiner: Joiner::default(), end: None, joined: Vec::new() }
     }
 }
 
 impl ChangeReader {
-    /// Reads the next record.
+    /// Reads the next record. A mutation in fragments counts as a change of the record with the last one.
     ///
     /// # Errors
     /// When its body cannot be read.
-    pub fn read<'r>(&mut self, record: &RecordView<'r>) -> Result<Changes<'r>, DecodeError> {
+    pub fn read<'r>(&'r mut self, record: &RecordView<'r>) -> Result<Changes<'r>, DecodeError> {
         if record.header.kind != RecordKind::Mutations {
             return Ok(Changes::default());
         }
-        let known = &mut self.0[usize::from(WriterNumber::of(&record.header).0)];
+        self.joined = Vec::new();
+        let follows = self.end == Some(record.lsn);
+        if !follows {
+            self.joiner = Joiner::default();
+        }
+        let body = match self.joiner.join(record.body) {
+            Ok(Cow::Borrowed(body)) => body,
+            Ok(Cow::Owned(body)) => {
+                self.joined = body;
+                &self.joined
+            }
+            Err(error) if follows => return Err(error),
+            // The reader has begun after the mutation's first record. It is told of no earlier change either.
+            Err(_) => return Ok(Changes::default()),
+        };
+        self.end = Some(record.end());
+        let known = &mut self.writers[usize::from(WriterNumber::of(&record.header).0)];
         let (mut mutations, mut database) = (Vec::new(), DatabaseId::ZERO);
-        decode_body(record.body, |mutation| match mutation {
+        decode_body(body, |mutation| match mutation {
             Mutation::Database { database: next } => database = next,
             _ if Mark::of(database, &mutation).is_some() => {}
             _ => match (database == DatabaseId::SYSTEM).then(|| Writer::from_note(&mutation)).flatten() {

@@ -71,7 +71,7 @@ impl BegunDigest {
         loop {
             let stepped = slots.with_fairly(id, |slot| {
                 slot.copy_more(copy, COPY_STEP_BYTES, &mut |database, key, expiry_ms, part, _| {
-                    parts.push(((database, key.to_vec()), expiry_ms, part.to_vec()));
+                    parts.push(((database, key.to_vec()), expiry_ms, part.into_owned()));
                 })
             })?;
             let mut last = None;

@@ -13,7 +13,9 @@ use super::format::{
 };
 use crate::keyspace::Keyspace;
 use crate::migration::{MigrationError, apply_body};
-use crate::mutation::{DecodeError, DeleteReason, Expiry, ListEnd, Mutation, SmallList, decode_body};
+use crate::mutation::{
+    DecodeError, DeleteReason, Expiry, Fragment, ListEnd, Mutation, SmallList, decode_body,
+};
 use crate::slots::notes::{ARRIVAL_TOKEN, IMPORT_NOTE, MOVING, MigrationNote, STANDBY_MARK};
 use crate::slots::{LockedSlots, Slots};
 use crate::types::ValueRef;
@@ -296,7 +298,7 @@ fn apply_within(
             Step::Compare => {
                 let source = u64::from_le_bytes(bytes.try_into().map_err(|_| UnknownFormat)?);
                 if let Some(Comparisons(all)) = comparisons {
-                    all.push((slot, BegunDigest::of(slot, data.slot_to_copy(slot)), source));
+                    all.push((slot, BegunDigest::of(slot, data.slot_mut(slot)), source));
                 }
             }
             Step::Stage => {
@@ -356,7 +358,7 @@ fn unstage(
         data.count_memory(slots_of(&steps[..whole])?.into_iter());
         if !data.has_memory_for(PIECE_BYTES) {
             // A checkpoint may keep the pieces that were removed.
-            data.slot_to_copy(SlotId::default()).end_copies();
+            data.slot_mut(SlotId::default()).end_copies();
             data.has_memory_for(PIECE_BYTES).then_some(()).ok_or(StepError::Memory)?;
         }
         steps.drain(..whole);
@@ -385,6 +387,9 @@ impl MigrationEvent {
     /// # Errors
     /// When the body cannot be read.
     pub fn of(body: &[u8]) -> Result<Self, DecodeError> {
+        if Fragment::of(body).is_some() {
+            return Ok(Self::Other);
+        }
         let (mut event, mut is_system) = (Self::Other, false);
         decode_body(body, |mutation| match mutation {
             Mutation::Database { database } => is_system = database == DatabaseId::SYSTEM,

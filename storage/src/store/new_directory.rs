@@ -8,12 +8,13 @@ use holdfast_ids::{DatabaseId, SLOT_COUNT, SlotId, SlotSequence, TokenBase};
 use super::error::StoreError;
 use super::state::{Store, StoreConfig};
 use crate::log::AppendError;
+use crate::mutation::split::split_value;
 use crate::mutation::{Expiry, Mutation};
 use crate::platform::clock;
 use crate::slots::notes::TokenNote;
 use crate::slots::records::{SlotRecords, Stamp};
 use crate::slots::writers::WriterNumber;
-use crate::types::{ValueRef, value_format};
+use crate::types::ValueRef;
 
 /// Keys are collected in a record, and records in the log's buffer, up to this many bytes.
 const BATCH_BYTES: usize = 256 << 10;
@@ -25,7 +26,6 @@ pub struct NewDirectory {
     /// The slot that `records` belong to, and their approximate size in bytes.
     open: (SlotId, usize),
     records: SlotRecords,
-    value: Vec<u8>,
 }
 
 impl NewDirectory {
@@ -39,13 +39,7 @@ impl NewDirectory {
     pub fn create(root: &Path) -> Result<Self, StoreError> {
         let (store, _) = Store::open(root, StoreConfig::default())?;
         let sequences = vec![SlotSequence::ZERO; SLOT_COUNT.into()];
-        Ok(Self {
-            store,
-            sequences,
-            open: (SlotId::default(), 0),
-            records: SlotRecords::default(),
-            value: Vec::new(),
-        })
+        Ok(Self { store, sequences, open: (SlotId::default(), 0), records: SlotRecords::default() })
     }
 
     /// Adds a key. Keys of one slot should follow each other.
@@ -60,12 +54,10 @@ impl NewDirectory {
         value: ValueRef<'_>,
         expiry_ms: Option<u64>,
     ) -> Result<(), AppendError> {
-        let mut bytes = std::mem::take(&mut self.value);
-        bytes.clear();
-        value_format::encode(value, &mut bytes);
-        let expiry = expiry_ms.map_or(Expiry::Clear, Expiry::At);
-        self.push(slot, database, &Mutation::Restore { key: key.into(), value: bytes[..].into(), expiry })?;
-        self.value = bytes;
+        self.make_room(slot)?;
+        let (expiry, record_size) =
+            (expiry_ms.map_or(Expiry::Clear, Expiry::At), self.store.log.record_size());
+        split_value(key, value, expiry, record_size, &mut |mutation| self.push(database, mutation));
         Ok(())
     }
 
@@ -76,21 +68,21 @@ impl NewDirectory {
     pub fn raise_tokens(&mut self, value: i64) -> Result<(), AppendError> {
         let base = TokenBase::default().at(clock::wall_clock_ms());
         let note = TokenNote::default().above(SlotSequence::ZERO, base, value).mutation();
-        SlotId::all().try_for_each(|slot| self.push(slot, DatabaseId::SYSTEM, &note))
+        SlotId::all().try_for_each(|slot| self.make_room(slot).map(|()| self.push(DatabaseId::SYSTEM, &note)))
     }
 
-    fn push(
-        &mut self,
-        slot: SlotId,
-        database: DatabaseId,
-        mutation: &Mutation<'_>,
-    ) -> Result<(), AppendError> {
+    /// Appends the open records if they are long, or those of another slot.
+    fn make_room(&mut self, slot: SlotId) -> Result<(), AppendError> {
         if self.open.0 != slot || self.open.1 >= BATCH_BYTES {
             self.append()?;
         }
-        self.open = (slot, self.open.1 + mutation.bytes_max());
-        self.records.push(database, mutation, self.store.log.record_size());
+        self.open.0 = slot;
         Ok(())
+    }
+
+    fn push(&mut self, database: DatabaseId, mutation: &Mutation<'_>) {
+        self.open.1 += mutation.bytes_max();
+        self.records.push(database, mutation, self.store.log.record_size());
     }
 
     fn append(&mut self) -> Result<(), AppendError> {

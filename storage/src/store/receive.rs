@@ -38,7 +38,7 @@ fn are_quick(mut records: &[u8]) -> bool {
     while are_quick && !records.is_empty() {
         let record = view_checked_record(records, Lsn::ZERO);
         if record.header.kind == RecordKind::Mutations {
-            // Applying reports a body that cannot be read.
+            // Applying reports a body that cannot be read. Fragments come only in longer groups.
             decode_body(record.body, |mutation| are_quick &= !mutation.may_take_long()).ok();
         }
         records = &records[record.bytes.len()..];

@@ -107,7 +107,7 @@ impl Snapshot<'_> {
         while let Some(&(id, copy)) = self.copies.last() {
             let stepped = self.store.slots.with_fairly(id, |slot| {
                 slot.copy_more(copy, COPY_STEP_BYTES, &mut |database, key, expiry_ms, value, is_more| {
-                    parts.push((database, key.to_vec(), value.to_vec(), expiry_ms, is_more));
+                    parts.push((database, key.to_vec(), value.into_owned(), expiry_ms, is_more));
                 })
             });
             let stepped = stepped.ok_or(SnapshotError::Replaced)?;
@@ -115,6 +115,7 @@ impl Snapshot<'_> {
             for (index, (database, key, part, expiry_ms, is_more)) in parts.drain(..).enumerate() {
                 if index < closed && !is_more {
                     let value = value_format::decode(&part).map_err(SnapshotError::from)?;
+                    drop(part);
                     each(database, &key, &SnapshotValue::Whole(value), expiry_ms)?;
                 } else {
                     waiting.entry((database, key, expiry_ms)).or_default().push((file.length, part.len()));

@@ -7,7 +7,7 @@ use holdfast_harness::client::{Client, Reply};
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
 
-use super::calls::{Call, KINDS};
+use super::calls::{Call, ELEMENTS, KINDS};
 use crate::standby::support::Service;
 
 const MIB: u64 = 1 << 20;
@@ -152,6 +152,17 @@ impl Bench {
         }
         self.client.run_all(&["FLUSHALL"]);
         let bytes = self.size.value_mib * MIB;
+        if let Some(command) = self.element_command() {
+            // Random bytes, because images and the archive are compressed.
+            let block = Vec::from_iter((0..MIB).map(|_| fastrand::u8(..)));
+            let element = block.repeat(self.size.value_mib as usize);
+            let reply = self
+                .client
+                .call(&Vec::from_iter(command.split(' ').map(str::as_bytes).chain([&element[..]])));
+            assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
+            self.filled = Some(self.state());
+            return;
+        }
         match self.kind {
             "stream" => drop(
                 self.client.run_all(&["XGROUP CREATE big group 0 MKSTREAM", "XGROUP CREATE big unread 0"]),
@@ -168,6 +179,15 @@ impl Bench {
             self.count += 1000;
         }
         self.filled = Some(self.state());
+    }
+
+    fn element_command(&self) -> Option<&'static str> {
+        ELEMENTS.iter().find(|(kind, _)| *kind == self.kind).map(|(_, command)| *command)
+    }
+
+    /// What a command, a checkpoint or a start may each need for a copy of a huge element.
+    pub fn element_mib(&self) -> u64 {
+        self.element_command().map_or(0, |_| self.size.value_mib)
     }
 
     fn is_filled(&mut self) -> bool {
@@ -273,7 +293,7 @@ impl Bench {
         println!("{}: {what}: {took:.1?}, {logged} bytes of log, {extra:?} MiB extra", self.kind);
         // A script holds its replies, and a checkpoint the old values of what a script has replaced.
         let allowed = (BUFFER_BYTES / MIB).max(self.size.value_mib / 4)
-            + if in_script || call.is_script { 2 * self.size.value_mib } else { 0 };
+            + if in_script || call.is_script { 2 * self.size.value_mib } else { 2 * self.element_mib() };
         self.demand(
             extra.iter().all(|mib| *mib <= allowed),
             format!("{what}: {extra:?} MiB beside the data"),

@@ -20,6 +20,15 @@ pub const KINDS: [(&str, &str); 8] = [
     ("tag", "redis.call('SET', '{big}' .. i, e)"),
 ];
 
+/// Kinds of values that consist of one huge element, and the command that ends with it.
+pub const ELEMENTS: [(&str, &str); 5] = [
+    ("hash-element", "HSET big field"),
+    ("list-element", "RPUSH big first"),
+    ("set-element", "SADD big first"),
+    ("sorted-set-element", "ZADD big 1"),
+    ("stream-element", "XADD big 1 job"),
+];
+
 /// Write commands that the check does not call, by the beginning of their names.
 const LEFT_OUT: [(&str, &str); 8] = [
     ("hf.", "a lock is small, and partitioned sets need a sharded cluster"),

@@ -9,7 +9,7 @@ mod tools;
 use holdfast_test_support::long_run::setting;
 
 use bench::{Bench, Size};
-use calls::{KINDS, calls_for};
+use calls::{Call, ELEMENTS, KINDS, calls_for};
 
 /// Runs `work` for each kind of value, or for those in `HOLDFAST_TEST_KINDS`. `HOLDFAST_TEST_MIB` sets their
 /// size.
@@ -42,6 +42,29 @@ fn chosen_commands_and_the_tools_stay_within_the_margin() {
         }
         check_chosen(bench, kind);
     });
+}
+
+fn check_elements(name: &str, kinds: &[&'static str], with_tools: bool) {
+    check_kinds(name, kinds, Size { value_mib: 48, ..SMALL }, |bench, _| {
+        for text in ["rename big b", "copy big new"] {
+            bench.check(&Call { text: text.into(), is_script: false }, false);
+        }
+        if with_tools {
+            tools::check_tools(bench);
+            tools::check_migration(bench);
+        }
+    });
+}
+
+#[test]
+fn one_huge_element_stays_within_the_margin() {
+    check_elements("element", &["hash-element"], false);
+}
+
+#[test]
+#[ignore = "it takes minutes: .ci/stress runs it"]
+fn every_kind_of_huge_element_and_every_tool_stays_within_the_margin() {
+    check_elements("elements", &ELEMENTS.map(|(kind, _)| kind), true);
 }
 
 #[test]

@@ -70,7 +70,8 @@ pub fn check_tools(bench: &mut Bench) {
             let (peak, value) = (node.take_peak_kib() << 10, bench.client.info::<u64>("used_memory_dataset"));
             node.say("MEMORY PURGE");
             // A start replays the RENAME, and has the value under both names for a moment.
-            let extra = peak.saturating_sub((node.resident_kib() << 10) + value);
+            let extra =
+                peak.saturating_sub((node.resident_kib() << 10) + value + (bench.element_mib() << 20));
             bench.demand(extra <= BUFFER_BYTES, format!("start: {extra} bytes beside the data"));
             bench.demand_margin("start", &[peak]);
         }

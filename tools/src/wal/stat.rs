@@ -7,6 +7,7 @@ use anyhow::Result;
 use holdfast_ids::Lsn;
 use holdfast_server::platform::time::utc;
 use holdfast_storage::log::{RecordKind, RecordView};
+use holdfast_storage::mutation::Fragment;
 use holdfast_storage::slots::writers::ChangeReader;
 
 use super::sources::Logs;
@@ -39,8 +40,9 @@ pub(super) fn stat(logs: &Logs, out: &mut dyn Write) -> Result<()> {
         times.entry(record.header.wall_clock_ms / BUCKET_MS).or_default().add(bytes);
         if record.header.kind == RecordKind::Mutations {
             slots.entry(format!("slot {}", record.header.slot)).or_default().add(bytes);
-            let names: Vec<_> =
+            let mut names: Vec<_> =
                 reader.read(record)?.mutations.iter().map(|(_, mutation)| mutation.name()).collect();
+            names.extend(Fragment::of(record.body).map(|_| "Fragment"));
             let share = bytes / names.len().max(1);
             names.into_iter().for_each(|name| kinds.entry(name.to_owned()).or_default().add(share));
         } else {

@@ -2,7 +2,7 @@
 
 use holdfast_ids::DatabaseId;
 
-use super::{CHUNK_RAW_TARGET, ChunkHeader, ImageStamp, put_entry};
+use super::{CHUNK_RAW_TARGET, ChunkHeader, ImageStamp, put_entry_head};
 
 /// Whether the bodies of chunks are compressed.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -72,19 +72,25 @@ impl ImageBuilder {
     pub fn select(&mut self, database: DatabaseId) {
         if database != self.database {
             self.database = database;
-            put_entry(&mut self.raw, &[database.0], None, &[], true);
+            self.begin_entry(&[database.0], None, 0, true);
         }
     }
 
     /// Adds a key with its encoded value.
     pub fn push(&mut self, key: &[u8], expiry_ms: Option<u64>, value: &[u8]) {
-        self.keys += 1;
-        put_entry(&mut self.raw, key, expiry_ms, value, false);
+        self.begin_entry(key, expiry_ms, value.len(), false);
+        self.extend(value);
     }
 
-    /// Adds a further part of the value of a key that was pushed before.
-    pub fn push_more(&mut self, key: &[u8], expiry_ms: Option<u64>, value: &[u8]) {
-        put_entry(&mut self.raw, key, expiry_ms, value, true);
+    /// Begins a key, or with `is_more` a further part of its value. [`Self::extend`] must add `length` bytes.
+    pub fn begin_entry(&mut self, key: &[u8], expiry_ms: Option<u64>, length: usize, is_more: bool) {
+        self.keys += u64::from(!is_more);
+        put_entry_head(&mut self.raw, key, expiry_ms, length, is_more);
+    }
+
+    /// Adds bytes of the last entry's value.
+    pub fn extend(&mut self, bytes: &[u8]) {
+        self.raw.extend_from_slice(bytes);
     }
 
     /// Packs the buffered entries into full chunks. The remainder stays buffered.

@@ -2,7 +2,7 @@
 
 use holdfast_ids::DatabaseId;
 
-use super::{ChunkHeader, Entry, ImageError, ImageStamp, take_entry};
+use super::{CHUNK_RAW_TARGET, ChunkHeader, Entry, ImageError, ImageStamp, take_entry};
 
 /// Decodes images chunk by chunk, in order. Keeps one chunk in memory, and the entry that continues in the
 /// next one.
@@ -106,7 +106,10 @@ impl ImageDecoder {
             return Err(malformed(rest, "the image ends inside an entry"));
         }
         let used = stream.len() - rest.len();
-        if carried {
+        if used > 2 * CHUNK_RAW_TARGET {
+            // Frees the memory of a huge entry.
+            carry = rest.to_vec();
+        } else if carried {
             carry.drain(..used);
         } else {
             carry.extend_from_slice(raw.get(used..).unwrap_or_default());

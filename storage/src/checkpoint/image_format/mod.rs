@@ -341,13 +341,12 @@ fn take_entry(bytes: &[u8]) -> Result<Option<(Entry<'_>, &[u8])>, &'static str> 
     Ok(Some((Entry { database: DatabaseId::ZERO, key, expiry_ms, value, is_more }, rest)))
 }
 
-/// Appends an entry.
-fn put_entry(out: &mut Vec<u8>, key: &[u8], expiry_ms: Option<u64>, value: &[u8], is_more: bool) {
+/// Appends an entry without the `length` bytes of its value.
+fn put_entry_head(out: &mut Vec<u8>, key: &[u8], expiry_ms: Option<u64>, length: usize, is_more: bool) {
     put_varint(out, key.len() as u64 * 2 + u64::from(is_more));
     out.extend_from_slice(key);
     put_varint(out, expiry_ms.unwrap_or(0));
-    put_varint(out, value.len() as u64);
-    out.extend_from_slice(value);
+    put_varint(out, length as u64);
 }
 
 fn take_bytes(bytes: &[u8], length: u64) -> Option<(&[u8], &[u8])> {

@@ -65,7 +65,13 @@ fn images_have_the_bytes_of_the_samples() {
     };
     let written = [
         ("one key", image(|_| {})),
-        ("a value in parts", image(|builder| builder.push_more(b"key", Some(300), b"more"))),
+        (
+            "a value in parts",
+            image(|builder| {
+                builder.begin_entry(b"key", Some(300), 4, true);
+                builder.extend(b"more");
+            }),
+        ),
         (
             "two databases",
             image(|builder| {
@@ -93,7 +99,8 @@ fn an_image_taken_in_pieces_is_the_same_and_further_parts_do_not_count_as_keys()
         builder.begin(stamp());
         builder.push(b"large", None, &vec![1; CHUNK_RAW_TARGET]);
         for part in 0..4 {
-            builder.push_more(b"large", None, &vec![part; CHUNK_RAW_TARGET / 2]);
+            builder.begin_entry(b"large", None, CHUNK_RAW_TARGET / 2, true);
+            builder.extend(&vec![part; CHUNK_RAW_TARGET / 2]);
             if takes {
                 builder.pack();
                 let (is_first, chunks) = builder.take_chunks();

@@ -27,9 +27,7 @@ pub const RECORD_SIZE_MAX: usize = 1 << 30;
 /// The most bytes of log that are sent to another node in one piece. A frame of the bus has the same size
 /// limit as a record, and needs some space for its own header.
 pub const CHUNK_SIZE_MAX: usize = RECORD_SIZE_MAX - (1 << 20);
-/// Size of the longest key that can be written. One record must have space for two keys, and for a key with
-/// an element of a collection: a record that would be too long is divided ([`crate::mutation::split`]), but a
-/// key or an element never is.
+/// Size of the longest key that can be written. A reader of a mutation has a key and an element in memory.
 pub const KEY_BYTES_MAX: usize = 64 << 20;
 /// Size of the longest element of a collection. A hash's field and its value together count as one element.
 pub const ELEMENT_BYTES_MAX: usize = 896 << 20;

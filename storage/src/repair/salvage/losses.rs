@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use holdfast_ids::{Lsn, SlotId};
 
 use crate::log::reader::LostPart;
-use crate::mutation::decode_body;
+use crate::mutation::{Fragment, decode_body};
 
 /// The most keys that are listed for one damaged range or slot; a flag notes that there are more.
 pub const KEYS_NAMED: usize = 10;
@@ -115,10 +115,12 @@ impl Losses {
 
 /// Adds the keys of a body that may be damaged. Only keys that belong to the slot are added.
 pub(super) fn note_keys(body: &[u8], slot: SlotId, keys: &mut Keys) {
-    // Decoding ends at the first mutation that cannot be read.
-    let _read = decode_body(body, |mutation| {
-        if let Some(key) = mutation.key().filter(|key| SlotId::from_key(key) == slot) {
+    let mut note = |key: Option<&[u8]>| {
+        if let Some(key) = key.filter(|key| SlotId::from_key(key) == slot) {
             keys.note(key);
         }
-    });
+    };
+    note(Fragment::of(body).map(|fragment| fragment.key));
+    // Decoding ends at the first mutation that cannot be read.
+    let _read = decode_body(body, |mutation| note(mutation.key()));
 }

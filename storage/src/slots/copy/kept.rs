@@ -12,14 +12,14 @@ pub(crate) fn kept_bytes() -> usize {
 
 /// One copy's share of [`kept_bytes`].
 #[derive(Default)]
-pub(super) struct Kept(usize);
+pub(crate) struct Kept(usize);
 
 impl Kept {
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.0
     }
 
-    pub(super) fn set(&mut self, bytes: usize) {
+    pub(crate) fn set(&mut self, bytes: usize) {
         if bytes != self.0 {
             TOTAL.fetch_add(bytes.wrapping_sub(self.0), Relaxed);
             self.0 = bytes;

@@ -45,7 +45,7 @@ impl KeysCopy {
         let mut emit_small = |entry: &Entry| {
             value.clear();
             value_format::encode(entry.value(), &mut value);
-            emit(entry.key(), entry.expires_at_ms(), &value, false);
+            emit(entry.key(), entry.expires_at_ms(), value[..].into(), false);
         };
         if let Some(mut large) = self.large.pop() {
             self.values_bytes -= large.kept_bytes();

@@ -7,15 +7,15 @@ use super::members::{MembersWalk, Saved};
 use super::stream::StreamWalk;
 use super::text::TextWalk;
 use crate::keyspace::Keyspace;
-use crate::mutation::Mutation;
+use crate::mutation::{Bin, Mutation};
 use crate::types::entry::{Entry, HeaderValue};
 use crate::types::table::Keyed;
 use crate::types::value_format::PartWriter;
 use crate::types::{Hash, Set, SortedSet, ValueRef};
 
 /// Receives the copied data of a keyspace: key, expiry, value in the value format, and whether that is a
-/// further part of the key's value.
-pub(super) type Emit<'e> = &'e mut dyn FnMut(&[u8], Option<u64>, &[u8], bool);
+/// further part of the key's value. A part is handed over, because it may have a huge element.
+pub(super) type Emit<'e> = &'e mut dyn FnMut(&[u8], Option<u64>, Bin<'_>, bool);
 
 /// The progress of the copy of one large value.
 pub(super) struct LargeValueCopy {
@@ -84,7 +84,7 @@ impl LargeValueCopy {
 
     pub(super) fn emit_part(&mut self, emit: Emit<'_>) {
         if let Some(value) = self.part.take() {
-            emit(&self.key, self.expires_at_ms, &value, self.has_begun);
+            emit(&self.key, self.expires_at_ms, value.into(), self.has_begun);
             self.has_begun = true;
         }
     }

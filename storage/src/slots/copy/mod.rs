@@ -43,12 +43,12 @@ use holdfast_ids::DatabaseId;
 
 use crate::apply::{ApplyError, check_replacement};
 use crate::keyspace::Keyspace;
-use crate::mutation::Mutation;
+use crate::mutation::{Bin, Mutation};
 use crate::mutations_of;
 use crate::types::entry::HeaderValue;
 use crate::types::limits::MAXMEMORY;
 use crate::types::{ValueRef, value_format};
-pub(crate) use kept::kept_bytes;
+pub(crate) use kept::{Kept, kept_bytes};
 use keys::KeysCopy;
 use large_value::ValueLocation;
 
@@ -56,7 +56,7 @@ use large_value::ValueLocation;
 const NOTABLE_BYTES: usize = if cfg!(test) { 100 << 10 } else { 8 << 20 };
 
 /// Receives the copied data of a slot: as [`large_value::Emit`], with the database as first argument.
-pub(crate) type EmitOfSlot<'e> = &'e mut dyn FnMut(DatabaseId, &[u8], Option<u64>, &[u8], bool);
+pub(crate) type EmitOfSlot<'e> = &'e mut dyn FnMut(DatabaseId, &[u8], Option<u64>, Bin<'_>, bool);
 
 /// The result of one step.
 #[derive(Default)]
@@ -121,7 +121,7 @@ impl SlotCopies {
     ) -> Option<Stepped> {
         let place = self.running.iter().position(|running| running.number == number)?;
         let Running { database, current_database, copy, .. } = &mut self.running[place];
-        let mut emit = |key: &[u8], expires_at_ms: Option<u64>, value: &[u8], is_more: bool| {
+        let mut emit = |key: &[u8], expires_at_ms: Option<u64>, value: Bin<'_>, is_more: bool| {
             emit(*database, key, expires_at_ms, value, is_more);
         };
         let is_through = copy.step(keys_of(*current_database), budget, &mut emit);

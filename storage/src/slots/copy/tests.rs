@@ -221,10 +221,10 @@ impl Copying {
         let mut copied = 0;
         let (loaded, first_parts) = (&mut self.loaded, &mut self.first_parts);
         let mut load =
-            |_: DatabaseId, key: &[u8], expires_at_ms: Option<u64>, value: &[u8], is_more: bool| {
+            |_: DatabaseId, key: &[u8], expires_at_ms: Option<u64>, value: Bin<'_>, is_more: bool| {
                 copied += value.len();
                 *first_parts += usize::from(!is_more);
-                loaded.load(key, value, expires_at_ms, is_more).unwrap();
+                loaded.load(key, &value, expires_at_ms, is_more).unwrap();
             };
         let stepped = copies.step(self.number, |_| keys, 4 << 10, &mut load).expect("the copy exists");
         if stepped.is_done {

@@ -467,8 +467,8 @@ impl LockedSlots<'_> {
         &self.held[self.position(id).expect("a command touches only the slots it holds")].slot
     }
 
-    /// A held slot, to begin a copy of it.
-    pub(crate) fn slot_to_copy(&mut self, id: SlotId) -> &mut Slot {
+    /// A held slot, for its copies and its fragments. Its keys must not be changed through this.
+    pub(crate) fn slot_mut(&mut self, id: SlotId) -> &mut Slot {
         let position = self.position(id).expect("a command touches only the slots it holds");
         &mut self.held[position].slot
     }

@@ -163,6 +163,8 @@ impl LockedSlots<'_> {
                 let part = [front, tail].concat();
                 if self.admits(part.len()) {
                     self.mutate(&deletion(progress_key));
+                    // Waits until the tail is freed, if its memory is needed.
+                    self.has_memory_for(2 * part.len());
                     self.add_part(key, &part)?;
                 }
             }

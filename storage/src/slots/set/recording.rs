@@ -4,9 +4,10 @@ use holdfast_ids::DatabaseId;
 
 use super::Scratch;
 use crate::log::{Log, RECORD_HEADER_SIZE};
+use crate::mutation::split::split_value;
 use crate::mutation::{Expiry, Mutation};
-use crate::slots::records::split;
-use crate::types::{ValueRef, value_format};
+use crate::slots::records::{Part, split};
+use crate::types::ValueRef;
 
 /// The held slot, by its position, and the database that a mutation changes.
 pub(super) type Place = (usize, DatabaseId);
@@ -36,15 +37,15 @@ impl Scratch {
         mutation: &Mutation<'_>,
         bytes: usize,
     ) {
-        let mut add = |part: &Mutation<'_>| {
+        let mut add = |part: Part<'_, '_>| {
             self.uncommitted.record_bytes += part.bytes_max();
             self.records[position].push_part(database, part, log.record_size());
             self.spill_if_due(log);
         };
         if bytes + RECORD_HEADER_SIZE < log.record_size() {
-            add(mutation)
+            add(Part::Mutation(mutation))
         } else {
-            split(mutation, log.record_size(), &mut add)
+            split(database, mutation, log.record_size(), &mut add)
         }
     }
 
@@ -71,26 +72,8 @@ impl Scratch {
         value: ValueRef<'_>,
         expiry: Expiry,
     ) {
-        // Every part repeats the key.
-        let part_bytes = (log.record_size() / 2).max(key.len());
-        let mut record = |mutation: &Mutation<'_>| self.record(log, place, mutation, mutation.bytes_max());
-        if let ValueRef::String(text) = value
-            && text.len() > part_bytes
-        {
-            let mut digits = itoa::Buffer::new();
-            return record(&Mutation::SetString {
-                key: key.into(),
-                value: text.bytes(&mut digits).into(),
-                expiry,
-            });
-        }
-        let mut is_first = true;
-        value_format::encode_in_parts(value, part_bytes, &mut |part| {
-            let (key, value) = (key.into(), part.into());
-            record(&match std::mem::take(&mut is_first) {
-                true => Mutation::Restore { key, value, expiry },
-                false => Mutation::RestoreMore { key, value },
-            });
+        split_value(key, value, expiry, log.record_size(), &mut |mutation| {
+            self.record(log, place, mutation, mutation.bytes_max());
         });
     }
 }

@@ -88,6 +88,7 @@ impl LockedSlots<'_> {
 
     /// Removes from a held slot all data that a migration carries to another shard.
     pub(crate) fn flush_moving_data(&mut self, id: SlotId) {
+        self.slot_mut(id).joiner = Default::default();
         if !sabotage::is_on(Switch::LeftoversKept) {
             self.flush_databases(id, |database| database != DatabaseId::SYSTEM);
         }

@@ -46,16 +46,14 @@ fn put_id(item: &mut Vec<u8>, id: StreamId) {
     put_number(item, id.seq);
 }
 
-/// Writes an entry's item to `item`, whose memory is used again for each entry.
-pub(crate) fn entry_item<'i>(item: &'i mut Vec<u8>, entry: &StreamEntry<'_>) -> &'i [u8] {
-    item.clear();
+/// Appends an entry's item.
+pub(crate) fn put_entry_item(item: &mut Vec<u8>, entry: &StreamEntry<'_>) {
     item.push(ENTRY);
     put_id(item, entry.id);
     for (name, value) in entry.pairs() {
         put(item, name);
         put(item, &value);
     }
-    item
 }
 
 /// The item of a message that a stream remembers.
@@ -204,7 +202,9 @@ impl Stream {
         self.items_without_entries(&mut each);
         let mut item = Vec::new();
         for entry in self.range(StreamId::MIN, StreamId::MAX) {
-            each(entry_item(&mut item, &entry));
+            item.clear();
+            put_entry_item(&mut item, &entry);
+            each(&item);
         }
     }
 

@@ -27,8 +27,8 @@ use smallvec::SmallVec;
 use super::limits::HASH_MAX_LISTPACK_ENTRIES;
 use super::list::ListEnd;
 use super::sorted_set::Added;
-use super::stream::StreamEntry;
-use super::stream::items::{entry_item, replicated_part};
+use super::stream::items::{put_entry_item, replicated_part};
+use super::stream::{StreamEntry, StreamId};
 use super::{Hash, List, Set, SortedSet, Value, ValueRef};
 
 /// Newest version of the format. A value with a higher one is refused.
@@ -204,7 +204,12 @@ pub fn encode_in_parts(value: ValueRef<'_>, part_bytes: usize, each: &mut dyn Fn
         ValueRef::SortedSet(set) => {
             set.iter_from(0).for_each(|(member, score)| add(&|part| part.scored(member, score)))
         }
-        ValueRef::Stream(stream) => stream.items(|item| add(&|part| part.item(&[item]))),
+        ValueRef::Stream(stream) => {
+            stream.items_without_entries(|item| add(&|part| part.item(&[item])));
+            stream
+                .range(StreamId::MIN, StreamId::MAX)
+                .for_each(|entry| add(&|part| part.stream_entry(&entry)));
+        }
     }
     part.take().inspect(|bytes| each(bytes));
 }
@@ -229,13 +234,18 @@ pub fn copy(value: ValueRef<'_>) -> Value {
 pub(crate) struct PartWriter {
     kind: Kind,
     count: u64,
-    items: Vec<u8>,
+    /// The header with room for the count, which take `head_size`, and the items.
+    bytes: Vec<u8>,
+    head_size: usize,
 }
 
 impl PartWriter {
     /// Makes parts of the same type as this value.
     pub(crate) fn like(value: ValueRef<'_>) -> Self {
-        Self { kind: kind_of(value), count: 0, items: Vec::new() }
+        let kind = kind_of(value);
+        let bytes =
+            [&header_of(kind)[..], if kind == Kind::String { &[] } else { &[0; COUNT_SIZE] }].concat();
+        Self { kind, count: 0, head_size: bytes.len(), bytes }
     }
 
     /// Adds `field` of `hash` with its value. If the hash has expiring fields, also adds the field's expiry
@@ -245,40 +255,44 @@ impl PartWriter {
             return self.item(&[field, value]);
         }
         self.item(&[field]);
-        self.items.extend_from_slice(&hash.expiry_ms(field).unwrap_or_default().to_le_bytes());
-        self.items.extend_from_slice(&(value.len() as u32).to_le_bytes());
-        self.items.extend_from_slice(value);
+        self.bytes.extend_from_slice(&hash.expiry_ms(field).unwrap_or_default().to_le_bytes());
+        self.bytes.extend_from_slice(&(value.len() as u32).to_le_bytes());
+        self.bytes.extend_from_slice(value);
     }
 
     /// Adds a field with its value, or a list's element or a set's member.
     pub(crate) fn item(&mut self, pieces: &[&[u8]]) {
         self.count += 1;
         for piece in pieces {
-            self.items.extend_from_slice(&(piece.len() as u32).to_le_bytes());
-            self.items.extend_from_slice(piece);
+            self.bytes.extend_from_slice(&(piece.len() as u32).to_le_bytes());
+            self.bytes.extend_from_slice(piece);
         }
     }
 
     /// Adds a member with its score.
     pub(crate) fn scored(&mut self, member: &[u8], score: f64) {
-        self.items.extend_from_slice(&score.to_le_bytes());
+        self.bytes.extend_from_slice(&score.to_le_bytes());
         self.item(&[member]);
     }
 
     /// Adds an entry of a stream.
     pub(crate) fn stream_entry(&mut self, entry: &StreamEntry<'_>) {
-        self.item(&[entry_item(&mut Vec::new(), entry)]);
+        self.item(&[&[]]);
+        let start = self.bytes.len();
+        put_entry_item(&mut self.bytes, entry);
+        let length = (self.bytes.len() - start) as u32;
+        self.bytes[start - LENGTH_SIZE..start].copy_from_slice(&length.to_le_bytes());
     }
 
     /// Adds bytes of a string.
     pub(crate) fn text(&mut self, bytes: &[u8]) {
         self.count += 1;
-        self.items.extend_from_slice(bytes);
+        self.bytes.extend_from_slice(bytes);
     }
 
     /// Number of bytes added since the last [`Self::take`].
     pub(crate) fn len(&self) -> usize {
-        self.items.len()
+        self.bytes.len() - self.head_size
     }
 
     /// The value made of the items that were added since the last call; `None` when there are none.
@@ -287,13 +301,12 @@ impl PartWriter {
         if count == 0 {
             return None;
         }
-        let mut bytes = Vec::with_capacity(HEADER_SIZE + COUNT_SIZE + self.items.len());
-        bytes.extend_from_slice(&header_of(self.kind));
         if self.kind != Kind::String {
-            bytes.extend_from_slice(&count.to_le_bytes());
+            self.bytes[HEADER_SIZE..HEADER_SIZE + COUNT_SIZE].copy_from_slice(&count.to_le_bytes());
         }
-        bytes.append(&mut self.items);
-        Some(bytes)
+        // It is not copied, because an element may be huge.
+        let next = self.bytes[..self.head_size].to_vec();
+        Some(std::mem::replace(&mut self.bytes, next))
     }
 }
 
@@ -342,55 +355,6 @@ pub(crate) fn as_string(bytes: &[u8]) -> Option<&[u8]> {
     bytes.strip_prefix(&header_of(Kind::String)).filter(|text| text.len() <= STRING_MAX)
 }
 
-/// One item of a collection's bytes.
-#[derive(Clone, Copy)]
-pub(crate) enum Item<'a> {
-    /// A hash's field and its value.
-    Field(&'a [u8], &'a [u8]),
-    /// A list's element.
-    Element(&'a [u8]),
-    /// A set's member.
-    Member(&'a [u8]),
-    /// A sorted set's member with its score.
-    Scored(f64, &'a [u8]),
-}
-
-impl<'a> Item<'a> {
-    /// The field, element or member.
-    pub(crate) fn name(&self) -> &'a [u8] {
-        match *self {
-            Self::Field(name, _) | Self::Element(name) | Self::Member(name) | Self::Scored(_, name) => name,
-        }
-    }
-
-    /// Number of bytes of all its parts.
-    pub(crate) fn len(&self) -> usize {
-        let value = if let Self::Field(_, value) = self { LENGTH_SIZE + value.len() } else { 0 };
-        self.name().len() + value
-    }
-}
-
-/// The items of a collection's bytes. `None` for a string, a stream and a hash with fields that expire, and
-/// when the bytes are not a value.
-pub(crate) fn items(value: &[u8]) -> Option<Vec<Item<'_>>> {
-    let mut reader = Reader { bytes: value, at: 0 };
-    let kind = reader.kind()?;
-    let count = u64::from_le_bytes(reader.array()?);
-    // No memory is reserved for `count` items, because the number may be wrong. Each item that is
-    // read takes some of the bytes.
-    let mut items = Vec::new();
-    for _ in 0..count {
-        items.push(match kind {
-            Kind::Hash => Item::Field(reader.item()?, reader.item()?),
-            Kind::List => Item::Element(reader.item()?),
-            Kind::Set => Item::Member(reader.item()?),
-            Kind::SortedSet => Item::Scored(f64::from_le_bytes(reader.array()?), reader.item()?),
-            Kind::String | Kind::Stream | Kind::ExpiringHash => return None,
-        });
-    }
-    Some(items)
-}
-
 /// Calls `each` with every field of a hash's bytes, and with every member of a set's or a sorted set's. It
 /// stops where the bytes are not a value.
 pub(crate) fn each_name(value: &[u8], mut each: impl FnMut(&[u8])) {
@@ -433,49 +397,6 @@ fn next_name<'a>(kind: Kind, reader: &mut Reader<'a>) -> Option<&'a [u8]> {
     }
 }
 
-/// Splits the value of a stream, or of a hash with fields that expire, into values of about `part_bytes`
-/// bytes, each with some of its items. [`append_part`] puts them together again. `None` for other types,
-/// because ordinary mutations can add their items.
-pub(crate) fn split_value(value: &[u8], part_bytes: usize) -> Option<Vec<Vec<u8>>> {
-    let mut reader = Reader { bytes: value, at: 0 };
-    let kind = reader.kind()?;
-    match kind {
-        Kind::Stream | Kind::ExpiringHash => {}
-        Kind::String | Kind::Hash | Kind::List | Kind::Set | Kind::SortedSet => return None,
-    }
-    let count = u64::from_le_bytes(reader.array()?);
-    let (mut parts, mut part) = (Vec::new(), PartWriter { kind, count: 0, items: Vec::new() });
-    for _ in 0..count {
-        let start = reader.at;
-        reader.item()?;
-        if kind == Kind::ExpiringHash {
-            reader.take(EXPIRY_SIZE)?;
-            reader.item()?;
-        }
-        let item = &value[start..reader.at];
-        if part.len() + item.len() > part_bytes {
-            parts.extend(part.take());
-        }
-        part.text(item);
-    }
-    parts.extend(part.take());
-    Some(parts)
-}
-
-/// The bytes of a collection of the same type as `value`, with these items.
-pub(crate) fn encode_items(value: &[u8], items: &[Item<'_>]) -> Vec<u8> {
-    let Some(kind) = Kind::from_byte(value[1]) else { return Vec::new() };
-    let mut part = PartWriter { kind, count: 0, items: Vec::new() };
-    for item in items {
-        match *item {
-            Item::Field(field, value) => part.item(&[field, value]),
-            Item::Element(name) | Item::Member(name) => part.item(&[name]),
-            Item::Scored(score, member) => part.scored(member, score),
-        }
-    }
-    part.take().unwrap_or_default()
-}
-
 /// Number of bytes that [`encode`] writes for a value.
 pub fn encoded_len(value: ValueRef<'_>) -> u64 {
     let items = match value {
@@ -515,12 +436,6 @@ impl<'a> Reader<'a> {
 
     fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
         self.take(N)?.first_chunk().copied()
-    }
-
-    /// Reads a value's version and type; `None` also when the type is not known.
-    fn kind(&mut self) -> Option<Kind> {
-        let [_version, kind] = self.array()?;
-        Kind::from_byte(kind)
     }
 
     fn item(&mut self) -> Option<&'a [u8]> {

@@ -12,7 +12,7 @@ use holdfast_archive::names::TimelineId;
 use holdfast_ids::{DatabaseId, Lsn, ShardId, SlotId};
 use holdfast_server::platform::time::{self, utc};
 use holdfast_storage::log::{MORE_FOLLOWS, QUARANTINE, RecordView};
-use holdfast_storage::mutation::{Bin, DeleteReason, Expiry, Mutation};
+use holdfast_storage::mutation::{Bin, DeleteReason, Expiry, Fragment, Mutation};
 use holdfast_storage::mutations_of;
 use holdfast_storage::slots::writers::{ChangeReader, Changes};
 use holdfast_storage::types::stream::{Counters, StreamId};
@@ -139,7 +139,11 @@ fn print_record(
         return Ok(());
     }
     let more = if header.flags & MORE_FOLLOWS != 0 { " (more follows)" } else { "" };
-    let what = if texts.is_empty() { format!("{:?}", header.kind) } else { texts.join("; ") };
+    let what = match Fragment::of(record.body) {
+        _ if !texts.is_empty() => texts.join("; "),
+        Some(_) => "a fragment of a long change, which is shown with its last one".to_owned(),
+        None => format!("{:?}", header.kind),
+    };
     let (lsn, slot, epoch, sequence) = (record.lsn, header.slot, header.epoch, header.sequence);
     let shard = shard.map(|shard| format!("{} ", short(shard))).unwrap_or_default();
     let by = changes.writer.map(|writer| format!(" by {writer}")).unwrap_or_default();
