@@ -5,8 +5,9 @@ require 'Predis/Autoloader.php';
 Predis\Autoloader::register();
 
 $sentinels = array_map(fn($one) => "tcp://$one", explode(' ', getenv('SENTINELS')));
-$connect = fn() => new Predis\Client($sentinels, ['replication' => 'sentinel', 'service' => 'main']);
-// It reads from a replica, which it finds by the positions of the fields.
+$connect = fn($name = 'main') => new Predis\Client($sentinels, ['replication' => 'sentinel', 'service' => $name]);
+// It reads from a replica if it finds one by the positions of the fields, and checks its ROLE.
+$connect('main-replicas')->get('count-of-predis');
 $connect()->get('count-of-predis');
 $master = $connect();
 while (true) {

@@ -3,8 +3,10 @@ import time
 
 import redis
 
-from steady import connect, note
+from steady import SENTINELS, connect, note
 
+for name, role in ("main", b"master"), ("main-replicas", b"slave"):
+    assert redis.Sentinel(SENTINELS).slave_for(name).execute_command("ROLE")[0] == role
 master = connect()
 while True:
     try:

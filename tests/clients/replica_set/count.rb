@@ -1,6 +1,8 @@
 # redis-rb counts on the master that the Sentinels name.
 require_relative "steady"
 
+# It checks the ROLE.
+Redis.new(SERVER.merge(url: "redis://main-replicas", role: :slave)).get("count")
 master = Redis.new(SERVER)
 loop do
   note("counted", master.incr("count"))

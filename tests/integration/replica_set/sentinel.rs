@@ -67,14 +67,14 @@ fn every_member_answers_as_a_sentinel_through_a_handover_and_an_election() {
     assert!(set.nodes[1].log().contains("SENTINEL FAILOVER main"), "the log names the command");
     let switch = format!("+switch-master {NAME} {} {named}", args(set.service_address(0)));
     await_events(&mut by_name, &[format!("message {switch}")]);
-    let old = set.nodes[0].address();
+    let old = set.service_address(0);
     let as_replica = format!("pmessage * +slave slave {old} {} @ {NAME} {named}", args(old));
     await_events(&mut by_pattern, &[format!("pmessage * {switch}"), as_replica]);
 
     // No answer names a master that this member knows to be down, unless the election takes long.
     let (mut asking, mut subscriber) = (sentinel(&set, 0), sentinel(&set, 0));
     subscriber.call(&["SUBSCRIBE", "+sdown"]);
-    subscriber.call(&["SUBSCRIBE", "-sdown"]);
+    subscriber.call(&["SUBSCRIBE", "+slave"]);
     set.kill9(second);
     await_events(&mut subscriber, &[format!("message +sdown master {NAME} {named}")]);
     let asked = std::time::Instant::now();
@@ -88,12 +88,18 @@ fn every_member_answers_as_a_sentinel_through_a_handover_and_an_election() {
     await_answer(&set, &mut asking, &["SENTINEL", "SENTINELS", NAME], &["flags s_down,sentinel"]);
     assert!(asking.call(&["SENTINEL", "CKQUORUM", NAME]).flat().starts_with("OK 2 usable"));
 
+    let (mut patient, same) = (sentinel(&set, 0), set.service_address(second));
+    patient.call(&["SUBSCRIBE", "-sdown"]);
+    set.restart(second);
+    await_events(&mut patient, &[format!("message -sdown slave {same} {} @ {NAME} {named}", args(same))]);
+    set.stop(second);
+
     // The member comes back with only its own port, and with a host name.
     set.nodes[second].add_options(&["--service-port", "0", "--sentinel-port", "0"]);
     set.nodes[second].add_options(&["--cluster-announce-hostname", "localhost"]);
     set.restart(second);
     let back = set.nodes[second].address();
-    await_events(&mut subscriber, &[format!("message -sdown slave {back} {} @ {NAME} {named}", args(back))]);
+    await_events(&mut subscriber, &[format!("message +slave slave {back} {} @ {NAME} {named}", args(back))]);
     set.wait_until_settled();
     set.hand_over_to(second);
     await_answer(&set, &mut asking, &ADDRESS, &[&args(back)]);
@@ -168,8 +174,15 @@ fn check_answers(set: &ReplicaSet, index: usize) {
     for (replica, word) in [(1, "REPLICAS"), (2, "slaves")] {
         let at = set.nodes[replica].address();
         let texts = [&entry(&at.to_string(), at, replica, "slave")[..], &link];
-        await_answer(set, &mut client, &["SENTINEL", word, NAME], &texts);
+        await_answer(set, &mut client, &["SENTINEL", word, "main-replicas"], &texts);
+        // StackExchange.Redis needs the same address in both roles, with no cluster behind it.
+        let at = set.service_address(replica);
+        let text =
+            entry(&at.to_string(), at, replica, "slave").replace("flags", "replica-reads disconnected flags");
+        await_answer(set, &mut client, &["SENTINEL", word, NAME], &[&text]);
+        assert!(set.service_client(replica).call_line("CLUSTER NODES").is_error_code("ERR"));
     }
+    assert!(client.say("SENTINEL MASTERS").contains("name main-replicas"));
     let sentinels = client.call(&["SENTINEL", "SENTINELS", NAME]).flat();
     for member in 0..3 {
         let text = entry(&set.id(member), set.sentinel_address(member), member, "sentinel");

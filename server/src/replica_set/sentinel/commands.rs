@@ -36,7 +36,7 @@ const HELP: [&str; 8] = [
     "SENTINEL answers from the registry of this replica set. Its subcommands:",
     "GET-MASTER-ADDR-BY-NAME <name>: the host and port that lead to the master",
     "MASTER <name>, MASTERS: the master's state",
-    "REPLICAS <name>, SLAVES <name>: the replicas",
+    "REPLICAS <name>, SLAVES <name>: the replicas; with <name>-replicas, by the ports at which they serve reads",
     "SENTINELS <name>: the other members that answer as Sentinels",
     "CKQUORUM <name>: whether enough voters answer for an election",
     "FAILOVER <name>: hands the master's role over to a replica",
@@ -68,6 +68,8 @@ pub struct Client {
     proof: Proof,
     /// Kept outside the session, because a user's channel permissions do not apply to Sentinel events.
     subscriptions: Subscriptions,
+    /// It has used the name of [`Topology::for_readers`].
+    is_reader: bool,
 }
 
 fn refused(text: impl Into<String>) -> CommandError {
@@ -101,6 +103,7 @@ impl Client {
             unchecked: None,
             proof,
             subscriptions: Subscriptions::default(),
+            is_reader: false,
         }
     }
 
@@ -313,12 +316,20 @@ impl Client {
             // Close, so that the client asks another member.
             return Ok(After::Close);
         }
-        let is_ours = name.is_none_or(|name| name == topology.name.as_bytes());
-        match (&*subcommand, self.replies(&topology).filter(|_| is_ours)) {
+        let for_readers = topology.for_readers();
+        self.is_reader |= name == Some(for_readers.name.as_bytes());
+        let named = [&*topology, &for_readers]
+            .into_iter()
+            .find(|it| name.is_none_or(|name| name == it.name.as_bytes()));
+        match (&*subcommand, named.and_then(|named| self.replies(named))) {
             (b"get-master-addr-by-name", Some(replies)) => replies.address(reply),
             (b"get-master-addr-by-name", None) => reply.null_array(),
             (b"masters", replies) => {
-                reply.array(replies.iter().len());
+                // redis-py looks here when no replica is left. Tools and monitors see one master.
+                let replies = Vec::from_iter(
+                    replies.into_iter().chain(self.replies(&for_readers).filter(|_| self.is_reader)),
+                );
+                reply.array(replies.len());
                 replies.iter().for_each(|replies| replies.master(reply));
             }
             // Clients compare this text.

@@ -96,7 +96,7 @@ impl<'t> Replies<'t> {
         more: &[(&str, String)],
     ) {
         // Predis reads the first five by their position.
-        let common = [
+        let mut common = vec![
             ("name", name.to_owned()),
             ("ip", it.host.clone()),
             ("port", it.port.to_string()),
@@ -104,6 +104,11 @@ impl<'t> Replies<'t> {
             ("flags", if it.is_down { format!("s_down,{role}") } else { role.to_owned() }),
             ("down-after-milliseconds", self.topology.down_after_ms.to_string()),
         ];
+        if role == "slave" && it.port != it.own_port {
+            // By default Predis reads from a replica, and fails if ROLE there says `master`. It takes this
+            // for the flags, and then reads from the master.
+            common.insert(4, ("replica-reads", "disconnected".to_owned()));
+        }
         reply.map(common.len() + more.len());
         for (field, value) in common.iter().chain(more) {
             reply.bulk(field.as_bytes());

@@ -28,6 +28,8 @@ pub struct Instance {
     pub host: String,
     /// The port for this role.
     pub port: u16,
+    /// The member's own `port`, where it answers as what it is.
+    pub own_port: u16,
     /// Whether clients should avoid this instance (`s_down`).
     pub is_down: bool,
     /// Whether the member may become master.
@@ -78,16 +80,18 @@ impl Topology {
             id: node.record.id,
             host: host_of(&node.record.address, config.cluster_preferred_endpoint_type).to_owned(),
             port,
+            own_port: node.record.address.port,
             is_down: is_down || is_silent(node),
             may_lead: !node.record.no_failover,
         };
         let route = route_of_set(&view.routes);
-        // Prefer the service port: it still leads to the master when this answer is outdated.
-        let master = route.and_then(|route| {
-            let node = view.node(route.master)?;
+        // A member has one address in both roles. It still leads to the master when an answer is outdated,
+        // and shows no cluster. StackExchange.Redis needs all of that.
+        let server = |node: &NodeView, is_down: bool| {
             let port = Some(announced(node).service_port).filter(|port| *port != 0);
-            Some(instance(node, port.unwrap_or(node.record.address.port), route.electing))
-        });
+            instance(node, port.unwrap_or(node.record.address.port), is_down)
+        };
+        let master = route.and_then(|route| Some(server(view.node(route.master)?, route.electing)));
         let shard_config = route.and_then(|route| view.registry.shards.get(&route.shard));
         let follows = |node: &NodeView| match shard_config.map(|shard_config| shard_config.write_ack) {
             Some(WriteAck::InSync) => node.in_sync,
@@ -108,13 +112,19 @@ impl Topology {
             epoch: route.map_or(0, |route| route.epoch.0),
             replicas: replicas
                 .filter(|node| !announced(node).is_witness)
-                .map(|node| instance(node, node.record.address.port, !follows(node)))
+                .map(|node| server(node, !follows(node)))
                 .collect(),
             sentinels: sentinels.map(|node| instance(node, announced(node).sentinel_port, false)).collect(),
             voters: voters().count(),
             usable_voters: voters().filter(|node| !is_silent(node)).count(),
             down_after_ms: config.cluster_node_timeout,
         }
+    }
+
+    /// The replica set under its second name, for clients that want to read from a replica itself.
+    pub fn for_readers(&self) -> Self {
+        let replicas = self.replicas.iter().map(|it| Instance { port: it.own_port, ..it.clone() }).collect();
+        Self { name: format!("{}-replicas", self.name), replicas, ..self.clone() }
     }
 
     /// A majority of the voters.
