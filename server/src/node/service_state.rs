@@ -138,6 +138,8 @@ impl Departures {
 pub struct Arrivals {
     /// The epoch in which sessions may run here, plus 1; 0 for none.
     open_epoch: AtomicU64,
+    /// When a session last arrived, in ms on the monotonic clock.
+    pub latest_ms: AtomicU64,
     awaited: Mutex<Awaited>,
     changed: Arc<Notify>,
 }

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 
 use super::client::ELECTION_MS_MAX;
 use super::hosting;
-use super::succession::{self, ARRIVAL_MS_MAX};
+use super::succession::{self, MOVE_MS_MAX};
 use crate::client::clients::ClientInfo;
 use crate::cluster::route;
 use crate::node::Node;
@@ -27,8 +27,9 @@ use crate::platform::sabotage::{self, Switch};
 /// If only this member cannot reach the master, it closes the port after this many ms. If no member reaches
 /// the master, it is declared failed before that.
 const SUSPECTED_MS_MAX: u64 = 2000;
-/// A recalled session that has not left after this many ms is closed: its client is not reading replies.
-const MOVE_MS_MAX: u64 = 10_000;
+/// A new master waits for its predecessor's scripts and subscribers, and for `min-replicas-to-write`, until
+/// no session has arrived for this many ms.
+const ARRIVAL_MS_MAX: u64 = 1000;
 /// A member that stops waits this long for its clients' last jobs, and as long again for their last replies.
 const STOP_MS_MAX: u64 = 5000;
 /// A stopping member closes a connection after it has been idle for this time. Some applications, such as
@@ -234,14 +235,23 @@ async fn open_after_arrivals(node: Arc<Node>, epoch: Epoch) {
             platform::sleep_ms(1).await;
         }
     };
-    if platform::within_ms(ARRIVAL_MS_MAX, complete).await.is_none() {
+    let (began_ms, mut complete) = (platform::monotonic_ms(), std::pin::pin!(complete));
+    let left_ms = || {
+        let quiet_at_ms = arrivals.latest_ms.load(Ordering::Relaxed).max(began_ms) + ARRIVAL_MS_MAX;
+        quiet_at_ms.min(began_ms + MOVE_MS_MAX).saturating_sub(platform::monotonic_ms())
+    };
+    while platform::within_ms(left_ms(), &mut complete).await.is_none() {
+        if left_ms() > 0 {
+            continue;
+        }
         let (subscribers, announced) = arrivals.subscribers();
         tracing::info!(
-            waited_ms = ARRIVAL_MS_MAX,
+            waited_ms = platform::monotonic_ms() - began_ms,
             subscribers,
             announced,
             "this master begins to serve before all subscribers, scripts and replicas have arrived"
         );
+        break;
     }
     arrivals.open(epoch);
 }
@@ -329,6 +339,16 @@ pub async fn close_clients(node: &Node) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_new_master_waits_for_subscribers_as_long_as_sessions_keep_arriving() {
+        let test = crate::node::testing::TestNode::standalone();
+        let (arrivals, last_ms) = (&test.node.service.arrivals, platform::monotonic_ms() + 300);
+        arrivals.follow(Epoch(1));
+        arrivals.latest_ms.store(last_ms, Ordering::Relaxed);
+        crate::node::testing::block_on(open_after_arrivals(test.node.clone(), Epoch(2)));
+        assert!(arrivals.is_open(Epoch(2)) && platform::monotonic_ms() >= last_ms + ARRIVAL_MS_MAX);
+    }
 
     #[test]
     fn a_successor_is_briefed_once_even_if_the_handover_is_seen_only_when_it_is_over() {

@@ -21,9 +21,8 @@ use crate::platform;
 const CHECK_PERIOD_MS: u64 = 1;
 /// Interval between two checks for disconnected subscribers.
 const RECOUNT_PERIOD_MS: u64 = 10;
-/// A new master waits at most this many ms for its predecessor's scripts and subscribers, and for
-/// `min-replicas-to-write`.
-pub(super) const ARRIVAL_MS_MAX: u64 = 1000;
+/// A recalled session that has not left after this many ms is closed: its client is not reading replies.
+pub(super) const MOVE_MS_MAX: u64 = 10_000;
 
 /// Briefs the successor in the handover that ends `epoch`. If this fails, the successor begins after a
 /// timeout.
@@ -67,7 +66,7 @@ async fn try_to_brief(node: &Node, successor: NodeId, epoch: Epoch) -> Result<()
             .await
             .map(drop)
             .ok();
-        platform::sleep_ms(ARRIVAL_MS_MAX).await;
+        platform::sleep_ms(MOVE_MS_MAX).await;
     };
     tokio::select! {
         biased;
