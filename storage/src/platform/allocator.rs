@@ -46,6 +46,20 @@ unsafe fn grow_large(block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
     }
 }
 
+/// Returns the memory to the system at once. A command may make the next copy of a huge element before the
+/// allocator's delay is over.
+///
+/// # Safety
+/// As [`GlobalAlloc::dealloc`].
+#[cold]
+unsafe fn free_huge(block: *mut u8, size: usize) {
+    // SAFETY: the block has this size, and its bytes are no longer needed.
+    unsafe {
+        super::heap::discard_at(block, size);
+        mi_free(block.cast());
+    }
+}
+
 /// For `#[global_allocator]`.
 pub struct Allocator;
 
@@ -79,9 +93,15 @@ unsafe impl GlobalAlloc for Allocator {
     }
 
     #[inline]
-    unsafe fn dealloc(&self, block: *mut u8, _: Layout) {
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         // SAFETY: as in `realloc`.
-        unsafe { mi_free(block.cast()) }
+        unsafe {
+            if layout.size() >= 2 * LARGE_BYTES {
+                free_huge(block, layout.size())
+            } else {
+                mi_free(block.cast())
+            }
+        }
     }
 }
 

@@ -74,8 +74,10 @@ impl Bench {
         if kind == "string" {
             size.value_mib = size.value_mib.min(500);
         }
+        // Commands and checkpoints copy an element as a whole.
+        let quarters = if kind.ends_with("-element") { 7 } else { 5 };
         let (suite, maxmemory) =
-            (crate::suite("large-keys").with_medium_timers(), size.value_mib * MIB * 5 / 4 + 4 * MIB);
+            (crate::suite("large-keys").with_medium_timers(), size.value_mib * MIB * quarters / 4 + 4 * MIB);
         let (limit, margin) = (maxmemory.to_string(), 2 * maxmemory + 128 * MIB);
         let mut set =
             ReplicaSet::stopped(suite, name, 3, &["--maxmemory", &limit, "--cluster-auto-join", "yes"]);

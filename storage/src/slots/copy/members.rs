@@ -132,7 +132,7 @@ impl Cursor {
                         if wanted(member) {
                             part.scored(member, score);
                         }
-                        if part.len() >= budget || index >= VISITS_MAX {
+                        if (part.len() >= budget || index >= VISITS_MAX) && first + index + 1 < set.len() {
                             self.last = Some((score, member.into()));
                             return;
                         }

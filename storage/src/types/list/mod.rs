@@ -433,7 +433,9 @@ impl Nodes {
                 self.bytes += node.packed.len() - before;
             }
             _ => {
-                let node = Node::of(Packed::of([item]));
+                let mut packed = Packed::empty();
+                packed.push(item);
+                let node = Node::of(packed);
                 self.bytes += node.packed.len();
                 match end {
                     ListEnd::Left => {

@@ -66,7 +66,7 @@ impl Entries {
         let mut last = self.nodes.last_entry().expect("there is one now");
         self.memory -= memory_of(last.get());
         let node = Arc::make_mut(last.get_mut());
-        let has_own_names = node.add(expected, id, pairs);
+        let has_own_names = node.add(expected, id, pairs, !has_room);
         self.fill.add(id, pairs, has_own_names);
         self.memory += memory_of(node);
         self.length += 1;
@@ -75,7 +75,12 @@ impl Entries {
 
     /// Frees the spare capacity of the last node, which takes no more entries.
     fn shrink_last_node(&mut self) {
-        let Some(mut last) = self.nodes.last_entry() else { return };
+        /// A larger node has one long entry, and no spare capacity to speak of.
+        const COPIED_BYTES_MAX: usize = 4 << 20;
+        let Some(mut last) = self.nodes.last_entry().filter(|last| memory_of(last.get()) <= COPIED_BYTES_MAX)
+        else {
+            return;
+        };
         self.memory -= memory_of(last.get());
         // A cloned vector has no spare capacity. Shrinking in place would not help: the allocator keeps the
         // whole block unless it shrinks by half or more.
