@@ -167,6 +167,15 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
             node.address, stats.quarantine
         );
     }
+    let mut patterns = Vec::new();
+    for pattern in stats(&cluster.nodes).flat_map(|(_, stats)| stats.at_least_once_advice.split_whitespace())
+    {
+        patterns.extend((!patterns.contains(&pattern)).then_some(pattern));
+    }
+    if !patterns.is_empty() {
+        text += "jobs     a crash can lose a job on its way to a worker. If jobs may run twice, configure:\n";
+        text += &format!("         at-least-once-keys {}\n", patterns.join(" "));
+    }
     let certificates = stats(&cluster.nodes).filter_map(|(_, stats)| stats.certificate_ends_at);
     text.extend(
         certificates.min().map(|end| format!("tls      certificates last until {}\n", safety::date(end))),

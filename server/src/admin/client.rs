@@ -1,5 +1,6 @@
 //! CLIENT: lists and controls connections, and stores what clients tell about themselves.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use holdfast_commands::context::CommandResult;
@@ -7,14 +8,17 @@ use holdfast_protocol::command_table::CommandId;
 use holdfast_protocol::command_table::arguments::integer;
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::help;
+use holdfast_protocol::resp::ReplyWriter;
 
 use super::client_filter::ClientFilter;
 use super::connection::check_name;
-use super::context::{Next, NodeContext};
+use super::context::{Next, NodeContext, encoded};
 use super::tracking;
 use crate::client::client_line::{CallingClient, describe};
+use crate::client::clients::ClientInfo;
 use crate::client::pause::PauseMode;
 use crate::client::session::ReplyMode;
+use crate::platform;
 
 /// CLIENT subcommand …
 pub fn client(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
@@ -158,23 +162,43 @@ fn reply_mode(context: &mut NodeContext<'_, '_, '_>, mode: &[u8]) -> CommandResu
 
 /// CLIENT KILL in both forms. If the caller is among those killed, its connection is closed after the reply.
 fn kill(context: &mut NodeContext<'_, '_, '_>, filters: &[&[u8]]) -> CommandResult<Next> {
-    let own_id = context.session.info.id;
     if let [address] = filters {
         let address = String::from_utf8_lossy(address);
         let found =
             context.node.clients.all().into_iter().find(|client| client.address.to_string() == address);
         let Some(found) = found else { return Err(CommandError::Text("ERR No such client".into())) };
-        context.call.reply.ok();
-        if found.id == own_id {
-            return Ok(Next::Close);
-        }
-        found.kill();
-        return Ok(Next::Reply);
+        return Ok(disconnect(context, vec![found], |reply| reply.ok()));
     }
-    let chosen = ClientFilter::parse(filters, context.node)?.choose(context, true);
-    chosen.iter().filter(|client| client.id != own_id).for_each(|client| client.kill());
-    context.call.reply.integer(chosen.len() as i64);
-    Ok(if chosen.iter().any(|client| client.id == own_id) { Next::Close } else { Next::Reply })
+    let mut chosen = ClientFilter::parse(filters, context.node)?.choose(context, true);
+    chosen.retain(|client| !client.killed.load(Relaxed));
+    let count = chosen.len() as i64;
+    Ok(disconnect(context, chosen, |reply| reply.integer(count)))
+}
+
+/// Answers when the clients are gone, so that no list and no count has them any more.
+fn disconnect(
+    context: &mut NodeContext<'_, '_, '_>,
+    mut clients: Vec<Arc<ClientInfo>>,
+    write: impl FnOnce(&mut ReplyWriter<'_>),
+) -> Next {
+    /// A client that takes longer runs no request either, ms.
+    const GONE_MS_MAX: u64 = 1000;
+    let has_caller = clients.extract_if(.., |client| client.id == context.session.info.id).count() > 0;
+    clients.iter().for_each(|client| client.kill());
+    if has_caller || context.in_transaction {
+        write(&mut context.call.reply);
+        return if has_caller { Next::Close } else { Next::Reply };
+    }
+    let (node, reply) = (context.node.clone(), encoded(context.session.protocol, write));
+    Next::ReplyLater(Box::pin(async move {
+        let until_ms = platform::monotonic_ms() + GONE_MS_MAX;
+        for client in clients {
+            while node.clients.get(client.id).is_some() && platform::monotonic_ms() < until_ms {
+                platform::sleep_ms(1).await;
+            }
+        }
+        reply
+    }))
 }
 
 fn pause(context: &mut NodeContext<'_, '_, '_>, timeout: &[u8], mode: &[&[u8]]) -> CommandResult {

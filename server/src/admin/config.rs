@@ -56,6 +56,7 @@ pub fn config(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
                 && !context.session.info.is_of_service_port
                 && !changes_user
                 && stored.is_empty();
+            let guard = shared_settings::Storing::begin(context.node, &stored);
             let before = set(node, pairs, caller, may_move_ports)?;
             if before.iter().any(|(name, _)| ["bind", "port", "tls-port"].contains(name)) {
                 // A task of its own, because the client may leave.
@@ -68,7 +69,10 @@ pub fn config(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             let storing = node.cluster.clone().filter(|_| !stored.is_empty()).map(|cluster| {
                 let values = stored.into_iter().filter_map(|name| Some((name, node.config.value(name)?)));
                 let change = shared_settings::change(&cluster.view().registry, values);
-                async move { cluster.propose(change).await.map(drop) }
+                async move {
+                    let _guard = guard;
+                    cluster.propose(change).await.map(drop)
+                }
             });
             match storing {
                 Some(storing) if !changes_user && !context.in_transaction => {

@@ -186,6 +186,7 @@ fn clients(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
         "total_watched_keys": keys.watched_keys,
         "total_blocking_keys": keys.awaited_keys,
         "total_blocking_keys_on_nokey": keys.keys_with_awaited_deletion,
+        "at_least_once_advice": crate::client::delivery::advice(&all, &node.config.snapshot()),
         "paused_actions": match node.pause.of_clients(platform::wall_clock_ms()) {
             None => "none",
             Some(PauseMode::Writes) => "write",
@@ -429,6 +430,7 @@ fn stats(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
         "sync_partial_err": catch_ups.partial_refused,
         "elements_in_flight": crate::client::delivery::count_in_flight(&node.store),
         "elements_redelivered": stats.redelivered_elements.get(),
+        "elements_confirmed_by_resets": stats.reset_elements.get(),
         "rollbacks": stats.rollbacks.get(),
         "recent_rollbacks": stats.recent_rollbacks(platform::monotonic_ms()),
         "elements_undone": stats.undone_elements.get(),

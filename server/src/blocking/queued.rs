@@ -43,6 +43,8 @@ struct QueueEntry {
     protocol: Protocol,
     /// When the client runs its request again by itself; see [`BlockingCommand::ready_at_ms`].
     ready_at_ms: Option<u64>,
+    /// When it was queued, monotonic clock.
+    began_ns: u64,
     /// Between `serve` and `finish`: its reply, and how many nanoseconds it took to serve it.
     taken: Mutex<(Vec<u8>, u64)>,
     /// Receives the popped elements, unless the client's pop is final.
@@ -110,7 +112,7 @@ impl QueuedClient for QueueEntry {
         let taken = (self.command.take)(data, &mut reply, &args, Some(key));
         if let Some(popped) = &self.popped {
             let deliveries = &self.node.deliveries;
-            let elements = deliveries.take_pop(data, &self.client, &config);
+            let elements = deliveries.take_pop(data, &self.client, &config, Some(self.began_ns));
             *popped.lock() = elements.map(|elements| Unclaimed::new(deliveries, elements));
         }
         // If the log refuses the change, as when its disk is full, the element stays in the key and the
@@ -224,6 +226,9 @@ impl BlockedRequest {
         });
         let (node, client, database) = (node.clone(), session.info.clone(), data.database());
         let popped = (delivery::is_pop(id) && session.reply_mode == ReplyMode::On).then(Popped::default);
+        if matches!(id, CommandId::Blpop | CommandId::Brpop | CommandId::Blmpop) {
+            *client.awaited_pop.lock() = Some(arguments.clone());
+        }
         let entry: QueuedClientRef = Arc::new(QueueEntry {
             node: node.clone(),
             client: client.clone(),
@@ -234,6 +239,7 @@ impl BlockedRequest {
             arguments,
             protocol,
             ready_at_ms,
+            began_ns: platform::monotonic_ns(),
             taken: Mutex::default(),
             popped: popped.clone(),
         });
@@ -318,6 +324,7 @@ impl Drop for BlockedRequest {
     fn drop(&mut self) {
         self.blocked.leave();
         *self.client.blocked.lock() = None;
+        *self.client.awaited_pop.lock() = None;
         self.node.stats.blocked_with_timeout.subtract(self.queue_position.deadline_ms.is_some().into());
         let slots = self.node.store.slots();
         self.keys.iter().for_each(|key| slots.dequeue_client(self.database, key, self.queue_position.number));

@@ -133,7 +133,10 @@ impl<'c> Call<'c> {
                 Some(run(context).map(|()| Next::Reply))
             }
             Handler::Script(_) | Handler::Migrate | Handler::Import => None,
-            handler => Some(call_any_handler(node, session, handler, context, within)),
+            handler => {
+                let result = call_any_handler(node, session, handler, context, within);
+                Some(result.inspect(|_| self.note_intervention(node, session)))
+            }
         };
         let result = match here {
             None | Some(Err(CommandError::Partitioned)) => {
@@ -156,6 +159,26 @@ impl<'c> Call<'c> {
         match audited {
             None => result,
             Some(command) => self.audit(session, command, result),
+        }
+    }
+
+    /// After a command that pauses, kills, forbids, flushes or configures: see [`crate::node::turns`]. A
+    /// transaction still holds its slots, so a request that waits for one of them is checked again.
+    #[inline(never)]
+    pub fn note_intervention(&self, node: &Node, session: &mut Session) {
+        let names: &[&str] = match self.id {
+            CommandId::Client => &["client|pause", "client|kill"],
+            CommandId::Config => &["config|set"],
+            CommandId::Acl => &["acl|setuser", "acl|deluser", "acl|load"],
+            CommandId::Script => &["script|flush"],
+            CommandId::Function => {
+                &["function|flush", "function|delete", "function|load", "function|restore"]
+            }
+            _ => return,
+        };
+        if names.contains(&self.spec.name) {
+            node.turns.outdate();
+            session.has_intervened = true;
         }
     }
 

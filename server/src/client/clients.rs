@@ -16,6 +16,9 @@ use super::receipts::Receipts;
 use crate::platform::{self, SocketObserver};
 use crate::stats::counters::Counter;
 
+/// The words of a request.
+type SharedRequest = Arc<[Box<[u8]>]>;
+
 /// The interface through which CLIENT UNBLOCK ends a blocked client's wait.
 pub trait Unblock: Send + Sync + std::fmt::Debug {
     /// Ends it as its timeout would; `false`: the client no longer waits, or is being served.
@@ -104,6 +107,8 @@ pub struct ClientInfo {
     pub replica_wait: ReplicaWait,
     /// Its wait for something to take, while it is blocked (BLPOP …).
     pub blocked: Mutex<Option<Arc<dyn Unblock>>>,
+    /// Its request, while it is blocked in a pop from lists.
+    pub awaited_pop: Mutex<Option<SharedRequest>>,
     /// How many channels and patterns it is subscribed to, by
     /// [`SubscriptionKind`](crate::client::pubsub::SubscriptionKind).
     pub subscription_counts: [AtomicUsize; 3],
@@ -512,6 +517,7 @@ impl Clients {
             is_waiting: AtomicBool::new(false),
             replica_wait: ReplicaWait::default(),
             blocked: Mutex::default(),
+            awaited_pop: Mutex::default(),
             subscription_counts: Default::default(),
             is_monitor: AtomicBool::new(false),
             mail: Mailbox::default(),

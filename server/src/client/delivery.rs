@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::clients::ClientInfo;
+use super::resets::{Resets, mark_of};
 use crate::config::Config;
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};
@@ -33,6 +34,38 @@ const SETTLED_SLOTS_MAX: usize = 32;
 
 fn is_at_least_once(key: &[u8], config: &Config) -> bool {
     config.at_least_once_keys.iter().any(|pattern| glob::matches(pattern.as_bytes(), key))
+}
+
+/// The value of `at-least-once-keys` that would also cover the queues of known libraries on which these
+/// clients are blocked. Empty if all are covered.
+pub fn advice(clients: &[Arc<ClientInfo>], config: &Config) -> String {
+    /// The lists of Sidekiq, Celery, RQ, Resque and Huey.
+    const LIBRARIES: [&[&str]; 5] =
+        [&["queue:*"], &["celery", "celery??[0-9]"], &["rq:queue:*"], &["resque:queue:*"], &["huey.redis.*"]];
+    /// Of each request, at most this many arguments of at most this many bytes are looked at.
+    const LOOKED_AT_MAX: usize = 128;
+    let mut missing = std::collections::BTreeSet::new();
+    for request in clients.iter().filter_map(|client| client.awaited_pop.lock().clone()) {
+        for key in request.iter().take(LOOKED_AT_MAX).filter(|key| key.len() <= LOOKED_AT_MAX) {
+            let library = LIBRARIES.iter().find(|own| own.iter().any(|it| glob::matches(it.as_bytes(), key)));
+            missing.extend(
+                library.filter(|_| !is_at_least_once(key, config)).into_iter().flat_map(|own| *own).copied(),
+            );
+        }
+    }
+    let known = config
+        .at_least_once_keys
+        .iter()
+        .map(|it| &**it)
+        .filter(|it| !missing.is_empty() && !missing.contains(it));
+    let word = |pattern: &str| match pattern
+        .bytes()
+        .all(|byte| byte.is_ascii_graphic() && !b"\"'".contains(&byte))
+    {
+        true => pattern.to_owned(),
+        false => holdfast_protocol::resp::quoting::quoted(pattern.as_bytes()),
+    };
+    Vec::from_iter(known.chain(missing.iter().copied()).map(word)).join(" ")
 }
 
 /// Prepares for [`Deliveries::take_pop`], before a command pops from one of `keys`.
@@ -116,6 +149,8 @@ pub enum Fate {
     NotReceived,
     /// It is not decided yet.
     Held,
+    /// The reply was written, and then the client has reset the connection.
+    Reset,
 }
 
 /// Work that waits for `crate::delivery`.
@@ -129,6 +164,8 @@ pub struct Pending {
     /// in its own record, which saves a round of replication for each job. It also means that a crash repeats
     /// at most the last pop of a connection.
     pub received: BTreeMap<SlotId, (u64, Vec<Ticket>)>,
+    /// The jobs that have come back after a reset.
+    pub resets: Resets,
     /// Clients that may have tickets.
     watched: Vec<Arc<ClientInfo>>,
 }
@@ -156,13 +193,14 @@ impl Deliveries {
     }
 
     /// Takes what a command has just popped for `client` ([`LockedSlots::expect_pop`]). Elements of
-    /// `at-least-once-keys` are kept in flight.
+    /// `at-least-once-keys` are kept in flight. For `blocked_ns`, see [`Resets::on_pop`].
     #[inline(never)]
     pub fn take_pop(
         &self,
         data: &mut LockedSlots<'_>,
         client: &ClientInfo,
         config: &Config,
+        blocked_ns: Option<u64>,
     ) -> Option<Taken> {
         let pop = data.take_pop()?;
         if !pop.is_of_list()
@@ -177,6 +215,8 @@ impl Deliveries {
         let ticket =
             data.keep_in_flight(&pop, holder, issuer, |count| self.next_number.fetch_add(count, Relaxed));
         let mut pending = self.pending.lock();
+        let mark = || mark_of(ticket.database, pop.key(), pop.entries().map(|(_, element)| element));
+        pending.resets.on_pop((issuer, ticket.number), mark, blocked_ns);
         let held = data.ids().take(SETTLED_SLOTS_MAX);
         let received: Vec<_> = held.filter_map(|slot| pending.received.remove(&slot)).collect();
         drop(pending);
@@ -244,6 +284,10 @@ impl Deliveries {
                 }
             }
         }
+        if receipts.has_tickets() && client.socket.get().is_some_and(|socket| !socket.is_intact()) {
+            // A reset can come before TCP's acknowledgement.
+            self.post(Fate::Reset, receipts.take_written());
+        }
         self.post(Fate::NotReceived, receipts.take(usize::MAX));
     }
 
@@ -273,7 +317,7 @@ impl Deliveries {
 
     /// Whether no work waits, and no client has a ticket.
     pub fn is_idle(&self) -> bool {
-        let Pending { pops, notices, received, watched } = &*self.pending.lock();
+        let Pending { pops, notices, received, watched, .. } = &*self.pending.lock();
         pops.is_empty() && notices.is_empty() && received.is_empty() && watched.is_empty()
     }
 }

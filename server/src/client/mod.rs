@@ -7,6 +7,8 @@ pub(crate) mod mailbox;
 pub(crate) mod receipts;
 /// The connected clients.
 pub(crate) mod clients;
+/// Bounds how often a job comes back after a reset.
+pub(crate) mod resets;
 /// What is to become of popped elements.
 pub(crate) mod delivery;
 /// Clients' connections between two members of a replica set.

@@ -91,6 +91,13 @@ impl Receipts {
         self.take_from(&mut self.state.lock(), count)
     }
 
+    /// Takes the tickets whose replies were written to the socket.
+    pub(super) fn take_written(&self) -> Vec<Ticket> {
+        let state = &mut *self.state.lock();
+        let count = state.open.partition_point(|open| open.end.is_some_and(|end| end <= state.written));
+        self.take_from(state, count)
+    }
+
     fn take_from(&self, state: &mut State, count: usize) -> Vec<Ticket> {
         let taken = state.open.drain(..count.min(state.open.len())).map(|open| open.ticket).collect();
         if state.open.is_empty() {

@@ -23,6 +23,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use holdfast_cluster::gossip::view::Owner;
 use holdfast_ids::{DatabaseId, SlotId};
 use holdfast_storage::slots::Scratch;
+use holdfast_storage::slots::in_flight::Ticket;
 
 use self::apply::SlotWork;
 pub use self::apply::undo_now;
@@ -45,7 +46,7 @@ pub async fn run(node: Arc<Node>) {
     let (mut outboxes, mut sweeper, mut scratch) =
         (Outboxes::default(), Sweeper::default(), Scratch::default());
     let mut roles = node.replication().map(holdfast_replication::Handle::role_changes);
-    let (mut renewed_ms, mut known_version) = (0, 0);
+    let (mut renewed_ms, mut known_version, turn) = (0, 0, node.turns.register());
     loop {
         let now_ms = platform::monotonic_ms();
         let version = node.cluster.as_ref().map_or(0, |cluster| cluster.view().registry.version);
@@ -60,11 +61,11 @@ pub async fn run(node: Arc<Node>) {
         let sweeps = sweeper.begin_round(&node, has_elements, is_due);
         node.deliveries.under_way.fetch_add(1, SeqCst);
         for (slot, work) in sort_pending(&node, sweeps, &mut outboxes, &mut sweeper) {
-            work.apply(&node, slot, &mut scratch);
+            turn.during(|| work.apply(&node, slot, &mut scratch));
         }
         node.deliveries.under_way.fetch_sub(1, SeqCst);
         if sweeps {
-            sweeper.sweep(&node, &mut scratch);
+            turn.during(|| sweeper.sweep(&node, &mut scratch));
         }
         if has_elements || !node.deliveries.is_idle() {
             platform::sleep_ms(PERIOD_MS).await;
@@ -121,11 +122,24 @@ fn sort_pending(
             (_, Fate::Closed) if node.deliveries.does_close_confirm() => {
                 own.entry(slot).or_default().received.push(ticket)
             }
-            (_, Fate::Closed | Fate::NotReceived) => own.entry(slot).or_default().returning.push(ticket),
+            (_, Fate::Reset) if does_reset_confirm(node, &ticket) => {
+                own.entry(slot).or_default().received.push(ticket)
+            }
+            (_, Fate::Closed | Fate::Reset | Fate::NotReceived) => {
+                own.entry(slot).or_default().returning.push(ticket)
+            }
         }
     }
     outboxes.send(node);
     own
+}
+
+fn does_reset_confirm(node: &Node, ticket: &Ticket) -> bool {
+    let (deliveries, id) = (&node.deliveries, (ticket.issuer, ticket.number));
+    let confirms = deliveries.does_close_confirm()
+        && deliveries.pending.lock().resets.on_reset(id, platform::monotonic_ns());
+    node.stats.reset_elements.add(if confirms { ticket.count } else { 0 });
+    confirms
 }
 
 /// Returns the elements that were in flight when a lone node ended, before its first client comes.

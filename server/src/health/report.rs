@@ -144,6 +144,8 @@ pub struct NodeStats {
     pub slow_fsync_ms: u64,
     /// How many scripts and transactions it has rolled back lately.
     pub recent_rollbacks: u64,
+    /// The `at-least-once-keys` that its waiting workers need; empty if their queues are covered.
+    pub at_least_once_advice: String,
     /// Its archive.
     pub archive: Archive,
     /// Its part in a pair of clusters.

@@ -339,6 +339,7 @@ pub fn stats(own: &Fields) -> NodeStats {
         command_p99_us: number("instantaneous_p99_usec").unwrap_or(0),
         last_fsync_us: number("log_last_fsync_us").unwrap_or(0),
         quarantine: text("quarantined_folders"),
+        at_least_once_advice: text("at_least_once_advice"),
         fork_note: text("log_fork_note"),
         slow_fsync_ms: number("log_slow_fsync_ms").unwrap_or(0),
         recent_rollbacks: number("recent_rollbacks").unwrap_or(0),

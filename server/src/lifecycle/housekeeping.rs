@@ -17,6 +17,7 @@ use crate::client::key_events::Recorder;
 use crate::cluster::route;
 use crate::config::MaxmemoryPolicy;
 use crate::node::Node;
+use crate::node::turns::TurnState;
 use crate::node::user_changes::FollowedUsers;
 use crate::platform;
 use crate::request::eviction::{self, Room};
@@ -42,6 +43,7 @@ pub async fn expire_keys(node: Arc<Node>) {
     let mut scratch = Scratch::default();
     let mut last = SlotId::default();
     let mut rest_ms = EXPIRY_PERIOD_MS;
+    let turn = node.turns.register();
     let (mut followed, mut defrag) = (FollowedUsers::default(), Defrag::default());
     loop {
         platform::sleep_ms(std::mem::replace(&mut rest_ms, EXPIRY_PERIOD_MS)).await;
@@ -55,7 +57,7 @@ pub async fn expire_keys(node: Arc<Node>) {
         if !slots.is_empty() {
             let served = slots.partition_point(|id| *id <= last);
             slots.rotate_left(served);
-            last = expire_for_a_while(&node, &mut scratch, &slots);
+            last = expire_for_a_while(&node, &turn, &mut scratch, &slots);
             let took_us = platform::monotonic_us().saturating_sub(began_us);
             node.stats.expiry_us.add(took_us);
             if took_us > EXPIRY_BUDGET_US {
@@ -68,9 +70,11 @@ pub async fn expire_keys(node: Arc<Node>) {
 }
 
 /// Goes through `slots` until all were seen or the time is used up. Returns the last slot that had its turn.
-fn expire_for_a_while(node: &Node, scratch: &mut Scratch, slots: &[SlotId]) -> SlotId {
+fn expire_for_a_while(node: &Node, turn: &TurnState, scratch: &mut Scratch, slots: &[SlotId]) -> SlotId {
     let deadline_us = platform::monotonic_us() + EXPIRY_BUDGET_US;
-    let has_time = || platform::monotonic_us() <= deadline_us;
+    turn.begin();
+    let slots = if node.active_expiry() { slots } else { &[] };
+    let has_time = || platform::monotonic_us() <= deadline_us && !turn.is_outdated();
     let (events, mut last) = (Recorder::new(&node.config.snapshot()), SlotId::default());
     for &id in slots {
         last = id;
@@ -83,6 +87,7 @@ fn expire_for_a_while(node: &Node, scratch: &mut Scratch, slots: &[SlotId]) -> S
     if let Err(error) = log.write_up_to(log.end().lsn) {
         tracing::warn!(%error, "expired keys are deleted in memory; their records wait for the log");
     }
+    turn.end();
     last
 }
 

@@ -1,6 +1,8 @@
 //! The node: brings store, cluster, clients and configuration together. `lifecycle/start.rs` starts and stops
 //! it.
 
+/// Makes an administrator's command hold on every thread.
+pub(crate) mod turns;
 /// How CONFIG SET reaches the ports for clients.
 pub(crate) mod ports;
 /// The node's memory, and what is left of `maxmemory`.
@@ -155,6 +157,8 @@ pub struct Node {
     pub channels: Arc<Channels>,
     /// Clients that run MONITOR.
     pub monitors: Monitors,
+    /// Which threads are running requests.
+    pub turns: turns::Turns,
     /// Clients that keep a cache (CLIENT TRACKING).
     pub tracking: Arc<Tracking>,
     /// The migration states of slots (CLUSTER SETSLOT).
@@ -178,6 +182,8 @@ pub struct Node {
     is_sharded: bool,
     /// The stored settings that this node has applied last.
     shared_settings: Mutex<Arc<BTreeMap<String, String>>>,
+    /// The settings that this node is storing, once for each CONFIG SET.
+    storing_settings: Mutex<Vec<&'static str>>,
     queue_numbers: AtomicU64,
     active_expiry: AtomicBool,
     /// Whether this process, as a replica, has ever applied as much of the log as its master reported.
@@ -209,6 +215,7 @@ impl Node {
         let node = Self {
             deliveries: Arc::new(Deliveries::new(&store)),
             shared_settings: Default::default(),
+            storing_settings: Default::default(),
             replica_shortage: Mutex::default(),
             is_sharded,
             command_logs: CommandLogs::default(),
@@ -238,6 +245,7 @@ impl Node {
             writer_numbers: WriterNumbers::default(),
             channels,
             monitors: Monitors::default(),
+            turns: Default::default(),
             tracking: Arc::default(),
             migration_states: MigrationStates::default(),
             deletes_ended_sets: AtomicBool::new(false),

@@ -84,14 +84,43 @@ fn was_stored(registry: &Registry, name: &str, value: &str) -> bool {
     earlier(registry, name).any(|earlier| earlier == mark)
 }
 
+/// Settings that a CONFIG SET changes on this node and then stores. Until this is dropped, no stored value
+/// overwrites them, because it may be older.
+pub struct Storing(Arc<Node>, Vec<&'static str>);
+
+impl Storing {
+    /// Call this before the settings change.
+    pub fn begin(node: &Arc<Node>, names: &[&'static str]) -> Self {
+        node.storing_settings.lock().extend(names);
+        Self(node.clone(), names.to_vec())
+    }
+}
+
+impl Drop for Storing {
+    fn drop(&mut self) {
+        let Self(node, names) = self;
+        for name in &*names {
+            let mut storing = node.storing_settings.lock();
+            if let Some(place) = storing.iter().position(|other| other == name) {
+                storing.swap_remove(place);
+            }
+            // The registry may have got the changes of two clients in the other order.
+            Arc::make_mut(&mut *node.shared_settings.lock()).remove(*name);
+        }
+        if !names.is_empty() {
+            node.follow_shared_settings();
+        }
+    }
+}
+
 impl Node {
     /// Applies the stored settings that have changed since the last call.
     pub fn follow_shared_settings(&self) {
         let Some(cluster) = &self.cluster else { return };
-        let mut known = self.shared_settings.lock();
+        let (storing, mut known) = (self.storing_settings.lock(), self.shared_settings.lock());
         let registry = cluster.view().registry.clone();
         let stored = registry.settings.clone();
-        for name in OF_CLUSTER.into_iter().chain(OF_APPLICATIONS) {
+        for name in OF_CLUSTER.into_iter().chain(OF_APPLICATIONS).filter(|name| !storing.contains(name)) {
             let Some(value) = stored.get(name).filter(|value| known.get(name) != Some(value)) else {
                 continue;
             };

@@ -88,7 +88,9 @@ pub(super) fn run_call<'c>(
                         node.show_to_monitors(call.args, session, false);
                     }
                 }
-                scripting::command(node, session, context, *command).map(|()| Next::Reply)
+                scripting::command(node, session, context, *command)?;
+                call.note_intervention(node, session);
+                Ok(Next::Reply)
             }
             (Handler::Migrate, Within::Request, _) => migrate::command(node, session, context),
             (Handler::Import, Within::Request, _) if call.id == CommandId::HfStandby => {

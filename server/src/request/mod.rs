@@ -52,6 +52,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use holdfast_ids::Lsn;
+use holdfast_storage::log::ReplyPoint;
 
 use self::admission::{Admitted, admit};
 pub use self::hook::PartitionedSets;
@@ -132,6 +133,11 @@ pub fn run_request(
         );
     }
     session.monitor_lines = MonitorLines::default();
+    if session.has_intervened
+        && let Some(call) = &found
+    {
+        reply_after_other_turns(node, session, call, &mut outcome, output, start, &scratch.turn);
+    }
     if session.reply_mode != ReplyMode::On {
         match &mut outcome {
             Outcome::Later(later) => later.is_wanted = false,
@@ -152,6 +158,43 @@ pub fn run_request(
         put_mail_before_reply(node, session, protocol, is_exec, output, start);
     }
     outcome
+}
+
+/// Holds the reply to an administrator's command back until the command [holds on every
+/// thread](crate::node::turns). The reply begins at `start`.
+#[cold]
+fn reply_after_other_turns(
+    node: &Arc<Node>,
+    session: &mut Session,
+    call: &Call<'_>,
+    outcome: &mut Outcome,
+    output: &mut Output,
+    start: usize,
+    turn: &Turn,
+) {
+    session.has_intervened = false;
+    // Messages would overtake a late reply, and a transaction may have read or subscribed.
+    let may_be_late = call.id != CommandId::Exec || !session.gets_pushes() && session.mail_bytes_due == 0;
+    // One of the turns is this request's.
+    if matches!(outcome, Outcome::Done) && may_be_late && node.turns.outdate().len() > 1 {
+        let reply = output.bytes.split_off(start.min(output.bytes.len()));
+        output.truncate(start);
+        *outcome = Outcome::later(
+            std::future::ready(reply),
+            call.row(),
+            ReplyPoint { lsn: turn.shown_lsn, era: turn.era },
+            false,
+        );
+    }
+    if let Outcome::Later(later) = outcome {
+        let (reply, node) =
+            (std::mem::replace(&mut later.reply, Box::pin(std::future::pending())), node.clone());
+        later.reply = Box::pin(async move {
+            let answer = reply.await;
+            node.turns.outlast().await;
+            answer
+        });
+    }
 }
 
 /// Carries out [`Session::send_mail_first`]. The reply begins at `start`, and the client spoke `protocol`

@@ -19,6 +19,7 @@ use super::tally::Tally;
 use crate::client::key_events::Recorder;
 use crate::client::session::Session;
 use crate::config::Config;
+use crate::node::turns::TurnState;
 use crate::node::{Node, permission};
 use crate::platform;
 
@@ -35,6 +36,8 @@ pub struct RunScratch {
     pub(super) events: Recorder,
     pub(super) last_name: LastName,
     pub(super) turn: Turn,
+    /// What administrators' commands wait for.
+    pub turn_state: Arc<TurnState>,
 }
 
 /// The worker state that a request may use while its slots are locked.
@@ -47,6 +50,8 @@ pub(super) struct Turn {
     /// The LSN that the reply waits for when the handler answers with an error: an error shows the state of
     /// the slots, too.
     pub shown_lsn: Lsn,
+    /// The log's era to which `shown_lsn` belongs.
+    pub era: u64,
     /// For a request that may block its client: signals changes of this node's role.
     pub roles: Option<Receiver<()>>,
     pub partitioned: Option<Rc<dyn PartitionedSets>>,
@@ -65,6 +70,7 @@ impl RunScratch {
             events: Recorder::default(),
             last_name: LastName::default(),
             turn: Turn::default(),
+            turn_state: node.turns.register(),
         }
     }
 

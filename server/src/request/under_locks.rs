@@ -57,7 +57,7 @@ pub(super) fn run_under_locks(
         &mut Turn,
     ) -> CommandResult<Next>,
 ) -> Result<Outcome, Stop> {
-    let RunScratch { slots, rng, ids, config, routes, events, turn, .. } = scratch;
+    let RunScratch { slots, rng, ids, config, routes, events, turn, turn_state, .. } = scratch;
     let (Request { call, needs, .. }, config) = (&request, config.load());
 
     // Lock the slots. Waiting for a long script would hold up the worker's other clients.
@@ -71,7 +71,10 @@ pub(super) fn run_under_locks(
         store.slots().lock_unless(ids, needs.locks_more, turn.clock.wall_ms(), store.log(), slots, &is_long);
     let Some(mut data) = locked else { return Err(Stop::TryAgain) };
 
-    // Revalidate: the slots are this node's, and its role is settled.
+    // Revalidate: no administrator has intervened, the slots are this node's, and its role is settled.
+    if turn_state.is_outdated() {
+        return Err(Stop::Wait(Box::pin(std::future::ready(()))));
+    }
     needs.routed.check_unmoved(routes)?;
     check_role(node, session, &data, *needs)?;
 
@@ -102,7 +105,7 @@ pub(super) fn run_under_locks(
     let mut next = work(session, &request, &mut context, turn);
     let bytes_max = context.reply.bytes_max();
     if is_pop {
-        if let Some(taken) = node.deliveries.take_pop(&mut data, &session.info, config) {
+        if let Some(taken) = node.deliveries.take_pop(&mut data, &session.info, config, None) {
             output.carry(start, taken, data.now_ms(), &node.deliveries, &session.info);
         }
     } else if needs.writes && (data.has_changes() || !matches!(next, Ok(Next::Reply) | Err(_))) {
@@ -158,7 +161,7 @@ pub(super) fn run_under_locks(
         return Ok(Outcome::Blocked(blocked));
     }
     let lsn = committed.map_err(|error| CommandError::misconf(&error))?;
-    turn.shown_lsn = lsn;
+    (turn.shown_lsn, turn.era) = (lsn, era);
 
     // Gate the reply: it leaves when the log is safe up to its LSN. A plain read waits only for its own keys.
     let outcome = match next? {

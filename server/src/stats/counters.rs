@@ -262,6 +262,8 @@ pub struct Stats {
     last_rollback_ms: Counter,
     /// Elements in flight that have returned to their lists.
     pub redelivered_elements: Counter,
+    /// Elements that count as received because each of their last receivers has reset its connection.
+    pub reset_elements: Counter,
     /// Keys that were evicted because memory was needed.
     pub evicted_keys: Counter,
     /// Reads that found their key.
@@ -382,6 +384,7 @@ impl Stats {
             &self.rollbacks,
             &self.rollbacks_in_series,
             &self.redelivered_elements,
+            &self.reset_elements,
             &self.evicted_keys,
             &self.keyspace_hits,
             &self.keyspace_misses,

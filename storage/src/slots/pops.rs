@@ -59,7 +59,7 @@ impl Pop {
 
     /// The elements in the order of the pop, each with a u64: the bits of a member's score, or the list's
     /// expiry time.
-    pub(super) fn entries(&self) -> impl Iterator<Item = (u64, &[u8])> {
+    pub fn entries(&self) -> impl Iterator<Item = (u64, &[u8])> {
         let mut rest = &self.bytes[..];
         let written = std::iter::from_fn(move || {
             let (length, after) = rest.split_first_chunk()?;

@@ -44,7 +44,9 @@ impl Node {
     /// unless the options name others.
     pub fn new(binary: Binary, directory: &Path, options: &[&str]) -> Self {
         let timers = if is_member(options) { &LONG_TIMERS[..] } else { &[] };
-        Self::from_program(&[binary, "server"], directory, &[timers, options].concat())
+        let workers = std::env::var("HOLDFAST_TEST_WORKERS").ok();
+        let workers = Vec::from_iter(workers.iter().flat_map(|count| ["--io-threads", count]));
+        Self::from_program(&[binary, "server"], directory, &[timers, &workers, options].concat())
     }
 
     /// As [`Self::new`], with another program that takes the same options as a node, such as redis-server.

@@ -1,5 +1,5 @@
-//! Replies, messages, key events, invalidations and the ends of subscriptions fit one order, however many
-//! workers a node has. `HOLDFAST_TEST_MINUTES` makes the check longer.
+//! Replies, messages, key events, invalidations, the ends of subscriptions and administrators' commands fit
+//! one order, however many workers a node has. `HOLDFAST_TEST_MINUTES` makes the check longer.
 //!
 //! Each write takes the next number from a counter and announces it. So a listener can tell from what it has
 //! heard what must come next.
@@ -69,9 +69,74 @@ impl Listener {
     }
 }
 
+/// Stops writers that are in the middle of their work, in each way in turn. After the answer nothing changes.
+fn administer(connect: &impl Fn(usize) -> Client, end: Instant) {
+    /// It waits for its slot, and then takes a while before it writes a key that it has not named.
+    const SLOW: &str = "for i = 1, 5e4 do end redis.call('INCR', 'named') redis.call('INCR', 'unnamed')";
+    let (mut own, work) = (connect(0), encode(&["EVAL", SLOW, "1", "named"]).repeat(200));
+    let ways: [&[&str]; 6] = [
+        &["CLIENT PAUSE 600000 WRITE"],
+        &["CLIENT KILL USER writer"],
+        &["ACL SETUSER writer -eval"],
+        &["ACL DELUSER writer"],
+        &["CONFIG SET min-replicas-to-write 9"],
+        &["MULTI", "CLIENT PAUSE 600000 WRITE", "GET named", "EXEC"],
+    ];
+    for (round, way) in
+        ways.iter().cycle().enumerate().take_while(|(round, _)| *round < ways.len() || Instant::now() < end)
+    {
+        own.run_all(&["ACL SETUSER writer on nopass ~* +@all", "MSET named 0 unnamed 0"]);
+        let mut writers = [1, 2, 3].map(connect);
+        writers.iter_mut().for_each(|writer| drop(writer.run_all(&["AUTH writer any"])));
+        writers.iter_mut().for_each(|writer| writer.send_raw(&work).unwrap());
+        while own.say("GET unnamed") == "0" {}
+        let answer = way.iter().fold(String::new(), |_, line| own.say(line));
+        let seen = answer.strip_prefix("OK ").map_or_else(|| own.say("GET unnamed"), str::to_owned);
+        own.run_all(&["ACL SETUSER writer", "CLIENT KILL USER writer"]);
+        assert!(way[0].starts_with("ACL DEL") || !own.say("CLIENT LIST").contains("user=writer"));
+        assert_eq!(own.say("GET named"), seen, "{way:?}");
+        own.run_all(&["CLIENT UNPAUSE", "CONFIG SET min-replicas-to-write 0"]);
+        for length in [round, round + 1000] {
+            own.run_all(&[
+                "MULTI",
+                "CONFIG SET timeout 0",
+                "EXEC",
+                &format!("CONFIG SET slowlog-max-len {length}"),
+            ]);
+            assert_eq!(own.say("CONFIG GET slowlog-max-len"), format!("slowlog-max-len {length}"));
+        }
+    }
+}
+
+/// Runs `meanwhile` twice a second.
+fn write_and_listen(
+    connect: &impl Fn(usize) -> Client,
+    has_caches: bool,
+    time: Duration,
+    mut meanwhile: impl FnMut(),
+) {
+    let end = Instant::now() + time;
+    std::thread::scope(|scope| {
+        for number in 0..8 {
+            let (mut writer, listener) = (connect(number), connect(number));
+            scope.spawn(move || Listener::listen(listener, has_caches, end));
+            scope.spawn(move || {
+                while Instant::now() < end {
+                    assert_eq!(writer.call(&["EVAL", WRITE, "1", "count"]).flat(), "Null");
+                }
+            });
+        }
+        while Instant::now() < end {
+            std::thread::sleep(Duration::from_millis(500));
+            meanwhile();
+        }
+    });
+}
+
 /// Checks without caches and then with them, because a node gathers messages only while it has none. A
 /// subscriber of `other` must get all messages in the same order.
 fn check(connect: impl Fn(usize) -> Client, other: &Node, time: Duration) {
+    administer(&connect, Instant::now() + time / 3);
     let (mut own, mut subscriber) = (connect(0), other.client());
     own.run_all(&["SET count 0"]);
     subscriber.run_all(&["SUBSCRIBE numbers"]);
@@ -81,18 +146,7 @@ fn check(connect: impl Fn(usize) -> Client, other: &Node, time: Duration) {
         (1..).take_while(&mut next).count()
     });
     for has_caches in [false, true] {
-        let end = Instant::now() + time / 2;
-        std::thread::scope(|scope| {
-            for number in 0..8 {
-                let (mut writer, listener) = (connect(number), connect(number));
-                scope.spawn(move || Listener::listen(listener, has_caches, end));
-                scope.spawn(move || {
-                    while Instant::now() < end {
-                        assert_eq!(writer.call(&["EVAL", WRITE, "1", "count"]).flat(), "Null");
-                    }
-                });
-            }
-        });
+        write_and_listen(&connect, has_caches, time / 3, || ());
     }
     own.run_all(&["PUBLISH numbers end"]);
     assert_eq!(heard.join().unwrap().to_string(), own.say("GET count"));
@@ -101,12 +155,16 @@ fn check(connect: impl Fn(usize) -> Client, other: &Node, time: Duration) {
 #[test]
 fn all_that_clients_observe_fits_one_order() {
     let options = [&EVENTS[..], &["--io-threads", "8"]].concat();
-    let time = Duration::from_secs(setting("HOLDFAST_TEST_MINUTES").map_or(6, |minutes| 30 * minutes));
+    let time = Duration::from_secs(setting("HOLDFAST_TEST_MINUTES").unwrap_or(1) * 20);
     let node = Node::temporary(crate::BINARY, &options);
     check(|_| node.client(), &node, time);
     let set = ReplicaSet::formed(crate::suite("one-order"), "set", &options);
     let replica = (set.wait_until_settled() + 1) % 3;
     check(|number| set.service_client(number % 3), &set.nodes[replica], time);
+    // A handover empties caches, and a member's own port does not wait for subscribers.
+    write_and_listen(&|number| set.service_client(number % 3), false, time, || {
+        set.hand_over_to((set.master() + 1) % 3);
+    });
 }
 
 #[test]

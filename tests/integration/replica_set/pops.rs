@@ -179,6 +179,50 @@ fn an_element_is_in_flight_until_a_request_a_close_or_the_time_confirms_it() {
 }
 
 #[test]
+fn a_client_that_pops_and_closes_with_a_reset_gets_each_job_three_times() {
+    let set = ReplicaSet::formed(SUITE, "resets", &GUARDED);
+    let mut other = set.service_client(0);
+    other.say("RPUSH jobs a a b");
+    for (number, job) in "aaaaaabbb".chars().enumerate() {
+        let (mut worker, mut reply) =
+            (std::net::TcpStream::connect(set.service_address(number % 2)).unwrap(), [0; 7]);
+        std::io::Write::write_all(&mut worker, b"LPOP jobs\r\n").unwrap();
+        std::io::Read::read_exact(&mut worker, &mut reply[..2]).unwrap();
+        assert_eq!(&reply[..2], b"$1", "delivery {number}");
+        std::io::Read::read_exact(&mut worker, &mut reply[2..]).unwrap();
+        assert_eq!(char::from(reply[4]), job);
+        rustix::net::sockopt::set_socket_linger(&worker, Some(std::time::Duration::ZERO)).unwrap();
+        drop(worker);
+        await_reply(&mut other, "HF.INFLIGHT jobs", "");
+    }
+    assert_eq!((other.info::<u64>("elements_confirmed_by_resets"), other.say("LLEN jobs")), (3, "0".into()));
+}
+
+#[test]
+fn status_gives_the_line_for_a_queue_that_no_pattern_covers_and_stays_ok() {
+    let set = ReplicaSet::formed(SUITE, "advice", &GUARDED);
+    let mut workers = [0, 1, 2].map(|member| set.service_client(member));
+    for (worker, line) in
+        workers.iter_mut().zip(["BRPOP own celery 0", "BLPOP queue:mail 0", "BZPOPMIN rq:queue:a 0"])
+    {
+        send(worker, line);
+    }
+    wait_for_blocked(&set, 0, 3);
+    let patterns = "jobs* celery celery??[0-9] queue:*";
+    let await_status = |text: &str, is_shown| {
+        wait_for(text, TIMEOUT, || {
+            match crate::tool::tool(&format!("status --node {}", set.addresses()[1])) {
+                Ok(screen) if screen.contains(text) == is_shown => None,
+                Ok(screen) | Err(screen) => Some(screen),
+            }
+        });
+    };
+    await_status(&format!(" at-least-once-keys {patterns}\n"), true);
+    assert!(set.ask(0, &["CONFIG", "SET", "at-least-once-keys", patterns]).is_ok());
+    await_status("at-least-once-keys", false);
+}
+
+#[test]
 fn a_client_that_only_reads_has_at_most_1024_pops_in_flight() {
     let node = Node::temporary(SUITE.binary, &GUARDED);
     let mut other = node.client();

@@ -236,6 +236,8 @@ pub struct Session {
     pub backup: Option<Arc<Mutex<Receiver<BackupObject>>>>,
     /// The commands that this user sends in a steady stream, and that the audit log has once already.
     pub audited_streams: Vec<&'static str>,
+    /// The running request has changed what other threads check before they run one.
+    pub has_intervened: bool,
     /// The images that are made for it (HF.STANDBY COPY), and the log's era when that began.
     pub slot_copy: Option<(u64, Arc<Mutex<Receiver<Copied>>>)>,
 }
@@ -272,6 +274,7 @@ impl Session {
             writer: Grant::default(),
             backup: None,
             audited_streams: Vec::new(),
+            has_intervened: false,
             slot_copy: None,
         }
     }

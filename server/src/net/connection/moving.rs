@@ -168,7 +168,7 @@ async fn resume(node: &Node, session: &mut Session, moved: MovedSession) -> Resu
     }
     session.share_subscription_counts();
     observations::resume(node, session, moved.observed.unwrap_or_default()).await?;
-    node.service.arrivals.latest_ms.store(crate::platform::monotonic_ms(), Ordering::Relaxed);
+    node.service.arrivals.latest_ms.store(crate::platform::monotonic_ms(), Relaxed);
     let is_late = info.is_awaited() && !node.service.arrivals.count_subscriber(Epoch(moved.epoch));
     if is_late && info.is_subscriber() && !sabotage::is_on(Switch::ArrivalsNotAwaited) {
         return Err("the subscriber may have missed a message");

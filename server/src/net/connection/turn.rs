@@ -20,11 +20,13 @@ impl Connection {
         self.session.info.query_buffer_bytes.store(self.unread.len(), Ordering::Relaxed);
         client_memory::keep_to_limit(&self.worker.node.clients, scratch.config(), &self.session.info);
         scratch.begin_turn();
+        scratch.turn_state.begin();
         if !scratch.follow_users(&self.worker.node, &mut self.session)
             || self.session.info.killed.load(Ordering::Relaxed)
         {
             // Discard the input, because the next client reads into the same buffer.
             shared.clear();
+            scratch.turn_state.end();
             return StopReason::Close;
         }
         let bytes = if self.unread.is_empty() { &*shared } else { self.unread.as_slice() };
@@ -96,6 +98,7 @@ impl Connection {
         };
         drop(batch);
         scratch.end_turn(&self.worker.node, &self.session);
+        scratch.turn_state.end();
         drop(output);
         drop(scratch);
         if self.unread.is_empty() {

@@ -1,0 +1,83 @@
+//! Makes an administrator's command hold on every thread when it has answered.
+//!
+//! A thread checks users, pauses and settings, and then works for a *turn* without any common lock. A command
+//! that changes these marks all running turns as outdated, so that they begin no further request, and answers
+//! when they have ended. That is the grace period of read-copy-update (McKenney and Slingwine, 1998).
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
+use std::sync::atomic::{AtomicU64, fence};
+
+use holdfast_storage::platform::locks::Mutex;
+
+use crate::platform;
+
+const RUNS: u64 = 1;
+const OUTDATED: u64 = 2;
+
+/// The number of a thread's turn, above the two flags. It has a cache line of its own.
+#[derive(Default)]
+#[repr(align(64))]
+pub struct TurnState(AtomicU64);
+
+impl TurnState {
+    /// Call this before the checks. Either they see a command's change, or the command sees this turn.
+    #[inline]
+    pub fn begin(&self) {
+        self.0.store((self.0.load(Relaxed) | RUNS | OUTDATED) + 1 + RUNS, Release);
+        fence(SeqCst);
+    }
+
+    /// Whether the turn has to end, so that the checks are made again.
+    #[inline]
+    pub fn is_outdated(&self) -> bool {
+        self.0.load(Relaxed) & OUTDATED != 0
+    }
+
+    /// Call this before the thread waits for anything but a slot.
+    #[inline]
+    pub fn end(&self) {
+        self.0.store(self.0.load(Relaxed) & !(RUNS | OUTDATED), Release);
+    }
+
+    /// Runs `work` as one turn.
+    pub fn during<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.begin();
+        let done = work();
+        self.end();
+        done
+    }
+}
+
+/// The turns of all threads that run requests or change data by themselves.
+#[derive(Default)]
+pub struct Turns(Mutex<Vec<Arc<TurnState>>>);
+
+impl Turns {
+    /// Adds a thread.
+    pub fn register(&self) -> Arc<TurnState> {
+        let (state, mut all) = (Arc::<TurnState>::default(), self.0.lock());
+        all.retain(|other| Arc::strong_count(other) > 1);
+        all.push(state.clone());
+        state
+    }
+
+    /// Marks the running turns, and returns each with the value that it has until it ends.
+    pub fn outdate(&self) -> Vec<(Arc<TurnState>, u64)> {
+        fence(SeqCst);
+        let mark = |state: &Arc<TurnState>| {
+            let before = state.0.fetch_update(SeqCst, SeqCst, |it| (it & RUNS != 0).then_some(it | OUTDATED));
+            Some((state.clone(), before.ok()? | OUTDATED))
+        };
+        self.0.lock().iter().filter_map(mark).collect()
+    }
+
+    /// Returns when all turns that run now have ended.
+    pub async fn outlast(&self) {
+        for (state, running) in self.outdate() {
+            while state.0.load(Acquire) == running {
+                platform::sleep_ms(1).await;
+            }
+        }
+    }
+}
