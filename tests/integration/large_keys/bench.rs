@@ -161,7 +161,7 @@ impl Bench {
             let reply = self
                 .client
                 .call(&Vec::from_iter(command.split(' ').map(str::as_bytes).chain([&element[..]])));
-            assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
+            assert!(self.state().0 > bytes, "{reply:?}");
             self.filled = Some(self.state());
             return;
         }

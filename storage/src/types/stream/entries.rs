@@ -66,7 +66,7 @@ impl Entries {
         let mut last = self.nodes.last_entry().expect("there is one now");
         self.memory -= memory_of(last.get());
         let node = Arc::make_mut(last.get_mut());
-        let has_own_names = node.add(expected, id, pairs, !has_room);
+        let has_own_names = node.add(expected, id, pairs);
         self.fill.add(id, pairs, has_own_names);
         self.memory += memory_of(node);
         self.length += 1;

@@ -200,20 +200,13 @@ impl Node {
 
     /// Adds an entry at the end. `expected` is the ID after the last entry's; in an empty node it is the
     /// node's ID. Returns whether the entry has other fields than the node.
-    pub(super) fn add<P: AsRef<[u8]>>(
-        &mut self,
-        expected: StreamId,
-        id: StreamId,
-        pairs: &[(P, P)],
-        is_first: bool,
-    ) -> bool {
+    pub(super) fn add<P: AsRef<[u8]>>(&mut self, expected: StreamId, id: StreamId, pairs: &[(P, P)]) -> bool {
         let has_own_names = !self.has_names_of(pairs);
         // The size of the values is known only after they are written. So reserve a length prefix that is
         // wide enough for the largest possible size.
         let mut most = ID_BYTES_MAX;
-        // The header has the values of the first entry, which may be huge.
         for (name, value) in pairs {
-            most += most_bytes(if is_first { 0 } else { value.as_ref().len() });
+            most += most_bytes(value.as_ref().len());
             if has_own_names {
                 most += most_bytes(name.as_ref().len());
             }
@@ -228,8 +221,6 @@ impl Node {
                 put_item(&mut self.bytes, name.as_ref());
                 put_value(&mut self.bytes, value.as_ref());
             }
-        } else if is_first {
-            pairs.iter().for_each(|_| put_first(&mut self.bytes));
         } else {
             self.add_values(pairs);
         }
