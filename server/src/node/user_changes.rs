@@ -84,10 +84,6 @@ async fn in_log<T>(
 ) -> CommandResult<Changed<T>> {
     let began_ms = platform::monotonic_ms();
     loop {
-        // During FAILOVER the successor would not get the record.
-        while let Some(released) = node.pause.wait_if_held(true, platform::wall_clock_ms()) {
-            released.await;
-        }
         if let Some(changed) = append(node, &edited)? {
             node.users.follow_log(node.store.slots());
             return Ok(changed);

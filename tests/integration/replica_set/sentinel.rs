@@ -81,6 +81,9 @@ fn every_member_answers_as_a_sentinel_through_a_handover_and_an_election() {
     let answer = asking.call(&["SENTINEL", "MASTER", NAME]).flat();
     assert!(answer.contains("flags master") || asked.elapsed().as_secs() >= 2, "it has not waited: {answer}");
     let third = set.master();
+    let mut dotnet = set.service_client(third);
+    dotnet.say("SUBSCRIBE shop__Booksleeve_MasterChanged");
+    await_events(&mut dotnet, &["message shop__Booksleeve_MasterChanged *".to_owned()]);
     let named = args(set.service_address(third));
     await_answer(&set, &mut asking, &ADDRESS, &[&named]);
     let down = ["flags s_down,slave", "master-link-status err"];

@@ -15,8 +15,8 @@ use holdfast_ids::{Epoch, NodeId};
 use tokio::task::JoinSet;
 
 use super::client::ELECTION_MS_MAX;
-use super::hosting;
 use super::succession::{self, MOVE_MS_MAX};
+use super::{dotnet, hosting};
 use crate::client::clients::ClientInfo;
 use crate::cluster::route;
 use crate::node::Node;
@@ -77,7 +77,7 @@ struct Watch {
     lacking_since_ms: Option<u64>,
     /// The task that briefs the successor of the latest handover.
     briefing: JoinSet<()>,
-    /// The task that waits for the previous master's sessions before this master serves requests.
+    /// The tasks of a new master. One waits for the previous master's sessions before it serves requests.
     opening: JoinSet<()>,
 }
 
@@ -194,6 +194,9 @@ fn change_target(
             platform::spawn_in(opening, open_after_arrivals(node.clone(), epoch));
         }
         _ => arrivals.open(epoch),
+    }
+    if target == ServiceTarget::To(node.store.node_id(), epoch) {
+        platform::spawn_in(opening, dotnet::announce_master(node.clone()));
     }
     if matches!(before, ServiceTarget::To(_, earlier) if earlier < epoch) {
         recall_own(node, |of| of < epoch);

@@ -20,6 +20,8 @@ mod client;
 mod succession;
 /// Tells the other members that a script runs long.
 mod long_script;
+/// Makes StackExchange.Redis choose another member after a crash.
+mod dotnet;
 /// Follows the registry to set the port's target, and to move or close sessions.
 mod master_watch;
 
