@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::clients::ClientInfo;
-use super::resets::{Resets, mark_of};
+use super::resets::Resets;
 use crate::config::Config;
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};
@@ -215,8 +215,7 @@ impl Deliveries {
         let ticket =
             data.keep_in_flight(&pop, holder, issuer, |count| self.next_number.fetch_add(count, Relaxed));
         let mut pending = self.pending.lock();
-        let mark = || mark_of(ticket.database, pop.key(), pop.entries().map(|(_, element)| element));
-        pending.resets.on_pop((issuer, ticket.number), mark, blocked_ns);
+        pending.resets.on_pop(data, &pop, &ticket, blocked_ns);
         let held = data.ids().take(SETTLED_SLOTS_MAX);
         let received: Vec<_> = held.filter_map(|slot| pending.received.remove(&slot)).collect();
         drop(pending);

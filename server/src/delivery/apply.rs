@@ -6,12 +6,10 @@ use holdfast_cluster::gossip::view::Owner;
 use holdfast_ids::SlotId;
 use holdfast_storage::slots::in_flight::Ticket;
 use holdfast_storage::slots::{LockedSlots, Pop, Scratch};
-use holdfast_storage::types::ValueRef;
 
 use crate::blocking;
 use crate::client::delivery::Fate;
 use crate::client::key_events::Recorder;
-use crate::client::resets::mark_of;
 use crate::node::Node;
 use crate::platform;
 
@@ -104,14 +102,10 @@ impl SlotWork {
         self.returning.sort_unstable_by_key(|ticket| Reverse((ticket.issuer, ticket.number)));
         self.returning.retain(|ticket| {
             data.begin(&[b"lpush"]);
-            let (count, Ticket { key, database, .. }) = (data.return_to_list(ticket), ticket);
-            node.stats.redelivered_elements.add(count as u64);
-            if let (1.., Some(ValueRef::List(list))) = (count, data.keyspace(key).peek(key, 0)) {
-                let mark = || match ticket.is_from_right {
-                    true => mark_of(*database, key, list.iter_rev().take(count)),
-                    false => mark_of(*database, key, list.iter().take(count)),
-                };
-                node.deliveries.pending.lock().resets.on_return((ticket.issuer, ticket.number), mark);
+            let count = data.return_to_list(ticket) as u64;
+            node.stats.redelivered_elements.add(count);
+            if count == ticket.count {
+                node.deliveries.pending.lock().resets.on_return(data, ticket);
             }
             data.take_refusal().is_some()
         });

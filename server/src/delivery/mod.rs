@@ -122,8 +122,16 @@ fn sort_pending(
             (_, Fate::Closed) if node.deliveries.does_close_confirm() => {
                 own.entry(slot).or_default().received.push(ticket)
             }
-            (_, Fate::Reset) if does_reset_confirm(node, &ticket) => {
-                own.entry(slot).or_default().received.push(ticket)
+            (_, Fate::Reset) if node.deliveries.does_close_confirm() => {
+                let count = node.deliveries.pending.lock().resets.on_reset(&ticket, platform::monotonic_ns());
+                node.stats.reset_elements.add(count);
+                let (work, rest) = (own.entry(slot).or_default(), ticket.count - count);
+                work.received.extend((count > 0).then(|| Ticket { count, ..ticket.clone() }));
+                work.returning.extend((rest > 0).then(|| Ticket {
+                    number: ticket.number + count,
+                    count: rest,
+                    ..ticket
+                }));
             }
             (_, Fate::Closed | Fate::Reset | Fate::NotReceived) => {
                 own.entry(slot).or_default().returning.push(ticket)
@@ -132,14 +140,6 @@ fn sort_pending(
     }
     outboxes.send(node);
     own
-}
-
-fn does_reset_confirm(node: &Node, ticket: &Ticket) -> bool {
-    let (deliveries, id) = (&node.deliveries, (ticket.issuer, ticket.number));
-    let confirms = deliveries.does_close_confirm()
-        && deliveries.pending.lock().resets.on_reset(id, platform::monotonic_ns());
-    node.stats.reset_elements.add(if confirms { ticket.count } else { 0 });
-    confirms
 }
 
 /// Returns the elements that were in flight when a lone node ended, before its first client comes.

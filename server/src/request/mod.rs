@@ -173,10 +173,10 @@ fn reply_after_other_turns(
     turn: &Turn,
 ) {
     session.has_intervened = false;
-    // Messages would overtake a late reply, and a transaction may have read or subscribed.
-    let may_be_late = call.id != CommandId::Exec || !session.gets_pushes() && session.mail_bytes_due == 0;
+    let is_last = matches!(outcome, Outcome::Close);
     // One of the turns is this request's.
-    if matches!(outcome, Outcome::Done) && may_be_late && node.turns.outdate().len() > 1 {
+    let is_held = (is_last || matches!(outcome, Outcome::Done)) && node.turns.outdate().len() > 1;
+    if is_held {
         let reply = output.bytes.split_off(start.min(output.bytes.len()));
         output.truncate(start);
         *outcome = Outcome::later(
@@ -187,6 +187,7 @@ fn reply_after_other_turns(
         );
     }
     if let Outcome::Later(later) = outcome {
+        (later.is_held, later.is_last) = (is_held, is_last);
         let (reply, node) =
             (std::mem::replace(&mut later.reply, Box::pin(std::future::pending())), node.clone());
         later.reply = Box::pin(async move {

@@ -36,6 +36,10 @@ pub struct LaterReply {
     pub ends_with_client: bool,
     /// Whether the client gets the reply at all (CLIENT REPLY).
     pub is_wanted: bool,
+    /// The request has run, and only its reply is held back. So no message may overtake it.
+    pub is_held: bool,
+    /// The connection is closed after the reply.
+    pub is_last: bool,
 }
 
 impl LaterReply {
@@ -54,7 +58,14 @@ impl Outcome {
         ends_with_client: bool,
     ) -> Self {
         let reply = Box::pin(async move { Answer { bytes: reply.await, point } });
-        Self::Later(LaterReply { reply, row, ends_with_client, is_wanted: true })
+        Self::Later(LaterReply {
+            reply,
+            row,
+            ends_with_client,
+            is_wanted: true,
+            is_held: false,
+            is_last: false,
+        })
     }
 }
 

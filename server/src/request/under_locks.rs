@@ -353,7 +353,14 @@ fn later(next: Next, call: &Call<'_>, era: u64) -> Outcome {
             // cancelled, so that it removes no member for a client that has disconnected.
             let ends_with_client =
                 matches!(call.id, CommandId::Migrate | CommandId::Zpopmin | CommandId::Zpopmax);
-            Outcome::Later(LaterReply { reply, row: call.row(), ends_with_client, is_wanted: true })
+            Outcome::Later(LaterReply {
+                reply,
+                row: call.row(),
+                ends_with_client,
+                is_wanted: true,
+                is_held: false,
+                is_last: false,
+            })
         }
     }
 }

@@ -65,7 +65,7 @@ pub use counts::{DatabaseCounts, SlotCounts};
 pub use defrag::DefragPass;
 pub use lookups::Lookups;
 pub use observer::{ChangeObserver, KeyEventListener};
-pub use pops::Pop;
+pub use pops::{ListMoment, Pop};
 pub use replay_error::ReplayError;
 pub use set::{LockedSlots, NotHeld, Refusal, Scratch, SlotSize, held_slots_walked, pieces};
 pub use slot::{MigrationPhase, Slot};

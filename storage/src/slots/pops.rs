@@ -91,6 +91,15 @@ pub(super) fn read_entry(entry: &[u8]) -> Option<(u64, &[u8])> {
     entry.split_first_chunk().map(|(head, element)| (u64::from_le_bytes(*head), element))
 }
 
+/// A list at some moment; see [`super::LockedSlots::has_only_popped_since`].
+#[derive(Clone)]
+pub struct ListMoment {
+    pub(super) key: Arc<PoppedKey>,
+    /// As [`Pop::made_in`].
+    pub(super) made_in: (Epoch, u64, u64),
+    pub(super) removals: u64,
+}
+
 /// A key with pops that can be undone. It is read and changed only under its slot's lock.
 pub(super) struct PoppedKey {
     pub(super) database: DatabaseId,
@@ -99,6 +108,8 @@ pub(super) struct PoppedKey {
     pub(super) is_gone: AtomicBool,
     /// Its expiry time in ms since 1970, also after its last element was popped; 0 for none.
     pub(super) expiry_ms: AtomicU64,
+    /// Counts the changes that have taken elements from the list and made no [`Pop`].
+    pub(super) removals: AtomicU64,
     numbers: AtomicU64,
     /// The number of each addition to a sorted set, and the hash of its member.
     additions: Mutex<VecDeque<(u64, u64)>>,
@@ -144,8 +155,16 @@ impl PoppedKeys {
             return known.clone();
         }
         self.forget(name);
-        let (is_gone, expiry_ms, numbers, additions) = Default::default();
-        let key = Arc::new(PoppedKey { database, name: name.into(), is_gone, expiry_ms, numbers, additions });
+        let (is_gone, expiry_ms, removals, numbers, additions) = Default::default();
+        let key = Arc::new(PoppedKey {
+            database,
+            name: name.into(),
+            is_gone,
+            expiry_ms,
+            removals,
+            numbers,
+            additions,
+        });
         self.keys.insert(hash, key.clone());
         key
     }

@@ -77,7 +77,7 @@ fn observe(server: &Node, setup: &str, command: &str) -> [Vec<String>; 3] {
 
 #[test]
 fn a_write_that_changes_nothing_is_noticed_as_on_the_peers() {
-    let options = ["--notify-keyspace-events", "KA"];
+    let options = ["--notify-keyspace-events", "KAn"];
     let peers = Vec::from_iter(
         peers::newest().into_iter().filter(Peer::is_recent).map(|peer| Node::temporary_peer(&peer, &options)),
     );

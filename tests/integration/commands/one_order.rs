@@ -12,6 +12,7 @@ use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_test_support::long_run::setting;
 use holdfast_test_support::needs::cannot_run;
+use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 const WRITE: &str = "local n = redis.call('INCR', 'count') redis.call('SET', n, 1) redis.call('DEL', n) redis.call('PUBLISH', 'numbers', n)";
 const EVENTS: [&str; 2] = ["--notify-keyspace-events", "Eg"];
@@ -185,5 +186,29 @@ fn a_client_does_not_hear_what_it_has_published_before_it_subscribed() {
         (0..replies).for_each(|_| drop(client.read().unwrap()));
         assert_eq!(other.read().unwrap().flat(), "smessage c x");
         assert_eq!(client.say("SUNSUBSCRIBE"), "sunsubscribe c 0", "{lines}");
+    }
+}
+
+#[test]
+fn administrators_and_a_client_that_has_closed_its_side_are_answered_after_a_running_script() {
+    let node = Node::temporary(crate::BINARY, &["--io-threads", "8"]);
+    for lines in [
+        "GET k\n",
+        "CLIENT KILL TYPE normal SKIPME no\n",
+        "HELLO 3\nCLIENT TRACKING ON\nMULTI\nCLIENT PAUSE 1 WRITE\nEXEC\n",
+    ] {
+        let (mut busy, mut own) = (node.client(), node.client());
+        let logged = own.info::<u64>("master_repl_offset");
+        busy.send(&["EVAL", "for i = 1, 6e7 do end redis.call('INCR', 'k')", "1", "k"]).unwrap();
+        wait_for("the script", TIMEOUT, || {
+            let has_begun = own.info::<u64>("longest_running_script_ms") > 50
+                || own.info::<u64>("master_repl_offset") > logged;
+            (!has_begun).then(String::new)
+        });
+        let mut piped = std::net::TcpStream::connect(node.address()).unwrap();
+        std::io::Write::write_all(&mut piped, lines.as_bytes()).unwrap();
+        piped.shutdown(std::net::Shutdown::Write).unwrap();
+        assert_ne!(std::io::read_to_string(piped).unwrap(), "", "{lines}");
+        assert_eq!(node.client().info::<u64>("longest_running_script_ms"), 0, "{lines}");
     }
 }

@@ -178,24 +178,42 @@ fn an_element_is_in_flight_until_a_request_a_close_or_the_time_confirms_it() {
     }
 }
 
+/// A worker that has sent this line. It closes with a reset.
+fn resetting(set: &ReplicaSet, member: usize, line: &str) -> std::net::TcpStream {
+    let mut worker = std::net::TcpStream::connect(set.service_address(member)).unwrap();
+    rustix::net::sockopt::set_socket_linger(&worker, Some(std::time::Duration::ZERO)).unwrap();
+    worker.set_read_timeout(Some(TIMEOUT)).unwrap();
+    std::io::Write::write_all(&mut worker, format!("{line}\r\n").as_bytes()).unwrap();
+    worker
+}
+
 #[test]
-fn a_client_that_pops_and_closes_with_a_reset_gets_each_job_three_times() {
+fn the_third_reset_confirms_a_job_but_no_new_one_and_not_for_workers_that_died_together() {
     let set = ReplicaSet::formed(SUITE, "resets", &GUARDED);
     let mut other = set.service_client(0);
-    other.say("RPUSH jobs a a b");
-    for (number, job) in "aaaaaabbb".chars().enumerate() {
-        let (mut worker, mut reply) =
-            (std::net::TcpStream::connect(set.service_address(number % 2)).unwrap(), [0; 7]);
-        std::io::Write::write_all(&mut worker, b"LPOP jobs\r\n").unwrap();
-        std::io::Read::read_exact(&mut worker, &mut reply[..2]).unwrap();
-        assert_eq!(&reply[..2], b"$1", "delivery {number}");
-        std::io::Read::read_exact(&mut worker, &mut reply[2..]).unwrap();
-        assert_eq!(char::from(reply[4]), job);
-        rustix::net::sockopt::set_socket_linger(&worker, Some(std::time::Duration::ZERO)).unwrap();
-        drop(worker);
-        await_reply(&mut other, "HF.INFLIGHT jobs", "");
+    // A line with `!` is a worker's.
+    for (lines, left) in [
+        ("RPUSH jobs a a b,!LPOP jobs,!LPOP jobs,!LPOP jobs,!LPOP jobs,!LPOP jobs", "a b"),
+        ("LPUSH jobs a,!RPOP jobs 9,LPUSH jobs b,!RPOP jobs 9,LPUSH jobs c,!RPOP jobs 9", "c b"),
+        ("RPUSH jobs a,!LPOP jobs,!LPOP jobs,DEL jobs,RPUSH jobs a,!LPOP jobs", "a"),
+        ("RPUSH jobs a a,!LPOP jobs,!LPOP jobs,LREM jobs 1 a,!LPOP jobs", "a"),
+        ("RPUSH jobs a b a,!LPOP jobs,!LPOP jobs,LPOP jobs 2,!LPOP jobs", "a"),
+    ] {
+        for (number, line) in lines.split(',').enumerate() {
+            match line.strip_prefix('!') {
+                Some(pop) => _ = resetting(&set, number % 2, pop).peek(&mut [0]).unwrap(),
+                None => _ = other.say(line),
+            }
+            await_reply(&mut other, "HF.INFLIGHT jobs", "");
+        }
+        dialogue(&mut other, &[("LRANGE jobs 0 -1", left), ("DEL jobs", "1")]);
     }
-    assert_eq!((other.info::<u64>("elements_confirmed_by_resets"), other.say("LLEN jobs")), (3, "0".into()));
+    let workers =
+        [1, 2, 3, 4].map(|count| (resetting(&set, 0, "BLPOP jobs 0"), wait_for_blocked(&set, 0, count)).0);
+    other.say("RPUSH jobs a");
+    workers.into_iter().for_each(|worker| _ = worker.peek(&mut [0]).unwrap());
+    await_reply(&mut other, "LLEN jobs", "1");
+    assert_eq!(other.info::<u64>("elements_confirmed_by_resets"), 2);
 }
 
 #[test]

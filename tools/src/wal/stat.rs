@@ -42,7 +42,9 @@ pub(super) fn stat(logs: &Logs, out: &mut dyn Write) -> Result<()> {
             slots.entry(format!("slot {}", record.header.slot)).or_default().add(bytes);
             let mut names: Vec<_> =
                 reader.read(record)?.mutations.iter().map(|(_, mutation)| mutation.name()).collect();
-            names.extend(Fragment::of(record.body).map(|_| "Fragment"));
+            if Fragment::of(record.body).is_some() {
+                names = vec!["Fragment"];
+            }
             let share = bytes / names.len().max(1);
             names.into_iter().for_each(|name| kinds.entry(name.to_owned()).or_default().add(share));
         } else {

@@ -45,6 +45,8 @@ struct State {
     keeps_expiry: bool,
     /// The present command has written fields of a hash.
     has_set_fields: bool,
+    /// The command's last change has deleted a key.
+    has_deleted: bool,
     /// Whether the command is XGROUP SETID.
     sets_group_id: bool,
     /// The present command is an INCREX with BYFLOAT.
@@ -116,7 +118,7 @@ impl KeyEventListener for Recorder {
         let mut state = self.state.borrow_mut();
         state.command = request.first().and_then(|name| CommandId::lookup(name));
         state.earlier = state.events.len();
-        state.has_set_fields = false;
+        (state.has_set_fields, state.has_deleted) = (false, false);
         state.sets_group_id =
             state.command == Some(CommandId::Xgroup) && request.get(1).is_some_and(|word| is(word, "SETID"));
         state.sorted_set_event = state.command.map_or("zadd", |id| sorted_set_event(id, request));
@@ -179,12 +181,10 @@ impl Recorder {
         let name = command.map_or("", |id| id.spec().name);
         let stores = name.ends_with("store")
             || matches!(command, Some(CommandId::Sort | CommandId::Georadius | CommandId::Georadiusbymember));
-        if stores
-            && !matches!(mutation, Mutation::Delete { .. })
-            && state.events.last().is_some_and(|last| last.name == "del" && *last.key == *key)
-        {
-            // The key was replaced, not deleted.
-            state.events.pop();
+        let is_deletion = matches!(mutation, Mutation::Delete { reason: DeleteReason::Command, .. });
+        let is_replaced = std::mem::replace(&mut state.has_deleted, is_deletion) && stores && !is_deletion;
+        if is_replaced {
+            state.events.pop_if(|last| last.name == "del" && *last.key == *key);
         }
         match mutation {
             // Redis sends a `new` event for the destination of these commands, even if the key existed.
@@ -199,7 +199,7 @@ impl Recorder {
                 self.note(state, 'n', "new", database, key);
                 state.events.extend(of_source);
             }
-            _ if is_new => self.note(state, 'n', "new", database, key),
+            _ if is_new && !is_replaced => self.note(state, 'n', "new", database, key),
             _ => {}
         }
         state.has_set_fields |= matches!(mutation, Mutation::HashSet { .. });

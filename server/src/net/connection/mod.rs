@@ -122,6 +122,7 @@ pub async fn run_session(
         unread,
         input_is_over: false,
         has_closed_its_side: false,
+        holds_mail: false,
     };
     let ended = match Box::pin(connection.begin(start)).await {
         Ok(()) => connection.run().await,
@@ -168,6 +169,8 @@ struct Connection {
     input_is_over: bool,
     /// The end of the input was read.
     has_closed_its_side: bool,
+    /// See [`LaterReply::is_held`].
+    holds_mail: bool,
 }
 
 /// What woke the connection's task.
@@ -275,6 +278,7 @@ impl Connection {
     /// Runs all complete requests that were read. A recalled session leaves this node at the first request
     /// that must wait.
     async fn run_unread(&mut self) -> io::Result<Then> {
+        let mut first_retry_ms = None;
         loop {
             let reason = self.run_requests();
             self.widen_after_login();
@@ -302,10 +306,15 @@ impl Connection {
                     let max = output_max(&self.session, &self.worker.node.config.snapshot());
                     self.drain_below(max / 2).await?;
                 }
-                StopReason::Later(LaterReply { reply, row, ends_with_client, is_wanted }, unrun) => {
+                StopReason::Later(
+                    LaterReply { reply, row, ends_with_client, is_wanted, is_held, is_last },
+                    unrun,
+                ) => {
                     self.worker.late_replies.update(|count| count + 1);
                     self.worker.gate.waker().notify_one();
+                    self.holds_mail = is_held;
                     let waited = self.while_connected(reply, ends_with_client, unrun.is_some()).await;
+                    self.holds_mail = false;
                     self.worker.late_replies.update(|count| count - 1);
                     let answer = match waited? {
                         Ok(answer) => answer,
@@ -337,6 +346,10 @@ impl Connection {
                         output.bytes.extend_from_slice(&bytes);
                         output.gate(point.lsn);
                     }
+                    if is_last {
+                        self.submit();
+                        return Ok(Then::Close);
+                    }
                 }
                 StopReason::Blocked(waiting, length) => {
                     if let Some(then) = self.wait_until_served(waiting, length).await? {
@@ -345,8 +358,13 @@ impl Connection {
                 }
                 StopReason::RetryAfter(released) => {
                     // A client that closed its side earlier may still be reading replies, and this wait is
-                    // bounded, so keep its connection.
-                    let ends_with_client = !self.input_is_over;
+                    // bounded, so keep its connection. The same goes for one that does so right after its
+                    // request, as `nc` does, and only waits for a script.
+                    let now_ms = platform::monotonic_ms();
+                    let is_early = now_ms - *first_retry_ms.get_or_insert(now_ms) < waiting::HALF_CLOSE_MS
+                        && self.session.retry_deadline_ms.is_some()
+                        && self.worker.node.scripts.has_long_running();
+                    let ends_with_client = !self.input_is_over && !is_early;
                     if let Err(then) = self.while_connected(released, ends_with_client, true).await? {
                         return Ok(then);
                     }

@@ -21,7 +21,7 @@ use crate::request::reply_gate::Output;
 const LAST_OUTPUT_TIMEOUT_MS: u64 = 5000;
 /// A client that closes its side within this many ms of a pop may still be reading, as `nc` is. One that does
 /// so later has given up waiting.
-const HALF_CLOSE_MS: u64 = 50;
+pub(super) const HALF_CLOSE_MS: u64 = 50;
 /// How long the reply to such an early pop may be held before its client is taken to have left, too.
 const HALF_CLOSED_POP_MS: u64 = 1000;
 
@@ -147,7 +147,9 @@ impl Connection {
         if self.session.info.blocked.lock().is_some() {
             self.may_stay();
         }
-        self.take_some_mail();
+        if !self.holds_mail {
+            self.take_some_mail();
+        }
         if !may_log_in {
             self.check_query_buffer()?;
         }

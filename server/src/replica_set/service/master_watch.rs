@@ -30,6 +30,9 @@ const SUSPECTED_MS_MAX: u64 = 2000;
 /// A new master waits for its predecessor's scripts and subscribers, and for `min-replicas-to-write`, until
 /// no session has arrived for this many ms.
 const ARRIVAL_MS_MAX: u64 = 1000;
+/// It waits this much longer for each missing subscriber. A busy member recalls thousands of sessions before it
+/// sends the first one on.
+const MS_PER_SUBSCRIBER: u64 = 5;
 /// A member that stops waits this long for its clients' last jobs, and as long again for their last replies.
 const STOP_MS_MAX: u64 = 5000;
 /// A stopping member closes a connection after it has been idle for this time. Some applications, such as
@@ -241,9 +244,13 @@ async fn open_after_arrivals(node: Arc<Node>, epoch: Epoch) {
     let (began_ms, mut complete) = (platform::monotonic_ms(), std::pin::pin!(complete));
     let left_ms = || {
         let quiet_at_ms = arrivals.latest_ms.load(Ordering::Relaxed).max(began_ms) + ARRIVAL_MS_MAX;
-        quiet_at_ms.min(began_ms + MOVE_MS_MAX).saturating_sub(platform::monotonic_ms())
+        let (arrived, announced) = arrivals.subscribers();
+        let missing = announced.unwrap_or(0).saturating_sub(arrived).min(MOVE_MS_MAX);
+        (quiet_at_ms + missing * MS_PER_SUBSCRIBER)
+            .min(began_ms + MOVE_MS_MAX)
+            .saturating_sub(platform::monotonic_ms())
     };
-    while platform::within_ms(left_ms(), &mut complete).await.is_none() {
+    while platform::within_ms(left_ms().min(CHECK_PERIOD_MS), &mut complete).await.is_none() {
         if left_ms() > 0 {
             continue;
         }
@@ -348,9 +355,13 @@ mod tests {
         let test = crate::node::testing::TestNode::standalone();
         let (arrivals, last_ms) = (&test.node.service.arrivals, platform::monotonic_ms() + 300);
         arrivals.follow(Epoch(1));
+        arrivals.announce(Some(crate::client::forwarding::messages::Handover { epoch: 1, subscribers: 60 }));
         arrivals.latest_ms.store(last_ms, Ordering::Relaxed);
         crate::node::testing::block_on(open_after_arrivals(test.node.clone(), Epoch(2)));
-        assert!(arrivals.is_open(Epoch(2)) && platform::monotonic_ms() >= last_ms + ARRIVAL_MS_MAX);
+        assert!(
+            arrivals.is_open(Epoch(2))
+                && platform::monotonic_ms() >= last_ms + ARRIVAL_MS_MAX + 60 * MS_PER_SUBSCRIBER
+        );
     }
 
     #[test]

@@ -46,6 +46,8 @@ async fn try_to_brief(node: &Node, successor: NodeId, epoch: Epoch) -> Result<()
         while node.store.slots().are_open_to_commands() {
             platform::sleep_ms(CHECK_PERIOD_MS).await;
         }
+        // A request that is still running may subscribe.
+        node.turns.outlast().await;
         let will_move = |client: &Arc<ClientInfo>| {
             let is_here =
                 client.session_epoch.epoch() == Some(epoch) && !client.is_forwarded.load(Ordering::Relaxed);

@@ -10,6 +10,7 @@ use crate::log::format::{RECORD_HEADER_SIZE, record_length, record_slot, view_ch
 use crate::log::reader::{LostPart, PastDamageVisitor};
 use crate::log::segment_scan::FoundSegment;
 use crate::log::{MORE_FOLLOWS, RecordKind, RecordView, VisitError};
+use crate::mutation::Fragment;
 use crate::slots::{ReplayError, Slots};
 
 /// What to do with a slot's valid records after a missing one.
@@ -116,6 +117,12 @@ impl<'s> SalvageReplay<'s> {
                     if is_new {
                         self.newest_ms.insert(slot, record.header.wall_clock_ms);
                     }
+                    return;
+                }
+                // The rest of a change that is lost already.
+                Err(ReplayError::Body { .. })
+                    if self.losses.doubtful.contains(&slot) && Fragment::of(record.body).is_some() =>
+                {
                     return;
                 }
                 Err(error) => tracing::debug!(%error, "a record is left out"),

@@ -13,7 +13,7 @@ use crate::apply::Applied;
 use crate::mutation::{Bin, DeleteReason, ListEnd, Mutation, SmallList};
 use crate::mutations_of;
 use crate::slots::in_flight::{self, Ticket};
-use crate::slots::pops::{Pop, read_entry};
+use crate::slots::pops::{ListMoment, Pop, read_entry};
 use crate::types::ValueRef;
 use crate::types::key_hash::hash_of;
 
@@ -113,6 +113,20 @@ impl LockedSlots<'_> {
         key.expiry_ms.store(expiry_ms, Relaxed);
         let made_in = self.circumstances(database);
         Some(Pop { number: key.next_number(), key, end, made_in, bytes: Vec::new(), taken: None })
+    }
+
+    /// The list `key` of the selected database as of now.
+    pub fn list_moment(&mut self, key: &[u8]) -> ListMoment {
+        let (database, position) = (self.database, self.position_of_key(key));
+        let key = self.held[position].slot.add_watcher(database).popped.enter(database, key);
+        ListMoment { made_in: self.circumstances(database), removals: key.removals.load(Relaxed), key }
+    }
+
+    /// Whether it is certain that each element that has left the list since then has gone into a [`Pop`].
+    pub fn has_only_popped_since(&self, ListMoment { key, made_in, removals }: &ListMoment) -> bool {
+        !key.is_gone.load(Relaxed)
+            && key.removals.load(Relaxed) == *removals
+            && self.circumstances(key.database) == *made_in
     }
 
     /// See [`Pop::made_in`].
@@ -308,9 +322,14 @@ impl LockedSlots<'_> {
                 popped()
                     .inspect(|popped| entries.iter().for_each(|(_, member)| popped.note_addition(member)));
             }
+            mutations_of!(List) => {
+                if !self.scratch.expects_pop && !matches!(mutation, Mutation::ListPush { .. }) {
+                    popped().inspect(|popped| _ = popped.removals.fetch_add(1, Relaxed));
+                }
+            }
             Mutation::SortedSetRemove { .. }
             | Mutation::SortedSetRemoveRange { .. }
-            | mutations_of!(MoreItems, Databases, String, Hash, List, Set, Stream) => {}
+            | mutations_of!(MoreItems, Databases, String, Hash, Set, Stream) => {}
         }
     }
 }

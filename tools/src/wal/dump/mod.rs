@@ -101,7 +101,9 @@ fn print_record(
         return Ok(());
     }
     let (mut texts, mut mutations) = (Vec::new(), Vec::new());
-    let mut touches_key = filter.key.is_none();
+    let fragment = Fragment::of(record.body);
+    let mut touches_key =
+        filter.key.as_ref().is_none_or(|key| fragment.is_some_and(|it| it.key == key.as_bytes()));
     let mut selected = DatabaseId::ZERO;
     for (database, mutation) in changes.mutations {
         touches_key |= filter.key.as_ref().is_some_and(|key| touches(&mutation, header.slot, key.as_bytes()));
@@ -139,9 +141,11 @@ fn print_record(
         return Ok(());
     }
     let more = if header.flags & MORE_FOLLOWS != 0 { " (more follows)" } else { "" };
-    let what = match Fragment::of(record.body) {
+    let what = match fragment {
         _ if !texts.is_empty() => texts.join("; "),
-        Some(_) => "a fragment of a long change, which is shown with its last one".to_owned(),
+        Some(_) => {
+            "a fragment of a long change; the last one shows it, if --from is not after the first".to_owned()
+        }
         None => format!("{:?}", header.kind),
     };
     let (lsn, slot, epoch, sequence) = (record.lsn, header.slot, header.epoch, header.sequence);
