@@ -118,6 +118,15 @@ fn write_and_listen(
 ) {
     let end = Instant::now() + time;
     std::thread::scope(|scope| {
+        let mut restless = connect(0);
+        // In RESP2 a message after the confirmation would be taken for the next reply.
+        scope.spawn(move || {
+            while Instant::now() < end {
+                assert_eq!(restless.say("SUBSCRIBE numbers"), "subscribe numbers 1");
+                restless.send(&["UNSUBSCRIBE"]).unwrap();
+                while restless.read().unwrap().flat().starts_with("message ") {}
+            }
+        });
         for number in 0..8 {
             let (mut writer, listener) = (connect(number), connect(number));
             scope.spawn(move || Listener::listen(listener, has_caches, end));

@@ -212,6 +212,18 @@ impl Bench {
             .for_each(|(service, node)| service.wait_until_caught_up(&node.address().to_string()));
     }
 
+    /// Four nodes that delete gigabytes can stall their common disk for seconds, and the master then hands
+    /// over as it should.
+    pub fn lead_again_after_disk_stall(&mut self) {
+        if self.size.is_real
+            && self.set.nodes[0].log().contains("cannot write its log")
+            && self.set.wait_until_settled() != 0
+        {
+            println!("the disk has stalled, and the master has handed over");
+            self.set.hand_over_to(0);
+        }
+    }
+
     pub fn demand(&mut self, holds: bool, fault: String) {
         self.faults.extend((!holds).then(|| format!("{}: {fault}", self.kind)));
     }
