@@ -24,7 +24,7 @@ fn mark_of(ticket: &Ticket, element: &[u8]) -> u64 {
     xxh3_64_with_seed(element, xxh3_64(&ticket.key) ^ u64::from(ticket.database))
 }
 
-/// The issuer and the number of an element in flight.
+/// Names an element in flight: [`Ticket::issuer`], and its number.
 type ElementId = (u32, u64);
 
 fn ids_of(ticket: &Ticket) -> impl Iterator<Item = ElementId> {

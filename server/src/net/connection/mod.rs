@@ -357,14 +357,8 @@ impl Connection {
                     }
                 }
                 StopReason::RetryAfter(released) => {
-                    // A client that closed its side earlier may still be reading replies, and this wait is
-                    // bounded, so keep its connection. The same goes for one that does so right after its
-                    // request, as `nc` does, and only waits for a script.
-                    let now_ms = platform::monotonic_ms();
-                    let is_early = now_ms - *first_retry_ms.get_or_insert(now_ms) < waiting::HALF_CLOSE_MS
-                        && self.session.retry_deadline_ms.is_some()
-                        && self.worker.node.scripts.has_long_running();
-                    let ends_with_client = !self.input_is_over && !is_early;
+                    let ends_with_client = self
+                        .does_close_end_retries(*first_retry_ms.get_or_insert_with(platform::monotonic_ms));
                     if let Err(then) = self.while_connected(released, ends_with_client, true).await? {
                         return Ok(then);
                     }

@@ -21,7 +21,7 @@ use crate::request::reply_gate::Output;
 const LAST_OUTPUT_TIMEOUT_MS: u64 = 5000;
 /// A client that closes its side within this many ms of a pop may still be reading, as `nc` is. One that does
 /// so later has given up waiting.
-pub(super) const HALF_CLOSE_MS: u64 = 50;
+const HALF_CLOSE_MS: u64 = 50;
 /// How long the reply to such an early pop may be held before its client is taken to have left, too.
 const HALF_CLOSED_POP_MS: u64 = 1000;
 
@@ -36,6 +36,16 @@ impl Connection {
             Some(at_ms) if platform::wall_clock_ms().abs_diff(at_ms) > HALF_CLOSE_MS => Err(disconnected()),
             _ => Ok(()),
         }
+    }
+
+    /// Whether a client that closes its side now has given up a request that has been retried since this
+    /// time. One that has closed it earlier may still be reading replies, and the wait is bounded. The same
+    /// goes for one that closes it at once, as `nc` does, and only waits for a script.
+    pub(super) fn does_close_end_retries(&self, since_ms: u64) -> bool {
+        let is_early = platform::monotonic_ms() - since_ms < HALF_CLOSE_MS
+            && self.session.retry_deadline_ms.is_some()
+            && self.worker.node.scripts.has_long_running();
+        !self.input_is_over && !is_early
     }
 
     /// Waits for `work`. Ends early with [`Then::Close`] if `ends_with_client` is set and the client has

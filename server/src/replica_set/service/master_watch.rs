@@ -30,8 +30,8 @@ const SUSPECTED_MS_MAX: u64 = 2000;
 /// A new master waits for its predecessor's scripts and subscribers, and for `min-replicas-to-write`, until
 /// no session has arrived for this many ms.
 const ARRIVAL_MS_MAX: u64 = 1000;
-/// It waits this much longer for each missing subscriber. A busy member recalls thousands of sessions before it
-/// sends the first one on.
+/// It waits this much longer for each missing subscriber. A busy member recalls thousands of sessions
+/// before it sends the first one on.
 const MS_PER_SUBSCRIBER: u64 = 5;
 /// A member that stops waits this long for its clients' last jobs, and as long again for their last replies.
 const STOP_MS_MAX: u64 = 5000;
