@@ -12,8 +12,10 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// This many resets confirm a job.
 const RESETS_MAX: u8 = 3;
-/// The most jobs that each table has, and that are counted of one pop.
-const JOBS_MAX: usize = 4096;
+/// Of one pop, this many jobs are counted. The others have their turn when these are gone.
+const COUNTED_MAX: usize = 4096;
+/// A table with this many jobs begins anew. Most of them have been confirmed in another way.
+const JOBS_MAX: usize = 4 * COUNTED_MAX;
 
 /// How many resets have followed a job's deliveries, and when the last was counted: monotonic clock, ns.
 #[derive(Clone, Copy)]
@@ -30,21 +32,21 @@ type ElementId = (u32, u64);
 fn ids_of(ticket: &Ticket) -> impl Iterator<Item = ElementId> {
     (ticket.number..ticket.number.saturating_add(ticket.count))
         .map(|number| (ticket.issuer, number))
-        .take(JOBS_MAX)
+        .take(COUNTED_MAX)
 }
 
 /// The jobs that have come back after a reset.
 #[derive(Default)]
 pub struct Resets {
-    /// Those in their lists, by their marks, with the moment of their return.
-    returned: BTreeMap<u64, (Count, ListMoment)>,
+    /// Those in their lists, by their marks and their last numbers, with the moment of their return.
+    returned: BTreeMap<(u64, u64), (Count, ListMoment)>,
     /// Those in flight, and whether a reset of this delivery counts.
     in_flight: BTreeMap<ElementId, (Count, bool)>,
 }
 
 fn insert_bounded<K: Ord, V>(table: &mut BTreeMap<K, V>, key: K, value: V) {
     if table.len() >= JOBS_MAX {
-        table.pop_first();
+        table.clear();
     }
     table.insert(key, value);
 }
@@ -57,8 +59,10 @@ impl Resets {
             return;
         }
         for (index, (_, element)) in pop.entries().enumerate() {
+            let mark = mark_of(ticket, element);
             // If the job may have left in another way, this can be a new one with the same bytes.
-            if let Some((count, moment)) = self.returned.remove(&mark_of(ticket, element))
+            if let Some((_, (count, moment))) =
+                self.returned.extract_if((mark, 0)..=(mark, u64::MAX), |_, _| true).next()
                 && data.has_only_popped_since(&moment)
             {
                 let (id, counts) =
@@ -68,28 +72,34 @@ impl Resets {
         }
     }
 
-    /// Notes a reset, and returns how many of the ticket's first elements it confirms.
-    pub fn on_reset(&mut self, ticket: &Ticket, now_ns: u64) -> u64 {
-        let mut confirmed = 0;
+    /// Notes a reset. Returns the parts of the ticket, and for each whether it is confirmed now.
+    pub fn on_reset(&mut self, ticket: &Ticket, now_ns: u64) -> Vec<(Ticket, bool)> {
+        let mut parts = Vec::<(Ticket, bool)>::new();
+        let mut add = |number, count, is_confirmed| match parts.last_mut() {
+            Some((last, was_confirmed)) if *was_confirmed == is_confirmed => last.count += count,
+            _ => parts.push((Ticket { number, count, ..ticket.clone() }, is_confirmed)),
+        };
         for id in ids_of(ticket) {
             let (count, counts) = self.in_flight.remove(&id).unwrap_or((Count(0, 0), true));
-            let count = if counts { Count(count.0.saturating_add(1), now_ns) } else { count };
-            if counts && count.0 >= RESETS_MAX && id.1 == ticket.number + confirmed {
-                confirmed += 1;
-            } else {
+            let count = if counts { Count(count.0 + 1, now_ns) } else { count };
+            add(id.1, 1, count.0 == RESETS_MAX);
+            if count.0 < RESETS_MAX {
                 insert_bounded(&mut self.in_flight, id, (count, false));
             }
         }
-        confirmed
+        if let rest @ 1.. = ticket.count.saturating_sub(COUNTED_MAX as u64) {
+            add(ticket.number + COUNTED_MAX as u64, rest, false);
+        }
+        parts
     }
 
     /// Notes that all of a ticket's elements have just returned to their list.
     pub fn on_return(&mut self, data: &mut LockedSlots<'_>, ticket: &Ticket) {
         let (key, moment) = (&*ticket.key, data.list_moment(&ticket.key));
         let Some(ValueRef::List(list)) = data.keyspace(key).peek(key, 0) else { return };
-        let note = |(id, element)| {
+        let note = |(id, element): (ElementId, _)| {
             if let Some((count, _)) = self.in_flight.remove(&id) {
-                insert_bounded(&mut self.returned, mark_of(ticket, element), (count, moment.clone()));
+                insert_bounded(&mut self.returned, (mark_of(ticket, element), id.1), (count, moment.clone()));
             }
         };
         match ticket.is_from_right {

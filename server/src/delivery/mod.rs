@@ -23,7 +23,6 @@ use std::sync::atomic::Ordering::SeqCst;
 use holdfast_cluster::gossip::view::Owner;
 use holdfast_ids::{DatabaseId, SlotId};
 use holdfast_storage::slots::Scratch;
-use holdfast_storage::slots::in_flight::Ticket;
 
 use self::apply::SlotWork;
 pub use self::apply::undo_now;
@@ -123,15 +122,13 @@ fn sort_pending(
                 own.entry(slot).or_default().received.push(ticket)
             }
             (_, Fate::Reset) if node.deliveries.does_close_confirm() => {
-                let count = node.deliveries.pending.lock().resets.on_reset(&ticket, platform::monotonic_ns());
-                node.stats.reset_elements.add(count);
-                let (work, rest) = (own.entry(slot).or_default(), ticket.count - count);
-                work.received.extend((count > 0).then(|| Ticket { count, ..ticket.clone() }));
-                work.returning.extend((rest > 0).then(|| Ticket {
-                    number: ticket.number + count,
-                    count: rest,
-                    ..ticket
-                }));
+                let work = own.entry(slot).or_default();
+                for (part, is_confirmed) in
+                    node.deliveries.pending.lock().resets.on_reset(&ticket, platform::monotonic_ns())
+                {
+                    node.stats.reset_elements.add(if is_confirmed { part.count } else { 0 });
+                    if is_confirmed { &mut work.received } else { &mut work.returning }.push(part);
+                }
             }
             (_, Fate::Closed | Fate::Reset | Fate::NotReceived) => {
                 own.entry(slot).or_default().returning.push(ticket)

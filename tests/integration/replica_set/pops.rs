@@ -196,6 +196,14 @@ fn the_third_reset_confirms_a_job_but_no_new_one_and_not_for_workers_that_died_t
         ("RPUSH jobs a a b,!LPOP jobs,!LPOP jobs,!LPOP jobs,!LPOP jobs,!LPOP jobs", "a b"),
         ("LPUSH jobs a,!RPOP jobs 9,LPUSH jobs b,!RPOP jobs 9,LPUSH jobs c,!RPOP jobs 9", "c b"),
         ("RPUSH jobs a,!LPOP jobs,!LPOP jobs,DEL jobs,RPUSH jobs a,!LPOP jobs", "a"),
+        (
+            "RPUSH jobs a b a,!LPOP jobs 9,LPUSH jobs c,!LPOP jobs 9,LINSERT jobs AFTER b d,!LPOP jobs 9",
+            "c d",
+        ),
+        (
+            "RPUSH jobs a a,!LPOP jobs,!LPOP jobs,CONFIG SET at-least-once-keys x,LPOP jobs,CONFIG SET at-least-once-keys jobs,!LPOP jobs",
+            "a",
+        ),
         ("RPUSH jobs a a,!LPOP jobs,!LPOP jobs,LREM jobs 1 a,!LPOP jobs", "a"),
         ("RPUSH jobs a b a,!LPOP jobs,!LPOP jobs,LPOP jobs 2,!LPOP jobs", "a"),
     ] {
@@ -213,7 +221,7 @@ fn the_third_reset_confirms_a_job_but_no_new_one_and_not_for_workers_that_died_t
     other.say("RPUSH jobs a");
     workers.into_iter().for_each(|worker| _ = worker.peek(&mut [0]).unwrap());
     await_reply(&mut other, "LLEN jobs", "1");
-    assert_eq!(other.info::<u64>("elements_confirmed_by_resets"), 2);
+    assert_eq!(other.info::<u64>("elements_confirmed_by_resets"), 5);
 }
 
 #[test]

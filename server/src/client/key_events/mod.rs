@@ -191,9 +191,12 @@ impl Recorder {
             Mutation::Rename { to, .. } | Mutation::Copy { to, .. } => {
                 self.note(state, 'n', "new", database, to);
             }
-            // The same for another slot, where the source's deletion has come first.
+            // The same for RESTORE, and for another slot, where the source's deletion has come first.
             Mutation::Restore { .. }
-                if matches!(command, Some(CommandId::Rename | CommandId::Renamenx | CommandId::Copy)) =>
+                if matches!(
+                    command,
+                    Some(CommandId::Rename | CommandId::Renamenx | CommandId::Copy | CommandId::Restore)
+                ) =>
             {
                 let of_source = state.events.pop_if(|last| last.name == "rename_from");
                 self.note(state, 'n', "new", database, key);

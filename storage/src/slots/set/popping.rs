@@ -323,7 +323,9 @@ impl LockedSlots<'_> {
                     .inspect(|popped| entries.iter().for_each(|(_, member)| popped.note_addition(member)));
             }
             mutations_of!(List) => {
-                if !self.scratch.expects_pop && !matches!(mutation, Mutation::ListPush { .. }) {
+                if !self.scratch.expects_pop
+                    && !matches!(mutation, Mutation::ListPush { .. } | Mutation::ListInsert { .. })
+                {
                     popped().inspect(|popped| _ = popped.removals.fetch_add(1, Relaxed));
                 }
             }
