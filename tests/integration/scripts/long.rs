@@ -125,7 +125,13 @@ fn a_script_is_killed_through_a_replicas_service_port_and_does_not_hold_up_a_sto
     let mut direct = set.client(0);
     direct.say("PING");
     in_value.send_raw(b"script kill\r\n").expect("sent");
-    direct.run_all(&["CONFIG SET timeout 1", "BLPOP nothing 1.5", "CONFIG SET timeout 0"]);
+    for (timeout, then) in [("1", "BLPOP nothing 1.5"), ("0", "PING")] {
+        // The setting holds at once, and the answer waits for the script.
+        let mut administrator = set.client(0);
+        administrator.send(&["CONFIG", "SET", "timeout", timeout]).expect("sent");
+        wait_until("the new timeout", || direct.say("CONFIG GET timeout").ends_with(timeout));
+        direct.say(then);
+    }
     wait_until("a new client is served", || {
         let mut new = set.service_client(1);
         new.set_timeout(std::time::Duration::from_secs(2));

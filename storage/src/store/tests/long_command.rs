@@ -89,6 +89,47 @@ fn a_command_longer_than_a_record_survives_a_restart_and_is_removed_completely_b
     assert_eq!(store.slots().key_count(), 1, "a part of the transaction was applied");
 }
 
+#[test]
+fn a_huge_element_takes_short_records_which_a_start_a_migration_and_the_tools_join() {
+    let [temp, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (store, target, id) = (open(temp.path()), open(other.path()), SlotId::from_key(b"k"));
+    let element = (0..3 * GROUP_SIZE).map(|at| (at % 251) as u8).collect();
+    let push = Mutation::ListPush { key: b"k".into(), end: ListEnd::Left, values: SmallList::one(element) };
+    let mut scratch = Scratch::default();
+    let mut slots = store.lock(&[id], 1, &mut scratch);
+    slots.select(DatabaseId(3));
+    slots.mutate(&push);
+    let end = slots.commit().unwrap();
+    store.log().write_up_to(end).unwrap();
+    let (mut at, mut reader, mut read) =
+        (Lsn::ZERO, crate::slots::writers::ChangeReader::default(), Vec::new());
+    while at < end {
+        let mut bytes = Vec::new();
+        store.log().read_records(at, 1, &mut bytes).unwrap();
+        let record = crate::log::view_checked_record(&bytes, at);
+        at = record.end();
+        assert!(
+            record.bytes.len() <= RECORD_SIZE && (at == end || crate::migration::changes_keys(record.body))
+        );
+        read.extend(
+            reader
+                .read(&record)
+                .unwrap()
+                .mutations
+                .iter()
+                .map(|(database, it)| (database.0, format!("{it:?}"))),
+        );
+        let mut slots = target.lock(&[id], 1, &mut scratch);
+        crate::migration::apply_body(&mut slots, id, record.body).unwrap();
+        slots.commit().unwrap();
+    }
+    assert!(read == [(3, format!("{push:?}"))]);
+    let digest = |store: &Store| store.slots().with(id, |slot| crate::standby::digest::of_slot(slot));
+    let expected = digest(&store);
+    drop(store);
+    assert_eq!([digest(&target), digest(&open(temp.path()))], [expected; 2]);
+}
+
 /// Deletes the durable watermarks, which say that everything is durable. After a kill -9 they would not say
 /// so.
 fn forget_watermarks(segment: &Path) {
