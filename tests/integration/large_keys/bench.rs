@@ -8,7 +8,7 @@ use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
 
 use super::calls::{Call, ELEMENTS, KINDS};
-use crate::standby::support::Service;
+use crate::standby::support::{Service, now_ms, status};
 
 const MIB: u64 = 1 << 20;
 /// What buffers may add during one call: of the log, the checkpoint, the archive and the allocator. It is
@@ -207,9 +207,12 @@ impl Bench {
             let backlog = self.set.client(0).info::<u64>("archive_backlog_bytes");
             (backlog > BUFFER_BYTES).then(|| format!("{backlog} bytes are left"))
         });
-        self.standby
-            .iter()
-            .for_each(|(service, node)| service.wait_until_caught_up(&node.address().to_string()));
+        let (Some((service, node)), now_ms) = (&self.standby, now_ms()) else { return };
+        // Not until it is well: it rightly warns when a stored result has taken the data above `maxmemory`.
+        self.set.wait_until("the standby to catch up", Duration::from_secs(600), || {
+            let status = status(&node.address().to_string());
+            (status["moment_ms"].as_u64() <= Some(now_ms)).then(|| format!("{status}\n{}", service.screen()))
+        });
     }
 
     /// Four nodes that delete gigabytes can stall their common disk for seconds, and the master then hands
