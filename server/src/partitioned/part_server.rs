@@ -27,6 +27,7 @@ use crate::node::Node;
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};
 use crate::request::reply_gate::Output;
+use crate::request::run_request;
 use crate::request::{Outcome, PartitionedSets, RunScratch};
 
 /// Reading from a connection pauses while the replies to this many frames are waiting.
@@ -173,20 +174,15 @@ impl PartServer {
     ) -> Option<()> {
         let mut scratch = self.scratch.borrow_mut();
         scratch.begin_turn();
+        let turn_state = scratch.turn_state.clone();
         let (mut parser, limits) = (RequestParser::default(), scratch.request_limits(session));
         while *at < requests.len() && !scratch.is_long() {
             let request = parser.next(requests, at, &limits).ok().flatten()?;
             let start = output.bytes.len();
-            let outcome = match start > REPLIES_BYTES_MAX {
-                true => None,
-                false => Some(crate::request::run_request(
-                    &self.node,
-                    session,
-                    request.arguments(),
-                    output,
-                    &mut scratch,
-                )),
-            };
+            let outcome = (start <= REPLIES_BYTES_MAX).then(|| {
+                let run = || run_request(&self.node, session, request.arguments(), output, &mut scratch);
+                turn_state.during(run)
+            });
             let refusal = match outcome {
                 Some(Outcome::Done) if output.bytes.len() - start <= REPLY_BYTES_MAX => None,
                 Some(Outcome::Done) => Some(CommandError::Text(
