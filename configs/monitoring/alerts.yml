@@ -74,7 +74,7 @@ groups:
           summary: "The disk of {{ $labels.instance }} is full"
           runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastdiskfull
       - alert: HoldfastDiskFailed
-        expr: holdfast_log_health{state="disk_failed"} == 1
+        expr: holdfast_log_health{state=~"disk_failed|files_deleted"} == 1
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} has failed"

@@ -2,7 +2,7 @@
 //! repair of the log. Nothing here decides anything.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -18,7 +18,7 @@ use holdfast_cluster::registry::stored_users::UsersChange;
 use holdfast_cluster::slots::migration_queue::{MigrationQueue, SlotRequest};
 use holdfast_ids::{NodeId, SlotId, SlotRange};
 use holdfast_net::links::address_book::AddressBook;
-use holdfast_net::links::connect::BusConnection;
+use holdfast_net::links::connect::{BusConnection, connect};
 use holdfast_net::links::connection_list::Link;
 use holdfast_net::links::{SharedIdentity, dial_server};
 use holdfast_net::platform;
@@ -244,6 +244,20 @@ impl Handle {
     /// When the other node does not answer, or is of a version that does not know such connections.
     pub async fn dial_server(&self, node: NodeId, kind: FrameKind) -> Result<BusConnection, String> {
         dial_server(self.cluster.me.clone(), self.cluster.book.clone(), node, kind).await
+    }
+
+    /// Where this node dials the bus of a member.
+    pub fn bus_of(&self, node: NodeId) -> Option<SocketAddr> {
+        self.cluster.book.bus_of(node)
+    }
+
+    /// Connects to whichever node has the secret and listens at `address`, to exchange introductions. This
+    /// node does not give its id: if it runs on a copy of a member's directory, the other cluster might take
+    /// it for that member.
+    pub async fn dial_relative(&self, address: SocketAddr) -> Option<BusConnection> {
+        let mut stranger = self.cluster.me.identity();
+        (stranger.node, stranger.starts) = (NodeId([0xff; 20]), Default::default());
+        Some(connect(&stranger, address, FrameKind::Relatives, None).await.ok()?.0)
     }
 
     // ---- this node's data ----

@@ -9,6 +9,10 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("down", &["down --dir data"]),
     ("cli", &["cli --node 10.0.0.1:6379 set greeting hello", "cli --node rediss://app@db.example.com:6379"]),
     ("status", &["status --node 10.0.0.1:7000", "status --wide --watch"]),
+    ("config", &["config show --node 10.0.0.1:7000", "config set maxmemory 6gb"]),
+    ("config show", &["config show --node 10.0.0.1:7000", "config show 'maxmemory*'"]),
+    ("config set", &["config set maxmemory 6gb --node 10.0.0.1:7000"]),
+    ("config unset", &["config unset maxmemory --node 10.0.0.1:7000"]),
     (
         "import",
         &[
@@ -58,6 +62,7 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("cluster shrink", &["cluster shrink 10.0.0.1:7000 10.0.0.2:7000 10.0.0.3:7000"]),
     ("cluster drain", &["cluster drain 10.0.0.4:7000 --node 10.0.0.1:7000"]),
     ("cluster check-restart", &["cluster check-restart db1:7000 db2:7000 db3:7000"]),
+    ("cluster unfence", &["cluster unfence --node 10.0.0.2:7000"]),
     ("cluster accept-loss", &["cluster accept-loss 10.0.0.3:7000"]),
     (
         "cluster recover",

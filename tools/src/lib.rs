@@ -24,6 +24,8 @@ mod accident;
 mod wal;
 /// `holdfast status`: the state of a running cluster.
 mod status;
+/// `holdfast config`: the settings of all members.
+mod config;
 /// `holdfast import`: copies keys into a cluster.
 mod import;
 /// `holdfast standby`: a second cluster that follows this one, and takes over.
@@ -79,6 +81,8 @@ enum Verb {
     Cli(cli::CliArguments),
     /// Show whether all is well, what to do if not, and each node's role and lag
     Status(status::StatusArguments),
+    /// Show or change the settings of all members
+    Config(config::ConfigArguments),
     /// Run one node
     #[command(disable_help_flag = true, long_about = holdfast_server::lifecycle::start::HELP)]
     #[command(override_help = holdfast_server::lifecycle::start::HELP)]
@@ -172,6 +176,7 @@ fn run(verb: Verb) -> anyhow::Result<ExitCode> {
         Verb::Down(arguments) => up::down(&arguments),
         Verb::Cli(arguments) => return cli::cli(arguments),
         Verb::Status(arguments) => return status::status(&arguments),
+        Verb::Config(arguments) => config::config(&arguments),
         Verb::Import(arguments) => import::import(&arguments),
         Verb::Standby(arguments) => return standby::standby(&arguments),
         Verb::Restore(arguments) => restore::restore(*arguments),

@@ -9,7 +9,7 @@ use anyhow::{Result, anyhow, ensure};
 use clap::Args;
 use holdfast_ids::Cause;
 use holdfast_protocol::node_line::Fields;
-use holdfast_server::health::report::{Node, NodeStats, POWER_CUT_PRICE};
+use holdfast_server::health::report::{Node, NodeStats, POWER_CUT_PRICE, Safety};
 use holdfast_server::health::state::{self, Answer, ClusterState, NoAnswer};
 use holdfast_server::health::{memory_limit, safety, standby, summary};
 
@@ -25,6 +25,8 @@ const PROBLEMS_SHOWN: usize = 10;
 const SLOTS_COLUMN: usize = 2;
 /// How long a node may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// For how long replicas that are reconnecting are asked again, before they count as a problem.
+const SETTLING_MAX: Duration = Duration::from_millis(1500);
 
 /// Arguments of `holdfast status`.
 #[derive(Args)]
@@ -119,8 +121,23 @@ fn fields_of(line: &NodeLine, login: &Login) -> Result<Answer> {
     Ok(Ok(all))
 }
 
+/// Whether all that is wrong with the nodes may be the reconnecting that follows a planned failover.
+fn is_settling(cluster: &ClusterState) -> bool {
+    let has_just_left = |state: &str| {
+        state.starts_with("OUT OF SYNC") && [" 0 s", " 1 s"].iter().any(|it| state.ends_with(it))
+    };
+    let reconnects =
+        |node: &Node| ["link down", "joining"].contains(&node.state.as_str()) || has_just_left(&node.state);
+    cluster.nodes.iter().any(reconnects) && cluster.nodes.iter().all(|node| node.stats.is_some())
+}
+
 fn show(arguments: &StatusArguments) -> Result<ExitCode> {
-    let cluster = ask(&arguments.node.host, arguments.node.port, &arguments.node.login)?;
+    let (NamedNode { host, port, login, .. }, began) = (&arguments.node, Instant::now());
+    let mut cluster = ask(host, *port, login)?;
+    while is_settling(&cluster) && began.elapsed() < SETTLING_MAX {
+        std::thread::sleep(SETTLING_MAX / 15);
+        cluster = ask(host, *port, login)?;
+    }
     if arguments.json {
         print_line(serde_json::to_string(&cluster)?);
     } else {
@@ -165,6 +182,25 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
         text += &format!(
             "kept     {}  quarantined in {}: may hold deleted values. holdfast restore --quarantine brings keys back\n",
             node.address, stats.quarantine
+        );
+    }
+    if let Some((_, stats)) = stats(&cluster.nodes).find(|(_, stats)| !stats.safety.stored.is_empty()) {
+        text += &format!(
+            "stored   {}: the files do not count; holdfast config show\n",
+            stats.safety.stored.join(" ")
+        );
+    }
+    let with = |has: fn(&Safety) -> bool| {
+        let all =
+            Vec::from_iter(stats(&cluster.nodes).filter(|it| has(&it.1.safety)).map(|it| &*it.0.address));
+        (!all.is_empty()).then(|| all.join(" "))
+    };
+    if let Some(nodes) = with(|it| it.has_previous_password) {
+        text += &format!("password being changed; requirepass-previous is still set at {nodes}\n");
+    } else if let Some(nodes) = with(|it| it.has_retired_password) {
+        text += &format!(
+            "{} a retired password is in the files of {nodes}\n",
+            painter.paint("warning ", Colour::Yellow)
         );
     }
     let mut patterns = Vec::new();

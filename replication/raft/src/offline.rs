@@ -13,14 +13,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
-use holdfast_cluster::Registry;
+use holdfast_cluster::{Change, Registry};
 use holdfast_ids::{BootId, ClusterId, NodeId};
 use holdfast_net::platform;
 use holdfast_net::wire::body;
 use openraft::{CommittedLeaderId, EntryPayload, LogId, Membership, StoredMembership, Vote};
 
 use super::error::GroupError;
-use super::log_store::{Group, LogStore, StoredSnapshot};
+use super::log_store::{Group, LogStore, Record, StoredSnapshot};
 use crate::messages::{PackedRegistry, RaftMember, raft_id};
 
 /// What a node's log of the metadata group holds.
@@ -99,6 +99,47 @@ impl OfflineGroup {
         let nodes: Vec<_> = self.known.registry.nodes.values().cloned().collect();
         let begun = self.store.begin_knowing(Group { cluster, founder: false }, &nodes);
         platform::run_alone(begun).map_err(GroupError::raft)?.map_err(GroupError::from)
+    }
+}
+
+/// The body of a record of the group's log as one line, without the hashes of passwords.
+pub fn describe(record: &[u8]) -> String {
+    let index = |entry: Option<LogId<u64>>| entry.map_or(0, |entry| entry.index);
+    match body::decode::<Record>(record) {
+        Err(error) => format!("metadata that cannot be read: {error}"),
+        Ok(Record::Begin(Group { cluster, founder })) => {
+            format!("this node {} cluster {cluster}", if founder { "founds" } else { "joins" })
+        }
+        Ok(Record::Vote(vote)) => format!("a vote in term {}", vote.leader_id().term),
+        Ok(Record::Entry(entry)) => {
+            let what = match &entry.payload {
+                EntryPayload::Blank => "a leader begins".to_owned(),
+                EntryPayload::Normal(change) => describe_change(&change.0),
+                EntryPayload::Membership(members) => {
+                    let voters = members.voter_ids().filter_map(|id| Some(members.get_node(&id)?.node()));
+                    format!("the voters are {:?}", Vec::from_iter(voters))
+                }
+            };
+            format!("entry {} of term {}: {what}", entry.log_id.index, entry.log_id.leader_id.term)
+        }
+        Ok(Record::Truncate(first)) => format!("the entries from {first} on are void"),
+        Ok(Record::Purge(last)) => format!("the entries up to {} are in the snapshot", last.index),
+        Ok(Record::Snapshot(it)) => {
+            format!("a snapshot of the registry at entry {}", index(it.meta.last_log_id))
+        }
+        Ok(Record::Committed(committed) | Record::State { committed, .. }) => {
+            format!("the entries up to {} are committed", index(committed))
+        }
+        Ok(Record::Synced(_)) => "the registry, as another member has sent it".to_owned(),
+    }
+}
+
+fn describe_change(change: &Change) -> String {
+    match change {
+        Change::Stamped { change, .. } => describe_change(change),
+        Change::SetUsers(change) => format!("SetUsers {:?}", change.users.keys()),
+        Change::ReportLogins { node, logins } => format!("ReportLogins of {node} for {:?}", logins.keys()),
+        change => format!("{change:?}"),
     }
 }
 

@@ -9,7 +9,6 @@ use holdfast_cluster::gossip::view::View;
 use holdfast_cluster::interface::Settings;
 use holdfast_cluster::interface::requests::ProposalError;
 use holdfast_cluster::registry::change::{NodeAddress, Refusal, directive};
-use holdfast_cluster::registry::stored_users::StoredUsers;
 use holdfast_ids::{NodeId, Zone};
 use holdfast_net::links::connect::BusConnection;
 use holdfast_net::platform;
@@ -42,8 +41,8 @@ pub struct BusConfig {
 /// Takes an incoming connection from another node's server: for commands, stats or forwarded clients.
 pub type AcceptServer = Arc<dyn Fn(BusConnection) + Send + Sync>;
 
-/// Called with the users of each registry that this node publishes. They are in force when the call returns.
-pub type FollowUsers = Arc<dyn Fn(&StoredUsers) + Send + Sync>;
+/// Called with each registry before this node publishes it. Its users and fences are in force on return.
+pub type ApplyRegistry = Arc<dyn Fn(&Registry) + Send + Sync>;
 
 /// The bus's callbacks into this node's server. The calls come from threads of the bus, so they must return
 /// at once.
@@ -54,8 +53,8 @@ pub struct ServerCallbacks {
     pub deliver: Deliver,
     /// Takes incoming connections from other nodes' servers.
     pub accept_server: AcceptServer,
-    /// Applies the cluster's users.
-    pub follow_users: FollowUsers,
+    /// Applies the cluster's users and fences.
+    pub apply_registry: ApplyRegistry,
 }
 
 /// Why the bus does not start.

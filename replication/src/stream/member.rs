@@ -14,6 +14,8 @@ use holdfast_storage::platform::locks::Mutex;
 use holdfast_storage::store::{Store, StoreError};
 use tokio::sync::Notify;
 
+use super::acknowledged::Acknowledged;
+
 /// A message came from an epoch that is over.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("a message of epoch {found}; nothing older than epoch {fence} is accepted any more")]
@@ -31,6 +33,8 @@ const STREAM_IS_UP: u64 = 0;
 pub struct ShardMember {
     /// The node's data.
     pub store: Arc<Store>,
+    /// What it has acknowledged as a master.
+    pub(crate) acknowledged: Acknowledged,
     /// Held during work for a master, which may take seconds, for example to copy or truncate the log.
     /// Raising the fence waits for it.
     working: LongMutex<()>,
@@ -52,6 +56,7 @@ impl ShardMember {
     pub fn new(store: Arc<Store>, now_ms: u64, disk_timeout_ms: u64) -> Arc<Self> {
         let fence = Mutex::new((store.shard_id(), store.log().epoch().number()));
         Arc::new(Self {
+            acknowledged: Acknowledged::new(store.directory().root()),
             store,
             working: LongMutex::default(),
             fence,
@@ -95,19 +100,24 @@ impl ShardMember {
         Ok(work(&self.store))
     }
 
-    /// Notes a fork if this log has an epoch whose number has another identity in the master's `history`.
-    /// Call it before the log is cut to fit the master's. Waits for the disk.
+    /// Notes a fork if this log has an epoch whose number has another identity in the master's `history`, or
+    /// acknowledged writes that the master lacks. `loss_epoch` is that of the last accepted loss. Call it
+    /// before the log is cut to fit the master's. Waits for the disk.
     ///
     /// # Errors
     /// When the note cannot be written.
-    pub fn look_for_fork(&self, history: &[(u64, u64)]) -> Result<(), StoreError> {
+    pub fn look_for_fork(&self, history: &[(u64, u64)], loss_epoch: Epoch) -> Result<(), StoreError> {
         let is_lost = |(own, start): &(Epoch, Lsn)| {
             // The master may have forgotten older epochs.
             history.first().is_some_and(|first| first.1 <= start.0)
                 && history.iter().all(|theirs| theirs.0 != own.0)
                 && history.iter().any(|theirs| Epoch(theirs.0).number() == own.number())
         };
-        if self.store.log().epoch_history().iter().any(is_lost) {
+        let is_missing = self.acknowledged.is_missing_in(&self.store, history, loss_epoch).unwrap_or_else(|error| {
+            tracing::warn!(%error, "this node cannot tell whether it has acknowledged the writes that it quarantines");
+            false
+        });
+        if is_missing || self.store.log().epoch_history().iter().any(is_lost) {
             self.store.directory().note_fork()?;
         }
         Ok(())

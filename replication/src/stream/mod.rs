@@ -1,5 +1,7 @@
 //! The log stream between a master and its replicas. Modules in layer order, lowest first.
 
+/// FORMAT: how far this node has acknowledged writes as a master.
+mod acknowledged;
 /// How a replica continues with a master.
 pub mod rejoin;
 /// This node as a member of its shard: its log positions and its fence.

@@ -70,6 +70,10 @@ fn listed(name: &str, args: Arguments<'_>) -> Option<Reach> {
         "hf.archive" if has(1, "BACKUP") => (COPY, Stream(2)),
         "hf.archive" if has(1, "TOKENS") => (&[ALL_KEYS], Each(3)),
 
+        "hf.config|list" => (&["+config|get"], No),
+        "hf.config|set" | "hf.config|unset" => (&["+config|set"], Each(usize::MAX)),
+        "hf.unfence" => (&[ALL_KEYS], Each(1)),
+
         // The import's notes may name keys.
         "hf.import|state" => (&[READ_KEYS], No),
         "hf.import|begin" | "hf.import|end" => (&[ALL_KEYS], Each(4)),
@@ -87,6 +91,11 @@ fn listed(name: &str, args: Arguments<'_>) -> Option<Reach> {
         "hf.standby|attach" | "hf.standby|apply" => (&[ALL_KEYS], Stream(2)),
         // The service sends the functions again after each note in the source's system database.
         "hf.standby|functions" => (&[ALL_KEYS, "+function|restore"], Stream(2)),
+        // Only a standby takes these, and only the settings of applications.
+        "hf.standby|scripts" | "hf.standby|settings" if has(2, "REPLACE") => {
+            (&[ALL_KEYS, "+function|restore"], Each(3))
+        }
+        "hf.standby|scripts" | "hf.standby|settings" => (COPY, No),
         _ => return None,
     };
     Some(Reach { needs, audit })
@@ -150,7 +159,7 @@ mod tests {
     fn a_user_who_lacks_some_keys_or_databases_runs_only_commands_that_reach_no_other_key() {
         for rules in ["~own* +@all", "~own* %W~* +@all", "~* db=0 +@all"] {
             assert_eq!(
-                allowed(&format!("{rules} -acl|users")),
+                allowed(&format!("{rules} -acl|users -config")),
                 "hf.archive position, hf.archive repair, hf.archive upload, hf.extend, hf.fenced, hf.inflight, hf.lock, \
                  hf.restore, hf.standby forget, hf.unlock, hf.zpartition",
                 "{rules}"
@@ -160,10 +169,15 @@ mod tests {
 
     #[test]
     fn writes_and_functions_and_users_need_their_own_permissions() {
-        let (all, copies) = (allowed("~* +@all"), "hf.archive backup, hf.standby copy, hf.standby read");
+        let (all, copies) = (
+            allowed("~* +@all"),
+            "hf.archive backup, hf.standby copy, hf.standby read, hf.standby scripts, hf.standby settings",
+        );
         assert_eq!(all.matches("hf.standby").count(), CommandId::HfStandby.spec().subcommands.len() - 1);
         for (rules, expected) in [
             ("~* +@all -acl|list", copies),
+            ("~* +@all -config|get", "hf.config list"),
+            ("~* +@all -config|set", "hf.config set, hf.config unset"),
             ("~* +@all -acl|users", "hf.standby state"),
             ("~* +@all -acl|deluser", "hf.standby change"),
             ("~* +@all -function|dump", copies),
@@ -173,7 +187,7 @@ mod tests {
                 "%R~* ~own* +@all",
                 "hf.archive tokens, hf.import apply, hf.import begin, hf.import cancel, hf.import end, \
                  hf.import restart, hf.standby apply, hf.standby attach, hf.standby change, hf.standby functions, \
-                 hf.zrestore",
+                 hf.unfence, hf.zrestore",
             ),
         ] {
             let left = allowed(rules);

@@ -1,12 +1,14 @@
 //! The users in effect on this node. They come from the node's own files until there are stored users. A
 //! cluster stores users in the registry, a lone node in its log. If the users do not include `default`, that
-//! user is made from `requirepass`.
+//! user is made from `requirepass`. A password in the files that the cluster has retired does not count.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
+use holdfast_cluster::Registry;
+use holdfast_cluster::registry::passwords::{Logins, Passwords, logins_of, passwords_in, with_passwords};
 use holdfast_cluster::registry::stored_users::UserRules;
 use holdfast_ids::{DatabaseId, SlotId};
 use holdfast_storage::keyspace::Keyspace;
@@ -15,7 +17,7 @@ use holdfast_storage::slots::Slots;
 use holdfast_storage::types::ValueRef;
 
 use super::lines::{self, STORED_KEY};
-use super::user::{DEFAULT, User};
+use super::user::{DEFAULT, User, hash_of};
 use crate::config::SharedConfig;
 
 struct Entry {
@@ -31,7 +33,7 @@ struct Entry {
 pub struct UserTable {
     /// Starts at 1 and grows with each new table in this process.
     pub version: u64,
-    /// The table version in which the newest stored users arrived; 0: no stored users are known.
+    /// The table version in which the newest stored users or retired passwords arrived; 0: none are known.
     pub stored_since: u64,
     users: BTreeMap<String, Entry>,
     /// The rules of all users, except of a `default` that is made from `requirepass`.
@@ -69,6 +71,44 @@ struct Sources {
     prefers_files: bool,
     requirepass: String,
     requirepass_previous: String,
+    /// The cluster's record of its passwords; `None` on a lone node.
+    passwords: Option<Arc<Passwords>>,
+    /// The passwords of the files that were valid while this process was a member. It keeps them when the
+    /// others retire them, so that an operator can go from node to node with the old password.
+    spared: Logins,
+    /// The passwords that the files give to the users for which they count, and always those of `default`.
+    own: Logins,
+}
+
+impl Sources {
+    fn stored(&self) -> Option<&Arc<UserRules>> {
+        self.stored.as_ref().filter(|_| !self.prefers_files)
+    }
+
+    fn has_stored_default(&self) -> bool {
+        self.stored().is_some_and(|stored| stored.contains_key(DEFAULT))
+    }
+
+    /// The rules of a user from the files, without retired passwords.
+    fn in_effect(&self, name: &str, text: String) -> String {
+        let own = passwords_in(&text);
+        let passwords = self.passwords.as_ref().filter(|_| !self.prefers_files);
+        match passwords.map(|all| all.in_effect(name, &own)) {
+            Some(other) if other != own && self.spared.get(name) != Some(&own) => {
+                with_passwords(&text, &other)
+            }
+            _ => text,
+        }
+    }
+}
+
+/// What is amiss with the passwords in a node's files.
+#[derive(Default)]
+pub struct FilePasswords {
+    /// Logins that work on the other members would fail here, or the files have a new password in vain.
+    pub differ: bool,
+    /// One of them is retired.
+    pub are_retired: bool,
 }
 
 /// The node's users. Reading takes no lock.
@@ -76,6 +116,8 @@ pub struct Users {
     table: ArcSwap<UserTable>,
     version: AtomicU64,
     sources: Mutex<Sources>,
+    /// Notified by CONFIG SET requirepass.
+    pub password_changed: tokio::sync::Notify,
 }
 
 impl Users {
@@ -95,9 +137,17 @@ impl Users {
             prefers_files,
             requirepass,
             requirepass_previous: snapshot.requirepass_previous.clone(),
+            passwords: None,
+            spared: Logins::new(),
+            own: Logins::new(),
         });
-        let users = Self { table: ArcSwap::default(), version: AtomicU64::new(0), sources };
-        users.rebuild(&users.sources.lock());
+        let users = Self {
+            table: ArcSwap::default(),
+            version: AtomicU64::new(0),
+            sources,
+            password_changed: Default::default(),
+        };
+        users.rebuild(&mut users.sources.lock());
         Ok(Arc::new(users))
     }
 
@@ -134,7 +184,85 @@ impl Users {
             );
         }
         (sources.stored, sources.stored_since) = (Some(stored.clone()), self.version() + 1);
-        self.rebuild(&sources);
+        self.rebuild(&mut sources);
+    }
+
+    /// Follows the users and the retired passwords of a registry. A node that has left its cluster keeps the
+    /// users, rather than letting everybody in.
+    pub fn follow_registry(&self, registry: &Registry) {
+        let mut sources = self.sources.lock();
+        if registry.is_founded() && sources.passwords.as_ref() != Some(&registry.users.passwords) {
+            sources.passwords = Some(registry.users.passwords.clone());
+            // Logins from before this node had caught up are checked again.
+            sources.stored_since = self.version() + 1;
+            self.rebuild(&mut sources);
+        }
+        drop(sources);
+        if registry.users.version > 0 {
+            self.follow(&registry.users.rules);
+        }
+    }
+
+    /// What the cluster is to know of this node's files. `registry` must not be older than this start.
+    pub fn logins_to_report(&self, registry: &Registry) -> Option<Logins> {
+        let sources = &mut *self.sources.lock();
+        // An empty node has a cluster of its own until it joins another one.
+        if registry.nodes.len() > 1 && !sources.has_stored_default() {
+            let valid = &registry.users.passwords.valid;
+            let is_valid = |(name, own): &(String, _)| valid.get(name).is_some_and(|it| it.is_superset(own));
+            sources.spared.extend(sources.own.clone().into_iter().filter(is_valid));
+        }
+        // Beside a line for `default`, `requirepass` says nothing about that user.
+        let is_void = sources.has_stored_default() && sources.files.contains_key(DEFAULT);
+        (!sources.prefers_files && !is_void).then(|| sources.own.clone())
+    }
+
+    /// Compares the passwords in this node's files with the cluster's.
+    pub fn file_passwords(&self) -> FilePasswords {
+        let (sources, table) = (self.sources.lock(), self.table());
+        let Some(all) = &sources.passwords else { return FilePasswords::default() };
+        let is_retired = |name: &String| sources.own[name].iter().any(|it| all.is_retired(name, it));
+        let is_off = |name: &&String| table.get(name.as_bytes()).is_some_and(|user| !user.is_on());
+        let differs = |name: &String| match (all.valid.get(name), table.users.get(name)) {
+            (Some(valid), Some(own)) => {
+                passwords_in(&own.text) != *valid && passwords_in(&own.text).is_disjoint(valid)
+            }
+            (None, Some(own)) => !passwords_in(&own.text).is_empty(),
+            (_, None) => true,
+        };
+        let is_in_vain = sources.has_stored_default()
+            && table.default_user().is_on()
+            && !sources.requirepass.is_empty()
+            && !sources.files.contains_key(DEFAULT)
+            && all.is_foreign(DEFAULT, &sources.own[DEFAULT]);
+        FilePasswords {
+            differ: is_in_vain
+                || all.valid.keys().chain(table.users.keys()).filter(|it| !is_off(it)).any(differs),
+            are_retired: sources.own.keys().any(is_retired),
+        }
+    }
+
+    /// Whether the cluster has retired this password of `default`.
+    pub fn is_retired(&self, password: &[u8]) -> bool {
+        let rule = format!("#{}", hash_of(password));
+        self.sources.lock().passwords.as_ref().is_some_and(|all| all.is_retired(DEFAULT, &rule))
+    }
+
+    /// Whether the stored users include `default`, so that `requirepass` does not make it.
+    pub fn has_stored_default(&self) -> bool {
+        self.sources.lock().has_stored_default()
+    }
+
+    /// Whether `default` is stored and on, and this is not its password.
+    pub fn ignores(&self, requirepass: &str) -> bool {
+        let user = self.table().default_user().clone();
+        let is_other = !requirepass.is_empty() && !user.passwords.contains(&hash_of(requirepass.as_bytes()));
+        is_other && user.is_on() && self.has_stored_default()
+    }
+
+    /// Whether `users-from-file` makes this node ignore stored users or retired passwords.
+    pub fn prefers_files(&self) -> bool {
+        self.sources.lock().prefers_files
     }
 
     /// Switches to the users in the log, if it has any. During a full resync a replica keeps its previous
@@ -157,8 +285,11 @@ impl Users {
     /// The users that a change made on this node starts from: `stored`, unless there are none or the node
     /// prefers its files.
     pub fn base_of_change(&self, stored: Option<&UserRules>) -> UserRules {
+        let sources = self.sources.lock();
         match stored {
-            Some(stored) if !self.sources.lock().prefers_files => stored.clone(),
+            // With `default`, whose password here may be the only one that the operator knows.
+            _ if sources.prefers_files && sources.passwords.is_some() => self.table().all_rules(),
+            Some(stored) if !sources.prefers_files => stored.clone(),
             _ => UserRules::clone(&self.table().rules),
         }
     }
@@ -172,7 +303,7 @@ impl Users {
     pub fn prefer_stored(&self) {
         let mut sources = self.sources.lock();
         if std::mem::take(&mut sources.prefers_files) {
-            self.rebuild(&sources);
+            self.rebuild(&mut sources);
         }
     }
 
@@ -180,15 +311,22 @@ impl Users {
     pub fn follow_password(&self, requirepass: &str) {
         let mut sources = self.sources.lock();
         requirepass.clone_into(&mut sources.requirepass);
-        self.rebuild(&sources);
+        self.rebuild(&mut sources);
+        self.password_changed.notify_one();
     }
 
-    fn rebuild(&self, sources: &Sources) {
-        let rules =
-            sources.stored.as_ref().filter(|_| !sources.prefers_files).unwrap_or(&sources.files).clone();
+    fn rebuild(&self, sources: &mut Sources) {
+        let plain = User::from_passwords(&sources.requirepass, &sources.requirepass_previous).text();
+        sources.own = if sources.stored().is_some() { Logins::new() } else { logins_of(&sources.files) };
+        sources.own.entry(DEFAULT.to_owned()).or_insert_with(|| passwords_in(&plain));
+        if sources.has_stored_default() {
+            sources.spared.clear();
+        }
+        let of_files =
+            sources.files.iter().map(|(name, text)| (name.clone(), sources.in_effect(name, text.clone())));
+        let rules = sources.stored().cloned().unwrap_or_else(|| Arc::new(of_files.collect()));
         let (before, mut texts) = (self.table(), UserRules::clone(&rules));
-        let plain = || User::from_passwords(&sources.requirepass, &sources.requirepass_previous).text();
-        texts.entry(DEFAULT.to_owned()).or_insert_with(plain);
+        texts.entry(DEFAULT.to_owned()).or_insert_with(|| sources.in_effect(DEFAULT, plain));
         let (version, mut changed) = (before.version + 1, Vec::new());
         let mut entry = |name: &String, text: String| {
             let known = before.users.get(name);

@@ -51,6 +51,7 @@ fn position(context: &mut NodeContext<'_, '_, '_>) {
         ("url", config.archive.clone()),
         ("key_file", config.archive_key_file.clone()),
         ("cluster", role.cluster.to_string()),
+        ("ancestors", Vec::from_iter(node.ancestors().iter().map(ToString::to_string)).join(" ")),
         ("shard", node.store.shard_id().to_string()),
         ("shards", role.shards.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")),
         ("leads", u8::from(role.leads).to_string()),

@@ -1,4 +1,4 @@
-//! CONFIG GET|SET|REWRITE|RESETSTAT|HELP
+//! CONFIG GET|SET|REWRITE|RESETSTAT|HELP, and HF.CONFIG LIST|SET|UNSET for the settings of all members.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,10 +15,11 @@ use super::context::{Next, NodeContext};
 use crate::acl::{DEFAULT, Subject, lines};
 use crate::client::session::Session;
 use crate::cluster::bus_address;
-use crate::config::directives::{DIRECTIVES, find};
+use crate::config::directives::{DIRECTIVES, Directive, Secrecy, Status, find};
 use crate::config::{Caller, Config, SetError};
 use crate::node::Node;
-use crate::node::shared_settings::{self, VALUE_BYTES_MAX};
+use crate::node::shared_settings::{self, OF_CLUSTER, Storing, VALUE_BYTES_MAX};
+use crate::node::user_changes::Changed;
 use crate::platform;
 
 fn caller(node: &Node, session: &Session) -> Caller {
@@ -41,59 +42,7 @@ pub fn config(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let caller = caller(node, context.session);
     match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[2..]) {
         (b"get", patterns) => get(node, patterns, caller, reply),
-        (b"set", pairs) => {
-            let is_password = |name: &&[u8]| name.eq_ignore_ascii_case(b"requirepass");
-            // A password set only on the master would leave the replicas open, and be lost in a failover.
-            let is_for_all =
-                context.session.info.is_of_service_port || node.users.table().rules.contains_key(DEFAULT);
-            let changes_user = is_for_all && pairs.iter().step_by(2).any(is_password);
-            if changes_user && context.in_transaction {
-                return Err(CommandError::NotInTransaction);
-            }
-            let stored = stored_names(node, context.session, pairs)?;
-            // Whether a port could move is known only later, and everything must then be undone.
-            let may_move_ports = !context.in_transaction
-                && !context.session.info.is_of_service_port
-                && !changes_user
-                && stored.is_empty();
-            let guard = shared_settings::Storing::begin(context.node, &stored);
-            let before = set(node, pairs, caller, may_move_ports)?;
-            if before.iter().any(|(name, _)| ["bind", "port", "tls-port"].contains(name)) {
-                // A task of its own, because the client may leave.
-                let moving = platform::spawn(move_ports(context.node.clone(), before));
-                return Ok(Next::ok_later(context.session.protocol, async {
-                    let moved = moving.await.unwrap_or_else(|error| Err(error.to_string()));
-                    moved.map_err(|why| CommandError::Text(format!("ERR CONFIG SET failed - {why}").into()))
-                }));
-            }
-            let storing = node.cluster.clone().filter(|_| !stored.is_empty()).map(|cluster| {
-                let values = stored.into_iter().filter_map(|name| Some((name, node.config.value(name)?)));
-                let change = shared_settings::change(&cluster.view().registry, values);
-                async move {
-                    let _guard = guard;
-                    cluster.propose(change).await.map(drop)
-                }
-            });
-            match storing {
-                Some(storing) if !changes_user && !context.in_transaction => {
-                    let stored = async { storing.await.map_err(|why| CommandError::Text(why.into())) };
-                    return Ok(Next::ok_later(context.session.protocol, stored));
-                }
-                Some(storing) => drop(platform::spawn(async {
-                    if let Err(why) = storing.await {
-                        tracing::warn!(
-                            why,
-                            "the settings of a CONFIG SET may hold only on this node; set them again"
-                        );
-                    }
-                })),
-                None => {}
-            }
-            if changes_user {
-                return acl::set_default_password(context, &node.config.snapshot().requirepass);
-            }
-            reply.ok();
-        }
+        (b"set", pairs) => return change(context, pairs, context.session.info.is_of_service_port),
         (b"rewrite", []) => {
             node.config.rewrite(&lines::text_of(&node.users.table().rules)).map_err(|error| {
                 match node.config.file() {
@@ -118,18 +67,169 @@ pub fn config(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     Ok(Next::Reply)
 }
 
-/// The directives among `pairs` that are to be stored for all nodes.
-fn stored_names(node: &Node, session: &Session, pairs: &[&[u8]]) -> CommandResult<Vec<&'static str>> {
-    let mut names = Vec::new();
-    for [name, value] in pairs.as_chunks::<2>().0.iter().filter(|_| node.cluster.is_some()) {
-        let Some(name) = shared_settings::stored_name(name, session.info.is_of_service_port) else {
-            continue;
-        };
-        if value.len() > VALUE_BYTES_MAX {
-            let text = format!("ERR CONFIG SET failed - {name} takes at most {VALUE_BYTES_MAX} bytes");
-            return Err(CommandError::Text(text.into()));
+/// HF.CONFIG
+pub fn stored(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
+    let (arguments, node) = (context.call.arguments, context.node);
+    let storable = |name: &&[u8]| match directive_of(name) {
+        Some(directive) if directive.can_be_stored() => Ok(directive.name),
+        Some(directive) => Err(not_for_all(directive)),
+        None => Err(failed(format!("there is no directive {}", name[..name.len().min(64)].escape_ascii()))),
+    };
+    match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[2..]) {
+        (b"list", []) => list(node, &mut context.call.reply),
+        (b"set", pairs) => {
+            pairs.iter().step_by(2).try_for_each(|name| storable(name).map(drop))?;
+            return change(context, pairs, true);
         }
-        names.push(name);
+        (b"unset", names) if names.len() <= DIRECTIVES.len() => {
+            let names = names.iter().map(storable).collect::<CommandResult<Vec<_>>>()?;
+            let values = Vec::from_iter(names.iter().filter_map(|name| node.config.value_at_start(name)));
+            let pairs =
+                Vec::from_iter(names.iter().zip(&values).map(|(name, it)| (name.as_bytes(), it.as_bytes())));
+            let storing = Storing::begin(node, &names);
+            let before = set(node, &pairs, caller(node, context.session), false)?;
+            return Ok(ok_when(context, storing.end(shared_settings::removal(&names), before)));
+        }
+        (b"help", []) => help::reply(&mut context.call.reply, arguments),
+        _ => return Err(CommandError::Syntax),
+    }
+    Ok(Next::Reply)
+}
+
+fn list(node: &Node, reply: &mut ReplyWriter<'_>) {
+    node.follow_shared_settings();
+    let stored = node.stored_settings();
+    let shown = || DIRECTIVES.iter().filter(|it| (it.status, it.secrecy) == (Status::Used, Secrecy::Public));
+    reply.array(shown().count());
+    for Directive { name, .. } in shown() {
+        let (value, configured) = (node.config.value(name), node.config.configured_value(name));
+        let origin = match () {
+            () if value.as_ref() == stored.get(*name) => "stored",
+            () if value != node.config.value_at_start(name) => "CONFIG SET",
+            () if configured.is_some() => "file",
+            () => "default",
+        };
+        reply.array(4);
+        [name, value.unwrap_or_default().as_str(), origin]
+            .iter()
+            .for_each(|text| reply.bulk(text.as_bytes()));
+        match configured {
+            Some(text) => reply.bulk(text.as_bytes()),
+            None => reply.null(),
+        }
+    }
+}
+
+fn failed(why: impl std::fmt::Display) -> CommandError {
+    CommandError::Text(format!("ERR CONFIG SET failed - {why}").into())
+}
+
+fn directive_of(name: &[u8]) -> Option<&'static Directive> {
+    Some(&DIRECTIVES[find(str::from_utf8(name).ok()?)?])
+}
+
+fn not_for_all(directive: &Directive) -> CommandError {
+    let name = directive.name;
+    failed(match directive.status {
+        Status::NotNeeded(why) | Status::Unsupported(why) => format!("{name} has no effect: {why}"),
+        _ if directive.secrecy != Secrecy::Public => {
+            format!("{name} is a secret: see docs/operations/secret.md")
+        }
+        _ if !directive.changes_at_run_time => {
+            format!("{name} needs a restart: change it in each node's file")
+        }
+        _ => format!(
+            "each node has its own {name}: send CONFIG SET to the node's own port, and change its file"
+        ),
+    })
+}
+
+fn ok_when(
+    context: &NodeContext<'_, '_, '_>,
+    stored: impl Future<Output = CommandResult<Changed<()>>> + 'static,
+) -> Next {
+    acl::answer_later(context.session.protocol, async {
+        stored.await.map(|done| Changed { value: None, point: done.point })
+    })
+}
+
+/// Sets directives on this node. With `is_for_all` they are stored for all members.
+fn change(context: &mut NodeContext<'_, '_, '_>, args: &[&[u8]], is_for_all: bool) -> CommandResult<Next> {
+    let (node, caller) = (context.node, caller(context.node, context.session));
+    let (pairs, []) = args.as_chunks::<2>() else { return Err(CommandError::Syntax) };
+    let pairs: Vec<Pair<'_>> = pairs.iter().map(|&[name, value]| (name, value)).collect();
+    // A password set only on the master would leave the replicas open, and be lost in a failover.
+    let changes_user = pairs.iter().find(|(name, _)| is(name, "REQUIREPASS")).is_some_and(|(_, password)| {
+        is_for_all
+            || node.users.table().rules.contains_key(DEFAULT)
+            || caller.manages_users && node.users.is_retired(password)
+    });
+    if changes_user && context.in_transaction {
+        return Err(CommandError::NotInTransaction);
+    }
+    if node.cluster.is_none()
+        && pairs.iter().any(|(name, value)| is(name, "WRITE-ACK") && is(value, "IN-SYNC"))
+    {
+        return Err(failed(
+            "a lone node has no replica to wait for: write-ack in-sync needs a replica set or a cluster",
+        ));
+    }
+    let stored = stored_names(node, &pairs, is_for_all)?;
+    // Whether a port could move is known only later, and everything must then be undone.
+    let may_move_ports = !context.in_transaction && !is_for_all && !changes_user && stored.is_empty();
+    let storing = Storing::begin(node, &stored);
+    let before = set(node, &pairs, caller, may_move_ports)?;
+    if before.iter().any(|(name, _)| ["bind", "port", "tls-port"].contains(name)) {
+        // A task of its own, because the client may leave.
+        let moving = platform::spawn(move_ports(node.clone(), before));
+        return Ok(Next::ok_later(context.session.protocol, async {
+            moving.await.unwrap_or_else(|error| Err(error.to_string())).map_err(failed)
+        }));
+    }
+    if !stored.is_empty() {
+        let edit =
+            node.edit_for(stored.into_iter().filter_map(|name| Some((name, node.config.value(name)?))));
+        let stored = storing.end(edit, before);
+        if !changes_user && !context.in_transaction {
+            return Ok(ok_when(context, stored));
+        }
+        platform::spawn(async {
+            if let Err(why) = stored.await {
+                tracing::warn!(%why, "the settings of a CONFIG SET were not stored, and are taken back; set them again");
+            }
+        });
+    }
+    if changes_user {
+        return acl::set_default_password(context, &node.config.snapshot().requirepass);
+    }
+    context.call.reply.ok();
+    Ok(Next::Reply)
+}
+
+/// The directives among `pairs` that are to be stored.
+///
+/// # Errors
+/// For a change that a restart or a failover would take back, against what its sender can expect.
+fn stored_names(node: &Node, pairs: &[Pair<'_>], is_for_all: bool) -> CommandResult<Vec<&'static str>> {
+    let (mut names, stored) = (Vec::new(), node.stored_settings());
+    // A longer list has a duplicate, and is refused.
+    for (name, value) in pairs.iter().take(DIRECTIVES.len()) {
+        let is_plain = |it: &&Directive| {
+            it.changes_at_run_time && (it.status, it.secrecy) == (Status::Used, Secrecy::Public)
+        };
+        let Some(directive @ &Directive { name, .. }) = directive_of(name).filter(is_plain) else { continue };
+        if directive.can_be_stored() && (is_for_all || node.cluster.is_some() && OF_CLUSTER.contains(&name)) {
+            if value.len() > VALUE_BYTES_MAX {
+                return Err(failed(format!("{name} takes at most {VALUE_BYTES_MAX} bytes")));
+            }
+            names.push(name);
+        } else if is_for_all && node.config.would_change(name, value) {
+            return Err(not_for_all(directive));
+        } else if stored.contains_key(name) && node.config.would_change(name, value) {
+            return Err(failed(format!(
+                "{name} has a stored value. To change it: holdfast config set {name} VALUE. To go by the files again: holdfast config unset {name}"
+            )));
+        }
     }
     Ok(names)
 }
@@ -146,6 +246,8 @@ fn get(node: &Node, patterns: &[&[u8]], caller: Caller, reply: &mut ReplyWriter<
     }
 }
 
+/// A directive's name and its new value.
+type Pair<'a> = (&'a [u8], &'a [u8]);
 /// The directives that a CONFIG SET has changed, with their old values.
 type Before = Vec<(&'static str, String)>;
 
@@ -159,21 +261,14 @@ async fn move_ports(node: Arc<Node>, before: Before) -> Result<(), String> {
     node.ports.reopen().await.and(Err(why))
 }
 
-fn set(node: &Node, args: &[&[u8]], caller: Caller, may_move_ports: bool) -> CommandResult<Before> {
-    let (pairs, []) = args.as_chunks::<2>() else { return Err(CommandError::Syntax) };
-    let pairs: Vec<(&[u8], &[u8])> = pairs.iter().map(|&[name, value]| (name, value)).collect();
+fn set(node: &Node, pairs: &[Pair<'_>], caller: Caller, may_move_ports: bool) -> CommandResult<Before> {
     let announced = pairs.iter().find(|(name, _)| name.eq_ignore_ascii_case(b"cluster-announce-ip"));
     if let Some((_, host)) = announced.filter(|_| node.cluster.is_some()) {
         bus_address::check_announced(&node.config.snapshot(), &String::from_utf8_lossy(host))
-            .map_err(|why| CommandError::Text(format!("ERR CONFIG SET failed - {why}").into()))?;
-    }
-    let wants_replicas = |(name, value): &(&[u8], &[u8])| is(name, "WRITE-ACK") && is(value, "IN-SYNC");
-    if node.cluster.is_none() && pairs.iter().any(wants_replicas) {
-        let text = "ERR CONFIG SET failed - a lone node has no replica to wait for: write-ack in-sync needs a replica set or a cluster";
-        return Err(CommandError::Text(text.into()));
+            .map_err(failed)?;
     }
     let old_value = |(name, _): &(&[u8], &[u8])| {
-        let name = DIRECTIVES[find(str::from_utf8(name).ok()?)?].name;
+        let name = directive_of(name)?.name;
         Some((name, node.config.value(name)?))
     };
     // A longer list has a duplicate, and is refused.
@@ -191,7 +286,7 @@ fn set(node: &Node, args: &[&[u8]], caller: Caller, may_move_ports: bool) -> Com
     };
     let changed = node
         .config
-        .set_if(&pairs, caller, accepts)
+        .set_if(pairs, caller, accepts)
         .map_err(|error: SetError| CommandError::Text(error.to_string().into()))?;
     node.apply_config(&changed);
     before.retain(|(name, _)| changed.contains(name));

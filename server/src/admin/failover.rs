@@ -1,5 +1,8 @@
-//! FAILOVER: the master of a replica set and one of its replicas swap roles.
+//! FAILOVER: the master of a replica set and one of its replicas swap roles. HF.UNFENCE: a cluster that was
+//! recovered elsewhere takes writes again.
 
+use holdfast_cluster::Change;
+use holdfast_cluster::registry::relatives::Successor;
 use holdfast_commands::context::CommandResult;
 use holdfast_protocol::command_table::arguments::{integer, is};
 use holdfast_protocol::command_table::errors::CommandError;
@@ -13,6 +16,22 @@ fn refused(why: &str) -> CommandError {
 
 fn failed(error: HandoverError) -> CommandError {
     CommandError::Text(error.to_string().into())
+}
+
+/// HF.UNFENCE
+pub fn unfence(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
+    let cluster = context.node.cluster.clone().ok_or(CommandError::ClusterDisabled)?;
+    let from = cluster.view().registry.fenced_by().cloned();
+    let fence =
+        from.clone().ok_or_else(|| refused("No majority of this cluster has noted a recovery elsewhere"))?;
+    let to = Some(Successor { is_overruled: true, ..fence });
+    Ok(Next::ok_later(context.session.protocol, async move {
+        cluster
+            .propose(Change::SetSuccessor { from, to })
+            .await
+            .map_err(|why| CommandError::Text(why.into()))?;
+        cluster.view().registry.fenced_by().map_or(Ok(()), |_| Err(CommandError::TryAgain))
+    }))
 }
 
 /// `FAILOVER [TO host port] [TIMEOUT ms]`, `FAILOVER ABORT`. Any member accepts them. Unlike in Redis, the

@@ -1,4 +1,4 @@
-//! INFO: Redis's sections and field names, and holdfast's own section `# Log`.
+//! INFO: Redis's sections and field names, and holdfast's own sections `# Log` and `# Safety`.
 
 use std::cell::LazyCell;
 use std::fmt::Write as _;
@@ -45,6 +45,7 @@ const SECTIONS: &[(&str, bool, Section)] = &[
     ("Memory", true, Section::Plain(memory)),
     ("Persistence", true, Section::Plain(persistence)),
     ("Log", true, Section::Plain(log)),
+    ("Safety", false, Section::Plain(safety)),
     ("Stats", true, Section::Surveyed(stats)),
     ("Replication", true, Section::Plain(replication)),
     ("CPU", true, Section::Plain(cpu)),
@@ -79,11 +80,11 @@ fn describe(node: &Node, wanted: &[String]) -> String {
     )
 }
 
-/// Plain INFO, without locking a slot: fields that require access to the keys are 0.
+/// Plain INFO and `# Safety`, without locking a slot: fields that require access to the keys are 0.
 pub fn without_locks(node: &Node) -> String {
     describe_with(
         node,
-        &[],
+        &["default", "safety"].map(str::to_owned),
         &LazySurvey { watchers: LazyCell::new(&WatcherSurvey::default), expiries: LazyCell::new(&Vec::new) },
     )
 }
@@ -400,6 +401,27 @@ fn log(node: &Node, text: &mut String) {
         "quarantined_folders": node.store.quarantined_folders().map_or_else(|error| error.to_string(), |folders| folders.join(" ")),
         "log_quarantined": node.store.quarantine_count().map_or_else(|error| error.to_string(), |count| count.to_string()),
     );
+}
+
+/// What `holdfast status` compares between the nodes, and what a restart or a failover would bring to light.
+fn safety(node: &Node, text: &mut String) {
+    let (passwords, related) = (node.users.file_passwords(), node.relatives.met());
+    let is_in_vain = node.cluster.is_none() && node.is_password_edited_in_vain();
+    fields!(text,
+        "settings_stored": node.stored_directives().join(" "),
+        "settings_edited_in_vain": node.settings_edited_in_vain().join(" "),
+        "passwords_differ": u8::from(passwords.differ || is_in_vain),
+        "passwords_retired_in_files": u8::from(passwords.are_retired),
+        "passwords_being_changed": u8::from(!node.config.snapshot().requirepass_previous.is_empty()),
+        "users_from_file": u8::from(node.users.prefers_files()),
+        "related_nodes": related.len(),
+        "related": related.join(" "),
+        "recovered_at": node.relatives.fenced_by().unwrap_or_default(),
+        "missing_file": node.missing_file.lock().clone(),
+    );
+    for name in crate::health::differences::COMPARED {
+        line(text, format_args!("setting_{name}:{}", node.config.value(name).unwrap_or_default()));
+    }
 }
 
 fn stats(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {

@@ -169,6 +169,7 @@ impl<'c> Call<'c> {
         let names: &[&str] = match self.id {
             CommandId::Client => &["client|pause", "client|kill"],
             CommandId::Config => &["config|set"],
+            CommandId::HfConfig => &["hf.config|set", "hf.config|unset"],
             CommandId::Acl => &["acl|setuser", "acl|deluser", "acl|load"],
             CommandId::Script => &["script|flush"],
             CommandId::Function => {

@@ -138,7 +138,7 @@ fn logged_args(spec: &CommandSpec, arguments: Arguments<'_>) -> Vec<Vec<u8>> {
         return command_log::shorten(&arguments[..arguments.len().min(2)]);
     }
     let (args_max, arg_bytes_max) = match spec.name {
-        "config|set" => (CONFIG_ARGS_MAX, CONFIG_ARG_BYTES_MAX),
+        "config|set" | "hf.config|set" => (CONFIG_ARGS_MAX, CONFIG_ARG_BYTES_MAX),
         "acl|setuser" => {
             let mut bytes = 0;
             let fits = |word: &&&[u8]| {

@@ -95,6 +95,16 @@ impl Directive {
         self
     }
 
+    /// Whether one value can be stored for all nodes. Addresses, files, secrets and a node's part in
+    /// elections are its own. So are protected directives, which each machine guards by itself.
+    pub fn can_be_stored(&self) -> bool {
+        const OWN: [&str; 6] =
+            ["bind", "tls-", "cluster-announce", "cluster-seeds", "replica-priority", "cluster-replica-no-"];
+        self.changes_at_run_time
+            && (self.status, self.secrecy, self.is_protected) == (Status::Used, Secrecy::Public, false)
+            && !OWN.iter().any(|start| self.name.starts_with(start))
+    }
+
     /// Whether this is the directive's name or older name, in upper or lower case.
     pub fn has_name(&self, name: &str) -> bool {
         self.name.eq_ignore_ascii_case(name)

@@ -55,7 +55,7 @@ pub fn password_positions(arguments: Arguments<'_>) -> Vec<usize> {
             index += words + 1;
         }
         found
-    } else if is(0, "config") && is(1, "set") {
+    } else if (is(0, "config") || is(0, "hf.config")) && is(1, "set") {
         in_config_set(arguments)
     } else if is(0, "acl") && is(1, "dryrun")
         || is(0, "command") && (is(1, "getkeys") || is(1, "getkeysandflags"))

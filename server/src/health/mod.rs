@@ -9,6 +9,8 @@ pub mod memory_limit;
 pub mod placement;
 /// The problems of a standby and of its source.
 pub mod standby;
+/// Problems that show only after a restart or a failover.
+pub mod differences;
 /// Counts copies and spare machines, and finds the problems.
 pub mod safety;
 /// Names the replica or the disk that writes wait for.

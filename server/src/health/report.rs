@@ -1,6 +1,6 @@
 //! The types of a health report: nodes, shards and problems.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
@@ -14,7 +14,9 @@ pub const NOT_PROMOTED: &str = "master gone: MAY NOT TAKE OVER";
 /// State of a master that has fewer replicas than `min-replicas-to-write`.
 pub const TOO_FEW_REPLICAS: &str = "TAKES NO WRITES: too few replicas";
 /// State of a node that runs and refuses the password.
-pub const OTHER_PASSWORD: &str = "other password";
+pub const OTHER_PASSWORD: &str = "NOT CHECKED: it refuses this password";
+/// State of a node whose files were deleted while it ran.
+pub const FILES_DELETED: &str = "TAKES NO WRITES: files_deleted";
 
 /// State of a master that its replica can reach, but the asking node cannot.
 pub const CUT_OFF: &str = "CUT OFF from this node; its replica hears it";
@@ -150,6 +152,34 @@ pub struct NodeStats {
     pub archive: Archive,
     /// Its part in a pair of clusters.
     pub standby: Standby,
+    /// Its settings, passwords and relatives.
+    pub safety: Safety,
+}
+
+/// What a restart of a node, or a failover to it, would bring to light.
+#[derive(Serialize, Default, Debug)]
+pub struct Safety {
+    /// The settings that must be its master's, by name.
+    #[serde(skip)]
+    pub settings: BTreeMap<String, String>,
+    /// The directives that have a stored value.
+    pub stored: Vec<String>,
+    /// Those of them whose line in its file was edited since.
+    pub edited_in_vain: Vec<String>,
+    /// Its files lack the valid password of a user.
+    pub passwords_differ: bool,
+    /// Its files have a retired password.
+    pub has_retired_password: bool,
+    /// It has `requirepass-previous`.
+    pub has_previous_password: bool,
+    /// It has `users-from-file`.
+    pub prefers_files: bool,
+    /// The nodes of related clusters that it has met, each as `RELATION@ADDRESS`.
+    pub related: Vec<String>,
+    /// Where the cluster is that has fenced this one; empty for none.
+    pub recovered_at: String,
+    /// A file that is missing or damaged; empty for none.
+    pub damage: String,
 }
 
 /// A node's part in a pair of a source and its standby.
@@ -232,8 +262,10 @@ pub struct Shard {
 pub struct ReplicaSet {
     /// Its `replica-set`.
     pub name: String,
-    /// The members' addresses that lead to the master.
+    /// The members' `service-port`s.
     pub service_addresses: Vec<String>,
+    /// Those of them that lead to the master now.
+    pub open_addresses: Vec<String>,
     /// The members' addresses that answer as a Sentinel.
     pub sentinel_addresses: Vec<String>,
 }

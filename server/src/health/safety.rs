@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use holdfast_ids::Cause;
 
 use super::report::{
-    ANOTHER_NODE, AfterPowerCut, CUT_OFF, HANGS, LACKS_WRITES, NOT_PROMOTED, Node, POWER_CUT_PRICE, Problem,
-    Shard, TOO_FEW_REPLICAS, human_bytes,
+    ANOTHER_NODE, AfterPowerCut, CUT_OFF, FILES_DELETED, HANGS, LACKS_WRITES, NOT_PROMOTED, Node,
+    OTHER_PASSWORD, POWER_CUT_PRICE, Problem, Shard, TOO_FEW_REPLICAS, human_bytes,
 };
-use super::{placement, standby};
+use super::{differences, placement, standby};
 use crate::platform::time::utc;
 
 /// The percentage of `maxmemory` from which memory is a problem, on nodes that refuse writes when full.
@@ -58,36 +58,35 @@ pub fn machines_that_may_fail(nodes: &[Node], shards: &[Shard]) -> usize {
 pub fn problems(nodes: &[Node], now_s: u64) -> Vec<Problem> {
     // List dead nodes first, because they may be the cause of the live nodes' problems.
     let (living, dead): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.is_alive);
-    let of_nodes = dead.into_iter().chain(living).flat_map(|node| {
-        let found = [
-            state(node, nodes),
-            fork(node),
-            vote(node),
-            keys_without_slots(node),
-            service_port(node),
-            databases(node, nodes),
-            write_ack(node, nodes),
-            memory(node),
-            disk(node),
-            slow_disk(node),
-            checkpoints(node),
-            rollbacks(node),
-            certificate(node, now_s),
-            secret(node),
-            archive(node, nodes),
-            archive_loss(node),
-            archive_settings(node, nodes),
-            standby::lag(node),
-            standby::backlog(node),
-            standby::unfenced(node),
-        ];
-        found.into_iter().flatten().map(|(what, remedy)| Problem {
-            node: Some(node.address.clone()),
-            what,
-            remedy: vec![remedy],
-        })
-    });
-    let of_all = of_nodes.chain(of_replica_set(nodes));
+    let of_nodes =
+        dead.into_iter().chain(living).flat_map(|node| {
+            let found = [
+                state(node, nodes),
+                fork(node),
+                vote(node),
+                keys_without_slots(node),
+                service_port(node),
+                databases(node, nodes),
+                write_ack(node, nodes),
+                memory(node),
+                disk(node),
+                slow_disk(node),
+                checkpoints(node),
+                rollbacks(node),
+                certificate(node, now_s),
+                secret(node),
+                archive(node, nodes),
+                archive_loss(node),
+                archive_settings(node, nodes),
+                standby::lag(node),
+                standby::backlog(node),
+                standby::unfenced(node),
+            ];
+            found.into_iter().flatten().chain(differences::of_node(node, nodes)).map(|(what, remedy)| {
+                Problem { node: Some(node.address.clone()), what, remedy: vec![remedy] }
+            })
+        });
+    let of_all = differences::related(nodes).into_iter().chain(of_nodes).chain(of_replica_set(nodes));
     of_all
         .chain(placement::doubled(nodes))
         .chain(placement::alone(nodes))
@@ -160,6 +159,12 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
             return standby::closed(node);
         }
         () if node.state == HANGS => "bring its disk back; a replica in sync takes over by itself",
+        () if begins(OTHER_PASSWORD) => {
+            "correct its requirepass, or finish the change of the password (docs/operations/secret.md)"
+        }
+        () if begins(FILES_DELETED) => {
+            "DO NOT STOP IT before another member or holdfast backup has its data (docs/operations/runbook/files-deleted.md)"
+        }
         () if begins("PAUSED") => "wait for the end of CLIENT PAUSE, or send this node CLIENT UNPAUSE",
         () if begins("BUSY") => "wait, or send this node SCRIPT KILL",
         () if is_down(Cause::SlotUnassigned) && nodes.len() == 1 => {
@@ -233,7 +238,7 @@ fn fork(node: &Node) -> Found {
 }
 
 fn vote(node: &Node) -> Found {
-    node.cannot_vote.then(|| {
+    (node.cannot_vote && node.state != FILES_DELETED).then(|| {
         let what = "it cannot vote: its metadata log cannot be written, or it is stopping";
         (what.to_owned(), "look at its log and its disk, and restart it".to_owned())
     })
@@ -274,7 +279,8 @@ fn databases(node: &Node, nodes: &[Node]) -> Found {
 /// after a failover.
 fn write_ack(node: &Node, nodes: &[Node]) -> Found {
     let is_local = |node: &Node| node.stats.as_ref().filter(|_| !node.is_witness)?.acknowledges_locally;
-    (node.is_of_replica_set && is_local(node)? && nodes.iter().any(|other| is_local(other) == Some(false))).then(|| {
+    let shard = |node: &Node| node.master.clone().unwrap_or_else(|| node.id.clone());
+    (is_local(node)? && nodes.iter().any(|other| is_local(other) == Some(false) && shard(other) == shard(node))).then(|| {
         let what = "it has write-ack local, others have in-sync: if it fails as master, acknowledged writes are lost";
         (what.to_owned(), "restart it with write-ack in-sync".to_owned())
     })
@@ -290,7 +296,7 @@ fn memory(node: &Node) -> Found {
         _ => format!("memory is {percent} % full ({used} of {max}): at 100 % writes are refused"),
     };
     let remedy = match node.is_of_replica_set {
-        true => "raise maxmemory on all members with data, or delete keys",
+        true => "raise maxmemory with holdfast config set, or delete keys",
         false => "raise maxmemory, delete keys, or add a master: holdfast cluster add",
     };
     Some((what, remedy.to_owned()))

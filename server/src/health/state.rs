@@ -9,8 +9,9 @@ use holdfast_protocol::node_line::{Fields, NodeLine, address_text, parse_parts};
 use serde::Serialize;
 
 use super::report::{
-    ANOTHER_NODE, AfterPowerCut, Archive, CUT_OFF, HANGS, HANGS_FIELD, LACKS_WRITES, NOT_PROMOTED, Node,
-    NodeStats, OTHER_PASSWORD, Problem, ReplicaSet, Shard, Standby, TOO_FEW_REPLICAS,
+    ANOTHER_NODE, AfterPowerCut, Archive, CUT_OFF, FILES_DELETED, HANGS, HANGS_FIELD, LACKS_WRITES,
+    NOT_PROMOTED, Node, NodeStats, OTHER_PASSWORD, Problem, ReplicaSet, Safety, Shard, Standby,
+    TOO_FEW_REPLICAS,
 };
 use super::{safety, waits};
 use crate::platform;
@@ -106,7 +107,7 @@ impl ClusterState {
             get("cluster_metadata_voters").split(',').filter(|id| !id.is_empty()).map(address).collect();
         voters.sort_unstable();
         let metadata_leader = info.get("cluster_metadata_leader").map(|id| address(id));
-        // A node that refuses our password is still alive: passwords are changed on one node at a time.
+        // A node that refuses our password runs, but nothing else is known of it.
         let is_alive = |(line, answer): &(&NodeLine, &Answer)| match answer {
             Ok(_) => true,
             Err(error) => matches!(error, NoAnswer::OtherPassword | NoAnswer::CutOff) && !line.has("fail"),
@@ -149,11 +150,16 @@ impl ClusterState {
             Some(port) => address_text(own_host, port),
             None => address.to_owned(),
         };
-        let list = |name: &str| get(name).split_terminator(',').map(with_host).collect();
+        let list = |name: &str| get(name).split_terminator(',').map(with_host).collect::<Vec<_>>();
         let replica_set = info.get("cluster_replica_set").map(|name| ReplicaSet {
             name: name.clone(),
             service_addresses: list("cluster_service_addresses"),
             sentinel_addresses: list("cluster_sentinel_addresses"),
+            open_addresses: all
+                .values()
+                .filter(|own| own.get("service_port_state").is_some_and(|it| it == "open"))
+                .filter_map(|own| Some(with_host(own.get("cluster_my_service_address")?)))
+                .collect(),
         });
         let mut nodes: Vec<Node> = lines
             .iter()
@@ -172,6 +178,7 @@ impl ClusterState {
             let may_lack_writes = all.get(&node.id).and_then(|own| own.get("log_may_lack_writes"));
             node.is_copy = node.is_alive
                 && !node.is_witness
+                && ![OTHER_PASSWORD, FILES_DELETED].iter().any(|it| node.state.starts_with(it))
                 && may_lack_writes.is_none_or(|may| may != "1")
                 && (node.master.is_none() || is_in_sync() || is_marked());
         }
@@ -247,11 +254,8 @@ fn node(
     let keys = own.map(|own| own.iter().filter_map(|(name, value)| keys_of_database(name, value)).sum());
     let (state, is_well) = match answer {
         Err(error) => {
-            let out_of_sync = report.and_then(out_of_sync_reason);
-            let is_well =
-                alive.contains(line.id.as_str()) && out_of_sync.is_none() && *error != NoAnswer::CutOff;
-            let why = out_of_sync.map(|why| format!("; {why}")).unwrap_or_default();
-            (state_without_answer(line, error) + &why, is_well)
+            let why = report.and_then(out_of_sync_reason).map(|why| format!("; {why}")).unwrap_or_default();
+            (state_without_answer(line, error) + &why, false)
         }
         Ok(own) if own.contains_key(HANGS_FIELD) => (HANGS.to_owned(), false),
         Ok(own) => {
@@ -319,7 +323,26 @@ pub fn stats(own: &Fields) -> NodeStats {
     let evicts = |policy: &String| {
         policy.starts_with("allkeys") || policy.starts_with("volatile") && has_expiring_keys
     };
+    let words = |name: &str| text(name).split_whitespace().map(str::to_owned).collect();
+    let setting =
+        |(name, value): (&String, &String)| Some((name.strip_prefix("setting_")?.to_owned(), value.clone()));
     NodeStats {
+        safety: Safety {
+            settings: own.iter().filter_map(setting).collect(),
+            stored: words("settings_stored"),
+            edited_in_vain: words("settings_edited_in_vain"),
+            passwords_differ: text("passwords_differ") == "1",
+            has_retired_password: text("passwords_retired_in_files") == "1",
+            has_previous_password: text("passwords_being_changed") == "1",
+            prefers_files: text("users_from_file") == "1",
+            related: words("related"),
+            recovered_at: text("recovered_at"),
+            damage: text(if number("scrub_damage_unrepaired") > Some(0) {
+                "scrub_last_damage"
+            } else {
+                "missing_file"
+            }),
+        },
         used_memory: number("used_memory").unwrap_or(0),
         maxmemory: number("maxmemory").unwrap_or(0),
         memory_limit: number("memory_limit").unwrap_or(0),
@@ -520,7 +543,10 @@ mod tests {
 
     #[test]
     fn a_node_that_refuses_writes_or_cannot_vote_or_lead_is_never_well() {
-        let (master, replica) = ("sync_replica0:id=bb,in_sync=yes", "master_link_status:up in_sync:1");
+        let (master, replica) = (
+            "sync_replica0:id=bb,in_sync=yes",
+            "master_link_status:up in_sync:1 setting_maxmemory-policy:allkeys-lru",
+        );
         let is_well = |more: &str| states(Some(&format!("{master} {more}")), Some(replica)).2;
         let full = "used_memory:200 maxmemory:100 maxmemory_policy:volatile-lru db0:keys=5,expires=";
         assert!(is_well("cluster_can_vote:1 min_replicas_missing:0") && is_well(&format!("{full}1")));
@@ -532,6 +558,15 @@ mod tests {
             "longest_running_script_ms:2500",
             "recent_rollbacks:2",
             "info_hangs:1",
+            "log_health:files_deleted",
+            "missing_file:images/1.img",
+            "scrub_damage_unrepaired:1 scrub_last_damage:crc",
+            "setting_maxmemory-policy:noeviction",
+            "settings_edited_in_vain:maxmemory",
+            "passwords_differ:1",
+            "users_from_file:1",
+            "related:fenced@a:1",
+            "recovered_at:a:1",
             "cluster_can_vote:0",
             "min_replicas_missing:1",
             "import_source:a:1",
@@ -620,7 +655,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_that_is_being_changed_is_no_alert() {
+    fn a_node_that_refuses_the_password_is_neither_well_nor_a_copy() {
         let cluster = |line: &str, answers: [Option<&str>; 2]| {
             let answer = |answer: Option<&str>| answer.map(fields).ok_or(NoAnswer::OtherPassword);
             ClusterState::of(
@@ -631,14 +666,10 @@ mod tests {
         };
         let replica = "log_health:good master_link_status:up in_sync:1";
         let hidden_master = cluster(NODES, [None, Some(replica)]);
-        assert!(hidden_master.is_well && hidden_master.shards[0].copies == 2, "{hidden_master:?}");
-        assert_eq!(hidden_master.nodes[0].state, "other password");
+        assert!(!hidden_master.is_well && hidden_master.shards[0].copies == 1, "{hidden_master:?}");
+        assert_eq!(hidden_master.nodes[0].state, OTHER_PASSWORD);
         let master = "log_health:good sync_replica0:id=bb,in_sync=yes";
-        assert!(cluster(NODES, [Some(master), None]).is_well);
-        let dropped = master.replace("in_sync=yes", "in_sync=no,why=link_down");
-        assert!(!cluster(NODES, [Some(&dropped), None]).is_well);
-        let failed = NODES.replace("master - 0", "master,fail - 0");
-        assert!(!cluster(&failed, [None, Some(replica)]).is_well);
+        assert!(!cluster(NODES, [Some(master), None]).is_well);
     }
 
     #[test]

@@ -9,6 +9,7 @@ use holdfast_storage::checkpoint::pass::PassError;
 use holdfast_storage::repair::scrub::ScrubStats;
 use holdfast_storage::repair::sources::no_source;
 use holdfast_storage::slots::Scratch;
+use holdfast_storage::store::MissingFile;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::defrag::Defrag;
@@ -112,6 +113,7 @@ pub async fn once_a_second(node: Arc<Node>) {
         node.psync_replicas.keep_log(&node.store, node.config.snapshot().wal_retain_size);
         node.keep_log_for_standbys();
         node.save_standby_role();
+        crate::follow::standby::follow_registry(&node);
         // The clients of a busy worker only seem idle or slow: it has not read their requests yet.
         let is_busy =
             node.scripts.longest_running_ms(now_ms) > 500 || node.service.worker_beats.is_any_busy(now_ms);
@@ -129,6 +131,46 @@ pub async fn once_a_second(node: Arc<Node>) {
         if node.store.checkpoint_is_due() {
             node.checkpoint_in_background("checkpoint-log-size");
         }
+    }
+}
+
+/// Notices deleted files. A checkpoint makes up for images and older log; without the others the node stops
+/// taking writes.
+pub async fn watch_files(node: Arc<Node>) {
+    const THOROUGH_EVERY: u64 = 10;
+    let (mut before, mut repeats) = (None, 0);
+    for second in 1_u64.. {
+        platform::sleep_ms(1000).await;
+        let (store, is_member) = (node.store.clone(), node.cluster.is_some());
+        let is_thorough = before.is_some() || second.is_multiple_of(THOROUGH_EVERY);
+        let looked = platform::spawn_blocking(move || {
+            let found = store.missing_file(is_member, is_thorough)?;
+            if let Some(MissingFile::Replaceable(_)) = found {
+                store.forget_missing_images()?;
+            }
+            Ok(found)
+        });
+        let found = match looked.await.map_err(std::io::Error::other).flatten() {
+            Ok(found) => found,
+            Err(error) => {
+                *node.missing_file.lock() = format!("its directory cannot be read: {error}");
+                continue;
+            }
+        };
+        repeats = if found == before { repeats + 1 } else { 0 };
+        // If a job cleans all machines, the replicas give up first. The master then stays, for a backup.
+        let is_certain = repeats >= if node.is_replica() || !is_member { 1 } else { 3 };
+        match &found {
+            Some(MissingFile::Vital(path)) if is_certain => return node.store.log().note_deleted(path),
+            Some(MissingFile::Replaceable(path)) if repeats % THOROUGH_EVERY == 1 => {
+                tracing::warn!(path = %path.display(), "a file of this node was deleted; a checkpoint makes up for it");
+                *node.missing_file.lock() = format!("{} was deleted", path.display());
+                node.checkpoint_in_background("a deleted file");
+            }
+            Some(_) => {}
+            None => node.missing_file.lock().clear(),
+        }
+        before = found;
     }
 }
 

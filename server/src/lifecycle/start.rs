@@ -38,14 +38,16 @@ use crate::net::listener;
 use crate::net::ports::{self, Kind, Place};
 use crate::net::tls::Tls;
 use crate::net::workers::Workers;
-use crate::node::shared_settings;
 use crate::node::shutdown::ShutdownRequest;
 use crate::node::{BusParts, Node};
+use crate::node::{relatives, shared_settings};
 use crate::platform::{self, huge_pages};
 use crate::replica_set::{sentinel, service};
 
 /// Connections of other nodes that may wait to be accepted.
 const BUS_BACKLOG: i32 = 511;
+/// The port of the systemd unit in the guides.
+const UNIT_PORT: u16 = 7000;
 
 /// Entry point of `holdfast server`. `arguments` excludes the program and the subcommand.
 pub fn main(arguments: Vec<OsString>) -> ExitCode {
@@ -102,7 +104,14 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     };
     let config = SharedConfig::load(source.as_ref(), &options).map_err(|error| error.to_string())?;
     let snapshot = config.snapshot().clone();
-    snapshot.check_replica_set()?;
+    // The systemd unit gives the port as an option, so the default says nothing about the node.
+    let lacks_port = only_checks && config.configured_value("port").is_none();
+    match lacks_port && snapshot.port == snapshot.service_port {
+        true => Config { port: UNIT_PORT, ..Config::clone(&snapshot) }.check_replica_set().inspect(|()| {
+            println!("the file has no port: it is checked with --port {UNIT_PORT}, which holdfast@{UNIT_PORT} gives");
+        })?,
+        false => snapshot.check_replica_set()?,
+    }
     share_scan_order(&snapshot);
     let users = Users::from_files(&config)?;
     if only_checks {
@@ -123,7 +132,7 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     }
     if !snapshot.requirepass_previous.is_empty() {
         tracing::warn!(
-            "requirepass-previous is set: the old password is still valid, unless the user default has rules of its own. Remove it once all clients have the new one"
+            "requirepass-previous is set: the old password is still valid, unless it was retired before. Remove it once all clients have the new one"
         );
     }
     file_limit::apply(&snapshot);
@@ -395,6 +404,8 @@ fn serve(
     block_on(heartbeat.run(async {
         tokio::spawn(service::watch_master(node.clone()));
         tokio::spawn(shared_settings::follow(node.clone()));
+        tokio::spawn(relatives::watch(node.clone()));
+        tokio::spawn(housekeeping::watch_files(node.clone()));
         tokio::spawn(tls.clone().follow_files(node.clone()));
         for port in own_ports {
             let (node, tls, workers) = (node.clone(), tls.clone(), senders.clone());
@@ -464,6 +475,7 @@ pub(crate) fn server_callbacks(
 ) -> ServerCallbacks {
     let give_to_worker = listener::accept_nodes(workers);
     let (channels, users, config) = (parts.channels.clone(), parts.users.clone(), config.shared());
+    let relatives = parts.relatives.clone();
     ServerCallbacks {
         hold_writes: hold_writes(&parts.pause),
         deliver: Arc::new(move |published| {
@@ -472,13 +484,18 @@ pub(crate) fn server_callbacks(
         }),
         accept_server: Arc::new(move |connection| match connection.kind() {
             FrameKind::NodeStats => drop(platform::spawn(endpoints.clone().answer_node(connection))),
+            FrameKind::Relatives => {
+                let node = endpoints.node();
+                platform::spawn(async move {
+                    let node = node?;
+                    node.relatives.meet(node.cluster.as_ref()?, connection).await
+                });
+            }
             _ => give_to_worker(connection),
         }),
-        follow_users: Arc::new(move |stored| {
-            // A node that has left its cluster keeps the users, rather than letting everybody in.
-            if stored.version > 0 {
-                users.follow(&stored.rules);
-            }
+        apply_registry: Arc::new(move |registry| {
+            users.follow_registry(registry);
+            relatives.follow(registry);
         }),
     }
 }

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use holdfast_net::links::connect::BusConnection;
+use holdfast_storage::log::LogHealth;
 use hyper::StatusCode;
 use tokio::sync::Mutex;
 
@@ -92,6 +93,11 @@ impl Endpoints {
         self.node.get_or_init(|| node);
     }
 
+    /// The node, once it has started.
+    pub fn node(&self) -> Option<Arc<Node>> {
+        self.node.get().cloned()
+    }
+
     /// The node has begun to stop.
     pub fn note_stop(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);
@@ -168,9 +174,14 @@ impl Endpoints {
                         .iter()
                         .all(|it| it.id != node.store.shard_id() || it.slots.is_empty())
                 });
-                (has_no_slots || node.store.slots().is_import_target()).then_some(
-                    "takes no writes: a standby, fenced, the target of an import, or without slots",
-                )
+                (has_no_slots || node.store.slots().refuses_writes())
+                    .then_some(
+                        "takes no writes: a standby, fenced, the target of an import, or without slots",
+                    )
+                    .or_else(|| {
+                        let refuses = !node.is_replica() && node.may_append(&node.config.snapshot()).is_err();
+                        refuses.then_some("takes no writes: its disk is full, or it has too few replicas")
+                    })
             })),
             ("/metrics", node) => {
                 let is_ready = self.why_not_ready().is_none();
@@ -203,6 +214,12 @@ impl Endpoints {
 /// Why no client should be sent to a node that has started. This must not delay the ready notification to
 /// systemd, because the fix may be a command that runs only after the start has completed.
 fn why_of_no_use(node: &Node) -> Option<&'static str> {
+    if matches!(node.store.log().health(), LogHealth::Deleted | LogHealth::Poisoned(_)) {
+        return Some("its disk has failed, or its files were deleted");
+    }
+    if node.relatives.fenced_by().is_some() {
+        return Some("its cluster was recovered elsewhere");
+    }
     if node.cluster.is_none() && node.is_replica() {
         return Some("it only reads a member's directory");
     }

@@ -15,6 +15,8 @@ mod shortage;
 mod replicas;
 /// Applies changed settings.
 mod settings;
+/// Stores changes of the users.
+pub(crate) mod user_changes;
 /// Settings that hold on all nodes.
 pub(crate) mod shared_settings;
 /// The node's interfaces for the archive and psync.
@@ -31,10 +33,9 @@ pub(crate) mod service_state;
 pub(crate) mod shutdown;
 /// Checks that a client's user may run a command, or log in.
 pub(crate) mod permission;
-/// Stores changes of the users.
-pub(crate) mod user_changes;
+/// Finds other clusters with the same data, and fences this one.
+pub(crate) mod relatives;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
@@ -91,14 +92,17 @@ pub struct BusParts {
     pub channels: Arc<Channels>,
     /// The users.
     pub users: Arc<Users>,
+    /// Other clusters with the same data.
+    pub relatives: Arc<relatives::Relatives>,
 }
 
 impl BusParts {
     /// Creates the parts at startup. The users stored in the log also apply in a cluster, until its registry
     /// has users: a lone node may have become the first node of a cluster.
-    pub fn new(users: Arc<Users>, store: &Store) -> Self {
+    pub fn new(users: Arc<Users>, store: &Arc<Store>) -> Self {
         users.follow_log(store.slots());
-        Self { pause: Arc::default(), channels: Arc::default(), users }
+        let relatives = Arc::new(relatives::Relatives::new(store.clone()));
+        Self { pause: Arc::default(), channels: Arc::default(), users, relatives }
     }
 }
 
@@ -180,10 +184,11 @@ pub struct Node {
     /// Number of workers.
     pub worker_count: usize,
     is_sharded: bool,
-    /// The stored settings that this node has applied last.
-    shared_settings: Mutex<Arc<BTreeMap<String, String>>>,
-    /// The settings that this node is storing, once for each CONFIG SET.
-    storing_settings: Mutex<Vec<&'static str>>,
+    /// Other clusters with the same data.
+    pub relatives: Arc<relatives::Relatives>,
+    /// A file that was deleted, until a checkpoint has made up for it; else empty.
+    pub missing_file: Mutex<String>,
+    shared_settings: Mutex<shared_settings::SettingsState>,
     queue_numbers: AtomicU64,
     active_expiry: AtomicBool,
     /// Whether this process, as a replica, has ever applied as much of the log as its master reported.
@@ -204,7 +209,7 @@ impl Node {
         config: SharedConfig,
         cluster: Option<holdfast_replication::Handle>,
         standalone: Option<Arc<holdfast_replication::Standalone>>,
-        BusParts { pause, channels, users }: BusParts,
+        BusParts { pause, channels, users, relatives }: BusParts,
         worker_count: usize,
         checkpoint_wanted: mpsc::UnboundedSender<&'static str>,
     ) -> Arc<Self> {
@@ -215,7 +220,8 @@ impl Node {
         let node = Self {
             deliveries: Arc::new(Deliveries::new(&store)),
             shared_settings: Default::default(),
-            storing_settings: Default::default(),
+            relatives,
+            missing_file: Mutex::default(),
             replica_shortage: Mutex::default(),
             is_sharded,
             command_logs: CommandLogs::default(),
@@ -277,6 +283,8 @@ impl Node {
         let node = Arc::new(node);
         node.configure_tracking();
         node.configure_costs();
+        node.read_settings_of_log();
+        node.follow_shared_settings();
         node
     }
 
@@ -329,6 +337,12 @@ impl Node {
         view.cluster_is_up()
             && view.stats.slots_assigned > 0
             && cluster.knew_users_at(platform::monotonic_ns())
+    }
+
+    /// The clusters from which this node's was recovered.
+    pub fn ancestors(&self) -> Vec<holdfast_ids::ClusterId> {
+        let view = self.cluster.as_ref().map(|cluster| cluster.view());
+        view.iter().flat_map(|view| &view.registry.ancestors).map(|ancestor| ancestor.cluster).collect()
     }
 
     /// The login of a client that has just connected.
@@ -396,7 +410,7 @@ impl Node {
     /// import target only hides them until its master has deleted them.
     pub fn may_expire(&self) -> bool {
         !self.is_replica()
-            && !self.store.slots().is_import_target()
+            && !self.store.slots().refuses_writes()
             && matches!(self.store.log().health(), LogHealth::Good)
     }
 

@@ -32,12 +32,17 @@ impl Node {
             return Err(CommandError::Text("READONLY This member is a witness, and holds no data".into()));
         }
         self.may_append(config)?;
-        if self.store.slots().is_import_target() { Err(self.importing_error()) } else { Ok(()) }
+        if self.store.slots().refuses_writes() { Err(self.importing_error()) } else { Ok(()) }
     }
 
     #[cold]
     fn importing_error(&self) -> CommandError {
-        let source = self.store.slots().import_source().unwrap_or_default();
+        let slots = self.store.slots();
+        let Some(source) = slots.import_source() else {
+            return slots
+                .fence()
+                .map_or(CommandError::ReadOnly, |why| CommandError::Text(format!("READONLY {why}").into()));
+        };
         CommandError::Text(match source.strip_prefix(STANDBY_MARK) {
             Some(why) => format!("READONLY {why}").into(),
             None => format!("READONLY this node is importing from {source}").into(),

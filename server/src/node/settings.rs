@@ -13,6 +13,7 @@ impl Node {
     pub fn apply_config(&self, changed: &[&'static str]) {
         let config = self.config.snapshot();
         config.apply_global_limits();
+        self.standby.note_setup_change();
         self.configure_tracking();
         self.configure_costs();
         for name in changed {

@@ -1,21 +1,33 @@
-//! Settings that hold on all nodes. The registry stores them. A stored value overrides a node's files.
+//! Settings that are stored for all nodes: in the registry, or by a lone node in its log. A stored value
+//! overrides a node's file. Beside the directives the store has these entries:
+//!
+//! | name | value |
+//! |---|---|
+//! | `earlier NAME` | marks of the values that a directive of [`OF_CLUSTER`] has had |
+//! | `overridden NAME` | marks of the values that files had when it was stored. A file with another value was edited in vain |
+//! | `grown` | the settings of the lone node from which the replica set has grown are taken over |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use holdfast_cluster::registry::Registry;
 use holdfast_cluster::registry::change::Change;
-use xxhash_rust::xxh3::xxh3_64;
+use holdfast_ids::{DatabaseId, ShardId, SlotId};
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
+use holdfast_replication::Handle;
+use holdfast_storage::keyspace::Keyspace;
+use holdfast_storage::types::ValueRef;
 
 use super::Node;
+use super::user_changes::{Changed, in_log};
+use crate::acl::hash_of;
 use crate::config::Caller;
+use crate::config::directives::{DIRECTIVES, Directive};
 use crate::platform;
 
-/// These are stored wherever they are set. A value that is new in a node's file is stored, too.
-const OF_CLUSTER: [&str; 2] = ["at-least-once-keys", "at-least-once-confirm-time"];
-/// These are stored when they are set on `service-port`. Applications set them at their start, and none of
-/// them depends on the machine.
-const OF_APPLICATIONS: [&str; 19] = [
+/// All members need the same value of these, so they are stored wherever they are set, also in a file.
+pub const OF_CLUSTER: [&str; 2] = ["at-least-once-keys", "at-least-once-confirm-time"];
+/// Applications depend on these, and none of them depends on the machine. A standby gets their stored values.
+pub const OF_APPLICATIONS: [&str; 19] = [
     "notify-keyspace-events",
     "maxmemory-policy",
     "timeout",
@@ -38,61 +50,105 @@ const OF_APPLICATIONS: [&str; 19] = [
 ];
 /// The longest value that is stored, bytes. Every change of the registry carries the settings.
 pub const VALUE_BYTES_MAX: usize = 4096;
-/// How many earlier values of a setting are remembered, as hashes. Half of them are its first values, which
-/// the nodes' files may have for years. A node whose file has a forgotten value stores it again at its start.
-const EARLIER_MAX: usize = 64;
+/// How many marks an entry has. Half of them are the first ones, which the nodes' files may have for years.
+const MARKS_MAX: usize = 64;
 /// Pause after a proposal that has failed, ms.
 const PROPOSE_AGAIN_MS: u64 = 1000;
+/// The note in slot 0 with a lone node's entries, as a JSON object.
+const NOTE: &[u8] = b":settings";
+const EARLIER: &str = "earlier";
+const OVERRIDDEN: &str = "overridden";
+const GROWN: &str = "grown";
 
-/// The main name of the directive `name`, if a CONFIG SET of it is stored.
-pub fn stored_name(name: &[u8], is_of_service_port: bool) -> Option<&'static str> {
-    let name = crate::config::main_name(str::from_utf8(name).ok()?)?;
-    (OF_CLUSTER.contains(&name) || is_of_service_port && OF_APPLICATIONS.contains(&name)).then_some(name)
+type Entries = BTreeMap<String, String>;
+/// New values of entries; `None` removes one.
+pub type Edit = BTreeMap<String, Option<String>>;
+
+/// What a node knows of the stored settings.
+#[derive(Default)]
+pub struct SettingsState {
+    /// The entries in its log.
+    of_log: Arc<Entries>,
+    /// The entries that it has applied last.
+    applied: Arc<Entries>,
+    /// The settings that it is storing, once for each command.
+    storing: Vec<&'static str>,
+    /// The directives for which its file had an unknown value at the start.
+    edited: Vec<&'static str>,
 }
 
-/// The change that stores these values.
-pub fn change<'v>(registry: &Registry, values: impl IntoIterator<Item = (&'v str, String)>) -> Change {
-    let mut settings = BTreeMap::new();
-    for (name, value) in values {
-        if OF_CLUSTER.contains(&name) && !was_stored(registry, name, &value) {
-            let own = mark_of(&value);
-            let mut all: Vec<&str> = [&*own].into_iter().chain(earlier(registry, name)).collect();
-            if all.len() > EARLIER_MAX {
-                all.remove(EARLIER_MAX / 2);
-            }
-            settings.insert(earlier_key(name), all.join(" "));
-        }
-        settings.insert(name.to_owned(), value);
-    }
-    Change::SetSettings { settings }
+fn storable() -> impl Iterator<Item = &'static Directive> {
+    DIRECTIVES.iter().filter(|directive| directive.can_be_stored())
 }
 
-fn earlier_key(name: &str) -> String {
-    format!("earlier {name}")
+fn marks<'e>(stored: &'e Entries, kind: &str, name: &str) -> Vec<&'e str> {
+    stored.get(&format!("{kind} {name}")).into_iter().flat_map(|marks| marks.split(' ')).collect()
 }
 
 fn mark_of(value: &str) -> String {
-    format!("{:x}", xxh3_64(value.as_bytes()))
+    hash_of(value.as_bytes())[..16].to_owned()
 }
 
-fn earlier<'r>(registry: &'r Registry, name: &str) -> impl Iterator<Item = &'r str> + use<'r> {
-    registry.settings.get(&earlier_key(name)).into_iter().flat_map(|marks| marks.split(' '))
+fn has_mark(stored: &Entries, kind: &str, name: &str, value: &str) -> bool {
+    marks(stored, kind, name).contains(&mark_of(value).as_str())
 }
 
-fn was_stored(registry: &Registry, name: &str, value: &str) -> bool {
-    let mark = mark_of(value);
-    earlier(registry, name).any(|earlier| earlier == mark)
+fn with_mark(stored: &Entries, kind: &str, name: &str, value: &str) -> Option<(String, Option<String>)> {
+    let own = mark_of(value);
+    let mut all = [vec![own.as_str()], marks(stored, kind, name)].concat();
+    if all.len() > MARKS_MAX {
+        all.remove(MARKS_MAX / 2);
+    }
+    (!has_mark(stored, kind, name, value)).then(|| (format!("{kind} {name}"), Some(all.join(" "))))
 }
 
-/// Settings that a CONFIG SET changes on this node and then stores. Until this is dropped, no stored value
+fn entries_in(notes: &Keyspace) -> Entries {
+    let Some(ValueRef::String(text)) = notes.peek(NOTE, 0) else { return Entries::new() };
+    serde_json::from_slice(text.bytes(&mut itoa::Buffer::new())).unwrap_or_else(|error| {
+        tracing::error!(%error, "a setting of the cluster cannot be applied");
+        Entries::new()
+    })
+}
+
+/// The edit that removes the stored values of these directives.
+pub fn removal(names: &[&str]) -> Edit {
+    let keys = |name: &&str| [name.to_string(), format!("{EARLIER} {name}"), format!("{OVERRIDDEN} {name}")];
+    names.iter().flat_map(keys).map(|key| (key, None)).collect()
+}
+
+async fn store(node: &Node, edit: Edit) -> CommandResult<Changed<()>> {
+    if let Some(cluster) = &node.cluster {
+        let proposed = cluster.propose(Change::SetSettings { settings: edit }).await;
+        return proposed.map(|_| Changed::in_registry(())).map_err(|why| CommandError::Text(why.into()));
+    }
+    let edited = |notes: &Keyspace| {
+        let mut all = entries_in(notes);
+        all.retain(|name, _| !edit.contains_key(name));
+        all.extend(edit.clone().into_iter().filter_map(|(name, value)| Some((name, value?))));
+        Ok((serde_json::json!(all).to_string(), ()))
+    };
+    in_log(node, NOTE, edited).await.inspect(|_| node.read_settings_of_log())
+}
+
+/// Settings that a command changes on this node and then stores. Until this is dropped, no stored value
 /// overwrites them, because it may be older.
 pub struct Storing(Arc<Node>, Vec<&'static str>);
 
 impl Storing {
     /// Call this before the settings change.
     pub fn begin(node: &Arc<Node>, names: &[&'static str]) -> Self {
-        node.storing_settings.lock().extend(names);
+        node.shared_settings.lock().storing.extend(names);
         Self(node.clone(), names.to_vec())
+    }
+
+    /// Stores the edit. If that fails, the node goes back to the values `before`.
+    ///
+    /// # Errors
+    /// Why it was not stored. After CLUSTERDOWN it may still be.
+    pub async fn end(self, edit: Edit, before: Vec<(&'static str, String)>) -> CommandResult<Changed<()>> {
+        let stored = store(&self.0, edit).await.inspect(|_| self.0.follow_shared_settings());
+        before.iter().filter(|_| stored.is_err()).for_each(|(name, value)| self.0.set_setting(name, value));
+        stored
     }
 }
 
@@ -100,12 +156,12 @@ impl Drop for Storing {
     fn drop(&mut self) {
         let Self(node, names) = self;
         for name in &*names {
-            let mut storing = node.storing_settings.lock();
-            if let Some(place) = storing.iter().position(|other| other == name) {
-                storing.swap_remove(place);
+            let state = &mut *node.shared_settings.lock();
+            if let Some(place) = state.storing.iter().position(|other| other == name) {
+                state.storing.swap_remove(place);
             }
             // The registry may have got the changes of two clients in the other order.
-            Arc::make_mut(&mut *node.shared_settings.lock()).remove(*name);
+            Arc::make_mut(&mut state.applied).remove(*name);
         }
         if !names.is_empty() {
             node.follow_shared_settings();
@@ -114,88 +170,217 @@ impl Drop for Storing {
 }
 
 impl Node {
+    /// The stored entries, by name.
+    pub fn stored_settings(&self) -> Arc<Entries> {
+        self.stored_with(&self.shared_settings.lock())
+    }
+
+    fn stored_with(&self, state: &SettingsState) -> Arc<Entries> {
+        self.cluster.as_ref().map_or(state.of_log.clone(), |cluster| cluster.view().registry.settings.clone())
+    }
+
+    /// The directives that have a stored value.
+    pub fn stored_directives(&self) -> Vec<&'static str> {
+        let stored = self.stored_settings();
+        storable().map(|directive| directive.name).filter(|name| stored.contains_key(*name)).collect()
+    }
+
+    pub(super) fn read_settings_of_log(&self) {
+        // Under the slot's lock, so that older entries never replace newer ones.
+        self.store.slots().with(SlotId::default(), |slot| {
+            self.shared_settings.lock().of_log = Arc::new(entries_in(slot.keyspace(DatabaseId::SYSTEM)));
+        });
+    }
+
+    /// The edit that stores these values.
+    pub fn edit_for(&self, values: impl IntoIterator<Item = (&'static str, String)>) -> Edit {
+        let (stored, mut edit) = (self.stored_settings(), Edit::new());
+        for (name, value) in values {
+            let configured = self.config.configured_value(name).filter(|it| *it != value);
+            edit.extend(configured.and_then(|it| with_mark(&stored, OVERRIDDEN, name, &it)));
+            edit.extend(with_mark(&stored, EARLIER, name, &value).filter(|_| OF_CLUSTER.contains(&name)));
+            edit.insert(name.to_owned(), Some(value));
+        }
+        edit
+    }
+
+    fn set_setting(&self, name: &str, value: &str) {
+        match self.config.set(&[(name.as_bytes(), value.as_bytes())], Caller::ADMINISTRATOR) {
+            Ok(changed) => self.apply_config(&changed),
+            Err(error) => tracing::error!(name, value, %error, "a setting of the cluster cannot be applied"),
+        }
+    }
+
     /// Applies the stored settings that have changed since the last call.
     pub fn follow_shared_settings(&self) {
-        let Some(cluster) = &self.cluster else { return };
-        let (storing, mut known) = (self.storing_settings.lock(), self.shared_settings.lock());
-        let registry = cluster.view().registry.clone();
-        let stored = registry.settings.clone();
-        for name in OF_CLUSTER.into_iter().chain(OF_APPLICATIONS).filter(|name| !storing.contains(name)) {
-            let Some(value) = stored.get(name).filter(|value| known.get(name) != Some(value)) else {
-                continue;
-            };
-            match self.config.set(&[(name.as_bytes(), value.as_bytes())], Caller::ADMINISTRATOR) {
-                Ok(changed) => self.apply_config(&changed),
-                Err(error) => {
-                    tracing::error!(name, value, %error, "a setting of the cluster cannot be applied")
-                }
-            }
-            let is_new = |configured| OF_CLUSTER.contains(&name) && !was_stored(&registry, name, configured);
-            if let Some(configured) =
-                self.config.configured_value(name).filter(|it| it != value && !is_new(it))
+        let state = &mut *self.shared_settings.lock();
+        let stored = self.stored_with(state);
+        if stored == state.applied {
+            return;
+        }
+        for &Directive { name, .. } in storable().filter(|it| !state.storing.contains(&it.name)) {
+            if stored.get(name) != state.applied.get(name)
+                && let Some(value) = stored.get(name).cloned().or_else(|| self.config.value_at_start(name))
             {
+                self.set_setting(name, &value);
+            }
+        }
+        state.applied = stored;
+        self.standby.note_setup_change();
+    }
+
+    fn is_edited_in_vain(&self, stored: &Entries, name: &str) -> bool {
+        let both = stored.get(name).zip(self.config.configured_value(name));
+        both.is_some_and(|(value, own)| *value != own && !has_mark(stored, OVERRIDDEN, name, &own))
+    }
+
+    /// The directives whose line in this node's file is newer than the stored value, and so has no effect
+    /// although an operator expects one.
+    pub fn settings_edited_in_vain(&self) -> Vec<&'static str> {
+        let (stored, mut edited) = (self.stored_settings(), self.shared_settings.lock().edited.clone());
+        edited.retain(|name| self.is_edited_in_vain(&stored, name));
+        edited
+    }
+
+    /// Whether a lone node's `requirepass` was changed after the user `default` was stored.
+    pub fn is_password_edited_in_vain(&self) -> bool {
+        let (stored, password) = (self.stored_settings(), self.config.value_at_start("requirepass"));
+        password.filter(|it| self.users.ignores(it)).is_some_and(|password| {
+            !marks(&stored, OVERRIDDEN, "requirepass").is_empty()
+                && !has_mark(&stored, OVERRIDDEN, "requirepass", &password)
+        })
+    }
+
+    /// On a lone node: notes the password in the file when the stored user `default` begins to override it.
+    pub async fn note_overridden_password(&self) -> CommandResult {
+        let password = self.config.value_at_start("requirepass").unwrap_or_default();
+        let is_due = self.users.has_stored_default() && !self.is_password_edited_in_vain();
+        match with_mark(&self.stored_settings(), OVERRIDDEN, "requirepass", &password) {
+            Some(mark) if is_due && !self.is_replica() => store(self, [mark].into()).await.map(drop),
+            _ => Ok(()),
+        }
+    }
+
+    /// Compares this node's file with the stored settings, once after a start or a join.
+    async fn compare_file(&self) -> CommandResult {
+        let (stored, mut edit) = (self.stored_settings(), Edit::new());
+        if let Some(registry) = self.cluster.as_ref().map(|cluster| cluster.view().registry.clone()) {
+            // A replica set that has grown from a lone node has the id of that node's shard.
+            let has_grown = registry.shards.contains_key(&ShardId(registry.cluster.0));
+            let of_log = self.shared_settings.lock().of_log.clone();
+            if has_grown && !of_log.is_empty() && !stored.contains_key(GROWN) {
+                edit.extend(of_log.iter().map(|(name, value)| (name.clone(), Some(value.clone()))));
+                edit.insert(GROWN.to_owned(), Some(String::new()));
+            }
+        }
+        for &Directive { name, default, .. } in storable() {
+            let Some(own) = self.config.configured_value(name) else { continue };
+            // A value that was stored before is not new, or an old file would take a change back.
+            let is_new =
+                OF_CLUSTER.contains(&name) && own != default && !has_mark(&stored, EARLIER, name, &own);
+            if is_new && self.cluster.is_some() && !edit.contains_key(name) {
+                edit.extend(self.edit_for([(name, own)]));
+            } else if stored.get(name) == Some(&own) && !marks(&stored, OVERRIDDEN, name).is_empty() {
+                // The files have caught up. Going back to their old value is an edit, too.
+                edit.insert(format!("{OVERRIDDEN} {name}"), None);
+            } else if let Some(stored) = stored.get(name).filter(|it| **it != own) {
                 tracing::warn!(
                     name,
-                    configured,
-                    stored = value,
-                    "the value that is stored for all nodes overrides this node's configuration; CONFIG SET changes it"
+                    configured = own,
+                    stored,
+                    "the value that is stored for all nodes overrides this node's configuration; holdfast config changes or removes it"
                 );
             }
         }
-        *known = stored;
+        if !edit.is_empty() && (self.cluster.is_some() || !self.is_replica()) {
+            store(self, edit).await?;
+        }
+        let stored = self.stored_settings();
+        let edited =
+            storable().map(|it| it.name).filter(|name| self.is_edited_in_vain(&stored, name)).collect();
+        self.shared_settings.lock().edited = edited;
+        Ok(())
+    }
+
+    /// Whether this node's registry has every change from before its start.
+    fn has_caught_up(&self, cluster: &Handle) -> bool {
+        let view = cluster.view();
+        let own = view.registry.nodes.get(&view.routes.me);
+        own.is_some_and(|own| own.incarnation == self.store.directory().identity().incarnation)
     }
 }
 
-/// Follows the stored settings, and stores new values from this node's configuration. A value that was stored
-/// before is not new: otherwise a node with an old file would take a change back at each start.
+/// Follows the stored settings, and tells the cluster what this node's files have.
 pub async fn follow(node: Arc<Node>) {
-    let Some(cluster) = &node.cluster else { return };
-    let (mut views, mut checked_in) = (cluster.view_changes(), None);
-    loop {
-        let registry = cluster.view().registry.clone();
-        if registry.is_founded() && checked_in != Some(registry.cluster) {
-            let configured =
-                OF_CLUSTER.into_iter().filter_map(|name| Some((name, node.config.configured_value(name)?)));
-            let new = configured.filter(|(name, value)| !was_stored(&registry, name, value));
-            let new: Vec<_> = new.map(|(name, value)| (name, value.to_owned())).collect();
-            // Until the node has caught up, its registry may lack the change that has stored the value.
-            let is_current = cluster.knew_users_at(platform::monotonic_ns());
-            if !new.is_empty() && (!is_current || cluster.propose(change(&registry, new)).await.is_err()) {
-                platform::sleep_ms(PROPOSE_AGAIN_MS).await;
-                continue;
-            }
-            checked_in = Some(registry.cluster);
+    let Some(cluster) = &node.cluster else {
+        while node.compare_file().await.is_err() {
+            platform::sleep_ms(PROPOSE_AGAIN_MS).await;
         }
+        return;
+    };
+    let applying = async {
+        let mut views = cluster.view_changes();
         node.follow_shared_settings();
-        if views.changed().await.is_err() {
-            return;
+        while views.changed().await.is_ok() {
+            node.follow_shared_settings();
         }
-    }
+    };
+    // Apart from that, because a proposal may wait for seconds.
+    let reporting = async {
+        let (mut views, mut compared_in) = (cluster.view_changes(), None);
+        loop {
+            let id = cluster.view().registry.cluster;
+            if node.has_caught_up(cluster) {
+                if compared_in != Some(id) && node.compare_file().await.is_ok() {
+                    compared_in = Some(id);
+                }
+                if !node.report_logins(cluster).await || compared_in != Some(id) {
+                    platform::sleep_ms(PROPOSE_AGAIN_MS).await;
+                    continue;
+                }
+            }
+            tokio::select! {
+                biased;
+                changed = views.changed() => if changed.is_err() { return },
+                () = node.users.password_changed.notified() => {}
+            }
+        }
+    };
+    tokio::join!(applying, reporting);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::testing::TestNode;
 
     #[test]
-    fn every_stored_setting_is_a_directive_under_its_main_name() {
+    fn all_that_a_standby_gets_can_be_stored() {
         for name in OF_CLUSTER.into_iter().chain(OF_APPLICATIONS) {
-            assert_eq!(stored_name(name.to_uppercase().as_bytes(), true), Some(name));
+            assert!(storable().any(|directive| directive.name == name), "{name}");
         }
-        assert_eq!(stored_name(b"lua-time-limit", true), Some("busy-reply-threshold"));
-        assert_eq!([stored_name(b"timeout", false), stored_name(b"maxmemory", true)], [None; 2]);
     }
 
     #[test]
     fn the_first_value_of_a_setting_is_known_after_any_number_of_changes() {
-        let (mut registry, name) = (Registry::default(), OF_CLUSTER[0]);
+        let mut stored = Entries::new();
         for value in 0..=200 {
-            let Change::SetSettings { settings } = change(&registry, [(name, value.to_string())]) else {
-                panic!()
-            };
-            registry.settings = settings.into();
+            let (key, marks) = with_mark(&stored, EARLIER, "name", &value.to_string()).unwrap();
+            stored.insert(key, marks.unwrap());
         }
-        assert!(was_stored(&registry, name, "0") && was_stored(&registry, name, "190"));
-        assert_eq!(earlier(&registry, name).count(), EARLIER_MAX);
+        assert!(has_mark(&stored, EARLIER, "name", "0") && has_mark(&stored, EARLIER, "name", "190"));
+        assert_eq!(marks(&stored, EARLIER, "name").len(), MARKS_MAX);
+    }
+
+    #[test]
+    fn an_older_stored_value_does_not_overwrite_one_that_is_being_stored() {
+        let test = TestNode::standalone();
+        let (node, storing) = (&test.node, Storing::begin(&test.node, &["timeout"]));
+        node.set_setting("timeout", "2");
+        node.shared_settings.lock().of_log = Arc::new([("timeout".to_owned(), "1".to_owned())].into());
+        node.follow_shared_settings();
+        assert_eq!(node.config.snapshot().timeout, 2);
+        drop(storing);
+        assert_eq!(node.config.snapshot().timeout, 1, "in the end the stored value counts");
     }
 }

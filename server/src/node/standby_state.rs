@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use holdfast_ids::LogPoint;
 use holdfast_storage::platform::locks::Mutex;
@@ -47,6 +48,7 @@ pub struct StandbyState {
     pub threads: Arc<Semaphore>,
     /// Limits the threads that make images. They wait for their clients, each with up to three answers.
     pub copying: Arc<Semaphore>,
+    setup_changes: AtomicU64,
 }
 
 impl StandbyState {
@@ -61,6 +63,17 @@ impl StandbyState {
             tokens: Mutex::default(),
             threads,
             copying,
+            setup_changes: AtomicU64::new(0),
         }
+    }
+
+    /// Notes that a setting or a stored script has changed, which a standby's service copies.
+    pub fn note_setup_change(&self) {
+        self.setup_changes.fetch_add(1, Ordering::Release);
+    }
+
+    /// How many such changes there were.
+    pub fn setup_changes(&self) -> u64 {
+        self.setup_changes.load(Ordering::Acquire)
     }
 }

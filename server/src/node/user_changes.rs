@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use holdfast_cluster::registry::change::Change;
 use holdfast_cluster::registry::stored_users::UserRules;
 use holdfast_ids::{ClusterId, DatabaseId, Lsn, ShardId, SlotId};
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_replication::Handle;
+use holdfast_storage::keyspace::Keyspace;
 use holdfast_storage::log::{LogHealth, ReplyPoint};
 use holdfast_storage::mutation::{Expiry, Mutation};
 use holdfast_storage::slots::Scratch;
@@ -29,6 +31,13 @@ pub struct Changed<T> {
     pub point: ReplyPoint,
 }
 
+impl<T> Changed<T> {
+    /// A change whose reply waits for no log.
+    pub fn in_registry(value: T) -> Self {
+        Self { value, point: ReplyPoint { lsn: Lsn::ZERO, era: 0 } }
+    }
+}
+
 /// Changes the users by `edit`, which may run more than once. In a cluster this returns when no node uses the
 /// old users any more.
 ///
@@ -50,7 +59,12 @@ pub async fn change<T>(
     };
     let changed = match &node.cluster {
         Some(cluster) => in_registry(cluster, edited).await?,
-        None => in_log(&node, edited).await?,
+        None => {
+            let text = |keys: &Keyspace| {
+                edited(Users::in_log(keys).as_ref()).map(|(rules, value)| (lines::text_of(&rules), value))
+            };
+            in_log(&node, STORED_KEY, text).await.inspect(|_| node.users.follow_log(node.store.slots()))?
+        }
     };
     node.users.prefer_stored();
     wake_clients(&node);
@@ -69,7 +83,7 @@ async fn in_registry<T>(
         // to date.
         if cluster.change_users(stored.change_to(&rules)).await.map_err(failed)? {
             cluster.await_users(stored.version + 1).await.map_err(failed)?;
-            return Ok(Changed { value, point: ReplyPoint { lsn: Lsn::ZERO, era: 0 } });
+            return Ok(Changed::in_registry(value));
         }
         if platform::monotonic_ms() - began_ms > TIMEOUT_MS {
             return Err(failed("TRYAGAIN Other clients are changing the users all the time".to_owned()));
@@ -78,14 +92,15 @@ async fn in_registry<T>(
     }
 }
 
-async fn in_log<T>(
+/// Stores the text that `edited` makes from a lone node's system keys in slot 0, under `key`.
+pub(super) async fn in_log<T>(
     node: &Node,
-    edited: impl Fn(Option<&UserRules>) -> CommandResult<(UserRules, T)>,
+    key: &[u8],
+    edited: impl Fn(&Keyspace) -> CommandResult<(String, T)>,
 ) -> CommandResult<Changed<T>> {
     let began_ms = platform::monotonic_ms();
     loop {
-        if let Some(changed) = append(node, &edited)? {
-            node.users.follow_log(node.store.slots());
+        if let Some(changed) = append(node, key, &edited)? {
             return Ok(changed);
         }
         if platform::monotonic_ms() - began_ms > TIMEOUT_MS {
@@ -98,11 +113,12 @@ async fn in_log<T>(
 /// `None`: the slots are closed, as they are for a moment after a start.
 fn append<T>(
     node: &Node,
-    edited: impl Fn(Option<&UserRules>) -> CommandResult<(UserRules, T)>,
+    key: &[u8],
+    edited: impl Fn(&Keyspace) -> CommandResult<(String, T)>,
 ) -> CommandResult<Option<Changed<T>>> {
     if node.is_replica() {
         return Err(CommandError::Text(
-            "READONLY This node only reads a member's directory: change the users in its cluster".into(),
+            "READONLY This node only reads a member's directory: make the change in its cluster".into(),
         ));
     }
     match node.store.log().health() {
@@ -115,11 +131,10 @@ fn append<T>(
         return Ok(None);
     }
     held.select(DatabaseId::SYSTEM);
-    let (rules, value) = edited(held.visit(slot, Users::in_log).as_ref())?;
-    let text = lines::text_of(&rules).into_bytes();
+    let (text, value) = held.visit(slot, edited)?;
     held.mutate_in(
         slot,
-        &Mutation::SetString { key: STORED_KEY.into(), value: text.into(), expiry: Expiry::Clear },
+        &Mutation::SetString { key: key.into(), value: text.into_bytes().into(), expiry: Expiry::Clear },
     );
     if let Some(why) = held.take_refusal() {
         return Err(CommandError::refused(why));
@@ -127,6 +142,21 @@ fn append<T>(
     let era = held.era();
     let lsn = held.commit().map_err(|error| CommandError::misconf(&error))?;
     Ok(Some(Changed { value, point: ReplyPoint { lsn, era } }))
+}
+
+impl Node {
+    /// Tells the cluster which passwords this node's files have, unless it knows. Returns whether it does
+    /// now. The node must have caught up with its cluster.
+    pub(super) async fn report_logins(&self, cluster: &Handle) -> bool {
+        let view = cluster.view();
+        let (node, registry) = (view.routes.me, &view.registry);
+        match self.users.logins_to_report(registry) {
+            Some(logins) if registry.users.passwords.of_member(node) != &logins => {
+                cluster.propose(Change::ReportLogins { node, logins }).await.is_ok()
+            }
+            _ => true,
+        }
+    }
 }
 
 /// Wakes idle clients to recheck their users, so that the connections of deleted users end.
@@ -155,6 +185,11 @@ impl FollowedUsers {
         let of_table = users.version();
         if std::mem::replace(&mut self.of_table, of_table) != of_table {
             wake_clients(node);
+            if node.cluster.is_none()
+                && let Err(error) = node.note_overridden_password().await
+            {
+                tracing::warn!(%error, "holdfast status may not notice if requirepass is edited in vain");
+            }
         }
         if let (Some(cluster), Some(rules)) = (&node.cluster, users.stored()) {
             self.bring_along(cluster, &rules).await;

@@ -245,7 +245,7 @@ type Names = BTreeMap<SetId, (DatabaseId, Box<[u8]>)>;
 /// master's slots.
 async fn ended_sets(node: &Node, names: &mut Names) -> Vec<(SlotId, Vec<Directory>)> {
     let (slots, mut ended, mut searched) = (node.store.slots(), Vec::new(), 0);
-    if slots.counts_of(DatabaseId::PARTS).0 == 0 || node.is_replica() || slots.is_import_target() {
+    if slots.counts_of(DatabaseId::PARTS).0 == 0 || node.is_replica() || slots.refuses_writes() {
         return ended;
     }
     let view = node.cluster.as_ref().map(|cluster| cluster.view());

@@ -79,8 +79,10 @@ pub fn make_file(
         },
     );
     let (mut commands, mut completing) = (new_file()?, Commands::up_to(BYTES_MAX));
-    let snapshot = store.snapshot()?;
-    let point = snapshot.point;
+    let mut snapshot = store.snapshot()?;
+    let (point, mut returning) = (snapshot.point, std::mem::take(&mut snapshot.returning));
+    // A replica's lists must be the master's. It gets an element in flight if that returns.
+    returning.retain(|_, _| wishes.is_file_only && !wishes.is_functions_only);
     snapshot.read(|database, key, value, expires_at_ms| {
         match (database, value.whole()) {
             (DatabaseId::SYSTEM, Some(ValueRef::String(stored))) if !is_note(key) && key != STORED_KEY => {
@@ -97,7 +99,20 @@ pub fn make_file(
             }
             (DatabaseId::PARTS, _) => return Err(PARTITIONED.into()),
             _ => {
-                writer.key_in_parts(database.0, key, |each| value.for_each_part(each), expires_at_ms)?;
+                let ends =
+                    (!returning.is_empty()).then(|| returning.remove(&(database, key.to_vec()))).flatten();
+                let parts = |each: &mut dyn FnMut(ValueRef<'_>) -> io::Result<()>| {
+                    let mut rest = ends.iter().flat_map(|it| &it.ends).map(ValueRef::List);
+                    let mut is_list = false;
+                    value.for_each_part(|part| {
+                        if matches!(part, ValueRef::List(_)) && !std::mem::replace(&mut is_list, true) {
+                            rest.next().map(&mut *each).transpose()?;
+                        }
+                        each(part)
+                    })?;
+                    rest.filter(|_| is_list).try_for_each(each)
+                };
+                writer.key_in_parts(database.0, key, parts, expires_at_ms)?;
                 if !wishes.is_file_only {
                     value.for_each_part(|part| {
                         completing.complete(database, key, part);
@@ -113,6 +128,10 @@ pub fn make_file(
         }
         Ok::<(), Box<dyn std::error::Error + Send + Sync>>(())
     })?;
+    for ((database, key), list) in returning {
+        let parts = || list.ends.iter().map(ValueRef::List);
+        writer.key_in_parts(database.0, &key, |each| parts().try_for_each(each), list.expiry_ms)?;
+    }
     let (head, parts) = writer.finish()?;
     commands.write_all(&completing.take()?)?;
     Ok(File {

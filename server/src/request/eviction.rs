@@ -119,7 +119,7 @@ fn evict(
             break;
         }
         // An import target evicts nothing, because the source decides which keys exist.
-        if policy == MaxmemoryPolicy::Noeviction || node.store.slots().is_import_target() {
+        if policy == MaxmemoryPolicy::Noeviction || node.store.slots().refuses_writes() {
             return Room::Full;
         }
         match evict_one(node, policy, scratch, rng, Recorder::new(config).as_ref()) {

@@ -3,7 +3,9 @@
 //!
 //! A node that takes no writes, such as a replica or a standby, changes only its own cache.
 
-use holdfast_commands::context::CommandResult;
+use std::collections::BTreeMap;
+
+use holdfast_commands::context::{CommandResult, DataContext};
 use holdfast_ids::{DatabaseId, SlotId};
 use holdfast_lua::scripts::Sha;
 use holdfast_protocol::command_table::errors::CommandError;
@@ -60,7 +62,7 @@ fn hold(node: &Node, session: &Session, data: &mut LockedSlots<'_>) -> CommandRe
         view.registry.serves_slots(view.routes.me) && cluster.has_lease()
     };
     let stores = match node.may_write(&node.config.snapshot()) {
-        Err(_) if node.store.slots().is_import_target() => false,
+        Err(_) if node.store.slots().refuses_writes() => false,
         // Redis loads scripts whatever `min-replicas-to-write` says.
         Ok(()) | Err(CommandError::NoReplicas) => {
             session.info.is_of_service_port || node.cluster.as_ref().is_none_or(serves)
@@ -74,7 +76,8 @@ fn hold(node: &Node, session: &Session, data: &mut LockedSlots<'_>) -> CommandRe
     Ok(stores)
 }
 
-fn change(data: &mut LockedSlots<'_>, mutation: &Mutation<'_>) {
+fn change(node: &Node, data: &mut LockedSlots<'_>, mutation: &Mutation<'_>) {
+    node.standby.note_setup_change();
     let selected = data.database();
     data.select(DatabaseId::SYSTEM);
     data.mutate_in(SlotId::default(), mutation);
@@ -100,7 +103,7 @@ pub fn load(
             // The reply still waits for the record that has stored it.
         } else if count < COUNT_MAX && bytes + text.len() <= BYTES_MAX {
             let pairs = SmallList::one((name.as_bytes().into(), text.into()));
-            change(data, &Mutation::HashSet { key: SCRIPTS.into(), pairs });
+            change(node, data, &Mutation::HashSet { key: SCRIPTS.into(), pairs });
         } else if node.scripts.is_first_overflow() {
             tracing::warn!(
                 count,
@@ -113,16 +116,57 @@ pub fn load(
     Ok(())
 }
 
+fn delete_all(node: &Node, data: &mut LockedSlots<'_>) {
+    let number = platform::rng().i64(1..);
+    change(node, data, &Mutation::Delete { key: SCRIPTS.into(), reason: DeleteReason::Command });
+    change(node, data, &Mutation::SetInteger { key: SCRIPTS_FLUSHED.into(), value: number });
+    node.scripts.follow_flush(number);
+}
+
+/// Replies with the names of the stored scripts, or with their texts. The request holds no slots.
+///
+/// # Errors
+/// As [`load`].
+pub fn list(node: &Node, context: &mut DataContext<'_, '_>, wants_texts: bool) -> CommandResult {
+    if node.scripts.has_long_running() && !node.store.slots().are_unlocked(&[SlotId::default()], false) {
+        return Err(CommandError::SlotClosed);
+    }
+    let DataContext { data, reply, .. } = context;
+    data.select(DatabaseId::SYSTEM);
+    data.visit(SlotId::default(), |notes| {
+        reply.array(scripts(notes).map_or(0, Hash::len));
+        let all = scripts(notes).into_iter().flat_map(Hash::iter);
+        all.for_each(|(name, text)| reply.bulk(if wants_texts { text } else { name }));
+    });
+    Ok(())
+}
+
+/// Makes these the stored scripts, as far as the limits allow. Slot 0 is held.
+pub fn replace(node: &Node, data: &mut LockedSlots<'_>, texts: &[&[u8]]) {
+    let (mut wanted, mut bytes) = (BTreeMap::new(), 0);
+    for text in texts.iter().take(COUNT_MAX) {
+        bytes += text.len();
+        wanted.extend((bytes <= BYTES_MAX).then(|| (Sha::of(text).to_string().into_bytes(), *text)));
+    }
+    let stored = scripts(data.slot(SlotId::default()).keyspace(DatabaseId::SYSTEM));
+    if stored.into_iter().flat_map(Hash::iter).all(|(name, _)| wanted.contains_key(name)) {
+        wanted.retain(|name, _| stored.is_none_or(|stored| !stored.contains(name)));
+    } else {
+        delete_all(node, data);
+    }
+    for (name, text) in wanted {
+        let pairs = SmallList::one((name.into(), text.into()));
+        change(node, data, &Mutation::HashSet { key: SCRIPTS.into(), pairs });
+    }
+}
+
 /// SCRIPT FLUSH
 ///
 /// # Errors
 /// As [`load`].
 pub fn flush(node: &Node, session: &Session, data: &mut LockedSlots<'_>) -> CommandResult {
     if hold(node, session, data)? {
-        let number = platform::rng().i64(1..);
-        change(data, &Mutation::Delete { key: SCRIPTS.into(), reason: DeleteReason::Command });
-        change(data, &Mutation::SetInteger { key: SCRIPTS_FLUSHED.into(), value: number });
-        node.scripts.follow_flush(number);
+        delete_all(node, data);
     }
     node.scripts.flush();
     Ok(())

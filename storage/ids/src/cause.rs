@@ -24,6 +24,8 @@ pub enum Cause {
     DiskFull,
     /// The disk that holds the log has refused a write or a sync.
     DiskFailed,
+    /// The node's files were deleted or moved while it ran.
+    FilesDeleted,
     /// The replica left the in-sync set by itself, because it stopped.
     Left,
     /// The master has no connection to the replica.
@@ -42,7 +44,7 @@ pub enum Cause {
 
 impl Cause {
     /// All causes.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::NotJoined,
         Self::Minority,
         Self::CatchingUpWithTheGroup,
@@ -52,6 +54,7 @@ impl Cause {
         Self::SlotFailed,
         Self::DiskFull,
         Self::DiskFailed,
+        Self::FilesDeleted,
         Self::Left,
         Self::LinkDown,
         Self::FullCopy,
@@ -73,6 +76,7 @@ impl Cause {
             Self::SlotFailed => "slot_master_failed",
             Self::DiskFull => "disk_full",
             Self::DiskFailed => "disk_failed",
+            Self::FilesDeleted => "files_deleted",
             Self::Left => "left",
             Self::LinkDown => "link_down",
             Self::FullCopy => "full_copy",

@@ -9,6 +9,7 @@
 //! metadata/    the metadata group's Raft log
 //! quarantine/   quarantined data, moved here instead of deleted: truncated log tails, broken states
 //! standby-role only in a pair of clusters: see standby/saved_role.rs
+//! acknowledged how far it has acknowledged writes as a master: see replication/src/stream/acknowledged.rs
 //! FORKED       only after a fork of the cluster's history, until an operator deletes it: see `note_fork`
 //! ```
 //!
@@ -211,6 +212,11 @@ impl DataDir {
     /// Path of the directory.
     pub fn root(&self) -> &Path {
         &self.root
+    }
+
+    /// Path of the header.
+    pub fn header(&self) -> PathBuf {
+        self.root.join(HEADER_FILE)
     }
 
     /// Path of the shard's log.

@@ -17,6 +17,9 @@ pub enum LogHealth {
     /// The disk is full. Records accepted before wait in memory, and are written when there is space again.
     /// No new records are accepted until then.
     NoSpace,
+    /// The node's files are gone, and it has its data only until it stops. Records accepted before are still
+    /// written to the open file, so that a backup can read them. No new ones are accepted.
+    Deleted,
     /// A write or an fsync has failed, for the given reason. Nothing is acknowledged any more until a
     /// restart, which recovers what is on the disk.
     Poisoned(String),
@@ -28,6 +31,7 @@ impl LogHealth {
         match self {
             Self::Good => None,
             Self::NoSpace => Some(Cause::DiskFull),
+            Self::Deleted => Some(Cause::FilesDeleted),
             Self::Poisoned(_) => Some(Cause::DiskFailed),
         }
     }
@@ -45,6 +49,7 @@ impl std::fmt::Display for LogHealth {
         match self {
             Self::Good => Ok(()),
             Self::NoSpace => f.write_str(": the log's disk has no space left"),
+            Self::Deleted => f.write_str(": this node's data are only in its memory; do not stop it"),
             Self::Poisoned(reason) => write!(f, ": {reason}"),
         }
     }

@@ -73,8 +73,10 @@ fn run_pass(log: &Log, sync: impl FnOnce() -> Result<Lsn, AppendError>) -> Optio
             // error.
             if log.retry_after_full_disk() { Some(Duration::ZERO) } else { Some(NO_SPACE_PERIOD) }
         }
-        LogHealth::Good => {
-            log.refuse_writes_without_reserve();
+        health @ (LogHealth::Good | LogHealth::Deleted) => {
+            if health == LogHealth::Good {
+                log.refuse_writes_without_reserve();
+            }
             log.write_pending();
             let is_due = || {
                 log.positions.durable_lsn() < log.positions.written_lsn() || log.commit.is_measurement_due()

@@ -16,6 +16,7 @@ use crate::platform::files;
 pub(super) const GOOD: u8 = 0;
 pub(super) const NO_SPACE: u8 = 1;
 pub(super) const POISONED: u8 = 2;
+const DELETED: u8 = 3;
 
 impl Log {
     /// Whether the log accepts records.
@@ -30,7 +31,22 @@ impl Log {
 
     #[cold]
     fn poisoned(&self) -> LogHealth {
-        LogHealth::Poisoned(self.failure.lock().clone())
+        if self.is_poisoned() { LogHealth::Poisoned(self.failure.lock().clone()) } else { LogHealth::Deleted }
+    }
+
+    /// The files of the segments, oldest first, each with the LSN at which it ends.
+    pub(crate) fn segment_paths(&self) -> Vec<(std::path::PathBuf, holdfast_ids::Lsn)> {
+        let writer = self.writer.lock();
+        let sealed = writer.sealed.iter().map(|segment| (segment.path.clone(), segment.end_lsn));
+        sealed.chain([(writer.active.path.clone(), writer.active.end_lsn)]).collect()
+    }
+
+    /// Refuses all further writes, because no start would find them without `missing`.
+    pub fn note_deleted(&self, missing: &std::path::Path) {
+        let next = |health| matches!(health, GOOD | NO_SPACE).then_some(DELETED);
+        if self.health.fetch_update(Ordering::AcqRel, Ordering::Acquire, next).is_ok() {
+            tracing::error!(cause = %Cause::FilesDeleted, missing = %missing.display(), "this node's files were deleted. DO NOT stop it before another node or a backup has its data");
+        }
     }
 
     /// Whether the log has failed for good.
@@ -184,6 +200,7 @@ impl Log {
     pub(super) fn refusal(&self) -> AppendError {
         match self.health() {
             LogHealth::Poisoned(reason) => AppendError::Poisoned(reason),
+            deleted @ LogHealth::Deleted => AppendError::Poisoned(deleted.to_string()),
             LogHealth::Good | LogHealth::NoSpace => AppendError::NoSpace,
         }
     }

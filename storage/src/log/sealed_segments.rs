@@ -68,11 +68,15 @@ impl Log {
                 Some(spare) => files::rename(&first.path, spare),
                 None => files::remove_file(&first.path),
             };
-            if let Err(error) = removed {
-                failure = Some(error);
-                break;
+            match removed {
+                Ok(()) => spares.extend(spare),
+                // Somebody else has deleted it.
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+                Err(error) => {
+                    failure = Some(error);
+                    break;
+                }
             }
-            spares.extend(spare);
             let mut writer = self.writer.lock();
             writer.sealed.pop_front();
             writer.unsynced.retain(|file| !Arc::ptr_eq(file, &first.file));

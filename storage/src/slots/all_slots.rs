@@ -1,6 +1,6 @@
 //! [`Slots`]: all slots of a node, each under its own lock.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -21,6 +21,9 @@ use crate::types::ValueRef;
 use crate::types::key_hash::{BATCH_MAX, hashes_of};
 use crate::types::prefetch::prefetch_all;
 use crate::types::table::KeyInElement;
+
+const IMPORT_TARGET: u8 = 1;
+const FENCED: u8 = 2;
 
 /// All slots of a node.
 pub struct Slots {
@@ -44,7 +47,10 @@ pub struct Slots {
     reloads: AtomicU64,
     /// The text of the note [`IMPORT_NOTE`], and whether there is one.
     import_source: Mutex<Option<String>>,
-    is_import_target: AtomicBool,
+    /// Why the cluster takes no writes.
+    fence: Mutex<Option<String>>,
+    /// [`IMPORT_TARGET`] and [`FENCED`]. Every write reads both at once.
+    refusals: AtomicU8,
     /// Number of slots in [`MigrationPhase::ArrivedUndecided`].
     undecided: AtomicUsize,
     /// The subscriber to all changes. It is notified from [`Self::observe`] on.
@@ -69,7 +75,8 @@ impl Default for Slots {
             closed: AtomicBool::new(false),
             reloads: AtomicU64::new(0),
             import_source: Mutex::default(),
-            is_import_target: AtomicBool::new(false),
+            fence: Mutex::default(),
+            refusals: AtomicU8::new(0),
             undecided: AtomicUsize::new(0),
             observer: OnceLock::new(),
             is_observed: AtomicBool::new(false),
@@ -469,13 +476,38 @@ impl Slots {
         };
         let is_target = source.is_some();
         *self.import_source.lock() = source;
-        self.is_import_target.store(is_target, Ordering::SeqCst);
+        self.set_refusal(IMPORT_TARGET, is_target);
+    }
+
+    fn set_refusal(&self, flag: u8, is_on: bool) {
+        match is_on {
+            true => self.refusals.fetch_or(flag, Ordering::SeqCst),
+            false => self.refusals.fetch_and(!flag, Ordering::SeqCst),
+        };
+    }
+
+    /// Says why the cluster takes no writes, or with `None` that it does. Commands that have begun go on.
+    pub fn set_fence(&self, why: Option<String>) {
+        let mut fence = self.fence.lock();
+        self.set_refusal(FENCED, why.is_some());
+        *fence = why;
+    }
+
+    /// What [`Self::set_fence`] has said.
+    pub fn fence(&self) -> Option<String> {
+        self.fence.lock().clone()
+    }
+
+    /// Whether this node is an import target or fenced. It then begins no write, and expires no key.
+    #[inline]
+    pub fn refuses_writes(&self) -> bool {
+        self.refusals.load(Ordering::Relaxed) != 0
     }
 
     /// Whether this node is an import target. Nothing but the import may then change its data.
     #[inline]
     pub fn is_import_target(&self) -> bool {
-        self.is_import_target.load(Ordering::Relaxed)
+        self.refusals.load(Ordering::Relaxed) & IMPORT_TARGET != 0
     }
 
     /// The source of the import into this node.

@@ -19,7 +19,8 @@ use serde::{Deserialize, Serialize};
 
 use super::pops::read_entry;
 use super::slot::Slot;
-use crate::types::{Hash, ValueRef};
+use crate::mutation::ListEnd;
+use crate::types::{Hash, List, ValueRef};
 
 const FIELD_BYTES: usize = 18;
 
@@ -101,6 +102,30 @@ pub fn tickets(slot: &Slot) -> Vec<Ticket> {
     });
     tickets.sort_unstable_by_key(|ticket| (ticket.issuer, ticket.number));
     tickets
+}
+
+/// The elements in flight of one list, as a copy of the data gives them back.
+#[derive(Default)]
+pub struct Returning {
+    /// Those for its head, and those for its tail, each in the list's order.
+    pub ends: [List; 2],
+    /// When the list expires, if the pops have emptied it.
+    pub expiry_ms: Option<u64>,
+}
+
+/// The slot's elements in flight, by the database and the name of their list.
+pub fn returning(slot: &Slot) -> BTreeMap<(DatabaseId, Vec<u8>), Returning> {
+    let mut lists = BTreeMap::<_, Returning>::new();
+    for ticket in tickets(slot) {
+        let entry = |field: [u8; FIELD_BYTES]| read_entry(hash_of_list(slot, &ticket.key)?.get(&field)?);
+        for (expiry_ms, element) in ticket.fields().filter_map(entry) {
+            let list = lists.entry((DatabaseId(ticket.database), ticket.key.to_vec())).or_default();
+            list.expiry_ms = Some(expiry_ms).filter(|at_ms| *at_ms > 0);
+            let inwards = if ticket.is_from_right { ListEnd::Left } else { ListEnd::Right };
+            list.ends[usize::from(ticket.is_from_right)].push(inwards, element);
+        }
+    }
+    lists
 }
 
 /// How many elements of the slot are in flight.

@@ -445,6 +445,9 @@ pub struct State {
     pub survey: Option<Survey>,
     /// In the answer to ATTACH.
     pub slot_states: BTreeMap<u16, SlotState>,
+    /// The clusters from which its own was recovered. Set also if it does not lead.
+    #[serde(default)]
+    pub ancestors: Vec<Id>,
 }
 
 /// The argument of HF.STANDBY READ.
@@ -505,7 +508,7 @@ pub struct Head {
     pub tokens: i64,
     /// Changes with its function libraries, on this node.
     pub libraries_version: u64,
-    /// Changes with the users, on this node.
+    /// Changes with the users, the settings and the stored scripts, on this node.
     pub users_version: u64,
     /// Changes whenever its cluster may have lost writes, or has taken slots from their owner.
     pub loss_epoch: u64,

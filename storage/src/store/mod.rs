@@ -33,6 +33,8 @@ mod checkpoints;
 mod erase;
 /// Finds and repairs damage.
 mod repair;
+/// Notices files that were deleted while the node runs.
+mod missing_files;
 /// Full copies of a master's data.
 mod full_copy;
 /// Replaces a damaged image by another member's.
@@ -47,6 +49,7 @@ mod new_directory;
 pub use checkpoints::CheckpointStats;
 pub use error::{Damage, StoreError};
 pub use full_copy::{CopyError, ReceivedImage, SendImageError};
+pub use missing_files::MissingFile;
 pub use new_directory::NewDirectory;
 pub use open::Restart;
 pub use receive::ReceiveError;

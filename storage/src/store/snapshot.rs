@@ -11,6 +11,7 @@ use crate::log::{AppendError, ReplyPoint};
 use crate::platform::files;
 use crate::slots::Scratch;
 use crate::slots::copy::CopyNumber;
+use crate::slots::in_flight::{self, Returning};
 use crate::types::value_format::{self, ValueFault};
 use crate::types::{Value, ValueRef};
 
@@ -46,6 +47,8 @@ pub struct Snapshot<'s> {
     /// The snapshot reflects the log up to this point. It must not be sent before the log is committed up to
     /// here.
     pub point: ReplyPoint,
+    /// The elements that were in flight, by their lists.
+    pub returning: BTreeMap<(DatabaseId, Vec<u8>), Returning>,
 }
 
 impl Store {
@@ -67,7 +70,8 @@ impl Store {
             return Err(SnapshotError::Moving);
         }
         let point = ReplyPoint { lsn: self.log.end().lsn, era: held.era() };
-        let snapshot = Snapshot { store: self, copies: held.begin_copies(), point };
+        let returning = all.iter().flat_map(|id| in_flight::returning(held.slot(*id))).collect();
+        let snapshot = Snapshot { store: self, copies: held.begin_copies(), point, returning };
         drop((held, received));
         self.log.write_up_to(point.lsn)?;
         self.check_log()?;

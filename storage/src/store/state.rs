@@ -293,7 +293,7 @@ impl Store {
     pub(super) fn check_log(&self) -> Result<(), AppendError> {
         match self.log.health() {
             LogHealth::Poisoned(reason) => Err(AppendError::Poisoned(reason)),
-            LogHealth::Good | LogHealth::NoSpace => Ok(()),
+            LogHealth::Good | LogHealth::NoSpace | LogHealth::Deleted => Ok(()),
         }
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
+use holdfast_server::health::report::FILES_DELETED;
 use holdfast_server::health::state::ClusterState;
 
 use crate::client::errors::Failure;
@@ -171,6 +172,13 @@ fn judge(cluster: &ClusterState, named: &[(&str, Option<&str>)]) -> Result<()> {
         };
         bail!(
             "{address} is a member, and is not named. Name all members, unless this member leaves for good. In that case, first: {drain}holdfast cluster remove {address}"
+        );
+    }
+    if let Some(node) = cluster.nodes.iter().find(|node| node.state == FILES_DELETED) {
+        ensure!(
+            cluster.shards.iter().all(|shard| shard.copies > 0),
+            "the files of {} were deleted, and its memory may have the only copy. First: holdfast backup",
+            node.address
         );
     }
     let Some(first) = named.iter().position(|(_, id)| is_well(*id)) else { return Ok(()) };

@@ -55,6 +55,8 @@ enum ClusterVerb {
     /// Make a cluster of the surviving nodes when a majority of voters is lost for good; without --keep or
     /// --lost it only shows what a stopped node's directory knows
     Recover(recover::RecoverArguments),
+    /// Let a cluster take writes again that is fenced because it was recovered elsewhere
+    Unfence(recover::UnfenceArguments),
 }
 
 /// Runs the subcommand. Reads the answers to its questions from `input` and prints to `out`.
@@ -71,6 +73,7 @@ pub fn cluster(arguments: &ClusterArguments, input: &mut dyn BufRead, out: &mut 
         ClusterVerb::Drain(arguments) => balance::drain(arguments, out),
         ClusterVerb::CheckRestart(arguments) => check_restart::check_restart(arguments, out),
         ClusterVerb::AcceptLoss(arguments) => accept_loss::accept_loss(arguments, input, out),
+        ClusterVerb::Unfence(arguments) => recover::unfence(arguments, input, out),
         ClusterVerb::Recover(arguments) => recover::recover(arguments, input, out),
     }
 }

@@ -12,10 +12,13 @@ use holdfast_cluster::registry::recover::recover as recovered;
 use holdfast_cluster::{NodeRecord, Registry};
 use holdfast_ids::{ClusterId, NodeId};
 use holdfast_raft::offline::OfflineGroup;
+use holdfast_server::config::BUS_PORT_OFFSET;
 use holdfast_storage::data_dir::DataDir;
 use holdfast_storage::platform::{clock, files, random};
 
 use super::show;
+use crate::client::named_node::NamedNode;
+use crate::client::nodes::parse_address;
 use crate::print::confirm;
 
 /// An abbreviated ID must have at least this many digits.
@@ -43,6 +46,34 @@ pub struct RecoverArguments {
     /// Recover even though a majority of the voters is left
     #[arg(long)]
     force: bool,
+}
+
+/// Arguments of `holdfast cluster unfence`.
+#[derive(Args)]
+pub struct UnfenceArguments {
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    node: NamedNode,
+}
+
+pub(super) fn unfence(
+    arguments: &UnfenceArguments,
+    input: &mut dyn BufRead,
+    out: &mut dyn Write,
+) -> Result<()> {
+    let at =
+        arguments.node.connect()?.fields(&["INFO", "safety"])?.remove("recovered_at").unwrap_or_default();
+    ensure!(!at.is_empty(), "{} is not fenced by a recovery: holdfast status", arguments.node.address());
+    writeln!(
+        out,
+        "This cluster was recovered at {at}, and lacks all that was written there since.\n\
+         That cluster is NOT FENCED: stop its nodes first, or both take writes."
+    )?;
+    confirm(arguments.yes, input, out)?;
+    arguments.node.connect()?.call::<()>(&["HF.UNFENCE"])?;
+    Ok(writeln!(out, "The fence is lifted. Replace the members that were recovered by empty nodes.")?)
 }
 
 pub(super) fn recover(
@@ -152,7 +183,12 @@ fn surviving(registry: &Registry, me: NodeId, arguments: &RecoverArguments) -> R
 }
 
 fn is_named(node: &NodeRecord, name: &str) -> bool {
-    name == show::address(node) || name == format!("{}:{}", node.address.hostname, node.address.port)
+    let own = &node.address;
+    // Under `tls-cluster` the registry has the TLS port, and the bus port shows the plain one.
+    let ports = [own.port, own.bus_port.saturating_sub(BUS_PORT_OFFSET)];
+    name == show::address(node)
+        || parse_address(name)
+            .is_ok_and(|(host, port)| [&own.ip, &own.hostname].contains(&&host) && ports.contains(&port))
 }
 
 fn find(registry: &Registry, name: &str) -> Result<NodeId> {

@@ -84,6 +84,7 @@ impl Follow {
             "the source cannot be asked (its user is in the URL, its password in HOLDFAST_FROM_PASSWORD; rediss:// means TLS)",
         )?;
         let (about, is_old) = self.describe(&layout)?;
+        self.check_indexes(&layout)?;
         let mut states = self.target.begin(&self.source.name)?;
         let masters = counted(states.len() as u64, "master");
         print_line(format!(
@@ -216,6 +217,13 @@ impl Follow {
             parts.push(counted(users.len() as u64, "user") + hint);
         }
         Ok((format!("{}: {}", self.source.name, parts.join(", ")), numbers < vec![7]))
+    }
+
+    fn check_indexes(&self, layout: &Layout) -> Result<()> {
+        layout
+            .masters
+            .iter()
+            .try_for_each(|master| self.tally.check_indexes(&mut self.source.connect(master)?))
     }
 
     fn copy_users(&self, layout: &Layout, screen: &Screen) -> Result<()> {
@@ -367,7 +375,8 @@ impl Follow {
             if !(is_asked || is_own_attempt || typed.try_recv().is_ok()) {
                 continue;
             }
-            let outcome = match not_ready {
+            let has_indexes = || self.check_indexes(&live.layout).err().map(|error| format!("{error:#}"));
+            let outcome = match not_ready.or_else(has_indexes) {
                 Some(why) => Outcome::Undone(why),
                 None => {
                     self.copy_users(&live.layout, screen)?;

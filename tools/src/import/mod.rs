@@ -230,6 +230,23 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
     for (host, port) in sources {
         let mut node = NodeClient::connect(&host, port, from_login)?;
         let changes_before = writes_of(&mut node);
+        if arguments.pattern == "*" {
+            let tally = Tally { without: arguments.without.clone(), ..Tally::default() };
+            problems.extend(tally.check_indexes(&mut node).err().map(|error| format!("{error:#}")));
+        }
+        if let Some(count) =
+            node.fields(&["INFO", "stats"])?.get("elements_in_flight").filter(|it| *it != "0")
+        {
+            let text = format!(
+                "{} has {count} popped elements in flight, which were not copied. Stop its workers first, or import a file of redis-cli --rdb, which has them",
+                node.address
+            );
+            if arguments.pattern == "*" {
+                problems.push(text)
+            } else {
+                print_line(format!("warning: {text}"))
+            }
+        }
         match crate::client::libraries::libraries(&mut node) {
             Ok(found) => libraries.extend(found.into_iter().filter(|_| arguments.pattern == "*")),
             Err(error) => {

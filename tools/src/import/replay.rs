@@ -22,6 +22,8 @@ use parking_lot::Mutex;
 use super::batches::Batches;
 use super::spread::{rename_or_copy, spread};
 use super::target::StartOver;
+use crate::client::errors::Failure;
+use crate::client::nodes::NodeClient;
 use crate::client::pieces::{is_large, large_value};
 use crate::client::servers::Layout;
 
@@ -51,6 +53,28 @@ impl Tally {
 
     fn count_left_out(&self, what: String) {
         *self.left_out.lock().entry(what).or_default() += 1;
+    }
+
+    /// Fails if this server has search indexes, unless `--without` covers them. An index is no key, so no
+    /// comparison would miss it.
+    pub fn check_indexes(&self, source: &mut NodeClient) -> Result<()> {
+        let may_leave_out = self.may_leave_out("FT.CREATE");
+        let names = match source.call::<Vec<String>>(&["FT._LIST"]) {
+            Err(error) if may_leave_out || Failure::of(&error).is_unknown_command() => return Ok(()),
+            names => {
+                names.context("it is not known whether the source has search indexes (--without 'FT.*')")?
+            }
+        };
+        ensure!(
+            names.is_empty() || may_leave_out,
+            "holdfast cannot hold the search indexes of {}: {} (--without 'FT.*' leaves them out)",
+            source.address,
+            names.join(" ")
+        );
+        self.left_out
+            .lock()
+            .extend((!names.is_empty()).then(|| ("search indexes".to_owned(), names.len() as u64)));
+        Ok(())
     }
 
     /// What was left out, as a line; `None` if nothing was.

@@ -85,8 +85,6 @@ struct Sender<'s> {
     /// Number of missing keys that were written again after the accident, and then deleted or expired.
     ended_again: u64,
     locks: u64,
-    /// Elements of `at-least-once-keys` that were on their way to a client.
-    in_flight: u64,
     /// The keys that exist, and that stay in spite of `--replace`, because their old values are partial.
     unmerged: Vec<String>,
     /// Some of the keys that exist.
@@ -105,6 +103,11 @@ fn position_at(address: &str, login: &Login) -> Option<Position> {
 /// The cluster of this node, if the node reports it.
 pub(super) fn cluster_at(address: &str, login: &Login) -> Option<ClusterId> {
     position_at(address, login)?.text("cluster").parse().ok()
+}
+
+/// Whether this node's cluster was recovered from `cluster`.
+pub(super) fn descends_from(address: &str, login: &Login, cluster: ClusterId) -> bool {
+    position_at(address, login).is_some_and(|it| it.text("ancestors").contains(&cluster.to_string()))
 }
 
 /// Whether this node says that it has no archive.
@@ -164,7 +167,6 @@ pub(super) fn restore(
         expired: 0,
         ended_again: 0,
         locks: 0,
-        in_flight: 0,
         unmerged: Vec::new(),
         examples: Vec::new(),
         kept,
@@ -209,9 +211,6 @@ pub(super) fn restore(
 impl Sender<'_> {
     fn take(&mut self, key: &Key<'_>) -> Result<()> {
         let (database, name, now_ms) = (i64::from(key.database.0), key.name.to_vec(), wall_clock_ms());
-        if let (DatabaseId::IN_FLIGHT, ValueRef::Hash(elements)) = (key.database, key.value) {
-            self.in_flight += elements.len() as u64;
-        }
         if !key.database.is_selectable() {
             return Ok(());
         }
@@ -502,12 +501,6 @@ impl Sender<'_> {
             "{all} keys match: {missing} {come}, {existing} {exist}, {expired} have expired since"
         ));
         print_locks(self.locks);
-        if self.in_flight > 0 {
-            print_line(format!(
-                "Left out: {} of at-least-once-keys that were on their way to a worker. A node that is started on a restore with --dir has them in their lists",
-                counted(self.in_flight, "element")
-            ));
-        }
         if self.ended_again > 0 {
             print_line(format!(
                 "Left out: {} that clients wrote again since, and that are gone again; --replace brings the old values",

@@ -18,6 +18,8 @@ mod setup;
 mod removed;
 /// `holdfast undo`.
 mod undo;
+/// Adds the jobs that only a quarantine has to live queues.
+mod queues;
 /// Reads quarantined data.
 mod quarantine;
 
@@ -58,10 +60,14 @@ pub struct RestoreArguments {
     /// shows the name
     #[arg(long, value_name = "NAME", conflicts_with_all = ["until", "quarantine", "verify", "raise_tokens"])]
     lost_writes: Option<String>,
-    /// Take the keys from this quarantine of a node, not from an archive: a file or a folder in its
-    /// quarantine/ or wal/quarantine/; may be repeated
+    /// Take the keys from this quarantine of a node, not from an archive: its quarantine/ or wal/quarantine/,
+    /// or a file or a folder in these; may be repeated
     #[arg(long, value_name = "PATH", conflicts_with_all = ["until", "dir", "verify", "show_config", "users", "raise_tokens", "archive"])]
     quarantine: Vec<PathBuf>,
+    /// With --quarantine: lists that match are job queues, and get only the jobs that they have missed; may
+    /// be repeated. Default: the target's at-least-once-keys
+    #[arg(long, value_name = "PATTERN", requires = "quarantine", conflicts_with_all = ["replace", "rdb"])]
+    queue: Vec<String>,
     /// With --quarantine: write the keys to this new RDB file
     #[arg(long, value_name = "FILE", requires = "quarantine", conflicts_with_all = ["replace", "dry_run", "list_kept"])]
     rdb: Option<PathBuf>,
@@ -162,6 +168,8 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
     if arguments.show_config {
         return setups.show();
     }
+    // Only --users asks for the users of the moment, whose passwords may have been retired since.
+    let newest = Setups::newest(catalog);
     let reading = Reading {
         objects: chosen.catalog.objects.clone(),
         cuts: chosen.cuts,
@@ -182,9 +190,11 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
             };
             into_cluster::restore(&reading, servers, terms, arguments.list_kept.as_deref())?;
             // Restore users only into another cluster: in this one, they were deleted on purpose.
-            if reading.is_all() && target != Some(catalog.cluster) {
+            let is_recovered = |into: &String| into_cluster::descends_from(into, login, catalog.cluster);
+            if reading.is_all() && target != Some(catalog.cluster) && !arguments.into.iter().any(is_recovered)
+            {
                 let users = Users { replaces: false, ..users };
-                let restored = setups.latest().and_then(|setup| users.restore(setup, servers));
+                let restored = newest.latest().and_then(|setup| users.restore(setup, servers));
                 restored.context(
                     "the keys are restored, but the users are not; to try only the users again, add --users",
                 )?;
@@ -192,10 +202,10 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
             }
         }
         (None, Some(directory)) => {
-            let setup = setups.latest().ok().filter(|_| reading.is_all());
+            let setup = newest.latest().ok().filter(|_| reading.is_all());
             into_directory::restore(&reading, directory, arguments.raise_tokens, setup)?;
             if reading.is_all() {
-                setups.latest().context("the directory has the keys, but no users")?;
+                newest.latest().context("the directory has the keys, but no users")?;
             }
         }
         (None, None) => {
@@ -220,7 +230,11 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
 
 fn from_quarantine(arguments: &RestoreArguments, servers: Option<&Servers>) -> Result<()> {
     let wanted = Wanted::new(arguments.pattern.as_deref(), &arguments.only);
-    let quarantine = Quarantine::read(&arguments.quarantine, wanted, arguments.database.clone())?;
+    let patterns = match servers.filter(|_| arguments.queue.is_empty() && !arguments.replace) {
+        Some(servers) => queues::patterns_of(servers)?,
+        None => arguments.queue.clone(),
+    };
+    let quarantine = Quarantine::read(&arguments.quarantine, wanted, arguments.database.clone(), patterns)?;
     if let Some(file) = &arguments.rdb {
         quarantine.write_file(file)?;
     }
@@ -234,6 +248,7 @@ fn from_quarantine(arguments: &RestoreArguments, servers: Option<&Servers>) -> R
             confirm(arguments.yes, &mut std::io::stdin().lock(), &mut std::io::stdout())?;
         }
         run(arguments.dry_run)?;
+        quarantine.queues.add_to(servers, arguments.dry_run)?;
     }
     quarantine.check_whole()
 }

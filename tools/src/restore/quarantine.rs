@@ -10,27 +10,29 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use holdfast_commands::locks::is_lock;
 use holdfast_commands::partitioned_set::{DIRECTORY_SCORE, Directory};
 use holdfast_ids::{DatabaseId, Lsn, SlotId};
 use holdfast_lua::function_libraries::library_name;
 use holdfast_lua::library_format;
+use holdfast_protocol::glob;
 use holdfast_server::acl::lines::STORED_KEY;
 use holdfast_storage::is_note;
 use holdfast_storage::log::{RecordView, VisitError, reader};
-use holdfast_storage::mutation::{Expiry, Mutation, SmallList};
+use holdfast_storage::mutation::{DeleteReason, Expiry, Mutation, SmallList};
 use holdfast_storage::platform::files;
 use holdfast_storage::rdb::file::{FileReader, Item};
 use holdfast_storage::rdb::file_writer::FileWriter;
 use holdfast_storage::repair::salvage::{RecordsAfterGap, Salvage};
-use holdfast_storage::slots::Slot;
 use holdfast_storage::slots::writers::ChangeReader;
+use holdfast_storage::slots::{Slot, in_flight};
 use holdfast_storage::standby::source::KEYS_FILE;
 use holdfast_storage::types::{ValueRef, value_format};
 
 use super::into_cluster::print_locks;
-use super::reading::{EachKey, Extras, Key, Source, Wanted, for_each_key_of};
+use super::queues::Queues;
+use super::reading::{EachKey, Extras, Key, Source, Wanted, for_each_key_of, return_in_flight};
 use crate::print::{counted, print_line, quoted};
 
 /// Number of keys that a message names.
@@ -102,28 +104,87 @@ pub(super) struct Quarantine {
     databases: Vec<u8>,
     /// What could not be read.
     damage: Vec<String>,
+    /// The lists that come back job by job, and not as keys.
+    pub queues: Queues,
+}
+
+/// The forms of a quarantine.
+enum Form {
+    File,
+    /// A file, and the log of the writes that the other cluster lacks.
+    Unsent,
+    Directory,
+    Log,
+}
+
+fn form_of(path: &Path) -> Result<Option<Form>> {
+    let cannot = || format!("cannot read {}", path.display());
+    if !files::is_directory(path).with_context(cannot)? {
+        return Ok(Some(Form::File));
+    }
+    let names = files::list(path).with_context(cannot)?;
+    Ok(match () {
+        () if names.iter().any(|it| it == KEYS_FILE) => Some(Form::Unsent),
+        () if names.iter().any(|it| it == "images") => Some(Form::Directory),
+        () => names.iter().any(|it| it.ends_with(".wal")).then_some(Form::Log),
+    })
+}
+
+/// The quarantine at `path`, or those in that folder, oldest first.
+fn quarantines_at(path: &Path) -> Result<Vec<(PathBuf, Form)>> {
+    if let Some(form) = form_of(path)? {
+        return Ok(vec![(path.to_owned(), form)]);
+    }
+    let mut found = BTreeMap::new();
+    for name in files::list(path)? {
+        let inner = path.join(&name);
+        // Other logs are metadata, or copies from a repair. Their writes would bring deleted keys back.
+        let has_lost_writes = |form: &Form| match form {
+            Form::File => name.ends_with(".rdb"),
+            Form::Log => first_lsn_of(&inner).is_some(),
+            Form::Unsent | Form::Directory => true,
+        };
+        match form_of(&inner)?.filter(has_lost_writes) {
+            Some(form) => _ = found.insert((files::modified_ms(&inner)?, inner), form),
+            None => print_line(format!("{} is read only if it is named by itself", inner.display())),
+        }
+    }
+    ensure!(
+        !found.is_empty(),
+        "{} is not a quarantine, and holds none with writes that were given up",
+        path.display()
+    );
+    Ok(found.into_iter().map(|((_, path), form)| (path, form)).collect())
+}
+
+/// The folder of a log's tail is named by its first LSN. The records before that were never removed.
+fn first_lsn_of(path: &Path) -> Option<Lsn> {
+    let full = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    full.file_name()?.to_str()?.split('.').next()?.parse().ok().map(Lsn)
 }
 
 impl Quarantine {
-    /// Reads these quarantines. A key of a later one replaces that of an earlier one.
-    pub(super) fn read(paths: &[PathBuf], wanted: Wanted, databases: Vec<u8>) -> Result<Self> {
-        let (slots, known, libraries, damage) = Default::default();
-        let mut this = Self { slots, known, libraries, wanted, databases, damage };
-        for path in paths {
-            let cannot = || format!("cannot read {}", path.display());
-            let is_file = !files::is_directory(path).with_context(cannot)?;
-            let names = if is_file { Vec::new() } else { files::list(path).with_context(cannot)? };
-            let read = match () {
-                () if is_file => this.read_file(path),
-                () if names.iter().any(|it| it == KEYS_FILE) => this.read_file(&path.join(KEYS_FILE)),
-                () if names.iter().any(|it| it == "images") => this.read_directory(path),
-                () if names.iter().any(|it| it.ends_with(".wal")) => this.read_log(path),
-                () => bail!(
-                    "{} is not a quarantine. If it holds several quarantines, name each of them",
-                    path.display()
-                ),
+    /// Reads these quarantines. A key of a later one replaces that of an earlier one. Lists that match one of
+    /// `patterns` are job queues.
+    pub(super) fn read(
+        paths: &[PathBuf],
+        wanted: Wanted,
+        databases: Vec<u8>,
+        patterns: Vec<String>,
+    ) -> Result<Self> {
+        let (slots, known, libraries, damage, queues) = Default::default();
+        let mut this = Self { slots, known, libraries, wanted, databases, damage, queues };
+        let all = paths.iter().map(|path| quarantines_at(path)).collect::<Result<Vec<_>>>()?;
+        for (path, form) in all.iter().flatten() {
+            let read = match form {
+                Form::File => this.read_file(path),
+                Form::Directory => this.read_directory(path),
+                Form::Unsent => {
+                    this.read_file(&path.join(KEYS_FILE)).and_then(|()| this.read_jobs(path, &patterns))
+                }
+                Form::Log => this.read_log(path).and_then(|()| this.read_jobs(path, &patterns)),
             };
-            read.with_context(cannot)?;
+            read.with_context(|| format!("cannot read {}", path.display()))?;
         }
         let added = this.names_with(Known::Additions);
         if !added.is_empty() {
@@ -208,15 +269,14 @@ impl Quarantine {
             self.damage.push(format!("it is damaged: holdfast salvage {} says where", path.display()));
         }
         // The keys are dropped slot by slot, so that they are not in memory twice.
-        let mut load = |id, slot: &mut Slot| self.load_slot(id, slot).map(|()| drop(slot.take_keys()));
+        let mut load = |id, slot: &mut Slot| {
+            return_in_flight(slot).and_then(|()| self.load_slot(id, slot)).map(|()| drop(slot.take_keys()))
+        };
         SlotId::all().try_for_each(|id| found.slots().with(id, |slot| load(id, slot)))
     }
 
     fn read_log(&mut self, path: &Path) -> Result<()> {
-        // The folder of a log's tail is named by its first LSN. The records before that were never removed.
-        let full = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        let name = full.file_name().unwrap_or_default().to_string_lossy();
-        let from = Lsn(name.split('.').next().and_then(|digits| digits.parse().ok()).unwrap_or(0));
+        let from = first_lsn_of(path).unwrap_or_default();
         let (mut changes, mut slots) = (ChangeReader::default(), BTreeMap::<SlotId, Slot>::new());
         let mut known = BTreeMap::<SlotId, BTreeMap<(DatabaseId, Vec<u8>), Known>>::new();
         let (mut flushed, mut has_beginning) = (BTreeSet::new(), false);
@@ -269,6 +329,68 @@ impl Quarantine {
             known.into_values().flatten().filter(|(_, known)| *known != Known::Whole || lost_at.is_some())
         {
             self.known.insert(name, if known == Known::Whole { Known::Additions } else { known });
+        }
+        Ok(())
+    }
+
+    /// Takes the queues that the log in `path` has changed out of the keys, which must have been read.
+    fn read_jobs(&mut self, path: &Path, patterns: &[String]) -> Result<()> {
+        if patterns.is_empty() {
+            return Ok(());
+        }
+        let (mut changes, mut found) = (ChangeReader::default(), Queues::default());
+        let mut note = |record: &RecordView<'_>| -> Result<(), VisitError> {
+            for (database, mutation) in changes.read(record)?.mutations {
+                let is_queue = |key: &&[u8]| {
+                    self.is_wanted(database, key)
+                        && patterns.iter().any(|it| glob::matches(it.as_bytes(), key))
+                };
+                let Some(name) = mutation.key().filter(is_queue).map(|key| (database, key.to_vec())) else {
+                    continue;
+                };
+                if let Mutation::ListPush { end, values, .. } = &mutation {
+                    found
+                        .0
+                        .entry(name)
+                        .or_default()
+                        .unsent
+                        .extend(values.iter().map(|job| (*end, job.to_vec())));
+                } else if is_by_position(&mutation)
+                    && !matches!(mutation, Mutation::SortedSetRemoveRange { .. })
+                {
+                    found.0.entry(name).or_default();
+                }
+            }
+            Ok(())
+        };
+        let mut is_damaged = false;
+        reader::read_past_damage(path, first_lsn_of(path).unwrap_or_default(), &mut note, &mut |_| {
+            is_damaged = true
+        })?;
+        self.damage.extend(is_damaged.then(|| "jobs may be in the damaged part of its log".to_owned()));
+        for ((database, key), mut queue) in found.0 {
+            let is_whole = self.known(database, &key) == Known::Whole;
+            let slot = self.slots.entry(SlotId::from_key(&key)).or_default();
+            let list = match slot.keyspace(database).peek(&key, 0) {
+                Some(ValueRef::List(list)) => Some(list),
+                Some(_) => continue,
+                None => None,
+            };
+            // Otherwise it is not known which jobs the pops have taken, and a job had better run twice.
+            if is_whole {
+                let in_flight = in_flight::elements(slot, database, &key);
+                queue.keep_only(list.into_iter().flat_map(|list| list.iter()).chain(in_flight));
+            }
+            if list.is_some() {
+                slot.replay_mutation(
+                    database,
+                    &Mutation::Delete { key: key[..].into(), reason: DeleteReason::Command },
+                )?;
+            }
+            self.known.remove(&(database, key.clone()));
+            let all = self.queues.0.entry((database, key)).or_default();
+            all.unsent.append(&mut queue.unsent);
+            all.older += queue.older;
         }
         Ok(())
     }
@@ -442,7 +564,8 @@ mod tests {
         data.swap(DatabaseId(1), DatabaseId(2));
         data.commit().unwrap();
         let quarantine =
-            Quarantine::read(&[store.truncate_at(cut).unwrap()], Wanted::All, Vec::new()).unwrap();
+            Quarantine::read(&[store.truncate_at(cut).unwrap()], Wanted::All, Vec::new(), Vec::new())
+                .unwrap();
         let mut keys = BTreeSet::new();
         quarantine
             .for_each_key(&mut |key| {

@@ -15,8 +15,10 @@ use holdfast_ids::{DatabaseId, ShardId, SlotId};
 use holdfast_protocol::glob;
 use holdfast_server::acl::lines::STORED_KEY;
 use holdfast_server::config::value_kind;
+use holdfast_storage::mutation::{ListEnd, Mutation, SmallList};
 use holdfast_storage::platform::memory::available_memory_bytes;
 use holdfast_storage::slots::Slot;
+use holdfast_storage::slots::in_flight::{self, Returning};
 use holdfast_storage::types::ValueRef;
 
 use crate::archives::key_of;
@@ -112,6 +114,24 @@ pub(super) fn for_each_key_of(slot: SlotId, data: &Slot, each: EachKey<'_>) -> R
         });
     }
     done
+}
+
+/// Puts the slot's elements in flight back into their lists. No worker confirms them to a copy.
+pub(super) fn return_in_flight(slot: &mut Slot) -> Result<()> {
+    for ((database, key), Returning { ends: [head, tail], expiry_ms }) in in_flight::returning(slot) {
+        let is_list = slot.keyspace(database).peek(&key, 0).map(|value| matches!(value, ValueRef::List(_)));
+        let elements =
+            head.iter_rev().map(|it| (ListEnd::Left, it)).chain(tail.iter().map(|it| (ListEnd::Right, it)));
+        for (end, element) in elements.filter(|_| is_list != Some(false)) {
+            let values = SmallList::one(element.into());
+            slot.replay_mutation(database, &Mutation::ListPush { key: key[..].into(), end, values })?;
+        }
+        if let Some(at_ms) = expiry_ms.filter(|_| is_list.is_none()) {
+            slot.replay_mutation(database, &Mutation::ExpireAt { key: key[..].into(), at_ms })?;
+        }
+        slot.replay_mutation(DatabaseId::IN_FLIGHT, &Mutation::FlushSlot)?;
+    }
+    Ok(())
 }
 
 /// A moment's data other than keys.
@@ -225,7 +245,8 @@ impl Reading {
             extras.libraries.extend(restored.system);
             extras.token = extras.token.max(restored.next_token.saturating_add(TOKEN_MARGIN));
             let share = bytes_to_read(&self.cuts, &slots) / restored.slots.len().max(1) as u64;
-            for (slot, data) in restored.slots {
+            for (slot, mut data) in restored.slots {
+                return_in_flight(&mut data)?;
                 for_each_key_of(slot, &data, each)?;
                 bar.inc(share);
             }

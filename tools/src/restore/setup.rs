@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use holdfast_archive::catalog::Catalog;
 use holdfast_archive::objects::Objects;
 use holdfast_archive::plan::Cut;
 use holdfast_archive::setup::{self, Setup};
@@ -27,6 +28,17 @@ impl Setups {
     pub(super) fn read(objects: &dyn Objects, cuts: &[Cut], are_newest: bool) -> Self {
         let read = |cut: &Cut| setup::at(objects, cut.timeline, (!are_newest).then_some(cut.at_ms));
         Self(cuts.iter().filter(|cut| !cut.is_gone).map(|cut| (cut.timeline.shard, read(cut))).collect())
+    }
+
+    /// Reads the last setup of each of the cluster's timelines.
+    pub(super) fn newest(catalog: &Catalog) -> Self {
+        Self(
+            catalog
+                .timelines
+                .iter()
+                .map(|it| (it.id.shard, setup::at(&*catalog.objects, it.id, None)))
+                .collect(),
+        )
     }
 
     /// The setup that was written last. All shards have the same users, but one may have failed earlier.

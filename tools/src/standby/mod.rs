@@ -15,6 +15,8 @@ mod reader;
 mod session;
 /// Copies users.
 mod users;
+/// Copies users, settings and loaded scripts.
+mod setup;
 /// Applies the rules to both clusters, and makes a cluster a standby.
 mod pair;
 /// The service's part of a planned switch.

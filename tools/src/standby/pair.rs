@@ -80,7 +80,8 @@ impl Pair {
 
     /// Whether this master of `side` has its role because of the other cluster.
     pub fn is_paired(&self, side: usize, master: &Master) -> bool {
-        Some(master.state.role.peer) == self.sides[1 - side].cluster
+        let other = &self.sides[1 - side];
+        other.cluster.is_some_and(|cluster| master.has_peer(cluster, &other.ancestors))
     }
 
     /// The masters of `side` that have this phase because of the other cluster.

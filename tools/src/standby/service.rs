@@ -9,7 +9,7 @@ use holdfast_storage::standby::format::{Asked, Phase, Standing, State};
 use super::pair::{Pair, Refused};
 use super::session::Session;
 use super::side::{Master, Side};
-use super::{rules, switch, users};
+use super::{rules, setup, switch};
 use crate::client::errors::Failure;
 use crate::print::print_line;
 use crate::runtime::{Instant, in_parallel, sleep};
@@ -171,7 +171,7 @@ impl Service {
             let (own, other) = self.pair.split(side);
             let is_paired = |it: &mut State| {
                 Some(it.role.peer) == other.cluster
-                    || other.all().any(|other| other.state.role.peer == it.cluster)
+                    || other.all().any(|other| other.has_peer(it.cluster, &it.ancestors))
             };
             if let Some(state) = own.stranger.take_if(is_paired) {
                 own.cluster = Some(state.cluster);
@@ -277,13 +277,13 @@ impl Service {
         let copied = match other.masters.is_empty() {
             true => Ok(()),
             false => session.if_users_changed(own, |own| {
-                let warning = users::copy(other, own)?;
+                let warning = setup::copy(other, own)?;
                 warning.iter().filter(|_| warning != self.warning).for_each(print_line);
                 self.warning = warning;
                 Ok(())
             }),
         };
-        let trouble = trouble.or(copied.err().map(|error| format!("users are not copied: {error:#}")));
+        let trouble = trouble.or(copied.err().map(|error| format!("{error:#}")));
         let trouble = match session.tend(other, trouble) {
             Ok(trouble) => trouble,
             Err(error) => {

@@ -275,8 +275,8 @@ impl Session {
         })
     }
 
-    /// Runs `copy` if the users of either side may have changed since it last succeeded. Not while the source
-    /// may have lost some.
+    /// Runs `copy` if the users, settings or scripts of either side may have changed since it last succeeded.
+    /// Not while the source may have lost some.
     pub fn if_users_changed(
         &self,
         standby: &mut Side,

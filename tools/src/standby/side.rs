@@ -49,6 +49,13 @@ impl Master {
     pub fn standing(&self) -> Standing {
         self.state.role.standing
     }
+
+    /// Whether it has its role because of this cluster. A recovered cluster is fenced as its ancestor would
+    /// be. But it is nobody's source yet: a closed master may have writes that the recovery has lost.
+    pub fn has_peer(&self, cluster: Id, ancestors: &[Id]) -> bool {
+        let peer = self.state.role.peer;
+        peer == cluster || self.standing().phase == Phase::Open && ancestors.contains(&peer)
+    }
 }
 
 /// A change of the role of the master with this index in [`Side::all`], and the steps that go with it.
@@ -68,13 +75,16 @@ pub struct Side {
     pub login: Login,
     /// Its id, once it is known. Nodes of other clusters are ignored from then on.
     pub cluster: Option<Id>,
+    /// The clusters from which it was recovered.
+    pub ancestors: Vec<Id>,
     /// The masters with slots that have answered, in the order of their slots.
     pub masters: Vec<Master>,
     /// The masters without slots.
     pub idle: Vec<Master>,
     /// All of its shards, also those that have not answered.
     pub shards: Vec<Id>,
-    /// A master of another cluster that has answered, if no node of this one has.
+    /// A master of another cluster that has answered, if it was recovered from this one or no node of this
+    /// one has answered.
     pub stranger: Option<State>,
     /// Why a node has not answered.
     error: Option<anyhow::Error>,
@@ -99,6 +109,7 @@ impl Side {
             name,
             login,
             cluster: None,
+            ancestors: Vec::new(),
             masters,
             idle,
             shards,
@@ -210,8 +221,13 @@ impl Side {
             let answered = |address: &String| answers.iter().any(|(it, _)| it.address == *address);
             self.links.retain(|it, _| members.contains(it) || self.seeds.contains(it) || answered(it));
             self.shards.clone_from(&newest.state.shards);
+            self.ancestors.clone_from(&newest.state.ancestors);
         }
-        self.stranger = strangers.into_iter().filter(|_| answers.is_empty()).max_by_key(|it| it.role.peer);
+        // The ancestor's lost machines may be back, and must not hide the recovered cluster.
+        let is_recovered = |it: &State| self.cluster.is_some_and(|own| it.ancestors.contains(&own));
+        strangers
+            .retain(|it| !self.ancestors.contains(&it.cluster) && (answers.is_empty() || is_recovered(it)));
+        self.stranger = strangers.into_iter().max_by_key(|it| it.role.peer);
         let mut leaders = Vec::from_iter(answers.into_iter().map(|(it, _)| it).filter(|it| it.state.leads));
         // Of two addresses of one node, use the one that was named: it may be the only way across.
         leaders.sort_by_key(|it| (it.state.end.epoch, self.seeds.contains(&it.address)));

@@ -8,7 +8,7 @@ use holdfast_storage::standby::format::Role;
 use super::pair::Pair;
 use super::session::Session;
 use super::side::{CHANGE_TIMEOUT, Master, total};
-use super::{rules, users};
+use super::{rules, setup};
 use crate::print::grouped;
 use crate::runtime::{Instant, sleep};
 
@@ -74,7 +74,7 @@ pub fn attempt(
     let term = rules::new_term(known, first.state.now_ms, standby.cluster > source.cluster);
     let begun = rules::begun(first.standing(), term).context("another switch is under way")?;
     standby.change_first(|role| role.standing = begun)?;
-    session.if_users_changed(standby, |standby| users::copy(source, standby).map(drop))?;
+    session.if_users_changed(standby, |standby| setup::copy(source, standby).map(drop))?;
 
     let freeze = |(index, master): (usize, &Master)| {
         let (standing, peer) = (rules::frozen(master.standing(), term)?, standby.cluster?);
@@ -105,7 +105,7 @@ pub fn attempt(
         grouped(theirs.keys),
         grouped(ours.keys)
     );
-    session.if_users_changed(standby, |standby| users::copy(source, standby).map(drop))?;
+    session.if_users_changed(standby, |standby| setup::copy(source, standby).map(drop))?;
     ensure!(Instant::now() < deadline, "it takes longer than --max-pause");
 
     let first = standby.first().map(Master::standing).and_then(|first| rules::switched(first, term));

@@ -66,7 +66,7 @@ enum WalVerb {
         #[arg(long)]
         past_damage: bool,
     },
-    /// Check every CRC, LSN and slot sequence; exits with 1 at the first damage and names its place
+    /// Check the log, and a node's images; exits with 1 at the first damage and names its place
     Verify {
         /// A node's directory, its wal/, a quarantined log, or the URL of an archive
         dir: PathBuf,
@@ -99,7 +99,7 @@ pub fn wal(arguments: &WalArguments, out: &mut dyn Write) -> Result<()> {
         }
         WalVerb::Verify { dir } => match archive_at(dir, keys)? {
             Some(archive) => verify::verify_archive(&archive, out),
-            None => verify::verify(&log_directory(dir)?, out),
+            None => verify::verify(dir, &log_directory(dir)?, out),
         },
         WalVerb::Stat { dir, past_damage } => stat::stat(&Logs::at(dir, *past_damage, keys)?, out),
     }

@@ -1,21 +1,79 @@
-//! `holdfast wal verify`: checks every CRC, LSN and slot sequence.
+//! `holdfast wal verify`: checks every CRC, LSN and slot sequence, and in a node's directory all else that a
+//! start needs.
 
 use std::io::Write;
 use std::path::Path;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_archive::records::Records;
 use holdfast_ids::Lsn;
+use holdfast_storage::checkpoint::{image_files, manifest};
+use holdfast_storage::data_dir::DataDir;
 use holdfast_storage::log::reader::{self, SequenceCheck};
 use holdfast_storage::log::{RecordKind, RecordView, RecordVisitor, VisitError};
+use holdfast_storage::node_state::ImageRows;
 use holdfast_storage::slots::writers::ChangeReader;
 
 use super::explain::explain;
+use super::read_log::log_directory;
 use crate::archives::Archive;
 use crate::print::counted;
 use crate::progress::WalkProgress;
 
-pub(super) fn verify(directory: &Path, out: &mut dyn Write) -> Result<()> {
+/// Checks the log in `directory`, and if `root` is a node's directory also its images and its metadata.
+pub(super) fn verify(root: &Path, directory: &Path, out: &mut dyn Write) -> Result<()> {
+    if root == directory {
+        verify_log(directory, out)?;
+        let is_of_node = directory.parent().is_some_and(|root| root.join("images").exists());
+        let hint = if is_of_node { ": name the node's directory to check its images, too" } else { "" };
+        return Ok(writeln!(out, "only this log was checked{hint}")?);
+    }
+    // The log first: its errors say more. A running node's log may grow beyond it, but never shrinks.
+    let mut end = verify_log(directory, out)?;
+    let (data, images) = verify_images(root).with_context(|| {
+        format!("a start would not find all keys; holdfast salvage {} says what is lost", root.display())
+    })?;
+    let (identity, rows) = (data.identity(), || images.rows.values());
+    ensure!(
+        !identity.incomplete,
+        "this directory has only a part of its shard's keys: their copy was not finished"
+    );
+    let needed = rows().map(|row| row.lsn).fold(identity.covered_lsn, Lsn::max);
+    if end < needed {
+        end = verify_log(directory, &mut std::io::sink())?;
+    }
+    ensure!(end >= needed, "the log ends at LSN {end}, but the images reach to {needed}: its end is missing");
+    let first = reader::open_segments(directory)?.segments.first().map(|segment| segment.header.first_lsn);
+    let covered = DataDir::open_read_only(root)?.identity().covered_lsn;
+    ensure!(
+        first <= Some(covered),
+        "the beginning of the log is missing: a start needs it from LSN {covered} on"
+    );
+    if identity.in_group {
+        let read = log_directory(&data.metadata()).and_then(|log| verify_log(&log, &mut std::io::sink()));
+        read.context("the keys are whole, but the node cannot start as a member without its metadata")?;
+    }
+    let (slots, keys) =
+        (counted(rows().len() as u64, "slot"), counted(rows().map(|row| row.keys).sum(), "key"));
+    Ok(writeln!(out, "the images of {slots} with {keys} are right, and the log continues them")?)
+}
+
+/// A running node replaces image files, so an error counts only if no file has come or gone meanwhile.
+fn verify_images(root: &Path) -> Result<(DataDir, ImageRows)> {
+    const TRIES: usize = 5;
+    for _ in 0..TRIES {
+        let data = DataDir::open_read_only(root)?;
+        let before = image_files::list(&data.images(), false).ok();
+        match manifest::verify(&data) {
+            Err(_) if image_files::list(&data.images(), false).ok() != before => {}
+            verified => return Ok((data, verified?)),
+        }
+    }
+    bail!("its images keep changing: stop the node, or check a snapshot")
+}
+
+/// Returns the end of the log.
+fn verify_log(directory: &Path, out: &mut dyn Write) -> Result<Lsn> {
     let mut sequences = SequenceCheck::default();
     let (mut records, mut mutations, mut changes) = (0u64, 0u64, ChangeReader::default());
     let segments = reader::open_segments(directory).map_err(|error| explain(directory, error))?;
@@ -53,7 +111,7 @@ pub(super) fn verify(directory: &Path, out: &mut dyn Write) -> Result<()> {
     for path in &found.segments_after_end {
         writeln!(out, "not part of the log any more: {}", path.display())?;
     }
-    Ok(())
+    Ok(found.end_lsn)
 }
 
 /// Checks the whole log of an archive, and uses the archive's listing to check that no image is missing.

@@ -342,8 +342,27 @@ pub enum Change {
     },
     /// Sets some of [`Registry::settings`](crate::Registry::settings).
     SetSettings {
-        /// Their new values, by name.
-        settings: BTreeMap<String, String>,
+        /// Their new values, by name; `None` removes one.
+        settings: BTreeMap<String, Option<String>>,
+    },
+    /// A member says which passwords its files have ([`super::passwords`]).
+    ReportLogins {
+        /// The member.
+        node: NodeId,
+        /// Their hashes.
+        logins: super::passwords::Logins,
+    },
+    /// Fences the cluster because it was recovered elsewhere, or lifts that fence.
+    SetSuccessor {
+        /// Nothing changes unless the registry has this.
+        from: Option<super::relatives::Successor>,
+        /// What it is to have.
+        to: Option<super::relatives::Successor>,
+    },
+    /// A master reports its role in a pair of clusters.
+    SetPairRole {
+        /// Nothing changes if the registry has a later one.
+        role: super::relatives::PairRole,
     },
     /// The leader wraps each proposed change in this before it writes the change to the group's log.
     Stamped {

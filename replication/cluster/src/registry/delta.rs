@@ -71,8 +71,11 @@ impl RegistryDelta {
         shards.extend(changed.shards);
         let slots = known.slots.overlaid(&changed.slots, &freed_slots);
         let durations = ClusterDurations { reported, ..changed.durations };
-        let users =
-            if changed.users.version == known.users.version { known.users.clone() } else { changed.users };
+        let users = if changed.users.versions() == known.users.versions() {
+            known.users.clone()
+        } else {
+            changed.users
+        };
         Some(Registry { nodes, shards, slots, durations, users, ..changed })
     }
 }
@@ -122,7 +125,7 @@ impl RegistryHistory {
             nodes,
             shards: changed_keys(&before.shards, &registry.shards),
             slots: before.slots.differences(&registry.slots),
-            changes_users: before.users.version != registry.users.version,
+            changes_users: before.users.versions() != registry.users.versions(),
         });
         if self.steps.len() > STEPS_MAX {
             self.steps.pop_front();
@@ -160,6 +163,9 @@ impl RegistryHistory {
             token_base,
             settings,
             replacements,
+            ancestors,
+            successor,
+            pair_role,
         } = &*self.newest;
         let (owned, freed_slots) = all_slots.part(slots);
         let changed = Registry {
@@ -185,9 +191,16 @@ impl RegistryHistory {
             token_base: *token_base,
             settings: settings.clone(),
             replacements: replacements.clone(),
+            ancestors: ancestors.clone(),
+            successor: successor.clone(),
+            pair_role: pair_role.clone(),
             users: match steps().any(|step| step.changes_users) {
                 true => users.clone(),
-                false => StoredUsers { version: users.version, ..StoredUsers::default() },
+                false => StoredUsers {
+                    version: users.version,
+                    passwords_version: users.passwords_version,
+                    ..StoredUsers::default()
+                },
             },
         };
         RegistryDelta {

@@ -6,6 +6,10 @@
 pub(crate) mod start_claim;
 /// The node timeout and the lease time of the whole cluster.
 pub mod durations;
+/// Which passwords are valid, and which are retired.
+pub mod passwords;
+/// Other clusters with the same data.
+pub mod relatives;
 /// The cluster's users, as the registry holds them.
 pub mod stored_users;
 /// Which leaders have made a registry.
@@ -20,6 +24,8 @@ pub mod shard_config;
 mod invariants;
 /// Changes of the members.
 mod members;
+/// Changes of the users and their passwords.
+mod user_changes;
 /// Changes of the slots' owners.
 mod slots;
 /// Changes of the metadata group.
@@ -48,6 +54,7 @@ use crate::in_sync::WriteAck;
 use change::{Change, Expected, NodeRecord, Outcome, Refusal};
 use durations::ClusterDurations;
 use lineage::Lineage;
+use relatives::{Ancestor, PairRole, Successor};
 use shard_config::ShardConfig;
 use slot_table::SlotTable;
 use stored_users::StoredUsers;
@@ -108,6 +115,12 @@ pub struct Registry {
     pub settings: Arc<BTreeMap<String, String>>,
     /// The members whose places nodes have taken by `cluster-auto-join`, each with the new node.
     pub replacements: BTreeMap<NodeId, NodeId>,
+    /// The clusters from which this one was recovered, oldest first.
+    pub ancestors: Vec<Ancestor>,
+    /// The cluster that has taken the place of this one.
+    pub successor: Option<Successor>,
+    /// Its role in a pair of clusters.
+    pub pair_role: PairRole,
 }
 
 /// A shard, and its shard config as a proposer has seen it.
@@ -120,6 +133,11 @@ impl Registry {
     /// Whether [`Change::Found`] has been applied. A joining node starts with a registry without it.
     pub fn is_founded(&self) -> bool {
         self.cluster != ClusterId::default()
+    }
+
+    /// The successor because of which this cluster takes no writes.
+    pub fn fenced_by(&self) -> Option<&Successor> {
+        self.successor.as_ref().filter(|successor| !successor.is_overruled)
     }
 
     /// The shard config of the shard `node` belongs to.
@@ -311,18 +329,28 @@ impl Registry {
                 Ok(Outcome::Done)
             }
             Change::SetSettings { settings } => {
-                if settings.iter().all(|(name, value)| self.settings.get(name) == Some(value)) {
+                if settings.iter().all(|(name, value)| self.settings.get(name) == value.as_ref()) {
                     return Ok(Outcome::Unchanged);
                 }
-                Arc::make_mut(&mut self.settings).extend(settings.clone());
+                let all = Arc::make_mut(&mut self.settings);
+                all.retain(|name, _| !settings.contains_key(name));
+                all.extend(settings.clone().into_iter().filter_map(|(name, value)| Some((name, value?))));
                 Ok(Outcome::Done)
             }
+            Change::SetSuccessor { from, to } if *from == self.successor && from != to => {
+                self.successor.clone_from(to);
+                Ok(Outcome::Done)
+            }
+            Change::SetPairRole { role } if role.is_after(&self.pair_role) => {
+                self.pair_role = role.clone();
+                Ok(Outcome::Done)
+            }
+            Change::SetSuccessor { .. } | Change::SetPairRole { .. } => Ok(Outcome::Unchanged),
             // A leader stamps a change only once.
             Change::Stamped { .. } => Ok(Outcome::Unchanged),
             Change::BeginRules { rules } => self.begin_rules(*rules),
-            Change::SetUsers(change) => {
-                self.users.apply(change).then_some(Outcome::Done).ok_or(Refusal::UsersChanged)
-            }
+            Change::SetUsers(change) => self.set_users(change),
+            Change::ReportLogins { node, logins } => self.report_logins(*node, logins),
         }
     }
 

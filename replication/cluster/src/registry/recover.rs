@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 
 use holdfast_ids::{ClusterId, Epoch, NodeId, ShardId, SlotRange};
 
+use super::relatives::Ancestor;
 use super::shard_config::ShardConfig;
 use super::voters::desired_learners;
 use crate::registry::Registry;
@@ -80,6 +81,9 @@ pub fn recover(known: &Registry, me: NodeId, kept: &BTreeSet<NodeId>, cluster: C
     assert!(kept.contains(&me) && kept.iter().all(|node| known.nodes.contains_key(node)));
     let mut registry = known.clone();
     registry.cluster = cluster;
+    let lost = known.voters.difference(kept).filter_map(|voter| known.nodes.get(voter));
+    let lost = lost.map(|node| (node.address.ip.clone(), node.address.bus_port)).collect();
+    registry.ancestors.push(Ancestor { cluster: known.cluster, survivors: kept.clone(), lost });
     registry.version += EPOCH_LEAP;
     registry.nodes.retain(|node, _| kept.contains(node));
     registry.replacements.retain(|old, new| kept.contains(old) && kept.contains(new));

@@ -1,8 +1,10 @@
-//! The cluster's users, as the registry holds them. Their rules are text that only the server understands.
+//! The cluster's users, as the registry holds them. Their rules are text, as ACL LIST shows it.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
+
+use super::passwords::Passwords;
 
 /// The rules of each user, by its name.
 pub type UserRules = BTreeMap<String, String>;
@@ -14,6 +16,10 @@ pub struct StoredUsers {
     pub version: u64,
     /// Their rules.
     pub rules: Arc<UserRules>,
+    /// Which passwords are valid, and which are retired.
+    pub passwords: Arc<Passwords>,
+    /// Grows with each change of `passwords`.
+    pub passwords_version: u64,
 }
 
 /// A change of some users.
@@ -27,6 +33,16 @@ pub struct UsersChange {
 }
 
 impl StoredUsers {
+    /// Differs whenever anything here has changed.
+    pub(super) fn versions(&self) -> (u64, u64) {
+        (self.version, self.passwords_version)
+    }
+
+    pub(super) fn change_passwords(&mut self) -> &mut Passwords {
+        self.passwords_version += 1;
+        Arc::make_mut(&mut self.passwords)
+    }
+
     /// Whether the user `default` is on and needs no password; `None` if it has no stored rules.
     pub fn is_default_open(&self) -> Option<bool> {
         let rules = self.rules.get("default")?;

@@ -51,10 +51,12 @@ pub enum FrameKind {
     NodeStats,
     /// The connections of clients that a member of a replica set forwards to the master.
     Clients,
+    /// One introduction in each direction, between nodes whose clusters may be related.
+    Relatives,
 }
 
 impl FrameKind {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::Hello,
         Self::Gossip,
         Self::Metadata,
@@ -64,6 +66,7 @@ impl FrameKind {
         Self::Commands,
         Self::NodeStats,
         Self::Clients,
+        Self::Relatives,
     ];
 
     /// Its number on the wire.
@@ -78,6 +81,7 @@ impl FrameKind {
             Self::Commands => 7,
             Self::NodeStats => 8,
             Self::Clients => 9,
+            Self::Relatives => 10,
         }
     }
 
@@ -90,7 +94,7 @@ impl FrameKind {
     pub const fn body_max(self) -> usize {
         match self {
             Self::Hello => 1 << 10,
-            Self::Gossip | Self::NodeStats => 1 << 20,
+            Self::Gossip | Self::NodeStats | Self::Relatives => 1 << 20,
             Self::Metadata => 64 << 20,
             Self::LogStream | Self::SlotMigration | Self::Messages | Self::Commands | Self::Clients => {
                 1 << 30

@@ -26,7 +26,7 @@ pub mod body;
 /// How types of the cluster core are serialized.
 pub mod pack;
 /// FORMAT: the registry and its changes.
-mod registry;
+pub mod registry;
 /// FORMAT: gossip messages.
 pub mod gossip;
 /// FORMAT: messages of the log stream.

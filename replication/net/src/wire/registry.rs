@@ -13,6 +13,8 @@ use holdfast_cluster::in_sync::WriteAck;
 use holdfast_cluster::registry::change::{Change, Expected, NodeAddress, NodeRecord};
 use holdfast_cluster::registry::durations::{ClusterDurations, Durations};
 use holdfast_cluster::registry::lineage::Lineage;
+use holdfast_cluster::registry::passwords::{Logins, Passwords};
+use holdfast_cluster::registry::relatives::{Ancestor, PairRole, Successor};
 use holdfast_cluster::registry::shard_config::{Pending, ShardConfig};
 use holdfast_cluster::registry::slot_table::SlotTable;
 use holdfast_cluster::registry::stored_users::{StoredUsers, UserRules, UsersChange};
@@ -251,7 +253,22 @@ enum ChangeDef {
         after: Epoch,
     },
     SetSettings {
-        settings: BTreeMap<String, String>,
+        settings: BTreeMap<String, Option<String>>,
+    },
+    ReportLogins {
+        #[serde(with = "super::pack")]
+        node: NodeId,
+        logins: Logins,
+    },
+    SetSuccessor {
+        #[serde(with = "super::pack")]
+        from: Option<Successor>,
+        #[serde(with = "super::pack")]
+        to: Option<Successor>,
+    },
+    SetPairRole {
+        #[serde(with = "super::pack")]
+        role: PairRole,
     },
     AdmitNode {
         #[serde(with = "super::pack")]
@@ -270,14 +287,77 @@ struct UsersChangeDef {
     users: BTreeMap<String, Option<String>>,
 }
 
-impl Pack for StoredUsers {
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "StoredUsers")]
+struct StoredUsersDef {
+    version: u64,
+    #[serde(with = "super::pack")]
+    rules: Arc<UserRules>,
+    #[serde(with = "super::pack", default)]
+    passwords: Arc<Passwords>,
+    #[serde(default)]
+    passwords_version: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Passwords")]
+struct PasswordsDef {
+    valid: Logins,
+    retired: Vec<(String, String)>,
+    configured: Logins,
+    #[serde(with = "super::pack")]
+    reports: BTreeMap<NodeId, Logins>,
+}
+
+impl Pack for Arc<Passwords> {
     fn pack<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        (self.version, &*self.rules).serialize(to)
+        PasswordsDef::serialize(self, to)
     }
 
     fn unpack<'de, D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        <(u64, UserRules)>::deserialize(from).map(|(version, rules)| Self { version, rules: Arc::new(rules) })
+        PasswordsDef::deserialize(from).map(Arc::new)
     }
+}
+
+impl Pack for String {
+    fn pack<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        self.serialize(to)
+    }
+
+    fn unpack<'de, D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        Self::deserialize(from)
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Ancestor")]
+struct AncestorDef {
+    #[serde(with = "super::pack")]
+    cluster: ClusterId,
+    #[serde(with = "super::pack")]
+    survivors: BTreeSet<NodeId>,
+    lost: Vec<(String, u16)>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Successor")]
+struct SuccessorDef {
+    #[serde(with = "super::pack")]
+    cluster: ClusterId,
+    #[serde(with = "super::pack")]
+    survivors: BTreeSet<NodeId>,
+    address: String,
+    is_overruled: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "PairRole")]
+struct PairRoleDef {
+    term: u64,
+    is_closed: bool,
+    #[serde(with = "super::pack")]
+    peer: ClusterId,
+    peer_name: String,
 }
 
 impl Pack for Arc<BTreeMap<String, String>> {
@@ -400,6 +480,12 @@ struct RegistryDef {
     settings: Arc<BTreeMap<String, String>>,
     #[serde(with = "super::pack", default)]
     replacements: BTreeMap<NodeId, NodeId>,
+    #[serde(with = "super::pack", default)]
+    ancestors: Vec<Ancestor>,
+    #[serde(with = "super::pack", default)]
+    successor: Option<Successor>,
+    #[serde(with = "super::pack", default)]
+    pair_role: PairRole,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -425,6 +511,10 @@ pack_as! {
     ShardConfig => ShardConfigDef,
     Lineage => LineageDef,
     TokenBase => TokenBaseDef,
+    StoredUsers => StoredUsersDef,
+    Ancestor => AncestorDef,
+    Successor => SuccessorDef,
+    PairRole => PairRoleDef,
     Registry => RegistryDef,
 }
 
@@ -454,4 +544,26 @@ struct RegistryDeltaDef {
 
 pack_as! {
     RegistryDelta => RegistryDeltaDef,
+}
+
+/// What two nodes tell each other on a connection of the kind `Relatives`.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub struct Introduction {
+    /// The sender's cluster.
+    #[serde(with = "super::pack")]
+    pub cluster: ClusterId,
+    /// Where clients reach the sender.
+    pub address: String,
+    /// The version of its registry.
+    pub version: u64,
+    /// The leaders that have made its registry.
+    #[serde(with = "super::pack")]
+    pub lineage: Lineage,
+    /// The clusters from which its own was recovered.
+    #[serde(with = "super::pack")]
+    pub ancestors: Vec<Ancestor>,
+    /// It is the only member that its registry has.
+    pub is_alone: bool,
+    /// It takes no writes, because its cluster has a successor.
+    pub is_fenced: bool,
 }

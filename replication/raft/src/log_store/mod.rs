@@ -105,7 +105,7 @@ pub struct SyncedRegistry {
 }
 
 #[derive(Serialize, Deserialize)]
-enum Record {
+pub(crate) enum Record {
     Begin(Group),
     Vote(Vote<u64>),
     Entry(Entry),
@@ -123,7 +123,7 @@ enum Record {
 }
 
 #[derive(Serialize, Deserialize)]
-struct SyncedRecord {
+pub(crate) struct SyncedRecord {
     /// The newest entry of the group's log that is in the registry.
     entry: Option<LogId<u64>>,
     #[serde(with = "holdfast_net::wire::pack")]

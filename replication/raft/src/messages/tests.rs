@@ -6,6 +6,7 @@ use holdfast_cluster::in_sync::WriteAck;
 use holdfast_cluster::registry::NEWEST_RULES;
 use holdfast_cluster::registry::change::{Expected, NodeAddress, NodeRecord};
 use holdfast_cluster::registry::durations::Durations;
+use holdfast_cluster::registry::relatives::{PairRole, Successor};
 use holdfast_cluster::registry::stored_users::UsersChange;
 use holdfast_ids::{Incarnation, ShardId, SlotId, Zone};
 use holdfast_net::wire::body::{decode, encode};
@@ -88,7 +89,20 @@ fn one_of_each() -> Vec<Change> {
         Change::NoteLoss { after: Epoch(5) },
         Change::AdmitNode { node: record(2) },
         Change::RemoveReplaced { node: id(1) },
-        Change::SetSettings { settings: BTreeMap::from([("timeout".into(), "60".into())]) },
+        Change::SetSettings { settings: BTreeMap::from([("timeout".into(), Some("60".into()))]) },
+        Change::ReportLogins { node: id(1), logins: [("default".into(), ["#ab".into()].into())].into() },
+        Change::SetSuccessor {
+            from: None,
+            to: Some(Successor {
+                cluster: ClusterId([3; 20]),
+                survivors: [id(2)].into(),
+                address: "a:1".into(),
+                is_overruled: false,
+            }),
+        },
+        Change::SetPairRole {
+            role: PairRole { term: 5, is_closed: true, peer: ClusterId([3; 20]), peer_name: "a:1".into() },
+        },
         Change::Stamped { leader: 77, clock_ms: 5, change: Box::new(Change::BumpEpoch { node: id(1) }) },
         Change::SetUsers(UsersChange {
             based_on: 3,

@@ -26,10 +26,11 @@ use holdfast_net::platform::sabotage::{self, Switch};
 use holdfast_net::wire::frame::FrameKind;
 use holdfast_net::wire::secrets::SharedSecrets;
 use holdfast_raft::{GroupState, MetadataGroup};
+use holdfast_storage::log::LogHealth;
 use holdfast_storage::store::Store;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::config::{BusConfig, FollowUsers};
+use super::config::{ApplyRegistry, BusConfig};
 use super::remembered_logs::RememberedLogs;
 use super::services::Services;
 use crate::repair::source::members_to_ask;
@@ -101,7 +102,7 @@ pub struct Driver {
     /// Reports of the task that makes this node master or replica.
     done: mpsc::UnboundedReceiver<RoleDone>,
     services: Services,
-    follow_users: FollowUsers,
+    apply_registry: ApplyRegistry,
     task_results: mpsc::UnboundedReceiver<TaskResult>,
     result_sender: mpsc::UnboundedSender<TaskResult>,
     /// Values sent here are stored on disk for the next start.
@@ -175,6 +176,7 @@ impl Driver {
         self.next_tick_ms = now_ms + TICK_MS;
         self.group.note_shard_syncs(self.store.log().slow_sync_ms());
         self.stream.sync_mark.follow_policy(self.cluster.view());
+        self.stream.member.acknowledged.note(&self.store, self.cluster.view());
         self.feed(Input::HoldsKeys(self.store.slots().key_count() > 0)).await;
         self.feed_positions().await;
         self.feed(Input::CanVote(self.can_vote())).await;
@@ -201,7 +203,9 @@ impl Driver {
     /// block Raft's next write.
     fn can_vote(&self) -> bool {
         let disk_hangs = self.group.has_hanging_disk() || self.stream.member.has_hanging_disk();
-        !disk_hangs && !self.group_state.borrow().has_stopped
+        !disk_hangs
+            && self.store.log().health() != LogHealth::Deleted
+            && !self.group_state.borrow().has_stopped
     }
 
     fn group_part(&self) -> GroupPart {
@@ -270,7 +274,7 @@ impl Driver {
                 self.services.receive_messages(*connection);
             }
             ConnectionEvent::Connected {
-                kind: FrameKind::Commands | FrameKind::NodeStats | FrameKind::Clients,
+                kind: FrameKind::Commands | FrameKind::NodeStats | FrameKind::Clients | FrameKind::Relatives,
                 connection,
                 ..
             } => {
@@ -457,7 +461,7 @@ impl Driver {
 
     fn publish(&self, view: Arc<View>) {
         (self.config.on_view)(&view);
-        (self.follow_users)(&view.registry.users);
+        (self.apply_registry)(&view.registry);
         let reports = view.nodes.iter().map(|node| (node.record.id, node.liveness.failure_reports));
         self.status.set_failure_reports(reports.collect());
         self.status.publish(view);

@@ -42,7 +42,7 @@ impl Driver {
         store: Arc<Store>,
         callbacks: ServerCallbacks,
     ) -> Result<(Self, Handle), StartError> {
-        let ServerCallbacks { hold_writes, deliver, accept_server, follow_users } = callbacks;
+        let ServerCallbacks { hold_writes, deliver, accept_server, apply_registry } = callbacks;
         if store.log().epoch().is_detached() {
             return Err(StartError::DetachedDirectory);
         }
@@ -82,7 +82,7 @@ impl Driver {
         let cluster =
             Cluster::new(store.node_id(), myself, config.settings, as_the_core_sees(registry.clone()), seed);
         (config.on_view)(cluster.view());
-        follow_users(&registry.users);
+        apply_registry(&registry);
         let status = Status::new(cluster.view().clone());
 
         let node_timeout_ms = config.settings.node_timeout_ms;
@@ -144,7 +144,7 @@ impl Driver {
             stream,
             done,
             services,
-            follow_users,
+            apply_registry,
             task_results,
             result_sender,
             remembered_logs: remembered_logs::open(metadata),

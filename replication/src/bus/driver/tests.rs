@@ -58,7 +58,7 @@ async fn open_with(store: Arc<Store>, directory: tempfile::TempDir, node_timeout
         hold_writes: Arc::new(|_| ()),
         deliver: Arc::new(|_| ()),
         accept_server: Arc::new(|_| ()),
-        follow_users: Arc::new(|_| ()),
+        apply_registry: Arc::new(|_| ()),
     };
     let (driver, handle) = Driver::open(config, store, callbacks).await.unwrap();
     Opened { driver, handle, _directory: directory }

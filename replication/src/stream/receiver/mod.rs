@@ -468,7 +468,8 @@ impl FollowTask {
             && !self.has_other_data()
         {
             let (member, history) = (self.context.member.clone(), history.clone());
-            platform::spawn_blocking(move || member.look_for_fork(&history)).await??;
+            let loss_epoch = self.context.status.view().registry.token_base.epoch;
+            platform::spawn_blocking(move || member.look_for_fork(&history, loss_epoch)).await??;
         }
         let needs_images = self.context.member.store.is_damaged();
         match message {

@@ -4,7 +4,7 @@ use holdfast_cluster::registry::stored_users::UserRules;
 use holdfast_commands::context::CommandResult;
 use holdfast_ids::Lsn;
 use holdfast_protocol::command_table::errors::CommandError;
-use holdfast_protocol::resp::{Arguments, ReplyWriter};
+use holdfast_protocol::resp::{Arguments, Protocol, ReplyWriter};
 use holdfast_storage::log::ReplyPoint;
 use holdfast_storage::platform::locks::Mutex;
 
@@ -23,11 +23,10 @@ pub fn error(text: impl std::fmt::Display) -> CommandError {
 }
 
 /// Replies when `done` completes: with the count that it returns, if any, otherwise with OK.
-fn answer_later(
-    context: &NodeContext<'_, '_, '_>,
+pub fn answer_later(
+    protocol: Protocol,
     done: impl Future<Output = CommandResult<Changed<Option<usize>>>> + 'static,
 ) -> Next {
-    let protocol = context.session.protocol;
     Next::AnswerLater(Box::pin(async move {
         let done = done.await;
         let write = |reply: &mut ReplyWriter<'_>| match &done {
@@ -45,6 +44,7 @@ pub fn set_user(context: &NodeContext<'_, '_, '_>, name: &[u8], rules: Arguments
     let name = User::check_name(name).map_err(error)?.to_owned();
     let (config, rules) =
         (context.node.config.snapshot().clone(), rules.iter().map(|rule| rule.to_vec()).collect::<Vec<_>>());
+    let users = context.node.users.clone();
     let edit = move |all: &mut UserRules| {
         let has_all_channels = config.new_users_have_all_channels();
         let user = match all.get(&name) {
@@ -58,14 +58,14 @@ pub fn set_user(context: &NodeContext<'_, '_, '_>, name: &[u8], rules: Arguments
                     "The password is being changed: first remove requirepass-previous, or give resetpass and the passwords",
                 ));
             }
-            None if name == DEFAULT => User::from_password(&config.requirepass),
+            None if name == DEFAULT => User::clone(users.table().default_user()),
             None => User::new(&name, has_all_channels),
         };
         let rules: Vec<&[u8]> = rules.iter().map(Vec::as_slice).collect();
         all.insert(name.clone(), user.with(&rules, has_all_channels).map_err(error)?.text());
         Ok(None)
     };
-    Ok(answer_later(context, change(context.node.clone(), edit)))
+    Ok(answer_later(context.session.protocol, change(context.node.clone(), edit)))
 }
 
 /// Sets the password of the user `default` as ACL SETUSER would. CONFIG SET requirepass does this on
@@ -82,7 +82,7 @@ pub fn delete_users(context: &NodeContext<'_, '_, '_>, names: Arguments<'_>) -> 
     }
     let names: Vec<String> = names.iter().filter_map(|name| String::from_utf8(name.to_vec()).ok()).collect();
     let edit = move |all: &mut UserRules| Ok(Some(names.iter().filter_map(|name| all.remove(name)).count()));
-    Ok(answer_later(context, change(context.node.clone(), edit)))
+    Ok(answer_later(context.session.protocol, change(context.node.clone(), edit)))
 }
 
 /// ACL LOAD: replaces the users with those in `aclfile`. On any error nothing changes.
@@ -106,7 +106,7 @@ pub fn load(context: &NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         })
         .await
     };
-    Ok(answer_later(context, done))
+    Ok(answer_later(context.session.protocol, done))
 }
 
 /// ACL SAVE

@@ -4,7 +4,7 @@
 mod changes;
 
 use self::changes::error;
-pub use self::changes::set_default_password;
+pub use self::changes::{answer_later, set_default_password};
 use holdfast_commands::context::CommandResult;
 use holdfast_protocol::command_table::arguments::{integer, is};
 use holdfast_protocol::command_table::errors::CommandError;

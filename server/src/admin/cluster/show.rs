@@ -70,21 +70,22 @@ pub fn info(view: &View, handle: &Handle) -> String {
     }
     if let Some(name) = view.registry.set_name() {
         field("cluster_replica_set", &name);
-        field("cluster_service_addresses", &addresses(view, |member| member.service_port));
-        field("cluster_sentinel_addresses", &addresses(view, |member| member.sentinel_port));
+        field("cluster_service_addresses", &addresses(&view.nodes, |member| member.service_port));
+        field("cluster_my_service_address", &addresses(view.myself(), |member| member.service_port));
+        field("cluster_sentinel_addresses", &addresses(&view.nodes, |member| member.sentinel_port));
     }
     text
 }
 
 /// `host:port,…` of the members of a replica set that have this kind of port.
-fn addresses(view: &View, port_of: fn(&SetMember) -> u16) -> String {
+fn addresses<'v>(nodes: impl IntoIterator<Item = &'v NodeView>, port_of: fn(&SetMember) -> u16) -> String {
     let of_node = |node: &NodeView| {
         let address = &node.record.address;
         let port = address.replica_set.as_ref().map(port_of).filter(|port| *port != 0)?;
         let host = if address.hostname.is_empty() { &address.ip } else { &address.hostname };
         Some(NodeAddress { ip: host.clone(), port, ..NodeAddress::default() }.shown())
     };
-    let all: BTreeSet<String> = view.nodes.iter().filter_map(of_node).collect();
+    let all: BTreeSet<String> = nodes.into_iter().filter_map(of_node).collect();
     Vec::from_iter(all).join(",")
 }
 

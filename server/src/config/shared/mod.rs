@@ -20,8 +20,10 @@ use crate::platform;
 pub struct SharedConfig {
     current: Arc<ArcSwap<Config>>,
     values: Mutex<Values>,
-    /// What the node was started with.
-    first: Values,
+    /// What the node was started with, or has written by CONFIG REWRITE.
+    first: ArcSwap<Values>,
+    /// The directives that had a line at the start.
+    given: Vec<&'static str>,
     file: Option<PathBuf>,
     not_needed: Vec<String>,
     user_lines: Vec<Line>,
@@ -86,7 +88,7 @@ impl SharedConfig {
         let mut values = Values::default();
         let mut not_needed: Vec<String> = Vec::new();
         let mut errors = Vec::new();
-        let mut user_lines = Vec::new();
+        let (mut user_lines, mut given) = (Vec::new(), Vec::new());
         let lines = source.map(lines).unwrap_or_default();
         for line in lines.into_iter().chain(options.iter().cloned().map(Ok)) {
             if let Ok(line) = &line
@@ -106,6 +108,7 @@ impl SharedConfig {
                     continue;
                 }
             };
+            given.push(directive.name);
             if let Some(value) = stand_in(&line.words) {
                 not_needed.push(format!("{}: '{}' is taken as '{value}'", line.origin, line.text()));
             }
@@ -125,7 +128,8 @@ impl SharedConfig {
         };
         Ok(Self {
             current: Arc::new(ArcSwap::from_pointee(values.config())),
-            first: values.clone(),
+            first: ArcSwap::from_pointee(values.clone()),
+            given,
             values: Mutex::new(values),
             file,
             not_needed,
@@ -174,10 +178,23 @@ impl SharedConfig {
         Some(self.values.lock().text(find(name)?).to_owned())
     }
 
-    /// The value with which the node was started, unless that is the default.
-    pub fn configured_value(&self, name: &str) -> Option<&str> {
+    /// The value in the node's file or options; `None` if they have no such line.
+    pub fn configured_value(&self, name: &str) -> Option<String> {
         let index = find(name)?;
-        Some(self.first.text(index)).filter(|text| *text != DIRECTIVES[index].default)
+        let Directive { name, default, .. } = &DIRECTIVES[index];
+        Some(self.first.load().text(index).to_owned())
+            .filter(|text| text != default || self.given.contains(name))
+    }
+
+    /// The value that the node would have after a start, if nothing were stored.
+    pub fn value_at_start(&self, name: &str) -> Option<String> {
+        Some(self.first.load().text(find(name)?).to_owned())
+    }
+
+    /// Whether `text` is a valid value of the directive, and not the one that it has.
+    pub fn would_change(&self, name: &str, text: &[u8]) -> bool {
+        let mut values = self.values.lock().clone();
+        str::from_utf8(text).is_ok_and(|text| matches!(values.set(name, text), Ok((_, true))))
     }
 
     /// CONFIG GET: all names that match one of the patterns, older names included, with their values.
@@ -283,8 +300,8 @@ impl SharedConfig {
         let new = rewrite::rewritten(&old, &values, users);
         let replace =
             if rewrite::has_secret(&new) { platform::replace_secret_file } else { platform::replace_file };
-        replace(path, &new).map_err(|error| {
-            let what = match values.lines_that_differ(&self.first) {
+        replace(path, &new).inspect(|()| self.first.store(Arc::new(values.clone()))).map_err(|error| {
+            let what = match values.lines_that_differ(&self.first.load()) {
                 lines if lines.is_empty() => "no value has changed since this node was started".to_owned(),
                 lines => format!("change it by hand, so that it says: {}", lines.join("; ")),
             };

@@ -6,8 +6,10 @@
 mod state;
 /// READ, COPY, KEEP and FORGET, at the source.
 mod source;
-/// CHANGE at either side; ATTACH, APPLY and FUNCTIONS at the standby.
+/// CHANGE at either side; ATTACH, APPLY, FUNCTIONS and SCRIPTS at the standby.
 mod target;
+/// SETTINGS, at either side.
+mod settings;
 
 use std::sync::Arc;
 
@@ -17,9 +19,11 @@ use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_protocol::help;
 
 use self::state::{decoded, reply_with};
+pub use self::target::follow_registry;
 use crate::admin::context::Next;
 use crate::client::session::Session;
 use crate::node::Node;
+use crate::scripting::stored;
 
 /// Runs a subcommand. `context` holds no slots.
 pub fn command(
@@ -45,6 +49,13 @@ pub fn command(
         (b"attach", []) => target::attach(node, session, context)?,
         (b"apply", [number, steps]) => return target::apply(node, session, context, integer(number)?, steps),
         (b"functions", [number, dump]) => target::functions(node, session, context, integer(number)?, dump)?,
+        (b"settings", []) => settings::list(node, &mut context.reply),
+        (b"settings", [word, pairs @ ..]) if is(word, "REPLACE") => {
+            return settings::replace(node, session.protocol, pairs);
+        }
+        (b"scripts", []) => stored::list(node, context, false)?,
+        (b"scripts", [word]) if is(word, "TEXTS") => stored::list(node, context, true)?,
+        (b"scripts", [word, texts @ ..]) if is(word, "REPLACE") => target::scripts(node, context, texts)?,
         _ => return Err(CommandError::Syntax),
     }
     Ok(Next::Reply)

@@ -117,7 +117,8 @@ pub fn read(node: &Arc<Node>, session: &Session, read: Read) -> CommandResult<Ne
         // In this order: with the lease, no other master had acknowledged anything by that time.
         let (now_ms, slots, end) =
             (platform::wall_clock_ms(), led_slots(&node)?, log.positions().written_lsn());
-        let (libraries_version, users_version) = (node.store.slots().system_version(), node.users.version());
+        let (libraries_version, users_version) =
+            (node.store.slots().system_version(), node.users.version() + node.standby.setup_changes());
         // After the slots, so that it includes whatever has given them to this shard.
         let loss_epoch =
             node.cluster.as_ref().map_or(0, |cluster| cluster.view().registry.token_base.epoch.0);

@@ -112,7 +112,14 @@ fn identity(node: &Node) -> State {
     };
     let view = cluster.view();
     let (cluster, shards) = (Id(view.registry.cluster.0), view.shards.iter().map(|shard| Id(shard.id.0)));
-    State { cluster, registry_version: view.registry.version, shards: shards.collect(), ..State::default() }
+    let ancestors = node.ancestors().iter().map(|it| Id(it.0)).collect();
+    State {
+        cluster,
+        registry_version: view.registry.version,
+        shards: shards.collect(),
+        ancestors,
+        ..State::default()
+    }
 }
 
 /// The state of a master with these slots and notes.
@@ -138,7 +145,7 @@ pub fn state(node: &Node, slots: SlotList, notes: Notes) -> State {
         is_closed: node.store.slots().is_import_target(),
         memory_bytes: node.all_memory_bytes(),
         maxmemory: node.config.snapshot().maxmemory,
-        users_version: node.users.version(),
+        users_version: node.users.version() + node.standby.setup_changes(),
         cannot_write: check_space(node, 0).err().map(|error| error.to_string()).unwrap_or_default(),
         ..identity(node)
     }

@@ -2,14 +2,16 @@
 
 use std::sync::Arc;
 
+use holdfast_cluster::Change;
+use holdfast_cluster::registry::relatives::PairRole;
 use holdfast_commands::context::DataContext;
 use holdfast_commands::locks;
-use holdfast_ids::SlotId;
+use holdfast_ids::{ClusterId, SlotId};
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_protocol::resp::ReplyWriter;
 use holdfast_storage::log::{LogHealth, ReplyPoint};
 use holdfast_storage::slots::LockedSlots;
-use holdfast_storage::standby::format::{Needs, Opened, Phase, Role, SlotList, Standing, State, Step};
+use holdfast_storage::standby::format::{Id, Needs, Opened, Phase, Role, SlotList, Standing, State, Step};
 use holdfast_storage::standby::source::position_at;
 use holdfast_storage::standby::steps::{self, Comparisons, Notes, StepError};
 
@@ -168,14 +170,72 @@ pub fn change(
         waiting.iter().for_each(|client| client.kill());
     }
     let notes = node.standby.notes.lock().clone();
+    let (news, node_later) = (news_for_registry(node, &notes), node.clone());
     let answer = State { survey: Some(survey), ..state(node, slots, notes) };
     let (point, protocol) = (ReplyPoint { lsn: log.end().lsn, era }, session.protocol);
     let durable =
         when_durable(node.clone(), point, protocol, encoded(protocol, |reply| reply_with(reply, &answer)));
-    Ok(Next::AnswerLater(Box::pin(async move { Answer { bytes: durable.await, point } })))
+    Ok(Next::AnswerLater(Box::pin(async move {
+        let bytes = durable.await;
+        match register(node_later, news.filter(|_| !bytes.starts_with(b"-"))).await {
+            Ok(()) => Answer { bytes, point },
+            Err(why) => Answer { bytes: encoded(protocol, |reply| reply.error(&text(why))), point },
+        }
+    })))
 }
 
-fn check_following(notes: &Notes) -> CommandResult {
+/// The role of this master with slots, if the registry has an older one.
+fn news_for_registry(node: &Node, Notes { role, progress, .. }: &Notes) -> Option<PairRole> {
+    let (view, Standing { phase, term, .. }) = (node.cluster.as_ref()?.view(), role.standing);
+    let (peer, peer_name) = (ClusterId(role.peer.0), role.peer_name.clone());
+    let own = PairRole { term, is_closed: phase != Phase::Open, peer, peer_name };
+    // Until the first copy begins, the service may find that another master is not empty, and undo the role.
+    let is_final = phase != Phase::Following || !progress.shards.is_empty();
+    (is_final && own.is_after(&view.registry.pair_role) && led_slots(node).ok()?.count() > 0).then_some(own)
+}
+
+async fn register(node: Arc<Node>, role: Option<PairRole>) -> Result<(), String> {
+    let Some((cluster, role)) = node.cluster.as_ref().zip(role) else { return Ok(()) };
+    cluster.propose(Change::SetPairRole { role }).await.map(drop)
+}
+
+/// Makes this master's note and the cluster's role agree. The registry keeps clients from writing in any
+/// case. The note tells the service that this master has not followed, and may have data of its own.
+pub fn follow_registry(node: &Arc<Node>) {
+    let Some(cluster) = &node.cluster else { return };
+    let (notes, registered) = (node.standby_notes(), cluster.view().registry.pair_role.clone());
+    let is_due = |own: Standing| registered.is_closed && own.takes_writes() && own.term <= registered.term;
+    if let Some(role) = news_for_registry(node, &notes) {
+        // After a failure the next call tries again.
+        platform::spawn(register(node.clone(), Some(role)));
+    } else if is_due(notes.role.standing) && led_slots(node).is_ok_and(|slots| slots.count() > 0) {
+        let (all, mut scratch) = (Vec::from_iter(SlotId::all()), Node::scratch());
+        let request = node.store.lock(&[], platform::wall_clock_ms(), &mut scratch);
+        let noted = atomically(node, &request, &all, |data, Notes { role, .. }| {
+            if is_due(role.standing) && !data.is_import_target() {
+                let standing = Standing { phase: Phase::Fenced, term: registered.term, ..role.standing };
+                let (peer, peer_name) = (Id(registered.peer.0), registered.peer_name.clone());
+                steps::set_role(data, &Role { standing, peer, peer_name, kept: None, ..role });
+            }
+            Ok(())
+        });
+        if let Err(error) = noted {
+            tracing::debug!(%error, "this master cannot note its cluster's role yet");
+        }
+    }
+}
+
+/// HF.STANDBY SCRIPTS REPLACE text …
+pub fn scripts(node: &Node, context: &mut DataContext<'_, '_>, texts: &[&[u8]]) -> CommandResult {
+    check_space(node, texts.iter().map(|text| text.len()).sum())?;
+    atomically(node, context.data, &[SlotId::default()], |data, notes| {
+        check_following(&notes).map(|()| scripting::stored::replace(node, data, texts))
+    })?;
+    context.reply.ok();
+    Ok(())
+}
+
+pub fn check_following(notes: &Notes) -> CommandResult {
     match notes.role.standing.phase {
         Phase::Following => Ok(()),
         Phase::Open | Phase::Fenced => Err(text("STALE This node is not a standby")),

@@ -77,7 +77,8 @@ fn states(all: &mut Families, node: &Node, fields: &Fields) {
     all.gauge("redis_start_time_seconds", "When the node started").set(&[], node.started_at_ms / 1000);
     let health = node.store.log().health();
     let states =
-        [LogHealth::Good, LogHealth::NoSpace, LogHealth::Poisoned(String::new())].map(|state| state.name());
+        [LogHealth::Good, LogHealth::NoSpace, LogHealth::Deleted, LogHealth::Poisoned(String::new())]
+            .map(|state| state.name());
     all.gauge("holdfast_log_health", "Whether the log takes writes").one_of("state", &states, health.name());
     let stats = state::stats(fields);
     all.gauge(

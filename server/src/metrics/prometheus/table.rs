@@ -92,6 +92,7 @@ const ROWS: &[(&str, &str, &str)] = &[
     ("log_last_fsync_us", "holdfast_log_last_fsync_seconds", "How long the last one took"),
     ("log_may_lack_writes", "holdfast_log_may_lack_writes", "Whether the log may be older than what was acknowledged"),
     ("log_forked", "holdfast_log_forked", "Whether the node has lost a fork, and no operator has confirmed that"),
+    ("related_nodes", "holdfast_related_nodes", "Nodes of other clusters with the same data: after a recovery, or a fork"),
     ("log_quarantined", "holdfast_log_quarantined_files", "Ends of the log that failovers have quarantined"),
     ("failed_checkpoints", "holdfast_failed_checkpoints", "Checkpoints that failed since the last good one"),
     ("scrub_damage_found", "holdfast_damage_found_total", "Damage that the scrub has found"),

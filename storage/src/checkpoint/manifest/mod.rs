@@ -209,6 +209,11 @@ impl Manifest {
         self.current.lock().rows.rows.values().any(|row| row.file == number)
     }
 
+    /// The numbers of the files that hold the newest images.
+    pub fn files(&self) -> BTreeSet<u64> {
+        files_of(&self.current.lock().rows)
+    }
+
     /// Bytes that the newest images of all slots take on the disk.
     pub fn image_bytes(&self) -> u64 {
         self.current.lock().rows.rows.values().map(|row| row.length).sum()
@@ -596,6 +601,25 @@ fn missing_image(rows: &ImageRows, found: &BTreeMap<u64, u64>) -> Option<String>
             Some(format!("the newest image of {of} should be in image file {}, which is missing", row.file))
         }
     })
+}
+
+/// Verifies the images that a start in `dir` would load, and returns their rows. It changes nothing.
+///
+/// # Errors
+/// When one is damaged or missing. Beside a running node, also when a checkpoint replaces it meanwhile.
+pub fn verify(dir: &DataDir) -> Result<ImageRows, ManifestError> {
+    let rows = scan(&dir.images(), dir.identity().images_from)?;
+    if let Some(what) = shortfall(dir, &rows) {
+        return Err(ManifestError::ImagesLost { what });
+    }
+    let mut chunk = Vec::new();
+    for number in files_of(&rows) {
+        let file = ImageFile::open(&dir.images(), number)?;
+        for (of, row) in rows.rows.iter().filter(|(_, row)| row.file == number) {
+            file.for_each_chunk(*of, row, &mut chunk, |_| Ok::<(), ImageFileError>(()))?;
+        }
+    }
+    Ok(rows)
 }
 
 /// Finds the newest image of each slot in the files of `directory` with a number from `images_from` on,

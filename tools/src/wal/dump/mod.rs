@@ -11,7 +11,7 @@ use clap::Args;
 use holdfast_archive::names::TimelineId;
 use holdfast_ids::{DatabaseId, Lsn, ShardId, SlotId};
 use holdfast_server::platform::time::{self, utc};
-use holdfast_storage::log::{MORE_FOLLOWS, QUARANTINE, RecordView};
+use holdfast_storage::log::{MORE_FOLLOWS, QUARANTINE, RecordKind, RecordView};
 use holdfast_storage::mutation::{Bin, DeleteReason, Expiry, Fragment, Mutation};
 use holdfast_storage::mutations_of;
 use holdfast_storage::slots::writers::{ChangeReader, Changes};
@@ -121,6 +121,8 @@ fn print_record(
         return Ok(());
     }
     let time = utc(header.wall_clock_ms);
+    let metadata =
+        (header.kind == RecordKind::Metadata).then(|| holdfast_raft::offline::describe(record.body));
     if filter.json {
         let mut line = serde_json::json!({
             "lsn": record.lsn.0,
@@ -137,8 +139,14 @@ fn print_record(
         if let Some(shard) = shard {
             line["shard"] = shard.to_string().into();
         }
+        if let Some(text) = metadata {
+            line["metadata"] = text.into();
+        }
         writeln!(out, "{line}")?;
         return Ok(());
+    }
+    if let Some(text) = metadata {
+        return Ok(writeln!(out, "{} {time} {text}", record.lsn)?);
     }
     let more = if header.flags & MORE_FOLLOWS != 0 { " (more follows)" } else { "" };
     let what = match fragment {

@@ -1,0 +1,53 @@
+//! What a registry knows of other clusters with the same data: its ancestors and its successor by `holdfast
+//! cluster recover`, and the other cluster of a pair. These decide whether it takes writes.
+
+use alloc::collections::BTreeSet;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use holdfast_ids::{ClusterId, NodeId};
+
+/// A cluster from which this one was recovered.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Ancestor {
+    /// Its id.
+    pub cluster: ClusterId,
+    /// Its members that were kept.
+    pub survivors: BTreeSet<NodeId>,
+    /// The hosts and bus ports of its voters that were lost.
+    pub lost: Vec<(String, u16)>,
+}
+
+/// A cluster that was recovered from this one, and has taken its place.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Successor {
+    /// Its id.
+    pub cluster: ClusterId,
+    /// The members of this cluster that have gone over to it.
+    pub survivors: BTreeSet<NodeId>,
+    /// Where clients reach one of its nodes.
+    pub address: String,
+    /// An operator has let this cluster take writes all the same.
+    pub is_overruled: bool,
+}
+
+/// The cluster's role in a pair of a source and its standby.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct PairRole {
+    /// The term of the newest switch or promotion.
+    pub term: u64,
+    /// The cluster is a standby, or fenced.
+    pub is_closed: bool,
+    /// The other cluster.
+    pub peer: ClusterId,
+    /// The other cluster, as the operator has named it.
+    pub peer_name: String,
+}
+
+impl PairRole {
+    /// Whether this role replaces `other`. A cluster opens only in a new term, so masters may report their
+    /// roles in any order, and however late.
+    pub fn is_after(&self, other: &Self) -> bool {
+        (self.term, self.is_closed) > (other.term, other.is_closed)
+    }
+}

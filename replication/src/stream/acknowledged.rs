@@ -1,0 +1,97 @@
+//! FORMAT: how far this node has acknowledged writes as a master. A replica whose disk goes back in time
+//! under a running kernel can win an election, and nothing in the registry shows that. Only the old master
+//! can tell, when it is asked to cut these writes from its log.
+//!
+//! ```text
+//! acknowledged    epoch u64 | LSN u64      little-endian
+//! ```
+//!
+//! The file is not synced. An older position only lets a fork pass, and a garbled epoch is in no log.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use holdfast_cluster::WriteAck;
+use holdfast_cluster::gossip::view::View;
+use holdfast_ids::{Epoch, LogPoint, Lsn};
+use holdfast_net::platform;
+use holdfast_storage::platform::files;
+use holdfast_storage::platform::locks::Mutex;
+use holdfast_storage::store::Store;
+
+/// The end of the writes that this node has acknowledged together with its in-sync set.
+pub struct Acknowledged {
+    path: PathBuf,
+    newest: Mutex<Option<LogPoint>>,
+    /// What the file has, and whether writing it fails. Held while it is written.
+    saved: Arc<tokio::sync::Mutex<(LogPoint, bool)>>,
+}
+
+impl Acknowledged {
+    /// For the node with this directory.
+    pub fn new(root: &Path) -> Self {
+        Self { path: root.join("acknowledged"), newest: Mutex::default(), saved: Arc::default() }
+    }
+
+    /// Notes the committed position of a master with replicas in sync. Does not wait for the disk.
+    pub fn note(&self, store: &Store, view: &View) {
+        let (me, log) = (view.routes.me, store.log());
+        let Some((_, shard)) = view.registry.shard_of(me) else { return };
+        let point = LogPoint { epoch: log.epoch(), lsn: log.positions().committed_lsn() };
+        let leads = shard.master == me && shard.pending.is_none() && point.epoch.number() == shard.epoch;
+        if !leads || shard.write_ack != WriteAck::InSync || shard.in_sync.len() < 2 {
+            return;
+        }
+        let point = self.newest.lock().map_or(point, |newest| newest.max(point));
+        *self.newest.lock() = Some(point);
+        let Some(mut saved) = self.saved.clone().try_lock_owned().ok().filter(|it| it.0 != point) else {
+            return;
+        };
+        let (path, bytes) = (self.path.clone(), [point.epoch.0, point.lsn.0].map(u64::to_le_bytes));
+        platform::spawn_blocking(move || {
+            let written =
+                files::open_read_write(&path).and_then(|it| it.write_all_at(bytes.as_flattened(), 0));
+            if let (Err(error), false) = (&written, saved.1) {
+                tracing::warn!(%error, path = %path.display(), "after a restart this node may not notice a fork");
+            }
+            *saved = (point, written.is_err());
+        });
+    }
+
+    /// Whether this node's log has acknowledged writes that a master with this history lacks, although no
+    /// loss was accepted after `loss_epoch`. Waits for the disk.
+    ///
+    /// # Errors
+    /// When the file cannot be read.
+    pub fn is_missing_in(
+        &self,
+        store: &Store,
+        history: &[(u64, u64)],
+        loss_epoch: Epoch,
+    ) -> io::Result<bool> {
+        let newest = *self.newest.lock();
+        let Some(point) = newest.map_or_else(|| self.read(), |it| Ok(Some(it)))? else { return Ok(false) };
+        let own = Vec::from_iter(store.log().epoch_history().iter().map(|(epoch, start)| (epoch.0, start.0)));
+        let span_in = |history: &[(u64, u64)]| {
+            let at = history.iter().position(|(epoch, _)| *epoch == point.epoch.0)?;
+            Some(history[at].1..history.get(at + 1).map_or(u64::MAX, |next| next.1))
+        };
+        let Some(own) = span_in(&own).filter(|_| loss_epoch <= point.epoch.number()) else {
+            return Ok(false);
+        };
+        // The master may have forgotten older epochs.
+        let is_remembered = history.first().is_some_and(|first| first.1 <= own.start);
+        let theirs = span_in(history).map_or(own.start, |span| span.end);
+        Ok(is_remembered && theirs < own.end.min(point.lsn.0).min(store.log().end().lsn.0))
+    }
+
+    fn read(&self) -> io::Result<Option<LogPoint>> {
+        let bytes = match files::read(&self.path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            read => read?,
+        };
+        let [epoch, lsn] = bytes.as_chunks().0 else { return Ok(None) };
+        Ok(Some(LogPoint { epoch: Epoch(u64::from_le_bytes(*epoch)), lsn: Lsn(u64::from_le_bytes(*lsn)) }))
+    }
+}

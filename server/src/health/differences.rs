@@ -1,0 +1,109 @@
+//! Problems that show only after a restart or a failover: settings and passwords that differ, damaged files,
+//! and other clusters with the same data.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::report::{Node, Problem};
+
+/// A failover to a replica with another value of one of these can lose data, refuse requests, or admit
+/// strangers. `write-ack`, the databases and the archive have checks of their own.
+pub const COMPARED: [&str; 18] = [
+    "maxmemory",
+    "maxmemory-policy",
+    "appendfsync",
+    "min-replicas-to-write",
+    "unclean-failover",
+    "notify-keyspace-events",
+    "timeout",
+    "maxclients",
+    "proto-max-bulk-len",
+    "client-query-buffer-limit",
+    "client-output-buffer-limit",
+    "busy-reply-threshold",
+    "script-rollback-threshold",
+    "script-time-max",
+    "protected-mode",
+    "sentinel-auth",
+    "tls-auth-clients",
+    "tls-auth-clients-user",
+];
+
+/// What is wrong with this node, and what to do.
+pub fn of_node(node: &Node, nodes: &[Node]) -> Vec<(String, String)> {
+    let (Some(stats), mut found) = (&node.stats, Vec::new()) else { return Vec::new() };
+    let master =
+        nodes.iter().find(|it| Some(&it.id) == node.master.as_ref()).and_then(|it| it.stats.as_ref());
+    let (own, theirs) = (&stats.safety, master.map(|it| &it.safety.settings));
+    for (name, value) in &own.settings {
+        if let Some(other) = theirs.and_then(|all| all.get(name)).filter(|it| *it != value) {
+            let command = if name.starts_with("tls-") {
+                String::new()
+            } else {
+                format!(", or: holdfast config set {name} VALUE")
+            };
+            found.push((
+                format!("it has {name} {value:?}, its master has {other:?}: a failover would change that"),
+                format!("give all members the same line, and finish their restarts{command}"),
+            ));
+        }
+    }
+    for name in own.edited_in_vain.iter().filter(|_| !node.is_witness) {
+        found.push((
+            format!("{name} in its file has no effect, because another value is stored"),
+            format!("to go by the files: holdfast config unset {name}. Or choose: holdfast config set {name} VALUE"),
+        ));
+    }
+    if own.prefers_files {
+        found.push((
+            "it has users-from-file, and ignores stored users and retired passwords".to_owned(),
+            "finish docs/operations/runbook/locked-out.md, remove the directive, and restart it".to_owned(),
+        ));
+    } else if own.passwords_differ {
+        found.push((
+            "requirepass or a user in its files does not have the valid password".to_owned(),
+            "correct its file, and restart it. To change a password: docs/operations/secret.md".to_owned(),
+        ));
+    }
+    if !own.damage.is_empty() {
+        found.push((
+            format!("its next start may fail: {}", own.damage),
+            "do not stop it. If this lasts, send it BGSAVE (docs/operations/runbook/damaged-log.md)"
+                .to_owned(),
+        ));
+    }
+    found
+}
+
+/// One problem for each kind of related cluster that any node has met.
+pub fn related(nodes: &[Node]) -> Vec<Problem> {
+    let all = || nodes.iter().flat_map(|node| &node.stats).map(|stats| &stats.safety);
+    let mut kinds = BTreeMap::<&str, BTreeSet<&str>>::new();
+    for (kind, address) in all().flat_map(|own| &own.related).filter_map(|it| it.split_once('@')) {
+        kinds.entry(kind).or_default().insert(address);
+    }
+    if let Some(own) = all().find(|own| !own.recovered_at.is_empty()) {
+        kinds.remove("recovered");
+        kinds.insert("successor", [own.recovered_at.as_str()].into());
+    }
+    let problem = |(kind, addresses): (&str, BTreeSet<&str>)| {
+        let (at, both) = (Vec::from_iter(addresses).join(" "), "TWO CLUSTERS MAY TAKE WRITES");
+        let choose =
+            "stop the nodes of the one that applications must not use; after a drill, the recovered copy";
+        let (what, remedy) = match kind {
+            "successor" => (
+                format!("this cluster is FENCED and takes no writes, because it was recovered at {at}"),
+                "stop its nodes. If it is the one to keep, stop the other, then: holdfast cluster unfence",
+            ),
+            "fenced" => (
+                format!("members from before the recovery are back, with their data, and fenced: {at}"),
+                "stop them, and move their directories away before they start again",
+            ),
+            "original" => (format!("{both}: this one was recovered from one that runs at {at}"), choose),
+            "recovered" => (format!("{both}: one that was recovered from this one runs at {at}"), choose),
+            _ => (format!("{both}: the history has forked, and the other side runs at {at}"), choose),
+        };
+        let remedy = vec![remedy.to_owned(), "docs/operations/runbook/two-clusters.md".to_owned()];
+        Problem { node: None, what, remedy }
+    };
+    kinds.into_iter().map(problem).collect()
+}

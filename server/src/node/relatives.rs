@@ -1,0 +1,296 @@
+//! Finds other clusters with the same data: one that `holdfast cluster recover` has made from this one, the
+//! one that this was made from, or the other side of a fork. They ignore each other's gossip, so nodes ask
+//! who is at the addresses of silent members and of lost ones.
+//!
+//! Both sides raise an alarm. The older one is fenced only if the recovered one answers *in place of* a
+//! survivor, and no survivor is still its member. So a drill on a copy of a directory stops no writes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use holdfast_cluster::gossip::view::{Health, View};
+use holdfast_cluster::registry::relatives::Successor;
+use holdfast_cluster::{Change, Registry};
+use holdfast_ids::NodeId;
+use holdfast_net::links::connect::BusConnection;
+use holdfast_net::links::peer_error::next_body;
+use holdfast_net::wire::body;
+use holdfast_net::wire::registry::Introduction;
+use holdfast_replication::Handle;
+use holdfast_storage::platform::locks::Mutex;
+use holdfast_storage::store::Store;
+use tokio::task::JoinSet;
+
+use super::Node;
+use crate::platform;
+
+/// Pause between two rounds of questions, and the most addresses in one.
+const ROUND_MS: u64 = 1000;
+const ASKED_MAX: usize = 8;
+/// How long an introduction may take, and how long it counts.
+const ANSWER_MS: u64 = 5000;
+const KNOWN_MS: u64 = 10_000;
+/// For this long after its start a node also asks members that are not suspected yet.
+const EARLY_MS: u64 = 5000;
+/// For this long after its start a node asks at the lost members' addresses. Those that come back later ask
+/// at the survivor's.
+const SEARCH_MS: u64 = 600_000;
+
+/// What another cluster is to this one, as INFO names it; `None` for a stranger, and for this cluster itself.
+fn relation(own: &Introduction, other: &Introduction) -> Option<&'static str> {
+    let descends = |one: &Introduction, from| one.ancestors.iter().any(|it| it.cluster == from);
+    // The founder's directory from before the others joined.
+    let is_founder =
+        |one: &Introduction, of: &Introduction| one.is_alone && !of.is_alone && one.version < of.version;
+    if own.cluster == other.cluster {
+        let has_forked = own.lineage.has_forked(own.version, &other.lineage, other.version);
+        (has_forked || is_founder(own, other) || is_founder(other, own)).then_some("fork")
+    } else if descends(other, own.cluster) {
+        Some("recovered")
+    } else if descends(own, other.cluster) {
+        Some(if other.is_fenced { "fenced" } else { "original" })
+    } else {
+        own.ancestors.iter().any(|it| descends(other, it.cluster)).then_some("fork")
+    }
+}
+
+/// The cluster of `other`, if it has taken the place of this one. It has answered at the address of `member`.
+fn successor(
+    registry: &Registry,
+    other: &Introduction,
+    member: NodeId,
+    is_alive: impl Fn(&NodeId) -> bool,
+) -> Option<Successor> {
+    let survivors = other.ancestors.iter().find(|it| it.cluster == registry.cluster)?.survivors.clone();
+    let is_overruled =
+        registry.successor.as_ref().is_some_and(|it| it.cluster == other.cluster && it.is_overruled);
+    (survivors.contains(&member) && !survivors.iter().any(is_alive) && !is_overruled).then(|| Successor {
+        cluster: other.cluster,
+        survivors,
+        address: other.address.clone(),
+        is_overruled,
+    })
+}
+
+fn is_alive(view: &View, member: &NodeId) -> bool {
+    view.node(*member)
+        .is_some_and(|it| it.myself || it.liveness.health == Health::Fine && it.liveness.pong_received_ms > 0)
+}
+
+#[derive(Default)]
+struct State {
+    /// The relation of each node that was met, by its address, and until when that counts.
+    met: BTreeMap<String, (&'static str, u64)>,
+    /// The successor's address in the registry, and that of one which the registry does not have yet.
+    successors: [Option<String>; 2],
+    /// The other cluster of the pair, if it is the one that takes writes.
+    source: Option<String>,
+}
+
+/// What this node knows of related clusters.
+pub struct Relatives {
+    store: Arc<Store>,
+    state: Mutex<State>,
+}
+
+impl Relatives {
+    /// For the node with this store.
+    pub fn new(store: Arc<Store>) -> Self {
+        Self { store, state: Mutex::default() }
+    }
+
+    /// Closes or opens this node to writes, as the registry says.
+    pub fn follow(&self, registry: &Registry) {
+        self.change(|state| {
+            state.successors[0] = registry.fenced_by().map(|it| it.address.clone());
+            state.source = registry.pair_role.is_closed.then(|| registry.pair_role.peer_name.clone());
+        });
+    }
+
+    fn change(&self, edit: impl FnOnce(&mut State)) {
+        let state = &mut *self.state.lock();
+        edit(state);
+        self.store.slots().set_fence(match (state.successors.iter().flatten().next(), &state.source) {
+            (Some(at), _) => Some(format!("this cluster is fenced, because it was recovered at {at}")),
+            (None, Some(at)) => {
+                Some(format!("this node is a standby of {}, or fenced by it", at.escape_debug()))
+            }
+            (None, None) => None,
+        });
+    }
+
+    /// Where the cluster is that has taken the place of this one.
+    pub fn fenced_by(&self) -> Option<String> {
+        self.state.lock().successors.iter().flatten().next().cloned()
+    }
+
+    /// The nodes of related clusters that were met lately, each as `RELATION@ADDRESS`.
+    pub fn met(&self) -> Vec<String> {
+        let met = &mut self.state.lock().met;
+        met.retain(|_, (_, until_ms)| platform::monotonic_ms() < *until_ms);
+        met.iter().map(|(address, (relation, _))| format!("{relation}@{address}")).collect()
+    }
+
+    /// Exchanges introductions. Returns the other node's if it is of a related cluster.
+    pub async fn meet(&self, cluster: &Handle, mut connection: BusConnection) -> Option<Introduction> {
+        let view = cluster.view();
+        let registry = Some(&view.registry).filter(|it| it.is_founded())?;
+        let own = Introduction {
+            cluster: registry.cluster,
+            address: view.myself()?.record.address.shown(),
+            version: registry.version,
+            lineage: registry.lineage.clone(),
+            ancestors: registry.ancestors.clone(),
+            is_alone: registry.nodes.len() == 1,
+            is_fenced: self.fenced_by().is_some(),
+        };
+        platform::within_ms(ANSWER_MS, connection.writer.send(&body::encode(&own).ok()?)).await?.ok()?;
+        let other: Introduction =
+            body::decode(&next_body(&mut connection.reader, ANSWER_MS).await.ok()?).ok()?;
+        let met = &mut self.state.lock().met;
+        let (before, relation) = (met.remove(&other.address), relation(&own, &other)?);
+        if before.is_none_or(|it| it.0 != relation) {
+            tracing::warn!(
+                address = other.address,
+                relation,
+                "another cluster has the same data, after holdfast cluster recover or a fork; holdfast status says what to do"
+            );
+        }
+        met.insert(other.address.clone(), (relation, platform::monotonic_ms() + KNOWN_MS));
+        Some(other)
+    }
+}
+
+/// The addresses at which a relative may be, each with the member that should be there.
+fn addresses(
+    cluster: &Handle,
+    ran_ms: u64,
+    known: &BTreeSet<SocketAddr>,
+) -> Vec<(SocketAddr, Option<NodeId>)> {
+    let view = cluster.view();
+    let (registry, me) = (&view.registry, view.routes.me);
+    let mut all = BTreeMap::from_iter(known.iter().map(|address| (*address, None)));
+    let votes = registry.voters.contains(&me);
+    let lost =
+        registry.ancestors.last().into_iter().flat_map(|it| &it.lost).filter(|_| votes && ran_ms < SEARCH_MS);
+    let is_taken = |(ip, port): &&(String, u16)| {
+        registry.nodes.values().any(|it| it.address.ip == *ip && it.address.bus_port == *port)
+    };
+    let lost = lost.filter(|it| !is_taken(it));
+    all.extend(lost.filter_map(|(ip, port)| Some((SocketAddr::new(ip.parse().ok()?, *port), None))));
+    let is_early = ran_ms < EARLY_MS && (votes || registry.serves_slots(me));
+    let silent = view.nodes.iter().filter(|it| is_early || votes && it.liveness.health != Health::Fine);
+    let silent = silent.map(|it| it.record.id).filter(|id| !is_alive(&view, id));
+    all.extend(silent.filter_map(|id| Some((cluster.bus_of(id)?, Some(id)))));
+    all.into_iter().collect()
+}
+
+/// Asks at one address, and fences this cluster if its successor answers. Returns the address of a relative.
+async fn ask(node: Arc<Node>, address: SocketAddr, member: Option<NodeId>) -> Option<SocketAddr> {
+    let cluster = node.cluster.as_ref()?;
+    let other = node.relatives.meet(cluster, cluster.dial_relative(address).await?).await?;
+    let view = cluster.view();
+    let to = member.and_then(|it| successor(&view.registry, &other, it, |id| is_alive(&view, id)));
+    if to.is_some() && view.registry.fenced_by().is_none() {
+        // At once, because the metadata group may still be electing its leader.
+        node.relatives.change(|state| state.successors[1] = Some(other.address));
+        let from = view.registry.successor.clone();
+        // After a failure the next round proposes it again.
+        platform::within_ms(ROUND_MS, cluster.propose(Change::SetSuccessor { from, to })).await;
+    }
+    Some(address)
+}
+
+/// Looks for relatives for as long as the node runs. It asks nobody while all members answer.
+pub async fn watch(node: Arc<Node>) {
+    let Some(cluster) = &node.cluster else { return };
+    let (mut views, began_ms) = (cluster.view_changes(), platform::monotonic_ms());
+    let (mut known, mut asked) = (BTreeSet::new(), 0);
+    loop {
+        let view = cluster.view();
+        if let Some(from) = view.registry.fenced_by().cloned()
+            && from.survivors.iter().any(|id| is_alive(&view, id))
+            && cluster.propose(Change::SetSuccessor { from: Some(from), to: None }).await.is_ok()
+        {
+            tracing::warn!(
+                "the fence is lifted: only a copy of a member was recovered, and the member is back"
+            );
+        }
+        let all = addresses(cluster, platform::monotonic_ms() - began_ms, &known);
+        let mut asking = JoinSet::new();
+        for &(address, member) in
+            all.iter().cycle().skip(asked % all.len().max(1)).take(ASKED_MAX.min(all.len()))
+        {
+            known.remove(&address);
+            asking.spawn(platform::within_ms(ANSWER_MS, ask(node.clone(), address, member)));
+            asked += 1;
+        }
+        known.extend(asking.join_all().await.into_iter().flatten().flatten());
+        if known.is_empty() || cluster.view().registry.successor.is_some() {
+            node.relatives.change(|state| state.successors[1] = None);
+        }
+        if !all.is_empty() {
+            platform::sleep_ms(ROUND_MS).await;
+        } else if views.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_cluster::registry::lineage::Lineage;
+    use holdfast_cluster::registry::relatives::Ancestor;
+    use holdfast_ids::ClusterId;
+
+    use super::*;
+
+    /// The last of these clusters, each of which was recovered from the one before by the nodes 1 and 2.
+    fn of(line: &[u8]) -> Introduction {
+        let (survivors, ids) =
+            ([NodeId([1; 20]), NodeId([2; 20])], line.iter().map(|it| ClusterId([*it; 20])));
+        let mut ancestors = Vec::from_iter(ids.map(|cluster| Ancestor {
+            cluster,
+            survivors: survivors.into(),
+            lost: Vec::new(),
+        }));
+        Introduction {
+            cluster: ancestors.pop().unwrap().cluster,
+            ancestors,
+            version: 9,
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn both_sides_know_how_they_are_related() {
+        let led_by = |leader| Introduction { lineage: Lineage(vec![(1, leader)]), ..of(&[1]) };
+        let alone = |version| Introduction { is_alone: true, version, ..of(&[1]) };
+        for (one, other, expected) in [
+            (of(&[1]), of(&[1]), [None; 2]),
+            (of(&[1]), of(&[2, 3]), [None; 2]),
+            (of(&[1]), alone(10), [None; 2]),
+            (of(&[1]), of(&[1, 2, 3]), [Some("recovered"), Some("original")]),
+            (of(&[1, 2]), of(&[1, 3]), [Some("fork"); 2]),
+            (led_by(1), led_by(2), [Some("fork"); 2]),
+            (of(&[1]), alone(2), [Some("fork"); 2]),
+        ] {
+            assert_eq!([relation(&one, &other), relation(&other, &one)], expected, "{one:?} {other:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_recovered_cluster_in_the_place_of_all_its_survivors_fences() {
+        let mut registry = Registry { cluster: ClusterId([1; 20]), ..Registry::default() };
+        let found = |registry: &Registry, line: &[u8], at, alive| {
+            successor(registry, &of(line), NodeId([at; 20]), |id| id.0[0] == alive)
+        };
+        assert_eq!(found(&registry, &[1, 2], 3, 0), None, "at the address of another member");
+        assert_eq!(found(&registry, &[1, 2], 1, 2), None, "a survivor is still a member");
+        assert_eq!(found(&registry, &[4, 2], 1, 3), None);
+        registry.successor =
+            Some(Successor { is_overruled: true, ..found(&registry, &[1, 2], 1, 3).unwrap() });
+        assert!(found(&registry, &[1, 2], 1, 3).is_none() && found(&registry, &[1, 5], 1, 3).is_some());
+    }
+}

@@ -1,0 +1,72 @@
+//! Notices files that were deleted or moved while the node runs. The kernel lets a process go on writing to a
+//! deleted file, so no write fails.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::state::Store;
+use crate::checkpoint::image_files;
+use crate::node_state::ImageOf;
+use crate::platform::files;
+
+/// A file that the next start would miss.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum MissingFile {
+    /// The directory is of no use without it.
+    Vital(PathBuf),
+    /// A checkpoint after [`Store::forget_missing_images`] makes up for it.
+    Replaceable(PathBuf),
+}
+
+fn names_in(directory: &Path) -> io::Result<Vec<String>> {
+    match files::list(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        listed => listed,
+    }
+}
+
+impl Store {
+    /// Looks for a missing file; with `is_thorough` also among the older segments and the images. It may name
+    /// one that the node is just replacing, so believe only a result that repeats.
+    ///
+    /// # Errors
+    /// When the disk does not tell.
+    pub fn missing_file(&self, is_member: bool, is_thorough: bool) -> io::Result<Option<MissingFile>> {
+        let (directory, mut segments) = (&self.directory, self.log.segment_paths());
+        let active = segments.pop().map(|(path, _)| path).filter(|_| self.is_complete());
+        for path in [directory.header(), directory.images()].into_iter().chain(active) {
+            if !files::exists(&path)? {
+                return Ok(Some(MissingFile::Vital(path)));
+            }
+        }
+        if is_member && !names_in(&directory.metadata())?.iter().any(|name| name.ends_with(".wal")) {
+            return Ok(Some(MissingFile::Vital(directory.metadata())));
+        }
+        if !is_thorough || !self.is_complete() {
+            return Ok(None);
+        }
+        segments.retain(|(_, end)| *end > self.manifest().covered_lsn());
+        let images =
+            self.manifest().files().into_iter().map(|it| image_files::path_of(&directory.images(), it));
+        for path in segments.into_iter().map(|(path, _)| path).chain(images) {
+            if !files::exists(&path)? {
+                return Ok(Some(MissingFile::Replaceable(path)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Has the next checkpoint make new images of the slots whose files are gone.
+    ///
+    /// # Errors
+    /// When the disk does not tell which these are.
+    pub fn forget_missing_images(&self) -> io::Result<()> {
+        let found = image_files::list(&self.directory.images(), false).map_err(io::Error::other)?;
+        for (ImageOf::Slot(slot), row) in self.manifest().rows().rows {
+            if !found.contains_key(&row.file) {
+                self.slots.with(slot, |slot| slot.mark_not_imaged());
+            }
+        }
+        Ok(())
+    }
+}

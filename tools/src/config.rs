@@ -1,0 +1,179 @@
+//! `holdfast config`: shows and changes the settings of all members.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use clap::{Args, Subcommand};
+use holdfast_protocol::glob;
+use holdfast_server::config::{is_secret, main_name};
+
+use crate::client::named_node::NamedNode;
+use crate::client::nodes::{NodeClient, NodeLine, address_text};
+use crate::print::{Colour, Painter, print_line, table};
+use crate::runtime::in_parallel;
+
+/// A change waits for the metadata group, which may be electing its leader.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Arguments of `holdfast config`.
+#[derive(Args)]
+pub struct ConfigArguments {
+    #[command(subcommand)]
+    verb: ConfigVerb,
+}
+
+#[derive(Subcommand)]
+enum ConfigVerb {
+    /// Show each member's settings, where they come from, and where members differ
+    Show {
+        /// Directives, which may have `*`. Default: all that are set anywhere
+        #[arg(value_name = "NAME")]
+        names: Vec<String>,
+        /// Print one JSON object
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        node: NamedNode,
+    },
+    /// Store a value for all members. It outlasts restarts, and overrides the files
+    Set {
+        /// The directive
+        name: String,
+        /// Its value; '' for an empty one
+        #[arg(required = true, allow_negative_numbers = true)]
+        value: Vec<String>,
+        #[command(flatten)]
+        node: NamedNode,
+    },
+    /// Remove a stored value, so that each member's file counts again
+    Unset {
+        /// The directive
+        name: String,
+        #[command(flatten)]
+        node: NamedNode,
+    },
+}
+
+/// One directive on one node.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
+struct Setting {
+    /// The value in effect.
+    value: String,
+    /// `stored`, `CONFIG SET`, `file` or `default`.
+    origin: String,
+    /// The value in the node's file or options, if they have one.
+    in_file: Option<String>,
+}
+
+/// All directives that have an effect and are no secrets, by name.
+fn settings_of(node: &mut NodeClient) -> Result<BTreeMap<String, Setting>> {
+    let rows: Vec<(String, String, String, Option<String>)> = node.call(&["HF.CONFIG", "LIST"])?;
+    Ok(rows
+        .into_iter()
+        .map(|(name, value, origin, in_file)| (name, Setting { value, origin, in_file }))
+        .collect())
+}
+
+/// The settings of each member, by its address.
+type Members = BTreeMap<String, BTreeMap<String, Setting>>;
+
+/// Runs the subcommand.
+///
+/// # Errors
+/// When a change is refused, or `show` cannot ask every member.
+pub fn config(arguments: &ConfigArguments) -> Result<()> {
+    match &arguments.verb {
+        ConfigVerb::Show { names, json, node } => show(names, *json, node),
+        ConfigVerb::Set { name, value, node } => change(node, "SET", name, &[value.join(" ").as_bytes()]),
+        ConfigVerb::Unset { name, node } => change(node, "UNSET", name, &[]),
+    }
+}
+
+/// Does `first` at each member, and reads its settings. Also returns why other members are missing.
+fn ask_all(
+    node: &NamedNode,
+    first: impl Fn(&mut NodeClient) -> Result<()> + Sync,
+) -> Result<(Members, Vec<String>)> {
+    let mut entry = node.connect()?;
+    if !entry.is_in_cluster_mode()? {
+        return Ok(([(entry.address.clone(), settings_of(&mut entry)?)].into(), Vec::new()));
+    }
+    let lines = entry.cluster_nodes()?;
+    let distance = entry.distance_to_tls(&lines)?;
+    let ask = |line: &NodeLine| {
+        let mut member = NodeClient::connect(&line.host, line.port.wrapping_add(distance), &node.login)?;
+        let id: String = member.call(&["CLUSTER", "MYID"])?;
+        ensure!(id == line.id, "another node has the address {}", member.address);
+        first(&mut member)?;
+        Ok((address_text(&line.host, line.port), settings_of(&mut member)?))
+    };
+    let answers = in_parallel(&lines, ask);
+    let errors = answers.iter().filter_map(|it| Some(format!("{:#}", it.as_ref().err()?))).collect();
+    Ok((answers.into_iter().flatten().collect(), errors))
+}
+
+fn show(names: &[String], is_json: bool, node: &NamedNode) -> Result<()> {
+    let (mut members, errors) = ask_all(node, |_| Ok(()))?;
+    ensure!(!members.is_empty(), "{}", errors.first().map_or("there are no members", String::as_str));
+    let is_wanted = |(name, setting): &(&String, &Setting)| {
+        let fits = |it: &String| {
+            glob::matches_ignoring_case(main_name(it).unwrap_or(it).as_bytes(), name.as_bytes())
+        };
+        names.iter().any(fits) || names.is_empty() && setting.origin != "default"
+    };
+    let wanted = BTreeSet::from_iter(members.values().flatten().filter(is_wanted).map(|it| it.0.clone()));
+    ensure!(
+        names.is_empty() || !wanted.is_empty(),
+        "no such setting. Secrets and directives without effect are not shown"
+    );
+    members.values_mut().for_each(|settings| settings.retain(|name, _| wanted.contains(name)));
+    print_line(if is_json { serde_json::to_string(&members)? } else { text(&members, &wanted) });
+    ensure!(errors.is_empty(), "not all members are shown: {}", errors.join("; "));
+    Ok(())
+}
+
+fn change(node: &NamedNode, verb: &str, name: &str, value: &[&[u8]]) -> Result<()> {
+    ensure!(!is_secret(name), "passwords and secrets are changed as docs/operations/secret.md says");
+    let name = main_name(name).with_context(|| format!("there is no directive {name}"))?;
+    let send = |member: &mut NodeClient| {
+        member.set_answer_timeout(TIMEOUT)?;
+        member.call_with::<()>(&["HF.CONFIG", verb, name], value)
+    };
+    send(&mut node.connect()?)?;
+    // Each member notes which value of its file is overridden, and answers once it has the change. One after
+    // the other, or their notes would replace each other.
+    let turn = parking_lot::Mutex::new(());
+    let (members, errors) = ask_all(node, |member| (turn.lock(), send(member)).1)?;
+    print_line(text(&members, &[name.to_owned()].into()));
+    for error in errors {
+        print_line(format!(
+            "warning: a member has not confirmed the change, and gets it from the others: {error}"
+        ));
+    }
+    Ok(())
+}
+
+/// A row for each value that a directive has somewhere.
+fn text(members: &Members, names: &BTreeSet<String>) -> String {
+    let shown = |value: &str| if value.is_empty() { "\"\"".to_owned() } else { value.to_owned() };
+    let mut rows = Vec::new();
+    for name in names {
+        let mut groups = BTreeMap::<&Setting, Vec<&str>>::new();
+        for (address, own) in members.iter().filter_map(|(address, all)| Some((address, all.get(name)?))) {
+            groups.entry(own).or_default().push(address);
+        }
+        for (Setting { value, origin, in_file }, addresses) in groups {
+            let (who, colour) = match addresses.len() == members.len() {
+                true => ("all".to_owned(), Colour::Plain),
+                false => (addresses.join(" "), Colour::Yellow),
+            };
+            let file = in_file.as_ref().filter(|it| *it != value).map(|it| format!("(file: {}) ", shown(it)));
+            let lasts = if origin == "CONFIG SET" { "until a restart" } else { "" };
+            // The space keeps the table from aligning numbers to the right.
+            let value = format!("{} {}{lasts}", shown(value), file.unwrap_or_default());
+            rows.push([name.clone(), origin.clone(), who, value].map(|cell| (cell, colour)).to_vec());
+        }
+    }
+    table(Painter::for_stdout(), &["setting", "from", "members", "value"], &rows).trim_end().to_owned()
+}

@@ -1,0 +1,91 @@
+//! Adds the jobs that only a quarantine has to live queues. A queue's whole value is of no use: the live one
+//! has newer jobs, and its workers have done the older ones.
+
+use std::collections::{BTreeMap, HashMap};
+
+use anyhow::Result;
+use holdfast_ids::DatabaseId;
+use holdfast_storage::mutation::ListEnd;
+
+use crate::client::connections::{Target, command};
+use crate::client::errors::Failure;
+use crate::client::servers::Servers;
+use crate::print::{counted, print_line, quoted};
+
+/// Elements that one request reads.
+const PAGE: usize = 1000;
+
+/// A job, and the end of the list at which it was pushed.
+pub(super) type Job = (ListEnd, Vec<u8>);
+
+/// The jobs of one list.
+#[derive(Default)]
+pub(super) struct Queue {
+    /// Those that the quarantined writes have pushed, in that order.
+    pub unsent: Vec<Job>,
+    /// How many older ones the list had.
+    pub older: usize,
+}
+
+impl Queue {
+    /// Drops the jobs that are no longer in the list, which has these elements.
+    pub fn keep_only<'e>(&mut self, elements: impl Iterator<Item = &'e [u8]>) {
+        let mut left = HashMap::new();
+        elements.for_each(|element| *left.entry(element.to_vec()).or_default() += 1);
+        self.unsent.retain(|(_, job)| take(&mut left, job));
+        self.older = left.values().sum();
+    }
+}
+
+fn take(counts: &mut HashMap<Vec<u8>, usize>, job: &[u8]) -> bool {
+    counts.get_mut(job).filter(|count| **count > 0).map(|count| *count -= 1).is_some()
+}
+
+/// The queues of some quarantines, by database and name.
+#[derive(Default)]
+pub(super) struct Queues(pub BTreeMap<(DatabaseId, Vec<u8>), Queue>);
+
+/// The target's `at-least-once-keys`.
+pub(super) fn patterns_of(servers: &Servers) -> Result<Vec<String>> {
+    let mut node = servers.connect(&servers.masters()?.0)?;
+    match node.call::<BTreeMap<String, String>>(&["CONFIG", "GET", "at-least-once-keys"]) {
+        Err(error) if Failure::of(&error).has_code(&["NOPERM"]) => {
+            print_line("warning: this user cannot ask which lists are job queues; --queue names them");
+            Ok(Vec::new())
+        }
+        found => Ok(found?.values().flat_map(|all| all.split_whitespace()).map(str::to_owned).collect()),
+    }
+}
+
+impl Queues {
+    /// Pushes the unsent jobs, except those that wait in the live queue already.
+    pub fn add_to(&self, servers: &Servers, is_dry: bool) -> Result<()> {
+        let mut target = Target::new(servers);
+        for ((database, name), Queue { unsent, older }) in &self.0 {
+            let target = target.database(database.0.into());
+            let mut waiting = HashMap::from_iter(unsent.iter().map(|(_, job)| (job.clone(), 0)));
+            for first in (0..).step_by(PAGE) {
+                let range = command("LRANGE", name).arg(first).arg(first + PAGE - 1).clone();
+                let page: Vec<Vec<u8>> = redis::from_redis_value(target.demand(&[range])?.remove(0))?;
+                page.iter().for_each(|job| waiting.get_mut(job).into_iter().for_each(|count| *count += 1));
+                if page.len() < PAGE {
+                    break;
+                }
+            }
+            let push = |(end, job): &Job| {
+                command(if *end == ListEnd::Left { "LPUSH" } else { "RPUSH" }, name).arg(job).clone()
+            };
+            let pushes = Vec::from_iter(unsent.iter().filter(|(_, job)| !take(&mut waiting, job)).map(push));
+            target.demand(if is_dry { &[] } else { &pushes })?;
+            let verb = if is_dry { "would get" } else { "got" };
+            print_line(format!("the queue {} {verb} {}", quoted(name), counted(pushes.len() as u64, "job")));
+            if *older > 0 {
+                let older = counted(*older as u64, "job");
+                print_line(format!(
+                    "  left out: {older} from before the quarantined writes. --replace brings the whole list"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
