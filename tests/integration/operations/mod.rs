@@ -3,6 +3,7 @@
 mod command_line;
 mod examples;
 mod local_cluster;
+mod long_lived;
 mod procedures;
 mod release;
 mod remedies;
