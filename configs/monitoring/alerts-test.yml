@@ -393,6 +393,14 @@ tests:
       - expr: group by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 45s
         exp_samples: [{labels: '{alertname="HoldfastHistoryForked"}', value: 1}]
+  - name: lost machines that are back after a recovery
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_related_nodes{job="holdfast", instance="a"}', values: 1x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: [{labels: '{alertname="HoldfastRelatedCluster"}', value: 1}]
   - name: a loss of long ago
     interval: 5s
     input_series:

@@ -234,6 +234,12 @@ groups:
         annotations:
           summary: "The history of {{ $labels.job }} has forked: acknowledged writes may be only in the quarantine of {{ $labels.instance }}"
           runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfasthistoryforked
+      - alert: HoldfastRelatedCluster
+        expr: holdfast_related_nodes > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has met another cluster with the data of {{ $labels.job }}: both may take writes"
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastrelatedcluster
       - alert: HoldfastWritesQuarantined
         expr: |
           (

@@ -252,12 +252,16 @@ impl Node {
     }
 
     /// On a lone node: notes the password in the file when the stored user `default` begins to override it.
-    pub async fn note_overridden_password(&self) -> CommandResult {
+    pub async fn note_overridden_password(&self) {
         let password = self.config.value_at_start("requirepass").unwrap_or_default();
-        let is_due = self.users.has_stored_default() && !self.is_password_edited_in_vain();
-        match with_mark(&self.stored_settings(), OVERRIDDEN, "requirepass", &password) {
-            Some(mark) if is_due && !self.is_replica() => store(self, [mark].into()).await.map(drop),
-            _ => Ok(()),
+        if self.cluster.is_none()
+            && !self.is_replica()
+            && self.users.has_stored_default()
+            && !self.is_password_edited_in_vain()
+            && let Some(mark) = with_mark(&self.stored_settings(), OVERRIDDEN, "requirepass", &password)
+            && let Err(error) = store(self, [mark].into()).await
+        {
+            tracing::warn!(%error, "holdfast status may not notice if requirepass is edited in vain");
         }
     }
 

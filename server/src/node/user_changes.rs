@@ -67,6 +67,7 @@ pub async fn change<T>(
         }
     };
     node.users.prefer_stored();
+    node.note_overridden_password().await;
     wake_clients(&node);
     Ok(changed)
 }
@@ -185,11 +186,7 @@ impl FollowedUsers {
         let of_table = users.version();
         if std::mem::replace(&mut self.of_table, of_table) != of_table {
             wake_clients(node);
-            if node.cluster.is_none()
-                && let Err(error) = node.note_overridden_password().await
-            {
-                tracing::warn!(%error, "holdfast status may not notice if requirepass is edited in vain");
-            }
+            node.note_overridden_password().await;
         }
         if let (Some(cluster), Some(rules)) = (&node.cluster, users.stored()) {
             self.bring_along(cluster, &rules).await;

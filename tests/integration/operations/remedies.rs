@@ -14,18 +14,18 @@ use holdfast_test_support::wait::{TIMEOUT, wait_for, wait_until};
 
 const SUITE: Suite = crate::suite("remedies");
 /// Options for a log of many segments, none of which is removed.
-const SEGMENTS: [&str; 6] =
+pub const SEGMENTS: [&str; 6] =
     ["--wal-segment-size", "1mb", "--checkpoint-log-size", "1gb", "--scrub-rate", "0"];
 
 /// Waits until `text` has a message that the documents quote.
 #[track_caller]
-fn sees(message: &str, mut text: impl FnMut() -> String) {
+pub fn sees(message: &str, mut text: impl FnMut() -> String) {
     assert!(pages(&[RUNBOOK]).contains(message), "the runbook lacks {message:?}");
     wait_for(message, TIMEOUT, || Some(text()).filter(|text| !text.contains(message)));
 }
 
 #[track_caller]
-fn does_not_start(node: &mut Node, message: &str) {
+pub fn does_not_start(node: &mut Node, message: &str) {
     let before = node.log().len();
     node.spawn();
     sees(message, || node.log()[before..].to_owned());
@@ -34,7 +34,7 @@ fn does_not_start(node: &mut Node, message: &str) {
 
 /// Sends a command until it gets this reply.
 #[track_caller]
-fn answers(node: &Node, command: &str, wanted: &str) {
+pub fn answers(node: &Node, command: &str, wanted: &str) {
     wait_for(command, TIMEOUT, || Some(node.say(command)).filter(|reply| reply != wanted));
 }
 
@@ -42,16 +42,16 @@ fn holdfast(args: &[&str]) -> String {
     text_of(&crate::tool::holdfast(args))
 }
 
-fn status(node: &Node) -> String {
+pub fn status(node: &Node) -> String {
     holdfast(&["status", "--wide", "--port", &node.port.to_string()])
 }
 
-fn segments(node: &Node) -> Vec<PathBuf> {
+pub fn segments(node: &Node) -> Vec<PathBuf> {
     files(&node.directory().join("wal"), ".wal")
 }
 
 /// Writes about 3 MB, and returns the digest of all data.
-fn fill(node: &Node, prefix: &str) -> String {
+pub fn fill(node: &Node, prefix: &str) -> String {
     let mut client = node.client();
     for number in 0..60 {
         assert!(client.call(&["SET", &format!("{prefix}{number}"), &"x".repeat(50_000)]).is_ok());

@@ -74,6 +74,8 @@ fn loaded_scripts_their_flush_and_settings_outlive_an_election() {
         &mut client,
         &[("SCRIPT FLUSH", "OK"), ("CONFIG SET notify-keyspace-events Ex maxmemory 1gb", "OK")],
     );
+    // A replica has no lease, and needs none for a script that reads without naming a key.
+    dialogue(&mut set.client(2), &[("EVAL return(redis.call('exists','none')) 0", "0")]);
     dialogue(&mut set.client(2), &[("CONFIG SET at-least-once-keys jobs:*", "OK")]);
     dialogue(&mut client, &[("CONFIG SET min-replicas-to-write 5", "OK"), ("SET key value", "NOREPLICAS")]);
     let kept = say(&mut client, "SCRIPT LOAD return~~2");
@@ -84,7 +86,7 @@ fn loaded_scripts_their_flush_and_settings_outlive_an_election() {
         &[(&format!("EVALSHA {kept} 0"), "2"), (&format!("EVALSHA {flushed} 0"), "NOSCRIPT")],
     );
     for (name, value) in
-        [("notify-keyspace-events", "xE"), ("at-least-once-keys", "jobs:*"), ("maxmemory", "0")]
+        [("notify-keyspace-events", "xE"), ("at-least-once-keys", "jobs:*"), ("maxmemory", "1073741824")]
     {
         assert_eq!(say(&mut client, &format!("CONFIG GET {name}")), format!("{name} {value}"));
     }

@@ -88,4 +88,30 @@ fn replicas_keep_their_logs_when_their_master_has_a_directory_from_before_they_j
     wait_until("another master", || set.is_master(1) || set.is_master(2));
     let exists = || set.service_client(1).try_call(&["EXISTS", "a", "b"]);
     wait_until("the acknowledged writes", || exists().is_ok_and(|reply| reply.flat() == "2"));
+    for node in &set.nodes[..2] {
+        let status = || tool(&format!("status --node {}", node.address())).unwrap_err();
+        wait_until("the alarm", || status().contains("TWO CLUSTERS MAY TAKE WRITES: the history has forked"));
+    }
+}
+
+#[test]
+fn a_replica_that_is_rolled_back_in_place_and_elected_is_noticed_by_the_old_master() {
+    let (mut set, snapshot) =
+        (ReplicaSet::formed_with_witness(SUITE, "in-place", &[]), tempfile::tempdir().unwrap());
+    set.wait_until_settled();
+    let (master, replica) = (set.directory_of(0), set.directory_of(1));
+    set.kill9(2);
+    set.pause(1);
+    copy(&replica, snapshot.path());
+    set.resume(1);
+    set.client(0).run_all(&["SET lost 1"]);
+    let end = set.client(0).info::<u64>("log_committed_lsn").to_le_bytes();
+    wait_until("the note", || std::fs::read(master.join("acknowledged")).is_ok_and(|it| it.ends_with(&end)));
+    set.kill9_all();
+    std::fs::remove_dir_all(&replica).unwrap();
+    copy(snapshot.path(), &replica);
+    [1, 2].into_iter().for_each(|member| set.restart(member));
+    set.wait_until_master(1);
+    set.restart(0);
+    wait_until("the alarm", || master.join("FORKED").exists());
 }

@@ -256,3 +256,23 @@ fn damage_of_the_length_of_an_epochs_first_record_begins_no_epoch_that_is_known(
     flip(directory.path(), short);
     assert_eq!(open_covered(directory.path(), covered).unwrap().0.epoch_history(), [(Epoch(2), Lsn::ZERO)]);
 }
+
+/// Without its header, the segment may have followed any epoch.
+#[test]
+fn a_lost_beginning_of_an_epoch_is_trusted_only_if_the_epoch_before_it_is_known() {
+    for (has_header, has_record_before) in [(true, false), (false, true), (false, false)] {
+        let directory = tempfile::tempdir().unwrap();
+        let (log, ..) = open(directory.path()).unwrap();
+        let begins = if has_record_before { append(&log, 5, b"older") } else { Lsn::ZERO };
+        log.start_epoch(Epoch(2), NodeId([2; 20]), 1).unwrap();
+        let covered = append(&log, 5, b"imaged");
+        append(&log, 5, b"newer");
+        log.sync().unwrap();
+        drop(log);
+        drop(open(directory.path()).unwrap());
+        flip(directory.path(), begins);
+        change(&directory.path().join(file_name(Lsn::ZERO)), |bytes| bytes[20] ^= u8::from(!has_header));
+        let history = open_covered(directory.path(), covered).unwrap().0.epoch_history();
+        assert_eq!(history.contains(&(Epoch(2), begins)), has_header || has_record_before, "{history:?}");
+    }
+}

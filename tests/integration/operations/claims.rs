@@ -1,0 +1,156 @@
+//! Makes false what an OK, an HTTP 200 or an exit code 0 claims. docs/internals/claims.md lists the claims.
+
+use std::fs;
+use std::path::Path;
+
+use holdfast_harness::cluster::{Suite, redis_cli};
+use holdfast_harness::ports::free_port;
+use holdfast_harness::process::Node;
+use holdfast_harness::replica_set::ReplicaSet;
+use holdfast_harness::web;
+use holdfast_test_support::files::{copy, files, flip};
+use holdfast_test_support::wait::{TIMEOUT, wait_for, wait_until};
+
+use super::remedies::{SEGMENTS, fill, sees, segments};
+use crate::tool::{assert_has, tool};
+
+const SUITE: Suite = crate::suite("claims").with_medium_timers();
+
+/// Waits until `holdfast status` prints `part`. Only with "OK " may it succeed.
+#[track_caller]
+pub fn status_says(node: &Node, part: &str) {
+    status_with(node, "", part);
+}
+
+/// As [`status_says`], with options that begin with a space.
+#[track_caller]
+pub fn status_with(node: &Node, options: &str, part: &str) {
+    wait_for(part, TIMEOUT, || match tool(&format!("status --node {}{options}", node.address())) {
+        Ok(_) if part == "OK " => None,
+        Err(text) if text.contains(part) => None,
+        Ok(text) | Err(text) => Some(text),
+    });
+}
+
+fn delete_files(node: &Node) {
+    ["wal", "images", "metadata"].iter().for_each(|name| _ = fs::remove_dir_all(node.directory().join(name)));
+}
+
+#[test]
+fn wal_verify_fails_for_each_file_that_a_start_would_miss() {
+    let mut node = Node::temporary(SUITE.binary, &[&SEGMENTS[..], &["--replica-set", "main"]].concat());
+    tool(&format!("cluster create {}", node.address())).unwrap();
+    fill(&node, "imaged");
+    node.client().run_all(&["SAVE", "ACL SETUSER shop on >pw"]);
+    fill(&node, "logged");
+    node.kill();
+    fn first(root: &Path, folder: &str, ending: &str) -> std::path::PathBuf {
+        files(&root.join(folder), ending).remove(0)
+    }
+    let verify = |harm: fn(&Path)| {
+        let copied = tempfile::tempdir().unwrap();
+        copy(node.directory(), copied.path());
+        harm(copied.path());
+        tool(&format!("wal verify {}", copied.path().display()))
+    };
+    assert_has(&verify(|_| ()).unwrap(), &["the images of"]);
+    assert_has(&verify(|root| flip(&first(root, "images", ".img"), 200)).unwrap_err(), &[".img"]);
+    assert_has(
+        &verify(|root| fs::remove_file(first(root, "images", ".img")).unwrap()).unwrap_err(),
+        &["removed"],
+    );
+    assert_has(&verify(|root| flip(&first(root, "metadata", ".wal"), 20)).unwrap_err(), &["its metadata"]);
+    verify(|root| fs::remove_file(root.join("node")).unwrap()).unwrap_err();
+    let keep_newest = |root: &Path| {
+        files(&root.join("wal"), ".wal").iter().rev().skip(1).for_each(|it| fs::remove_file(it).unwrap())
+    };
+    assert_has(&verify(keep_newest).unwrap_err(), &["beginning of the log is missing"]);
+
+    let metadata = tool(&format!("wal dump {}/metadata", node.directory().display())).unwrap();
+    assert_has(&metadata, &["founds cluster", "AssignSlots", "SetUsers [\"shop\"]"]);
+    assert!(!metadata.contains('#'), "the hash of a password is shown");
+}
+
+#[test]
+fn a_node_makes_up_for_deleted_older_files_and_takes_no_writes_without_the_others() {
+    let metrics = free_port();
+    let mut node =
+        Node::temporary(SUITE.binary, &[&SEGMENTS[..], &["--metrics-port", &metrics.to_string()]].concat());
+    fill(&node, "imaged");
+    node.say("SAVE");
+    let digest = fill(&node, "logged");
+    fs::remove_file(segments(&node).iter().rev().nth(2).unwrap()).unwrap();
+    files(&node.directory().join("images"), ".img").iter().for_each(|it| fs::remove_file(it).unwrap());
+    wait_until("a checkpoint", || node.client().info::<u64>("rdb_saves") > 1);
+    status_says(&node, "OK ");
+    node.kill();
+    node.start();
+    assert_eq!(node.say("DEBUG DIGEST"), digest);
+
+    assert_eq!(web::get(metrics, "/writable").0, 200);
+    node.say("CONFIG SET min-replicas-to-write 1");
+    assert_eq!(["/writable", "/readyz"].map(|path| web::get(metrics, path).0), [503, 200]);
+    delete_files(&node);
+    sees("this node's files were deleted", || node.log());
+    assert_has(&node.say("SET key value"), &["MISCONF", "files_deleted"]);
+    assert_eq!(["/readyz", "/healthz"].map(|path| web::get(metrics, path).0), [503, 200]);
+}
+
+#[test]
+fn members_without_files_are_no_copies_and_a_backup_saves_their_memory() {
+    let set = ReplicaSet::formed(SUITE, "deleted", &SEGMENTS);
+    set.wait_until_settled();
+    let digest = fill(&set.nodes[0], "key");
+    delete_files(&set.nodes[0]);
+    status_says(&set.nodes[1], "copies   2");
+    wait_until("a handover", || !set.is_master(0));
+    let master = set.master();
+    for member in [3 - master, master] {
+        delete_files(&set.nodes[member]);
+        sees("this node's files were deleted", || set.nodes[member].log());
+    }
+    status_says(&set.nodes[1], "0 of 3 voters");
+    assert_has(
+        &tool(&format!("cluster check-restart {}", set.addresses().join(" "))).unwrap_err(),
+        &["backup"],
+    );
+    let (url, new) =
+        (format!("file://{}/saved", set.directory().display()), Node::temporary(SUITE.binary, &[]));
+    tool(&format!("backup {url} --node {}", set.nodes[1].address())).unwrap();
+    tool(&format!("restore --archive {url} --into {}", new.address())).unwrap();
+    assert_eq!(new.say("DEBUG DIGEST"), digest);
+}
+
+#[test]
+fn a_copy_of_the_data_has_the_elements_in_flight_or_fails() {
+    let node =
+        Node::temporary(SUITE.binary, &["--at-least-once-keys", "*", "--at-least-once-confirm-time", "0"]);
+    node.client().run_all(&["RPUSH jobs a b c d e", "RPUSH emptied x"]);
+    let _workers = ["LPOP jobs 2", "RPOP jobs 2", "LPOP emptied"].map(|pop| {
+        let mut worker = node.client();
+        worker.say(pop);
+        worker
+    });
+    let (path, from) = (node.directory().join("copy").display().to_string(), node.address());
+    assert!(redis_cli(&["-p", &node.port.to_string(), "--rdb", &format!("{path}.rdb")]).status.success());
+    tool(&format!("backup file://{path} --node {from}")).unwrap();
+    for way in [format!("import --from {path}.rdb --to"), format!("restore --archive file://{path} --into")] {
+        let target = Node::temporary(SUITE.binary, &[]);
+        tool(&format!("{way} {}", target.address())).unwrap();
+        assert_eq!(
+            ["jobs", "emptied"].map(|it| target.say(&format!("LRANGE {it} 0 -1"))),
+            ["a b c d e", "x"]
+        );
+        assert_has(
+            &tool(&format!("import --from {from} --to {}", target.address())).unwrap_err(),
+            &["5 popped"],
+        );
+    }
+}
+
+#[test]
+fn the_shipped_file_of_a_replica_set_passes_its_check() {
+    let check = "server --check ../configs/replica-set/holdfast.conf --cluster-secret a-long-secret";
+    tool(check).unwrap();
+    assert_has(&tool(&format!("{check} --port 6379")).unwrap_err(), &["both 6379"]);
+}

@@ -1,0 +1,142 @@
+//! The runbook's remedies for a disk or a system that refuses something. A folder under the name of a new file
+//! makes just that write fail, also for root.
+
+use std::fs;
+use std::net::TcpStream;
+use std::path::PathBuf;
+use std::process::Command;
+
+use holdfast_harness::cluster::{ClusterUnderTest, Suite, redis_cli, text_of};
+use holdfast_harness::process::Node;
+use holdfast_harness::replica_set::ReplicaSet;
+use holdfast_test_support::files::{copy, files, flip};
+use holdfast_test_support::wait::wait_until;
+
+use super::claims::status_says;
+use super::remedies::{SEGMENTS, answers, does_not_start, fill, sees, segments};
+use crate::tool::tool;
+
+const SUITE: Suite = crate::suite("obstacles").with_medium_timers();
+
+/// Folders that are removed when this is dropped.
+struct Obstacle(Vec<PathBuf>);
+
+impl Obstacle {
+    fn at(node: &Node, names: &[impl AsRef<str>]) -> Self {
+        let paths = Vec::from_iter(names.iter().map(|name| node.directory().join(name.as_ref())));
+        paths.iter().for_each(|path| fs::create_dir(path).unwrap());
+        Self(paths)
+    }
+
+    fn for_images(node: &Node) -> Self {
+        Self::at(node, &Vec::from_iter((0..200).map(|number| format!("images/{number:012}.img.new"))))
+    }
+}
+
+impl Drop for Obstacle {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|path| _ = fs::remove_dir(path));
+    }
+}
+
+#[test]
+fn a_lone_node_exports_and_repairs_again_when_its_disk_does() {
+    let mut node = Node::temporary(SUITE.binary, &SEGMENTS);
+    fill(&node, "imaged");
+    let (port, file) = (node.port.to_string(), node.directory().join("export"));
+    let export = || redis_cli(&["-p", &port, "--rdb", file.to_str().unwrap()]);
+    let obstacle = Obstacle::at(&node, &["temporary"]);
+    sees("LOADING There is no copy now", || text_of(&export()));
+    drop(obstacle);
+    wait_until("an export", || export().status.success());
+
+    node.say("SAVE");
+    let digest = fill(&node, "logged");
+    flip(&files(&node.directory().join("images"), ".img")[0], 200);
+    fs::write(segments(&node).iter().rev().nth(2).unwrap(), "").unwrap();
+    let obstacle = Obstacle::for_images(&node);
+    node.say("CONFIG SET scrub-rate 100mb");
+    sees("the scrub cannot read", || node.log());
+    sees("damaged slot images could not be replaced", || node.log());
+    status_says(&node, "its next start may fail");
+    drop(obstacle);
+    status_says(&node, "OK ");
+    node.kill();
+    node.start();
+    assert_eq!(node.say("DEBUG DIGEST"), digest);
+}
+
+#[test]
+fn a_new_node_joins_and_gets_its_copy_when_its_disk_and_its_limits_allow_it() {
+    let mut cluster = ClusterUnderTest::lone_nodes(
+        SUITE,
+        "joining",
+        2,
+        &[&SEGMENTS[..], &["--wal-retain-size", "0"]].concat(),
+    );
+    let [master, new] = &mut cluster.nodes[..] else { panic!() };
+    answers(master, "CLUSTER ADDSLOTSRANGE 0 16383", "OK");
+    answers(master, "SET first 1", "OK");
+    let digest = fill(master, "key");
+    master.say("SAVE");
+    assert!(
+        Command::new("prlimit")
+            .args(["--nofile=3", "--pid", &new.pid().to_string()])
+            .status()
+            .unwrap()
+            .success()
+    );
+    let _stranger = TcpStream::connect(("127.0.0.1", new.port + 10_000));
+    sees("the bus cannot accept", || new.log());
+    new.kill();
+    new.start();
+
+    let (obstacle, meet) =
+        (Obstacle::at(new, &["metadata/member-key.new"]), format!("CLUSTER MEET 127.0.0.1 {}", master.port));
+    sees("cannot leave its own metadata group", || new.say(&meet));
+    sees("this node cannot join the cluster", || new.log());
+    drop(obstacle);
+    answers(new, &meet, "OK");
+
+    let obstacle = Obstacle::for_images(new);
+    answers(new, &format!("CLUSTER REPLICATE {}", master.say("CLUSTER MYID")), "OK");
+    sees("a copy of the master's data has failed", || new.log());
+    drop(obstacle);
+    answers(new, "DEBUG DIGEST", &digest);
+}
+
+#[test]
+fn a_member_whose_repair_is_hindered_gets_its_data_when_it_is_not() {
+    let mut set = ReplicaSet::formed(SUITE, "repair", &SEGMENTS);
+    set.wait_until_settled();
+    let (digest, directory, older) =
+        (fill(&set.nodes[0], "key"), set.directory_of(2), tempfile::tempdir().unwrap());
+    set.client(0).say("WAITAOF 1 2 0");
+    set.kill9(2);
+    copy(&directory, older.path());
+    let (node, metadata) = (&mut set.nodes[2], files(&directory.join("metadata"), ".wal").remove(0));
+    flip(&segments(node)[1], 100_000);
+    flip(&metadata, 20);
+    does_not_start(node, "no other member can be asked");
+    flip(&metadata, 20);
+    let quarantine = directory.join("wal/quarantine");
+    fs::remove_dir_all(&quarantine).ok();
+    fs::write(&quarantine, "").unwrap();
+    does_not_start(node, "the damaged log could not be repaired");
+    fs::remove_file(quarantine).unwrap();
+    set.restart(2);
+    set.wait_until_settled();
+
+    set.kill9(2);
+    fs::remove_dir_all(&directory).unwrap();
+    copy(older.path(), &directory);
+    (0..2).for_each(|member| set.pause(member));
+    set.restart(2);
+    let obstacle = Obstacle::at(&set.nodes[2], &["node.new"]);
+    (0..2).for_each(|member| set.resume(member));
+    sees("this node's directory is older than its node's last start, and", || set.nodes[2].log());
+    drop(obstacle);
+    set.wait_until_settled();
+    answers(&set.nodes[2], "DEBUG DIGEST", &digest);
+    tool(&format!("wal verify {}", directory.display())).unwrap();
+}

@@ -1,0 +1,103 @@
+//! A setting has one value, and a retired password stays dead.
+
+use holdfast_harness::cluster::Suite;
+use holdfast_harness::process::Node;
+use holdfast_harness::replica_set::ReplicaSet;
+use holdfast_test_support::wait::wait_until;
+
+use super::claims::{status_says, status_with};
+use super::remedies::answers;
+use crate::tool::{assert_has, tool};
+
+const SUITE: Suite = crate::suite("settings").with_medium_timers();
+
+fn restart_with(node: &mut Node, options: &[&str]) {
+    node.terminate();
+    node.add_options(options);
+    node.start();
+}
+
+#[test]
+fn a_change_of_a_setting_lasts_or_is_refused_or_is_a_problem() {
+    let mut set = ReplicaSet::formed(SUITE, "settings", &["--timeout", "500", "--masterauth", "hunter2"]);
+    let address = set.nodes[1].address();
+    let config = |line: &str| tool(&format!("config {line} --node {address}"));
+    assert_eq!(set.nodes[2].say("CONFIG SET timeout 600"), "OK");
+    status_says(&set.nodes[0], "it has timeout \"600\", its master has \"500\"");
+    let shown = config("show").unwrap();
+    assert_has(&shown, &["600 (file: 500) until a restart"]);
+    assert!(!shown.contains("hunter2"));
+
+    assert_has(&config("set timeout 700").unwrap(), &["timeout  stored  all      700 (file: 500)"]);
+    assert_has(&set.nodes[2].say("CONFIG SET timeout 600"), &["holdfast config set timeout"]);
+    assert_has(&set.service_client(2).say("CONFIG SET wal-retain-size 1"), &["own port"]);
+    for refused in ["archive-keep 1", "databases 3", "timeout soon", "requirepass pw"] {
+        config(&format!("set {refused}")).unwrap_err();
+    }
+    restart_with(&mut set.nodes[2], &[]);
+    status_says(&set.nodes[0], "OK ");
+    // The default value is an edit, too.
+    restart_with(&mut set.nodes[2], &["--timeout", "0"]);
+    status_says(&set.nodes[0], "timeout in its file has no effect");
+    assert_eq!(set.nodes[2].say("CONFIG GET timeout"), "timeout 700");
+    config("unset timeout").unwrap();
+    assert_eq!([0, 2].map(|it| set.nodes[it].say("CONFIG GET timeout")), ["timeout 500", "timeout 0"]);
+
+    (1..3).for_each(|member| set.kill9(member));
+    assert_ne!(set.nodes[0].say("HF.CONFIG SET timeout 800"), "OK");
+    assert_eq!(set.nodes[0].say("CONFIG GET timeout"), "timeout 500");
+}
+
+#[test]
+fn a_lone_node_stores_settings_for_its_replica_set_and_objects_to_a_password_without_effect() {
+    let mut node = Node::temporary(SUITE.binary, &[]);
+    tool(&format!("config set timeout 700 --node {}", node.address())).unwrap();
+    node.client().run_all(&["ACL SETUSER default -flushall"]);
+    restart_with(&mut node, &[]);
+    assert_eq!(node.say("CONFIG GET timeout"), "timeout 700");
+    restart_with(&mut node, &["--requirepass", "new"]);
+    status_says(&node, "does not have the valid password");
+    restart_with(&mut node, &["--replica-set", "main"]);
+    answers(&node, "CONFIG GET timeout", "timeout 700");
+}
+
+#[test]
+fn an_old_file_revives_no_password_and_an_unknown_one_is_a_problem() {
+    let mut set = ReplicaSet::formed(SUITE, "passwords", &[]);
+    let restart = |node: &mut Node, password: &str| {
+        let file = node.directory().join("users");
+        std::fs::write(&file, format!("user admin on >pw ~* &* +@all\nuser shop on >{password}\n")).unwrap();
+        restart_with(node, &["--requirepass", password, "--aclfile", "users", "--shutdown-timeout", "1"]);
+    };
+    let status = |set: &ReplicaSet, part| status_with(&set.nodes[0], " --user admin -a pw", part);
+    for password in ["old", "new"] {
+        set.nodes.iter_mut().for_each(|node| restart(node, password));
+        status(&set, "OK ");
+    }
+    restart(&mut set.nodes[2], "unknown");
+    status(&set, "does not have the valid password");
+    status_with(&set.nodes[0], " -a new", "NOT CHECKED");
+    restart(&mut set.nodes[2], "old");
+    status(&set, "OK ");
+    let works = |login: &str| set.nodes[2].say(&format!("AUTH {login}")) == "OK";
+    let logins = ["old", "shop old", "new", "shop new"];
+    assert_eq!(logins.map(works), [false, false, true, true]);
+    // This stores that member's users.
+    set.client(2).run_all(&["AUTH new", "ACL SETUSER default -flushall"]);
+    assert_eq!(logins.map(works), [false, false, true, true]);
+    set.client(0).run_all(&["AUTH new", "CONFIG SET requirepass old"]);
+    wait_until("the password that an operator asks for", || works("old"));
+}
+
+#[test]
+fn a_restore_of_an_earlier_moment_brings_the_newest_passwords() {
+    let [node, new] = [(); 2].map(|()| Node::temporary(SUITE.binary, &[]));
+    let (url, address) = (format!("file://{}/archive", node.directory().display()), node.address());
+    node.client().run_all(&[&format!("CONFIG SET archive {url}"), "SET key 1"]);
+    for password in ["leaked", "new"] {
+        node.say(&format!("ACL SETUSER shop on resetpass >{password}"));
+        tool(&format!("restore-point {password} --node {address}")).unwrap();
+    }
+    tool(&format!("restore --archive {url} --until leaked --into {}", new.address())).unwrap();
+    assert_eq!(["leaked", "new"].map(|it| new.say(&format!("AUTH shop {it}")) == "OK"), [false, true]);
+}
