@@ -17,6 +17,7 @@ use crate::client::errors::Failure;
 use crate::client::login::Login;
 use crate::client::named_node::NamedNode;
 use crate::client::nodes::{NodeClient, NodeLine};
+use crate::client::probe::is_stopped;
 use crate::print::{Colour, Painter, human_bytes, print_line, table};
 
 /// At most this many problems are shown; `--json` has all.
@@ -96,6 +97,13 @@ pub(crate) fn ask(host: &str, port: u16, login: &Login) -> Result<ClusterState> 
         let answers = asked.into_iter().map(|asked| asked.join());
         answers.map(|answer| answer.unwrap_or(Err(NoAnswer::Silent))).collect()
     });
+    for (NodeLine { host, port, .. }, answer) in lines.iter().zip(&answers) {
+        let is_silent = distance != 0 && matches!(answer, Err(NoAnswer::Silent));
+        ensure!(
+            !is_silent || !is_stopped(host, port.wrapping_add(distance)) || is_stopped(host, *port),
+            "{host}:{port} runs, but has no such tls-port yet: ask without TLS until all members have one"
+        );
+    }
     Ok(ClusterState::of(&info, lines, answers))
 }
 

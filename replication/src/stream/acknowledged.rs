@@ -31,7 +31,10 @@ pub struct Acknowledged {
 impl Acknowledged {
     /// For the node with this directory.
     pub fn new(root: &Path) -> Self {
-        Self { path: root.join("acknowledged"), newest: Mutex::default(), saved: Arc::default() }
+        let this = Self { path: root.join("acknowledged"), newest: Mutex::default(), saved: Arc::default() };
+        // After an error the file is read again when it is needed.
+        let saved = this.read().ok().flatten();
+        Self { newest: Mutex::new(saved), ..this }
     }
 
     /// Notes the committed position of a master with replicas in sync. Does not wait for the disk.
@@ -43,7 +46,9 @@ impl Acknowledged {
         if !leads || shard.write_ack != WriteAck::InSync || shard.in_sync.len() < 2 {
             return;
         }
-        let point = self.newest.lock().map_or(point, |newest| newest.max(point));
+        // After a start the committed position is 0.
+        let point =
+            self.newest.lock().filter(|it| it.epoch == point.epoch).map_or(point, |newest| newest.max(point));
         *self.newest.lock() = Some(point);
         let Some(mut saved) = self.saved.clone().try_lock_owned().ok().filter(|it| it.0 != point) else {
             return;

@@ -8,7 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use holdfast_cluster::Registry;
-use holdfast_cluster::registry::passwords::{Logins, Passwords, logins_of, passwords_in, with_passwords};
+use holdfast_cluster::registry::passwords::{
+    Logins, NOPASS, Passwords, logins_of, passwords_in, with_passwords,
+};
 use holdfast_cluster::registry::stored_users::UserRules;
 use holdfast_ids::{DatabaseId, SlotId};
 use holdfast_storage::keyspace::Keyspace;
@@ -90,15 +92,41 @@ impl Sources {
     }
 
     /// The rules of a user from the files, without retired passwords.
-    fn in_effect(&self, name: &str, text: String) -> String {
-        let own = passwords_in(&text);
-        let passwords = self.passwords.as_ref().filter(|_| !self.prefers_files);
+    fn without_retired(&self, name: &str, text: String) -> String {
+        let (own, passwords) = (passwords_in(&text), self.passwords.as_ref().filter(|_| !self.prefers_files));
         match passwords.map(|all| all.in_effect(name, &own)) {
-            Some(other) if other != own && self.spared.get(name) != Some(&own) => {
-                with_passwords(&text, &other)
-            }
+            Some(other) if other != own => with_passwords(&text, &other),
             _ => text,
         }
+    }
+
+    fn in_effect(&self, name: &str, text: String) -> String {
+        if self.spared.get(name) == Some(&passwords_in(&text)) {
+            text
+        } else {
+            self.without_retired(name, text)
+        }
+    }
+
+    /// Whether the files have a password that an operator expects to work, and that does not.
+    fn has_password_in_vain(&self, all: &Passwords, is_on: impl Fn(&str) -> bool) -> bool {
+        let is_retired =
+            |password: &str| all.is_retired(DEFAULT, &format!("#{}", hash_of(password.as_bytes())));
+        let changes_back = is_retired(&self.requirepass)
+            && !self.requirepass_previous.is_empty()
+            && !is_retired(&self.requirepass_previous);
+        let is_stored = |name: &str| self.has_stored_default() || name != DEFAULT && self.stored().is_some();
+        let is_ignored = |(name, own): (&String, &_)| {
+            // One member's file may be from an old template, but not those of most.
+            let is_usual = all.configured.get(name) == Some(own);
+            let lacks = if is_stored(name) {
+                all.is_foreign(name, own)
+            } else {
+                is_usual && !all.agrees_with(name, own)
+            };
+            lacks && is_on(name) && !own.contains(NOPASS)
+        };
+        changes_back || self.own.iter().chain(&logins_of(&self.files)).any(is_ignored)
     }
 }
 
@@ -212,8 +240,9 @@ impl Users {
             let is_valid = |(name, own): &(String, _)| valid.get(name).is_some_and(|it| it.is_superset(own));
             sources.spared.extend(sources.own.clone().into_iter().filter(is_valid));
         }
-        // Beside a line for `default`, `requirepass` says nothing about that user.
-        let is_void = sources.has_stored_default() && sources.files.contains_key(DEFAULT);
+        // A line for `default` may have more passwords than `requirepass`, which does not end those.
+        let has_all = |line: &String| passwords_in(line).is_superset(&sources.own[DEFAULT]);
+        let is_void = sources.has_stored_default() && sources.files.get(DEFAULT).is_some_and(has_all);
         (!sources.prefers_files && !is_void).then(|| sources.own.clone())
     }
 
@@ -222,24 +251,28 @@ impl Users {
         let (sources, table) = (self.sources.lock(), self.table());
         let Some(all) = &sources.passwords else { return FilePasswords::default() };
         let is_retired = |name: &String| sources.own[name].iter().any(|it| all.is_retired(name, it));
-        let is_off = |name: &&String| table.get(name.as_bytes()).is_some_and(|user| !user.is_on());
-        let differs = |name: &String| match (all.valid.get(name), table.users.get(name)) {
-            (Some(valid), Some(own)) => {
-                passwords_in(&own.text) != *valid && passwords_in(&own.text).is_disjoint(valid)
-            }
-            (None, Some(own)) => !passwords_in(&own.text).is_empty(),
-            (_, None) => true,
+        let is_on = |name: &str| table.get(name.as_bytes()).is_none_or(|user| user.is_on());
+        let differs = |name: &String| {
+            table.users.get(name).is_none_or(|own| !all.agrees_with(name, &passwords_in(&own.text)))
         };
-        let is_in_vain = sources.has_stored_default()
-            && table.default_user().is_on()
-            && !sources.requirepass.is_empty()
-            && !sources.files.contains_key(DEFAULT)
-            && all.is_foreign(DEFAULT, &sources.own[DEFAULT]);
         FilePasswords {
-            differ: is_in_vain
-                || all.valid.keys().chain(table.users.keys()).filter(|it| !is_off(it)).any(differs),
+            differ: sources.has_password_in_vain(all, is_on)
+                || all.valid.keys().chain(table.users.keys()).filter(|it| is_on(it)).any(differs),
             are_retired: sources.own.keys().any(is_retired),
         }
+    }
+
+    /// A digest of the permissions of the users from the files; empty if stored users apply.
+    pub fn digest_of_files(&self) -> String {
+        let sources = self.sources.lock();
+        let rules = sources.files.iter().map(|(name, text)| (name.clone(), with_passwords(text, &[].into())));
+        let digest = || hash_of(lines::text_of(&rules.collect()).as_bytes())[..8].to_owned();
+        sources.stored().is_none().then(digest).unwrap_or_default()
+    }
+
+    /// A user's rules from this node's files, without retired passwords.
+    pub fn without_retired(&self, name: &str, text: String) -> String {
+        self.sources.lock().without_retired(name, text)
     }
 
     /// Whether the cluster has retired this password of `default`.
@@ -290,7 +323,12 @@ impl Users {
             // With `default`, whose password here may be the only one that the operator knows.
             _ if sources.prefers_files && sources.passwords.is_some() => self.table().all_rules(),
             Some(stored) if !sources.prefers_files => stored.clone(),
-            _ => UserRules::clone(&self.table().rules),
+            _ => self
+                .table()
+                .rules
+                .iter()
+                .map(|(name, text)| (name.clone(), sources.without_retired(name, text.clone())))
+                .collect(),
         }
     }
 

@@ -44,11 +44,14 @@ pub fn config(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         (b"get", patterns) => get(node, patterns, caller, reply),
         (b"set", pairs) => return change(context, pairs, context.session.info.is_of_service_port),
         (b"rewrite", []) => {
-            node.config.rewrite(&lines::text_of(&node.users.table().rules)).map_err(|error| {
-                match node.config.file() {
-                    None => CommandError::Text(format!("ERR {error}").into()),
-                    Some(_) => CommandError::Text(format!("ERR Rewriting config file: {error}").into()),
-                }
+            let mut users = (*node.users.table().rules).clone();
+            // Its line would keep the previous password valid when that directive is removed.
+            if node.users.has_stored_default() && !node.config.snapshot().requirepass_previous.is_empty() {
+                users.remove(DEFAULT);
+            }
+            node.config.rewrite(&lines::text_of(&users)).map_err(|error| match node.config.file() {
+                None => CommandError::Text(format!("ERR {error}").into()),
+                Some(_) => CommandError::Text(format!("ERR Rewriting config file: {error}").into()),
             })?;
             reply.ok();
         }
@@ -87,7 +90,7 @@ pub fn stored(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             let pairs =
                 Vec::from_iter(names.iter().zip(&values).map(|(name, it)| (name.as_bytes(), it.as_bytes())));
             let storing = Storing::begin(node, &names);
-            let before = set(node, &pairs, caller(node, context.session), false)?;
+            let before = set(node, &pairs, caller(node, context.session), false, false)?;
             return Ok(ok_when(context, storing.end(shared_settings::removal(&names), before)));
         }
         (b"help", []) => help::reply(&mut context.call.reply, arguments),
@@ -178,7 +181,7 @@ fn change(context: &mut NodeContext<'_, '_, '_>, args: &[&[u8]], is_for_all: boo
     // Whether a port could move is known only later, and everything must then be undone.
     let may_move_ports = !context.in_transaction && !is_for_all && !changes_user && stored.is_empty();
     let storing = Storing::begin(node, &stored);
-    let before = set(node, &pairs, caller, may_move_ports)?;
+    let before = set(node, &pairs, caller, may_move_ports, stored.contains(&"client-output-buffer-limit"))?;
     if before.iter().any(|(name, _)| ["bind", "port", "tls-port"].contains(name)) {
         // A task of its own, because the client may leave.
         let moving = platform::spawn(move_ports(node.clone(), before));
@@ -261,7 +264,13 @@ async fn move_ports(node: Arc<Node>, before: Before) -> Result<(), String> {
     node.ports.reopen().await.and(Err(why))
 }
 
-fn set(node: &Node, pairs: &[Pair<'_>], caller: Caller, may_move_ports: bool) -> CommandResult<Before> {
+fn set(
+    node: &Node,
+    pairs: &[Pair<'_>],
+    caller: Caller,
+    may_move_ports: bool,
+    stores_output_limit: bool,
+) -> CommandResult<Before> {
     let announced = pairs.iter().find(|(name, _)| name.eq_ignore_ascii_case(b"cluster-announce-ip"));
     if let Some((_, host)) = announced.filter(|_| node.cluster.is_some()) {
         bus_address::check_announced(&node.config.snapshot(), &String::from_utf8_lossy(host))
@@ -276,6 +285,15 @@ fn set(node: &Node, pairs: &[Pair<'_>], caller: Caller, may_move_ports: bool) ->
     let accepts = |old: &Config, new: &Config| {
         if !may_move_ports && !old.has_same_ports(new) {
             return Err("change bind, port and tls-port at the node's own port, outside MULTI, and apart from settings that hold for all nodes".into());
+        }
+        let limit = new.client_output_buffer_limit.normal;
+        if stores_output_limit
+            && [limit.hard_bytes, limit.soft_bytes].iter().any(|it| (1..64 << 10).contains(it))
+        {
+            return Err(
+                "a stored limit below 64kb for normal clients would lock out whoever wants to remove it"
+                    .into(),
+            );
         }
         if let Some(view) = node.cluster.as_ref().map(|cluster| cluster.view())
             && let Some(own) = view.node(view.routes.me)

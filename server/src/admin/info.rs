@@ -414,6 +414,7 @@ fn safety(node: &Node, text: &mut String) {
         "passwords_retired_in_files": u8::from(passwords.are_retired),
         "passwords_being_changed": u8::from(!node.config.snapshot().requirepass_previous.is_empty()),
         "users_from_file": u8::from(node.users.prefers_files()),
+        "users_in_files_digest": node.users.digest_of_files(),
         "related_nodes": related.len(),
         "related": related.join(" "),
         "recovered_at": node.relatives.fenced_by().unwrap_or_default(),

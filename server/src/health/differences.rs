@@ -7,7 +7,9 @@ use super::report::{Node, Problem};
 
 /// A failover to a replica with another value of one of these can lose data, refuse requests, or admit
 /// strangers. `write-ack`, the databases and the archive have checks of their own.
-pub const COMPARED: [&str; 18] = [
+pub const COMPARED: [&str; 20] = [
+    "at-least-once-keys",
+    "at-least-once-confirm-time",
     "maxmemory",
     "maxmemory-policy",
     "appendfsync",
@@ -61,7 +63,15 @@ pub fn of_node(node: &Node, nodes: &[Node]) -> Vec<(String, String)> {
     } else if own.passwords_differ {
         found.push((
             "requirepass or a user in its files does not have the valid password".to_owned(),
-            "correct its file, and restart it. To change a password: docs/operations/secret.md".to_owned(),
+            "correct its file, and restart it. If the file is right, its password is retired or another is stored: send ACL SETUSER NAME resetpass >PASSWORD to one member (docs/operations/secret.md)".to_owned(),
+        ));
+    } else if master
+        .map(|it| &it.safety.permissions)
+        .is_some_and(|it| *it != own.permissions && it.len() == own.permissions.len())
+    {
+        found.push((
+            "the users in its files have other permissions than at its master".to_owned(),
+            "compare ACL LIST at both, give all members the same users, and finish their restarts".to_owned(),
         ));
     }
     if !own.damage.is_empty() {

@@ -172,6 +172,9 @@ pub struct Safety {
     pub has_retired_password: bool,
     /// It has `requirepass-previous`.
     pub has_previous_password: bool,
+    /// A digest of the permissions in its files; empty if stored users apply.
+    #[serde(skip)]
+    pub permissions: String,
     /// It has `users-from-file`.
     pub prefers_files: bool,
     /// The nodes of related clusters that it has met, each as `RELATION@ADDRESS`.

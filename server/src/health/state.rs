@@ -334,6 +334,7 @@ pub fn stats(own: &Fields) -> NodeStats {
             passwords_differ: text("passwords_differ") == "1",
             has_retired_password: text("passwords_retired_in_files") == "1",
             has_previous_password: text("passwords_being_changed") == "1",
+            permissions: text("users_in_files_digest"),
             prefers_files: text("users_from_file") == "1",
             related: words("related"),
             recovered_at: text("recovered_at"),

@@ -186,7 +186,8 @@ fn check(config: &Config) -> Result<(), String> {
         config.bus_port()?;
         bus_address::of_cluster_node(config)?;
     }
-    let said = "the settings are valid; ports, the data directory and the archive were not tried";
+    let said =
+        "the settings are valid; ports, the log file, the data directory and the archive were not tried";
     writeln!(std::io::stdout(), "{said}").map_err(|error| error.to_string())
 }
 
@@ -488,7 +489,7 @@ pub(crate) fn server_callbacks(
                 let node = endpoints.node();
                 platform::spawn(async move {
                     let node = node?;
-                    node.relatives.meet(node.cluster.as_ref()?, connection).await
+                    node.relatives.meet(&node, connection).await
                 });
             }
             _ => give_to_worker(connection),

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use holdfast_cluster::gossip::view::{Health, View};
+use holdfast_cluster::gossip::view::{DownReason, Health, View};
 use holdfast_cluster::registry::relatives::Successor;
 use holdfast_cluster::{Change, Registry};
 use holdfast_ids::NodeId;
@@ -133,12 +133,18 @@ impl Relatives {
     }
 
     /// Exchanges introductions. Returns the other node's if it is of a related cluster.
-    pub async fn meet(&self, cluster: &Handle, mut connection: BusConnection) -> Option<Introduction> {
-        let view = cluster.view();
+    pub async fn meet(&self, node: &Node, mut connection: BusConnection) -> Option<Introduction> {
+        let (view, config) = (node.cluster.as_ref()?.view(), node.config.snapshot().clone());
         let registry = Some(&view.registry).filter(|it| it.is_founded())?;
         let own = Introduction {
             cluster: registry.cluster,
-            address: view.myself()?.record.address.shown(),
+            address: match view.routes.why_not_serving() {
+                // Its record has the address of the original.
+                Some(DownReason::Copy) => {
+                    format!("{}:{}", platform::machine_name(), config.port.max(config.tls_port))
+                }
+                _ => view.myself()?.record.address.shown(),
+            },
             version: registry.version,
             lineage: registry.lineage.clone(),
             ancestors: registry.ancestors.clone(),
@@ -189,7 +195,7 @@ fn addresses(
 /// Asks at one address, and fences this cluster if its successor answers. Returns the address of a relative.
 async fn ask(node: Arc<Node>, address: SocketAddr, member: Option<NodeId>) -> Option<SocketAddr> {
     let cluster = node.cluster.as_ref()?;
-    let other = node.relatives.meet(cluster, cluster.dial_relative(address).await?).await?;
+    let other = node.relatives.meet(&node, cluster.dial_relative(address).await?).await?;
     let view = cluster.view();
     let to = member.and_then(|it| successor(&view.registry, &other, it, |id| is_alive(&view, id)));
     if to.is_some() && view.registry.fenced_by().is_none() {

@@ -112,7 +112,7 @@ fn entries_in(notes: &Keyspace) -> Entries {
 
 /// The edit that removes the stored values of these directives.
 pub fn removal(names: &[&str]) -> Edit {
-    let keys = |name: &&str| [name.to_string(), format!("{EARLIER} {name}"), format!("{OVERRIDDEN} {name}")];
+    let keys = |name: &&str| [name.to_string(), format!("{OVERRIDDEN} {name}")];
     names.iter().flat_map(keys).map(|key| (key, None)).collect()
 }
 
@@ -194,11 +194,15 @@ impl Node {
 
     /// The edit that stores these values.
     pub fn edit_for(&self, values: impl IntoIterator<Item = (&'static str, String)>) -> Edit {
-        let (stored, mut edit) = (self.stored_settings(), Edit::new());
+        let (mut stored, mut edit) = (self.stored_settings(), Edit::new());
         for (name, value) in values {
             let configured = self.config.configured_value(name).filter(|it| *it != value);
-            edit.extend(configured.and_then(|it| with_mark(&stored, OVERRIDDEN, name, &it)));
-            edit.extend(with_mark(&stored, EARLIER, name, &value).filter(|_| OF_CLUSTER.contains(&name)));
+            edit.extend(configured.as_ref().and_then(|it| with_mark(&stored, OVERRIDDEN, name, it)));
+            for earlier in configured.iter().chain([&value]).filter(|_| OF_CLUSTER.contains(&name)) {
+                let Some((key, Some(marks))) = with_mark(&stored, EARLIER, name, earlier) else { continue };
+                Arc::make_mut(&mut stored).insert(key.clone(), marks.clone());
+                edit.insert(key, Some(marks));
+            }
             edit.insert(name.to_owned(), Some(value));
         }
         edit

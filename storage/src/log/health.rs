@@ -34,11 +34,10 @@ impl Log {
         if self.is_poisoned() { LogHealth::Poisoned(self.failure.lock().clone()) } else { LogHealth::Deleted }
     }
 
-    /// The files of the segments, oldest first, each with the LSN at which it ends.
-    pub(crate) fn segment_paths(&self) -> Vec<(std::path::PathBuf, holdfast_ids::Lsn)> {
+    /// The segments with their open files, oldest first. The last is the active one.
+    pub(crate) fn open_segments(&self) -> Vec<super::segment::SealedSegment> {
         let writer = self.writer.lock();
-        let sealed = writer.sealed.iter().map(|segment| (segment.path.clone(), segment.end_lsn));
-        sealed.chain([(writer.active.path.clone(), writer.active.end_lsn)]).collect()
+        writer.sealed.iter().cloned().chain([writer.active.as_sealed()]).collect()
     }
 
     /// Refuses all further writes, because no start would find them without `missing`.

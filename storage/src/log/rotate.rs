@@ -36,6 +36,33 @@ impl Log {
     /// active segment that is empty is enlarged instead: the next one would begin at the same LSN, and so
     /// have the same name.
     pub(super) fn rotate(&self, writer: &mut Writer, group_length: u64) -> io::Result<()> {
+        // A failed log would put the memory out of a backup's reach. So without its files the log refuses new
+        // writes, and puts those under way into the open file.
+        let is_gone =
+            |done: &io::Result<()>| done.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::NotFound);
+        for _ in 0..2 {
+            if !writer.active.file.is_at(&writer.active.path)? {
+                break;
+            }
+            match self.begin_next_segment(writer, group_length) {
+                done if is_gone(&done) => writer.spares.clear(),
+                done => return done,
+            }
+        }
+        self.note_deleted(&writer.active.path);
+        writer.active.reserve_space(writer.active.end_offset() + group_length.max(SHORT_BYTES))
+    }
+
+    /// Makes the names of the segments durable, unless their directory was deleted.
+    pub(super) fn sync_directory(&self) -> io::Result<()> {
+        match files::sync_directory(&self.directory) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => self.note_deleted(&self.directory),
+            synced => synced?,
+        }
+        Ok(())
+    }
+
+    fn begin_next_segment(&self, writer: &mut Writer, group_length: u64) -> io::Result<()> {
         // On a full disk a short segment is enough for the records that wait in memory. After that a
         // checkpoint can release log.
         let least = SEGMENT_HEADER_SIZE + group_length.max(SHORT_BYTES);
@@ -116,7 +143,7 @@ impl Log {
         // Even if the kernel reports a lack of space, this is not treated as a full disk: a failed sync must
         // never be tried again.
         writer.active.file.sync_all().map_err(io::Error::other)?;
-        files::sync_directory(&self.directory).map_err(io::Error::other)?;
+        self.sync_directory().map_err(io::Error::other)?;
         if let Some(mut full) = writer.take_full_segment() {
             self.seal(&mut full, &mut || ());
             // The next sync makes the seal durable, before anything after it counts as durable.
@@ -143,7 +170,7 @@ impl Log {
         if !is_it(&self.writer.lock()) {
             return Ok(());
         }
-        files::sync_directory(&self.directory)
+        self.sync_directory()
             .map_err(|error| self.fail_for_good("making a segment's name durable", &error))?;
         let mut full = {
             let mut writer = self.writer.lock();

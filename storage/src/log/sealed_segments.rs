@@ -94,7 +94,7 @@ impl Log {
     /// Makes the names in the log's directory durable. A failure makes the log fail for good: a later sync
     /// would report success, although the failed one may have lost directory entries of segments.
     fn sync_names(&self) -> std::io::Result<()> {
-        files::sync_directory(&self.directory).inspect_err(|error| {
+        self.sync_directory().inspect_err(|error| {
             let _known_to_all = self.fail_for_good("making names of segments durable", error);
         })
     }

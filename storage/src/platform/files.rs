@@ -153,6 +153,22 @@ impl File {
         }
     }
 
+    /// Whether `path` still names this file, and not a copy of it.
+    ///
+    /// # Errors
+    /// When the operating system reports an error.
+    pub fn is_at(&self, path: &Path) -> io::Result<bool> {
+        use std::os::unix::fs::MetadataExt as _;
+        match &self.backend {
+            Backend::Real(file) => match std::fs::metadata(path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+                named => Ok(named?.ino() == file.metadata()?.ino()),
+            },
+            #[cfg(feature = "simulation")]
+            Backend::Simulated(_) => Ok(true),
+        }
+    }
+
     /// Truncates the file, or extends it with zeros that take no space yet.
     ///
     /// # Errors

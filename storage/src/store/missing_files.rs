@@ -1,5 +1,5 @@
-//! Notices files that were deleted or moved while the node runs. The kernel lets a process go on writing to a
-//! deleted file, so no write fails.
+//! Notices files that were deleted or replaced while the node runs. The kernel lets a process go on writing
+//! to a deleted file, so no write fails.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -32,9 +32,13 @@ impl Store {
     /// # Errors
     /// When the disk does not tell.
     pub fn missing_file(&self, is_member: bool, is_thorough: bool) -> io::Result<Option<MissingFile>> {
-        let (directory, mut segments) = (&self.directory, self.log.segment_paths());
-        let active = segments.pop().map(|(path, _)| path).filter(|_| self.is_complete());
-        for path in [directory.header(), directory.images()].into_iter().chain(active) {
+        let (directory, mut segments) = (&self.directory, self.log.open_segments());
+        if let Some(active) = segments.pop().filter(|_| self.is_complete())
+            && !active.file.is_at(&active.path)?
+        {
+            return Ok(Some(MissingFile::Vital(active.path)));
+        }
+        for path in [directory.header(), directory.images()] {
             if !files::exists(&path)? {
                 return Ok(Some(MissingFile::Vital(path)));
             }
@@ -45,10 +49,10 @@ impl Store {
         if !is_thorough || !self.is_complete() {
             return Ok(None);
         }
-        segments.retain(|(_, end)| *end > self.manifest().covered_lsn());
+        segments.retain(|it| it.end_lsn > self.manifest().covered_lsn());
         let images =
             self.manifest().files().into_iter().map(|it| image_files::path_of(&directory.images(), it));
-        for path in segments.into_iter().map(|(path, _)| path).chain(images) {
+        for path in segments.into_iter().map(|it| it.path).chain(images) {
             if !files::exists(&path)? {
                 return Ok(Some(MissingFile::Replaceable(path)));
             }

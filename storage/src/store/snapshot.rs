@@ -84,6 +84,8 @@ impl Store {
     /// # Errors
     /// When the operating system reports an error.
     pub fn temporary_file(&self) -> io::Result<TemporaryFile> {
+        // An export is needed most when the directory was deleted.
+        files::create_dir_all(self.directory.root())?;
         let path = self.directory.root().join("temporary");
         if files::exists(&path)? {
             files::remove_file(&path)?;
@@ -209,7 +211,12 @@ impl TemporaryFile {
     /// # Errors
     /// `StorageFull` when they would take space that the store's log and next checkpoint need.
     pub fn append(&mut self, store: &Store, bytes: &[u8]) -> io::Result<()> {
-        let (free, needed) = store.disk_space()?;
+        let (free, needed) = match store.disk_space() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                (files::free_bytes(store.directory.root())?, 0)
+            }
+            space => space?,
+        };
         if free < needed + bytes.len() as u64 {
             let text = format!("{free} bytes are free, and the log and the next checkpoint need {needed}");
             return Err(io::Error::new(io::ErrorKind::StorageFull, text));

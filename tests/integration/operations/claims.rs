@@ -11,7 +11,7 @@ use holdfast_harness::web;
 use holdfast_test_support::files::{copy, files, flip};
 use holdfast_test_support::wait::{TIMEOUT, wait_for, wait_until};
 
-use super::remedies::{SEGMENTS, fill, sees, segments};
+use super::remedies::{SEGMENTS, answers, fill, sees, segments};
 use crate::tool::{assert_has, tool};
 
 const SUITE: Suite = crate::suite("claims").with_medium_timers();
@@ -39,7 +39,8 @@ fn delete_files(node: &Node) {
 #[test]
 fn wal_verify_fails_for_each_file_that_a_start_would_miss() {
     let mut node = Node::temporary(SUITE.binary, &[&SEGMENTS[..], &["--replica-set", "main"]].concat());
-    tool(&format!("cluster create {}", node.address())).unwrap();
+    answers(&node, "CLUSTER ADDSLOTSRANGE 0 16383", "OK");
+    answers(&node, "SET first 1", "OK");
     fill(&node, "imaged");
     node.client().run_all(&["SAVE", "ACL SETUSER shop on >pw"]);
     fill(&node, "logged");
@@ -119,6 +120,8 @@ fn members_without_files_are_no_copies_and_a_backup_saves_their_memory() {
     tool(&format!("backup {url} --node {}", set.nodes[1].address())).unwrap();
     tool(&format!("restore --archive {url} --into {}", new.address())).unwrap();
     assert_eq!(new.say("DEBUG DIGEST"), digest);
+    let (port, file) = (set.nodes[0].port.to_string(), format!("{}/saved.rdb", set.directory().display()));
+    assert!(redis_cli(&["-p", &port, "--rdb", &file]).status.success(), "a replica's memory is within reach");
 }
 
 #[test]
@@ -153,4 +156,16 @@ fn the_shipped_file_of_a_replica_set_passes_its_check() {
     let check = "server --check ../configs/replica-set/holdfast.conf --cluster-secret a-long-secret";
     tool(check).unwrap();
     assert_has(&tool(&format!("{check} --port 6379")).unwrap_err(), &["both 6379"]);
+}
+
+#[test]
+fn an_import_from_a_source_with_a_search_index_fails() {
+    // Any command that answers with a list of texts can stand in for the module's.
+    let (directory, target) = (tempfile::tempdir().unwrap(), Node::temporary(SUITE.binary, &[]));
+    let options = ["--rename-command", "TIME", "FT._LIST"];
+    let mut source = Node::from_program(&["redis-server"], directory.path(), &options);
+    source.start();
+    let import = format!("import --from {} --to {}", source.address(), target.address());
+    assert_has(&tool(&import).unwrap_err(), &["search indexes"]);
+    tool(&format!("{import} --without FT.*")).unwrap();
 }

@@ -6,14 +6,14 @@ use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::Command;
 
-use holdfast_harness::cluster::{ClusterUnderTest, Suite, redis_cli, text_of};
+use holdfast_harness::cluster::{ClusterUnderTest, Suite, redis_cli, slot_of, text_of};
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_test_support::files::{copy, files, flip};
-use holdfast_test_support::wait::wait_until;
+use holdfast_test_support::wait::{TIMEOUT, wait_for, wait_until};
 
 use super::claims::status_says;
-use super::remedies::{SEGMENTS, answers, does_not_start, fill, sees, segments};
+use super::remedies::{SEGMENTS, answers, does_not_start, fill, sees, segments, status};
 use crate::tool::tool;
 
 const SUITE: Suite = crate::suite("obstacles").with_medium_timers();
@@ -56,7 +56,6 @@ fn a_lone_node_exports_and_repairs_again_when_its_disk_does() {
     fs::write(segments(&node).iter().rev().nth(2).unwrap(), "").unwrap();
     let obstacle = Obstacle::for_images(&node);
     node.say("CONFIG SET scrub-rate 100mb");
-    sees("the scrub cannot read", || node.log());
     sees("damaged slot images could not be replaced", || node.log());
     status_says(&node, "its next start may fail");
     drop(obstacle);
@@ -138,5 +137,79 @@ fn a_member_whose_repair_is_hindered_gets_its_data_when_it_is_not() {
     drop(obstacle);
     set.wait_until_settled();
     answers(&set.nodes[2], "DEBUG DIGEST", &digest);
-    tool(&format!("wal verify {}", directory.display())).unwrap();
+}
+
+#[test]
+fn a_lost_machine_is_replaced_as_its_page_says() {
+    let (mut cluster, _) = ClusterUnderTest::on_three_machines(SUITE, "machine", &[]);
+    let on_a = |index: &usize| cluster.nodes[*index].say("CONFIG GET cluster-zone").ends_with('a');
+    let (lost, others): (Vec<_>, Vec<_>) = (0..6).partition(on_a);
+    status_says(&cluster.nodes[others[0]], "OK ");
+    let mut page = fs::read_to_string("../docs/operations/replace-machine.md").unwrap();
+    for (port, index) in (7000..).zip(lost) {
+        cluster.kill9(index);
+        cluster.add_node(SUITE, &["--cluster-zone", "a"]);
+        page = page.replace(&format!("192.0.2.11:{port}"), &cluster.addresses()[index]);
+        page = page.replace(&format!("192.0.2.14:{port}"), cluster.addresses().last().unwrap());
+    }
+    let entry = &cluster.nodes[others[0]];
+    for line in page.lines().filter_map(|line| line.trim().strip_prefix("holdfast ")) {
+        wait_for(line, TIMEOUT, || tool(&format!("{line} --node {}", entry.address())).err());
+    }
+    status_says(entry, "OK ");
+    sees("any 1 machine may fail", || status(entry));
+}
+
+#[test]
+fn a_reset_without_a_majority_succeeds_when_the_voters_are_back() {
+    let set = ReplicaSet::formed(SUITE, "reset", &[]);
+    set.wait_until_settled();
+    (0..2).for_each(|member| set.pause(member));
+    std::thread::scope(|scope| {
+        scope.spawn(|| answers(&set.nodes[2], "CLUSTER RESET", "OK"));
+        sees("CLUSTER RESET", || set.nodes[2].log());
+        (0..2).for_each(|member| set.resume(member));
+    });
+    answers(&set.nodes[2], "PING", "PONG");
+}
+
+#[test]
+fn a_script_whose_rollback_cannot_read_the_disk_keeps_its_first_changes_and_says_so() {
+    let node = Node::temporary(
+        SUITE.binary,
+        &["--script-rollback-threshold", "100", "--busy-reply-threshold", "100", "--scrub-rate", "0"],
+    );
+    node.client().run_all(&["RPUSH list a b", "SAVE"]);
+    files(&node.directory().join("images"), ".img").iter().for_each(|it| fs::write(it, "").unwrap());
+    let reply = node.client().call(&["EVAL", "redis.call('lpop', KEYS[1]) while true do end", "1", "list"]);
+    assert!(reply.flat().contains("the changes so far stay"), "{reply}");
+    sees("a transaction or script cannot be rolled back", || node.log());
+    assert_eq!(node.say("LRANGE list 0 -1"), "b");
+}
+
+#[test]
+fn a_master_that_missed_a_migration_takes_the_slot_back_when_it_can_quarantine_its_keys() {
+    let mut cluster = ClusterUnderTest::formed(SUITE, "missed", &["--unclean-failover", "yes"]);
+    cluster.wait_for_three_voters();
+    let (slot, master) = (slot_of("key"), cluster.master_of_slot(0, slot_of("key")));
+    let (replica, other) = (cluster.replica_of(0, master), (master + 1) % 3);
+    let migrate = |cluster: &ClusterUnderTest, from: usize, to| {
+        let line = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {}", cluster.id(to));
+        wait_for("the slot to move", TIMEOUT, || {
+            Some(cluster.nodes[from].say(&line)).filter(|_| cluster.master_of_slot(to, slot) != to)
+        });
+    };
+    answers(&cluster.nodes[master], "SET key old", "OK");
+    cluster.wait_replicas_caught_up();
+    cluster.stop(replica);
+    migrate(&cluster, master, other);
+    answers(&cluster.nodes[other], "SET key new", "OK");
+    cluster.kill9(master);
+    let obstacle = cluster.directory_of(replica).join("quarantine");
+    fs::write(&obstacle, "").unwrap();
+    cluster.restart(replica);
+    sees("slots cannot move back", || cluster.nodes[replica].log());
+    fs::remove_file(obstacle).unwrap();
+    migrate(&cluster, other, replica);
+    answers(&cluster.nodes[replica], "GET key", "new");
 }

@@ -39,6 +39,10 @@ fn lost_members_that_return_are_fenced_until_an_operator_lifts_that() {
     [0, 1].into_iter().for_each(|member| set.restart(member));
     sees("READONLY this cluster is fenced", || write(&set, [0, 1]));
     answers(&set.nodes[0], "EXISTS kept key", "1");
+    assert_has(
+        &tool(&format!("standby promote --yes --to {}", set.nodes[0].address())).unwrap_err(),
+        &["was recovered at"],
+    );
     tool(&format!("cluster unfence --yes --node {}", set.nodes[1].address())).unwrap();
     set.restart(2);
     status_says(&set.nodes[0], "TWO CLUSTERS MAY TAKE WRITES");
@@ -74,7 +78,7 @@ fn a_recovered_source_is_fenced_and_its_unsent_jobs_join_the_live_queue() {
     answers(&standby, "CONFIG GET timeout", "timeout 700");
     service.wait_until_caught_up(&to);
     drop(service);
-    set.client(0).run_all(&["RPUSH jobs c c d", "RPOP jobs", "RPUSH jobs:idle b"]);
+    set.client(0).run_all(&["RPUSH jobs c c d", "RPOP jobs", "LINSERT jobs:idle AFTER a b"]);
     answers(&set.nodes[0], "HF.INFLIGHT jobs", "");
     set.client(0).run_all(&["SET last 1"]);
     set.kill9_all();
@@ -108,6 +112,7 @@ fn the_new_master_of_a_standby_takes_no_writes_although_no_service_runs() {
     let to = standby.addresses().remove(0);
     Service::follow(&from, &to, &[]).wait_until_caught_up(&to);
     standby.add_node(SUITE, &[]);
+    standby.nodes[1].wait_until_serves();
     let (old, new) = (&standby.nodes[0], &standby.nodes[1]);
     answers(new, &format!("CLUSTER MEET 127.0.0.1 {}", old.port), "OK");
     wait_until("the role to be registered", || new.say("FLUSHALL").contains("READONLY"));

@@ -31,7 +31,13 @@ fn a_change_of_a_setting_lasts_or_is_refused_or_is_a_problem() {
     assert_has(&config("set timeout 700").unwrap(), &["timeout  stored  all      700 (file: 500)"]);
     assert_has(&set.nodes[2].say("CONFIG SET timeout 600"), &["holdfast config set timeout"]);
     assert_has(&set.service_client(2).say("CONFIG SET wal-retain-size 1"), &["own port"]);
-    for refused in ["archive-keep 1", "databases 3", "timeout soon", "requirepass pw"] {
+    for refused in [
+        "archive-keep 1",
+        "databases 3",
+        "timeout soon",
+        "requirepass pw",
+        "client-output-buffer-limit normal 1 0 0",
+    ] {
         config(&format!("set {refused}")).unwrap_err();
     }
     restart_with(&mut set.nodes[2], &[]);
@@ -50,15 +56,19 @@ fn a_change_of_a_setting_lasts_or_is_refused_or_is_a_problem() {
 
 #[test]
 fn a_lone_node_stores_settings_for_its_replica_set_and_objects_to_a_password_without_effect() {
-    let mut node = Node::temporary(SUITE.binary, &[]);
+    let mut node = Node::temporary(SUITE.binary, &["--at-least-once-keys", "a*"]);
+    node.client().run_all(&["HF.CONFIG SET at-least-once-keys b*"]);
     tool(&format!("config set timeout 700 --node {}", node.address())).unwrap();
     node.client().run_all(&["ACL SETUSER default -flushall"]);
     restart_with(&mut node, &[]);
     assert_eq!(node.say("CONFIG GET timeout"), "timeout 700");
     restart_with(&mut node, &["--requirepass", "new"]);
     status_says(&node, "does not have the valid password");
-    restart_with(&mut node, &["--replica-set", "main"]);
+    restart_with(&mut node, &[&["--replica-set", "main"], SUITE.timers.options()].concat());
     answers(&node, "CONFIG GET timeout", "timeout 700");
+    restart_with(&mut node, &[]);
+    answers(&node, "HF.CONFIG SET timeout 800", "OK");
+    assert_eq!(node.say("CONFIG GET at-least-once-keys"), "at-least-once-keys b*");
 }
 
 #[test]
@@ -85,7 +95,16 @@ fn an_old_file_revives_no_password_and_an_unknown_one_is_a_problem() {
     // This stores that member's users.
     set.client(2).run_all(&["AUTH new", "ACL SETUSER default -flushall"]);
     assert_eq!(logins.map(works), [false, false, true, true]);
-    set.client(0).run_all(&["AUTH new", "CONFIG SET requirepass old"]);
+    let mut admin = set.client(2);
+    admin.say("AUTH new");
+    assert_has(&admin.say("ACL LOAD"), &["retired password of the user shop"]);
+    set.client(0).run_all(&["AUTH new", "ACL SETUSER default resetpass >stored", "ACL LOAD"]);
+    assert_eq!(
+        ["new", "stored"].map(works),
+        [false, true],
+        "a file without `default` leaves that user alone"
+    );
+    set.client(0).run_all(&["AUTH stored", "CONFIG SET requirepass old"]);
     wait_until("the password that an operator asks for", || works("old"));
 }
 
@@ -100,4 +119,37 @@ fn a_restore_of_an_earlier_moment_brings_the_newest_passwords() {
     }
     tool(&format!("restore --archive {url} --until leaked --into {}", new.address())).unwrap();
     assert_eq!(["leaked", "new"].map(|it| new.say(&format!("AUTH shop {it}")) == "OK"), [false, true]);
+}
+
+#[test]
+fn a_change_of_passwords_that_is_under_way_or_taken_back_keeps_none_alive_unnoticed() {
+    let mut set = ReplicaSet::formed(SUITE, "rotation", &["--shutdown-timeout", "1"]);
+    let restart = |nodes: &mut [Node], password: &str, previous: &str, line: &str| {
+        for node in nodes {
+            std::fs::write(node.directory().join("users"), format!("user admin on >pw ~* &* +@all\n{line}"))
+                .unwrap();
+            restart_with(
+                node,
+                &["--requirepass", password, "--requirepass-previous", previous, "--aclfile", "users"],
+            );
+        }
+    };
+    let status = |set: &ReplicaSet, part| status_with(&set.nodes[0], " --user admin -a pw", part);
+    restart(&mut set.nodes, "a", "", "user shop on >old");
+    status(&set, "OK ");
+    restart(&mut set.nodes[1..], "b", "", "user shop on >new");
+    wait_until("the retirement", || {
+        set.client(0).run_all(&["AUTH a", "INFO safety"]).text().contains("retired_in_files:1")
+    });
+    set.client(0).run_all(&["AUTH a", "ACL SETUSER default -flushall"]);
+    let works = |set: &ReplicaSet, login: &str| set.nodes[0].say(&format!("AUTH {login}")) == "OK";
+    assert_eq!(["a", "shop old", "b", "shop new"].map(|it| works(&set, it)), [false, false, true, true]);
+    restart(&mut set.nodes[..1], "a", "b", "");
+    status(&set, "does not have the valid password");
+    // As after ACL SAVE.
+    for previous in ["b", ""] {
+        restart(&mut set.nodes, "c", previous, "user default on >b ~* &* +@all -flushall");
+        wait_until("the files to count", || works(&set, "c") && works(&set, "b") != previous.is_empty());
+    }
+    status(&set, "OK ");
 }

@@ -96,8 +96,10 @@ fn replicas_keep_their_logs_when_their_master_has_a_directory_from_before_they_j
 
 #[test]
 fn a_replica_that_is_rolled_back_in_place_and_elected_is_noticed_by_the_old_master() {
-    let (mut set, snapshot) =
-        (ReplicaSet::formed_with_witness(SUITE, "in-place", &[]), tempfile::tempdir().unwrap());
+    let (mut set, snapshot) = (
+        ReplicaSet::formed_with_witness(SUITE.with_medium_timers(), "in-place", &[]),
+        tempfile::tempdir().unwrap(),
+    );
     set.wait_until_settled();
     let (master, replica) = (set.directory_of(0), set.directory_of(1));
     set.kill9(2);
@@ -108,10 +110,21 @@ fn a_replica_that_is_rolled_back_in_place_and_elected_is_noticed_by_the_old_mast
     let end = set.client(0).info::<u64>("log_committed_lsn").to_le_bytes();
     wait_until("the note", || std::fs::read(master.join("acknowledged")).is_ok_and(|it| it.ends_with(&end)));
     set.kill9_all();
-    std::fs::remove_dir_all(&replica).unwrap();
-    copy(snapshot.path(), &replica);
+    // The files keep their inodes, so the replica cannot tell.
+    assert!(
+        std::process::Command::new("cp")
+            .arg("-rT")
+            .args([snapshot.path(), &replica])
+            .status()
+            .unwrap()
+            .success()
+    );
     [1, 2].into_iter().for_each(|member| set.restart(member));
     set.wait_until_master(1);
+    // For a while the old master takes itself for the master.
+    [1, 2].into_iter().for_each(|member| set.pause(member));
     set.restart(0);
+    wait_until("its first ticks", || set.client(0).info::<u64>("uptime_in_seconds") > 1);
+    [1, 2].into_iter().for_each(|member| set.resume(member));
     wait_until("the alarm", || master.join("FORKED").exists());
 }

@@ -129,9 +129,9 @@ fn a_salvage_is_noticed_although_its_shard_is_gone_before_a_service_runs() {
 }
 
 #[test]
-fn a_new_master_of_a_standby_is_no_copy_and_its_writes_are_quarantined() {
+fn a_new_master_of_a_standby_is_no_copy_and_takes_no_writes() {
     let mut standby = cluster_of(SUITE.with_medium_timers(), "stray-standby", 3, 0);
-    let ((source, from), to) = (lone_node("stray-source", &[]), standby.addresses().remove(0));
+    let ((_source, from), to) = (lone_node("stray-source", &[]), standby.addresses().remove(0));
     let key = standby.key_served_by(2, "stray");
     Service::follow(&from, &to, &[]).wait_until_caught_up(&to);
     standby.add_node(SUITE.with_medium_timers(), &SMALL);
@@ -143,19 +143,16 @@ fn a_new_master_of_a_standby_is_no_copy_and_its_writes_are_quarantined() {
         "CLUSTER DELSLOTSRANGE 10923 16383",
         "CLUSTER ADDSLOTSRANGE 10923 16383",
         &format!("CLUSTER FORGET {id}"),
-        &format!("SET {key} own"),
     ] {
         wait_for(line, TIMEOUT, || Some(standby.nodes[3].say(line)).filter(|it| it != "OK"));
     }
-    assert_has(&tool(&format!("standby status --to {to}")).unwrap_err(), &["TAKES WRITES"]);
+    assert_ne!(standby.nodes[3].say(&format!("SET {key} own")), "OK");
+    tool(&format!("standby status --to {to}")).unwrap_err();
     assert_has(
         &tool(&format!("standby promote --yes --to {to}")).unwrap_err(),
         &["NOT COMPLETE", "--partial"],
     );
     let service = Service::follow(&from, &to, &[]);
-    service.wait_for("may have data that");
-    bring_back(&service.screen(), &from);
-    assert_eq!(source.say(&format!("GET {key}")), "own");
     tool(&format!("standby copy-again --from {from} --to {to}")).unwrap();
     service.wait_until_caught_up(&to);
 }

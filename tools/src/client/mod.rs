@@ -5,6 +5,8 @@
 pub(crate) mod errors;
 /// Credentials and TLS options.
 pub(crate) mod login;
+/// Tells a node that is stopped from one that cannot be reached.
+pub(crate) mod probe;
 /// A connection to one node.
 pub mod nodes;
 /// How a command line names the node to ask.

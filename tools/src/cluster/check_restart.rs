@@ -1,8 +1,7 @@
 //! `holdfast cluster check-restart`: whether nodes may be restarted one after the other. Unlike `holdfast
 //! status` it lets through the restart that repairs something, such as a full memory or a node that crashes.
 
-use std::io::{self, ErrorKind, Write};
-use std::net::{TcpStream, ToSocketAddrs};
+use std::io::Write;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -13,6 +12,7 @@ use holdfast_server::health::state::ClusterState;
 use crate::client::errors::Failure;
 use crate::client::login::Login;
 use crate::client::nodes::{NodeClient, parse_address};
+use crate::client::probe::is_stopped;
 use crate::{runtime, status};
 
 /// How long a node may take to answer.
@@ -145,21 +145,6 @@ pub(super) fn survey(addresses: &[String], login: &Login) -> Result<Option<Surve
     Ok(Some(Survey { cluster, ids: ids.into_iter().map(Result::ok).collect() }))
 }
 
-/// Whether the host refuses connections, or does not exist. A silent one may be serving others.
-fn is_stopped(host: &str, port: u16) -> bool {
-    let refuses = |address| {
-        TcpStream::connect_timeout(&address, ANSWER_TIMEOUT)
-            .is_err_and(|it| it.kind() == ErrorKind::ConnectionRefused)
-    };
-    (host, port).to_socket_addrs().map_or_else(|error| is_unknown_name(&error), |mut all| all.all(refuses))
-}
-
-/// Whether the name server has said that a name does not exist. If it does not answer, the node may well run.
-/// `std` passes on only the text of `getaddrinfo`'s error; these are glibc's and musl's.
-fn is_unknown_name(error: &io::Error) -> bool {
-    ["not known", "No address", "does not resolve"].iter().any(|text| error.to_string().contains(text))
-}
-
 /// `named` has each node's address, and its id if it answers.
 fn judge(cluster: &ClusterState, named: &[(&str, Option<&str>)]) -> Result<()> {
     let unnamed = || cluster.nodes.iter().filter(|node| named.iter().all(|(_, id)| *id != Some(&node.id)));
@@ -175,9 +160,11 @@ fn judge(cluster: &ClusterState, named: &[(&str, Option<&str>)]) -> Result<()> {
         );
     }
     if let Some(node) = cluster.nodes.iter().find(|node| node.state == FILES_DELETED) {
+        let voters = || cluster.nodes.iter().filter(|node| node.votes);
+        let lost_votes = voters().filter(|node| node.state == FILES_DELETED || node.stats.is_none()).count();
         ensure!(
-            cluster.shards.iter().all(|shard| shard.copies > 0),
-            "the files of {} were deleted, and its memory may have the only copy. First: holdfast backup",
+            cluster.shards.iter().all(|shard| shard.copies > 0) && lost_votes * 2 < voters().count(),
+            "the files of {} were deleted, and the others lack a copy or a majority. First make a backup: docs/operations/runbook/files-deleted.md",
             node.address
         );
     }
@@ -213,13 +200,6 @@ mod tests {
         let cluster = ClusterState { nodes: ["a", "b", "c"].map(node).into(), ..ClusterState::default() };
         let named = Vec::from_iter(order.split(' ').map(|id| (id, Some(id).filter(answers))));
         judge(&cluster, &named).err().map(|error| error.to_string()).unwrap_or_default()
-    }
-
-    #[test]
-    fn a_name_server_that_fails_does_not_prove_that_a_node_is_stopped() {
-        let texts = ["Name or service not known", "Temporary failure in name resolution"];
-        assert_eq!(texts.map(|text| is_unknown_name(&io::Error::other(text))), [true, false]);
-        assert!(!is_stopped("no\0name", 7000), "a lookup that could not be made");
     }
 
     #[test]

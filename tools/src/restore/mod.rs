@@ -68,6 +68,9 @@ pub struct RestoreArguments {
     /// be repeated. Default: the target's at-least-once-keys
     #[arg(long, value_name = "PATTERN", requires = "quarantine", conflicts_with_all = ["replace", "rdb"])]
     queue: Vec<String>,
+    /// With --quarantine: add a job also if an equal one waits in the queue
+    #[arg(long, requires = "quarantine", conflicts_with_all = ["replace", "rdb"])]
+    equal_jobs: bool,
     /// With --quarantine: write the keys to this new RDB file
     #[arg(long, value_name = "FILE", requires = "quarantine", conflicts_with_all = ["replace", "dry_run", "list_kept"])]
     rdb: Option<PathBuf>,
@@ -248,7 +251,7 @@ fn from_quarantine(arguments: &RestoreArguments, servers: Option<&Servers>) -> R
             confirm(arguments.yes, &mut std::io::stdin().lock(), &mut std::io::stdout())?;
         }
         run(arguments.dry_run)?;
-        quarantine.queues.add_to(servers, arguments.dry_run)?;
+        quarantine.queues.add_to(servers, arguments.equal_jobs, arguments.dry_run)?;
     }
     quarantine.check_whole()
 }

@@ -20,7 +20,7 @@ use holdfast_protocol::glob;
 use holdfast_server::acl::lines::STORED_KEY;
 use holdfast_storage::is_note;
 use holdfast_storage::log::{RecordView, VisitError, reader};
-use holdfast_storage::mutation::{DeleteReason, Expiry, Mutation, SmallList};
+use holdfast_storage::mutation::{DeleteReason, Expiry, ListEnd, Mutation, SmallList};
 use holdfast_storage::platform::files;
 use holdfast_storage::rdb::file::{FileReader, Item};
 use holdfast_storage::rdb::file_writer::FileWriter;
@@ -355,6 +355,9 @@ impl Quarantine {
                         .or_default()
                         .unsent
                         .extend(values.iter().map(|job| (*end, job.to_vec())));
+                } else if let Mutation::ListInsert { value, .. } | Mutation::ListSet { value, .. } = &mutation
+                {
+                    found.0.entry(name).or_default().unsent.push((ListEnd::Right, value.to_vec()));
                 } else if is_by_position(&mutation)
                     && !matches!(mutation, Mutation::SortedSetRemoveRange { .. })
                 {
@@ -390,7 +393,7 @@ impl Quarantine {
             self.known.remove(&(database, key.clone()));
             let all = self.queues.0.entry((database, key)).or_default();
             all.unsent.append(&mut queue.unsent);
-            all.older += queue.older;
+            all.older.extend(queue.older);
         }
         Ok(())
     }

@@ -23,8 +23,8 @@ pub(super) type Job = (ListEnd, Vec<u8>);
 pub(super) struct Queue {
     /// Those that the quarantined writes have pushed, in that order.
     pub unsent: Vec<Job>,
-    /// How many older ones the list had.
-    pub older: usize,
+    /// How often the list had each older one.
+    pub older: HashMap<Vec<u8>, usize>,
 }
 
 impl Queue {
@@ -33,7 +33,7 @@ impl Queue {
         let mut left = HashMap::new();
         elements.for_each(|element| *left.entry(element.to_vec()).or_default() += 1);
         self.unsent.retain(|(_, job)| take(&mut left, job));
-        self.older = left.values().sum();
+        self.older = left;
     }
 }
 
@@ -58,8 +58,8 @@ pub(super) fn patterns_of(servers: &Servers) -> Result<Vec<String>> {
 }
 
 impl Queues {
-    /// Pushes the unsent jobs, except those that wait in the live queue already.
-    pub fn add_to(&self, servers: &Servers, is_dry: bool) -> Result<()> {
+    /// Pushes the unsent jobs, except, without `adds_equal`, those that wait in the live queue already.
+    pub fn add_to(&self, servers: &Servers, adds_equal: bool, is_dry: bool) -> Result<()> {
         let mut target = Target::new(servers);
         for ((database, name), Queue { unsent, older }) in &self.0 {
             let target = target.database(database.0.into());
@@ -72,15 +72,27 @@ impl Queues {
                     break;
                 }
             }
+            // An equal job that waits may be an older one.
+            waiting
+                .iter_mut()
+                .for_each(|(job, count)| *count -= older.get(job).map_or(0, |it| *it.min(count)));
             let push = |(end, job): &Job| {
                 command(if *end == ListEnd::Left { "LPUSH" } else { "RPUSH" }, name).arg(job).clone()
             };
-            let pushes = Vec::from_iter(unsent.iter().filter(|(_, job)| !take(&mut waiting, job)).map(push));
+            let (equal, new): (Vec<_>, Vec<_>) =
+                unsent.iter().partition(|(_, job)| !adds_equal && take(&mut waiting, job));
+            let pushes = Vec::from_iter(new.into_iter().map(push));
             target.demand(if is_dry { &[] } else { &pushes })?;
             let verb = if is_dry { "would get" } else { "got" };
             print_line(format!("the queue {} {verb} {}", quoted(name), counted(pushes.len() as u64, "job")));
-            if *older > 0 {
-                let older = counted(*older as u64, "job");
+            if let Some((_, job)) = equal.first() {
+                let (count, job) = (counted(equal.len() as u64, "job"), quoted(&job[..job.len().min(100)]));
+                print_line(format!(
+                    "  left out: {count} equal to one that waits there, such as {job}. --equal-jobs adds all"
+                ));
+            }
+            if let older @ 1.. = older.values().sum::<usize>() {
+                let older = counted(older as u64, "job");
                 print_line(format!(
                     "  left out: {older} from before the quarantined writes. --replace brings the whole list"
                 ));

@@ -225,8 +225,7 @@ impl Side {
         }
         // The ancestor's lost machines may be back, and must not hide the recovered cluster.
         let is_recovered = |it: &State| self.cluster.is_some_and(|own| it.ancestors.contains(&own));
-        strangers
-            .retain(|it| !self.ancestors.contains(&it.cluster) && (answers.is_empty() || is_recovered(it)));
+        strangers.retain(|it| answers.is_empty() || is_recovered(it));
         self.stranger = strangers.into_iter().max_by_key(|it| it.role.peer);
         let mut leaders = Vec::from_iter(answers.into_iter().map(|(it, _)| it).filter(|it| it.state.leads));
         // Of two addresses of one node, use the one that was named: it may be the only way across.
@@ -237,11 +236,11 @@ impl Side {
         self.error = error;
     }
 
-    /// Checks that a master has answered for each slot.
+    /// Checks that a master has answered for each slot, and no recovered cluster in this one's place.
     pub fn check_whole(&self) -> Result<()> {
         let served: usize = self.masters.iter().map(|it| it.state.slots.count()).sum();
         match &self.error {
-            _ if served == usize::from(SLOT_COUNT) => Ok(()),
+            _ if served == usize::from(SLOT_COUNT) && self.stranger.is_none() => Ok(()),
             Some(error) => Err(Failure::of(error).clone().saying(format!("{}: {error:#}", self.name))),
             None => Err(anyhow!("{}: not all slots have a master; holdfast status says why", self.name)),
         }

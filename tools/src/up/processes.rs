@@ -142,7 +142,7 @@ impl LocalNode {
             ensure!(!failure.has_code(&["NOPERM"]), "{error:#}: give --user with all permissions");
             ensure!(
                 !failure.is_refused_login(),
-                "the node on port {} does not take the login of holdfast up. If CONFIG SET or ACL has changed the password, give --password, and perhaps --user",
+                "the node on port {} does not take the login of holdfast up. If CONFIG SET or ACL has changed the password, or this one was replaced before, give --password, and perhaps --user",
                 self.port
             );
             if error_line.is_none() {

@@ -12,7 +12,8 @@ use alloc::vec::Vec;
 use holdfast_ids::NodeId;
 
 pub(super) const DEFAULT: &str = "default";
-pub(super) const NOPASS: &str = "nopass";
+/// The rule of a user who needs no password.
+pub const NOPASS: &str = "nopass";
 /// Retired passwords that are remembered. Half of them are the first ones, which old files may have for
 /// years.
 pub(super) const RETIRED_MAX: usize = 512;
@@ -92,15 +93,25 @@ impl Passwords {
         !self.unretired(user, own).is_empty() && self.valid.get(user).is_none_or(|it| it.is_disjoint(own))
     }
 
+    /// Whether a node on which `user` has `own` accepts the logins that work on the others, and is as open.
+    pub fn agrees_with(&self, user: &str, own: &PasswordSet) -> bool {
+        self.valid.get(user).map_or(own.is_empty(), |valid| {
+            own == valid || !own.is_disjoint(valid) && own.contains(NOPASS) == valid.contains(NOPASS)
+        })
+    }
+
     pub(super) fn unretired(&self, user: &str, own: &PasswordSet) -> PasswordSet {
         own.iter().filter(|password| !self.is_retired(user, password)).cloned().collect()
     }
 
-    pub(super) fn make_valid(&mut self, valid: Logins) {
+    pub(super) fn make_valid(&mut self, mut valid: Logins) {
+        // A user without a password accepts its old one, too. That is retired when the user gets another.
+        for (user, own) in valid.iter_mut().filter(|(_, own)| own.contains(NOPASS)) {
+            own.extend(self.valid.get(user).into_iter().flatten().cloned());
+        }
         let has = |user: &str, password: &str| valid.get(user).is_some_and(|all| all.contains(password));
         self.retired.retain(|(user, password)| !has(user, password));
-        // A user without a password accepts its old one, too.
-        for (user, before) in self.valid.iter().filter(|(user, _)| !has(user, NOPASS)) {
+        for (user, before) in &self.valid {
             let gone = before.iter().filter(|it| *it != NOPASS && !has(user, it));
             self.retired.extend(gone.map(|password| (user.clone(), password.clone())));
         }

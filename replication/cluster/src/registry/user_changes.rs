@@ -138,6 +138,15 @@ mod tests {
     }
 
     #[test]
+    fn a_password_is_retired_also_after_a_time_without_one() {
+        let mut registry = cluster(1, 2);
+        ["#old", NOPASS, "#old", NOPASS].iter().for_each(|files| report(&mut registry, &[1, 2], files));
+        assert!(!registry.users.passwords.agrees_with(DEFAULT, &passwords_in("#old")));
+        report(&mut registry, &[1, 2], "#new");
+        assert_eq!(registry.users.passwords.retired, [(DEFAULT.to_owned(), "#old".to_owned())]);
+    }
+
+    #[test]
     fn the_first_passwords_stay_retired_after_any_number_of_changes() {
         let mut registry = cluster(1, 2);
         (0..2 * RETIRED_MAX).for_each(|number| store(&mut registry, &format!("#{number}")));

@@ -58,7 +58,10 @@ pub fn set_user(context: &NodeContext<'_, '_, '_>, name: &[u8], rules: Arguments
                     "The password is being changed: first remove requirepass-previous, or give resetpass and the passwords",
                 ));
             }
-            None if name == DEFAULT => User::clone(users.table().default_user()),
+            None if name == DEFAULT => {
+                User::from_text(&name, &users.without_retired(&name, users.table().default_user().text()))
+                    .map_err(error)?
+            }
             None => User::new(&name, has_all_channels),
         };
         let rules: Vec<&[u8]> = rules.iter().map(Vec::as_slice).collect();
@@ -94,13 +97,19 @@ pub fn load(context: &NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         let read =
             platform::spawn_blocking(move || lines::read_configured(&config, &[])).await.map_err(error)?;
         let rules = read.map_err(|why| error(format!("{why}. No user was changed")))?;
+        let revives =
+            |(name, text): &(&String, &String)| node.users.without_retired(name, text.to_string()) != **text;
+        if let Some((name, _)) = rules.iter().find(revives) {
+            return Err(error(format!(
+                "The file has a retired password of the user {name}. Remove it, or first make it valid with ACL SETUSER. No user was changed"
+            )));
+        }
         change(node, |all| {
             // Fall back to `requirepass` only if `default` has no rules of its own yet. Once it has,
             // `requirepass` may be out of date on other nodes.
-            let follows_requirepass = !all.contains_key(DEFAULT);
-            all.clone_from(&rules);
-            if follows_requirepass {
-                lines::remove_plain_default(all, &requirepass);
+            match std::mem::replace(all, rules.clone()).remove(DEFAULT) {
+                Some(default) => _ = all.entry(DEFAULT.to_owned()).or_insert(default),
+                None => lines::remove_plain_default(all, &requirepass),
             }
             Ok(None)
         })

@@ -412,6 +412,10 @@ mod tests {
                 ["new", "rename_from", "rename_to"].map(|name| format!("__keyevent@0__:{name}").into_bytes());
             assert_eq!(Vec::from_iter(channels), names);
         }
+        let recorder = Recorder::new(&config).expect("the configuration asks for messages");
+        recorder.begins(&[b"RESTORE", b"b", b"0", b"", b"REPLACE"]);
+        recorder.changed(DatabaseId::ZERO, &between[1], false, true);
+        assert_eq!(recorder.take()[0].published.channel, b"__keyevent@0__:new".to_vec());
     }
 
     #[test]

@@ -38,6 +38,7 @@ pub fn reply_with(reply: &mut ReplyWriter<'_>, value: &impl Serialize) {
 /// # Errors
 /// TRYAGAIN otherwise.
 pub fn led_slots(node: &Node) -> CommandResult<SlotList> {
+    check_not_replaced(node)?;
     let (store, shard) = (&node.store, node.store.shard_id());
     let leads = !node.is_replica() && store.slots().are_open_to_commands() && store.is_complete();
     let slots = match &node.cluster {
@@ -49,6 +50,13 @@ pub fn led_slots(node: &Node) -> CommandResult<SlotList> {
         }
     };
     slots.filter(|_| leads).ok_or(text("TRYAGAIN This node is not the master of its shard"))
+}
+
+/// A cluster that a recovered one has replaced lacks writes and takes none, so it is neither side of a pair.
+fn check_not_replaced(node: &Node) -> CommandResult {
+    let refusal =
+        |at| Err(text(format!("TRYAGAIN This cluster is fenced, because it was recovered at {at}")));
+    node.relatives.fenced_by().map_or(Ok(()), refusal)
 }
 
 /// Whether requests for the slot are routed to this node.
@@ -68,6 +76,7 @@ pub fn is_attached(node: &Node) -> bool {
 
 /// HF.STANDBY STATE [FULL]. The reply waits until the notes are committed. `request` holds no slots.
 pub fn look(node: &Node, request: &mut LockedSlots<'_>, is_full: bool) -> CommandResult<State> {
+    check_not_replaced(node)?;
     let Ok(slots) = led_slots(node) else { return Ok(identity(node)) };
     let wanted: Vec<SlotId> = if is_full { SlotId::all().collect() } else { vec![SlotId::default()] };
     if node.scripts.has_long_running() && !node.store.slots().are_unlocked(&wanted, false) {

@@ -46,15 +46,7 @@ async fn try_to_brief(node: &Node, successor: NodeId, epoch: Epoch) -> Result<()
         while node.store.slots().are_open_to_commands() {
             platform::sleep_ms(CHECK_PERIOD_MS).await;
         }
-        // A request that is still running may subscribe.
-        node.turns.outlast().await;
-        let will_move = |client: &Arc<ClientInfo>| {
-            let is_here =
-                client.session_epoch.epoch() == Some(epoch) && !client.is_forwarded.load(Ordering::Relaxed);
-            is_here && client.is_awaited() && client.will_arrive()
-        };
-        let here: Vec<_> = node.clients.all().into_iter().filter(will_move).collect();
-        (node.service.departures.count_others(epoch, here.iter().map(|client| client.id)), here)
+        awaited_sessions(node, epoch).await
     };
     let (connection, (departed, subscribers)) = tokio::join!(biased; connect, count);
     let mut connection = connection?;
@@ -119,4 +111,35 @@ pub(super) async fn send(writer: &mut BusWriter, kind: Kind, body: &[u8]) -> Res
     let mut frame = Vec::new();
     Message { kind, channel: 0, body }.write(&mut frame);
     writer.send(&frame).await.map_err(|error| error.to_string())
+}
+
+/// How many of the sessions that the successor waits for have left, and those that are still here.
+async fn awaited_sessions(node: &Node, epoch: Epoch) -> (usize, Vec<Arc<ClientInfo>>) {
+    // A request that is still running may subscribe.
+    node.turns.outlast().await;
+    let will_move = |client: &Arc<ClientInfo>| {
+        let is_here =
+            client.session_epoch.epoch() == Some(epoch) && !client.is_forwarded.load(Ordering::Relaxed);
+        is_here && client.is_awaited() && client.will_arrive()
+    };
+    let here: Vec<_> = node.clients.all().into_iter().filter(will_move).collect();
+    (node.service.departures.count_others(epoch, here.iter().map(|client| client.id)), here)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::testing::TestNode;
+
+    #[test]
+    fn sessions_are_counted_only_when_the_running_requests_have_ended() {
+        let test = TestNode::standalone();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        let counts = || {
+            runtime.block_on(async {
+                platform::within_ms(10, awaited_sessions(&test.node, Epoch(0))).await.is_some()
+            })
+        };
+        assert_eq!([test.node.turns.register().during(counts), counts()], [false, true]);
+    }
 }

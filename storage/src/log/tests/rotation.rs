@@ -228,3 +228,19 @@ fn a_reset_log_keeps_no_prepared_segment() {
     let names = files::list(directory.path()).unwrap();
     assert!(!names.iter().any(|name| name.contains("prepared")), "{names:?}");
 }
+
+#[test]
+fn a_log_whose_files_are_deleted_or_replaced_says_so_and_does_not_fail() {
+    for is_replaced in [false, true] {
+        let (directory, log) = log_with_prepared_segment();
+        let active = newest_segment(directory.path());
+        if is_replaced {
+            std::fs::copy(&active, directory.path().join("copy")).unwrap();
+            std::fs::rename(directory.path().join("copy"), active).unwrap();
+        } else {
+            std::fs::remove_dir_all(directory.path()).unwrap();
+        }
+        (0..log.segment_size() / 32).for_each(|_| _ = append(&log, 5, b"some bytes to fill segments with"));
+        assert_eq!((log.sync().unwrap(), log.health()), (log.end().lsn, crate::log::LogHealth::Deleted));
+    }
+}
