@@ -3,7 +3,7 @@
 //! can tell, when it is asked to cut these writes from its log.
 //!
 //! ```text
-//! acknowledged    epoch u64 | LSN u64      little-endian
+//! acknowledged    shard id, 20 bytes | epoch u64 | LSN u64      little-endian
 //! ```
 //!
 //! The file is not synced. An older position only lets a fork pass, and a garbled epoch is in no log.
@@ -14,18 +14,21 @@ use std::sync::Arc;
 
 use holdfast_cluster::WriteAck;
 use holdfast_cluster::gossip::view::View;
-use holdfast_ids::{Epoch, LogPoint, Lsn};
+use holdfast_ids::{Epoch, LogPoint, Lsn, ShardId};
 use holdfast_net::platform;
 use holdfast_storage::platform::files;
 use holdfast_storage::platform::locks::Mutex;
 use holdfast_storage::store::Store;
 
+/// The shard tells logs apart in epoch 0, which has no random identity.
+type Position = (ShardId, LogPoint);
+
 /// The end of the writes that this node has acknowledged together with its in-sync set.
 pub struct Acknowledged {
     path: PathBuf,
-    newest: Mutex<Option<LogPoint>>,
+    newest: Mutex<Option<Position>>,
     /// What the file has, and whether writing it fails. Held while it is written.
-    saved: Arc<tokio::sync::Mutex<(LogPoint, bool)>>,
+    saved: Arc<tokio::sync::Mutex<(Option<Position>, bool)>>,
 }
 
 impl Acknowledged {
@@ -47,20 +50,22 @@ impl Acknowledged {
             return;
         }
         // After a start the committed position is 0.
-        let point =
-            self.newest.lock().filter(|it| it.epoch == point.epoch).map_or(point, |newest| newest.max(point));
-        *self.newest.lock() = Some(point);
-        let Some(mut saved) = self.saved.clone().try_lock_owned().ok().filter(|it| it.0 != point) else {
+        let own = (store.shard_id(), point);
+        let before = self.newest.lock().filter(|it| (it.0, it.1.epoch) == (own.0, point.epoch));
+        let newest @ (shard, point) = before.map_or(own, |it| it.max(own));
+        *self.newest.lock() = Some(newest);
+        let Some(mut saved) = self.saved.clone().try_lock_owned().ok().filter(|it| it.0 != Some(newest))
+        else {
             return;
         };
-        let (path, bytes) = (self.path.clone(), [point.epoch.0, point.lsn.0].map(u64::to_le_bytes));
+        let bytes = [&shard.0[..], &point.epoch.0.to_le_bytes(), &point.lsn.0.to_le_bytes()].concat();
+        let path = self.path.clone();
         platform::spawn_blocking(move || {
-            let written =
-                files::open_read_write(&path).and_then(|it| it.write_all_at(bytes.as_flattened(), 0));
+            let written = files::open_read_write(&path).and_then(|it| it.write_all_at(&bytes, 0));
             if let (Err(error), false) = (&written, saved.1) {
                 tracing::warn!(%error, path = %path.display(), "after a restart this node may not notice a fork");
             }
-            *saved = (point, written.is_err());
+            *saved = (Some(newest), written.is_err());
         });
     }
 
@@ -76,27 +81,36 @@ impl Acknowledged {
         loss_epoch: Epoch,
     ) -> io::Result<bool> {
         let newest = *self.newest.lock();
-        let Some(point) = newest.map_or_else(|| self.read(), |it| Ok(Some(it)))? else { return Ok(false) };
+        let newest = newest.map_or_else(|| self.read(), |it| Ok(Some(it)))?;
+        let Some((_, point)) = newest.filter(|it| it.0 == store.shard_id()) else { return Ok(false) };
         let own = Vec::from_iter(store.log().epoch_history().iter().map(|(epoch, start)| (epoch.0, start.0)));
         let span_in = |history: &[(u64, u64)]| {
-            let at = history.iter().position(|(epoch, _)| *epoch == point.epoch.0)?;
+            // No record begins epoch 0.
+            let history = [&[(0, 0)], history].concat();
+            let at = history.iter().rposition(|(epoch, _)| *epoch == point.epoch.0)?;
             Some(history[at].1..history.get(at + 1).map_or(u64::MAX, |next| next.1))
         };
         let Some(own) = span_in(&own).filter(|_| loss_epoch <= point.epoch.number()) else {
             return Ok(false);
         };
         // The master may have forgotten older epochs.
-        let is_remembered = history.first().is_some_and(|first| first.1 <= own.start);
+        let is_remembered =
+            span_in(history).is_some() || history.first().is_some_and(|first| first.1 <= own.start);
         let theirs = span_in(history).map_or(own.start, |span| span.end);
         Ok(is_remembered && theirs < own.end.min(point.lsn.0).min(store.log().end().lsn.0))
     }
 
-    fn read(&self) -> io::Result<Option<LogPoint>> {
+    fn read(&self) -> io::Result<Option<Position>> {
         let bytes = match files::read(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             read => read?,
         };
-        let [epoch, lsn] = bytes.as_chunks().0 else { return Ok(None) };
-        Ok(Some(LogPoint { epoch: Epoch(u64::from_le_bytes(*epoch)), lsn: Lsn(u64::from_le_bytes(*lsn)) }))
+        let Some((shard, [epoch, lsn])) =
+            bytes.split_first_chunk().map(|(id, rest)| (id, rest.as_chunks().0))
+        else {
+            return Ok(None);
+        };
+        let point = LogPoint { epoch: Epoch(u64::from_le_bytes(*epoch)), lsn: Lsn(u64::from_le_bytes(*lsn)) };
+        Ok(Some((ShardId(*shard), point)))
     }
 }

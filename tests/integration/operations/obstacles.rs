@@ -157,7 +157,7 @@ fn a_lost_machine_is_replaced_as_its_page_says() {
         wait_for(line, TIMEOUT, || tool(&format!("{line} --node {}", entry.address())).err());
     }
     status_says(entry, "OK ");
-    sees("any 1 machine may fail", || status(entry));
+    wait_until("a spare machine", || status(entry).contains("any 1 machine may fail"));
 }
 
 #[test]
@@ -205,11 +205,10 @@ fn a_master_that_missed_a_migration_takes_the_slot_back_when_it_can_quarantine_i
     migrate(&cluster, master, other);
     answers(&cluster.nodes[other], "SET key new", "OK");
     cluster.kill9(master);
-    let obstacle = cluster.directory_of(replica).join("quarantine");
-    fs::write(&obstacle, "").unwrap();
+    let obstacle = Obstacle::at(&cluster.nodes[replica], &["quarantine/moved-slots.new"]);
     cluster.restart(replica);
     sees("slots cannot move back", || cluster.nodes[replica].log());
-    fs::remove_file(obstacle).unwrap();
+    drop(obstacle);
     migrate(&cluster, other, replica);
     answers(&cluster.nodes[replica], "GET key", "new");
 }

@@ -245,7 +245,7 @@ fn status_gives_the_line_for_a_queue_that_no_pattern_covers_and_stays_ok() {
     };
     await_status(&format!(" at-least-once-keys {patterns}\n"), true);
     assert!(set.ask(0, &["CONFIG", "SET", "at-least-once-keys", patterns]).is_ok());
-    await_status("at-least-once-keys", false);
+    await_status("celery", false);
 }
 
 #[test]

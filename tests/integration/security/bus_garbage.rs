@@ -330,9 +330,9 @@ fn without_a_cluster_secret_the_password_guards_the_bus_and_can_be_changed_on_on
             let written = client_with(&cluster, 0, passwords[0]).call(&["SET", "k", password]);
             assert!(written.is_ok() || written.is_error_code("MOVED"), "{written}");
             let asked_with = passwords[0];
-            cluster.wait_until("no false alert", TIMEOUT, || {
+            cluster.wait_until("an alert just while the passwords differ", TIMEOUT, || {
                 let (is_well, text) = status(&cluster, asked_with);
-                (!is_well).then_some(text)
+                (is_well != (passwords[0] == passwords[1])).then_some(text)
             });
         }
     }

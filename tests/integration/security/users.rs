@@ -60,7 +60,7 @@ fn a_password_is_changed_on_all_nodes_at_once_and_outlasts_failovers_and_restart
     assert!(status(&[]).contains("NOAUTH"));
     assert!(status(&["--user", "guest"]).contains("NOPERM"));
     let shown = status(&["--user", "app", "--password", "last"]);
-    assert!(shown.contains("replica") && !shown.contains("other password"), "{shown}");
+    assert!(shown.contains("replica") && !shown.contains("NOT CHECKED"), "{shown}");
 }
 
 #[test]
