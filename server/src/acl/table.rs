@@ -59,6 +59,11 @@ impl UserTable {
         &self.users[DEFAULT].user
     }
 
+    fn ignores(&self, requirepass: &str) -> bool {
+        let user = self.default_user();
+        !requirepass.is_empty() && user.is_on() && !user.passwords.contains(&hash_of(requirepass.as_bytes()))
+    }
+
     /// The rules of all users, `default` included.
     pub fn all_rules(&self) -> UserRules {
         self.users.iter().map(|(name, entry)| (name.clone(), entry.text.clone())).collect()
@@ -117,8 +122,8 @@ impl Sources {
             && !is_retired(&self.requirepass_previous);
         let is_stored = |name: &str| self.has_stored_default() || name != DEFAULT && self.stored().is_some();
         let is_ignored = |(name, own): (&String, &_)| {
-            // One member's file may be from an old template, but not those of most.
-            let is_usual = all.configured.get(name) == Some(own);
+            // One member's file may be from an old template, but not those of all.
+            let is_usual = all.reports.is_empty() && all.configured.get(name) == Some(own);
             let lacks = if is_stored(name) {
                 all.is_foreign(name, own)
             } else {
@@ -249,14 +254,21 @@ impl Users {
     /// Compares the passwords in this node's files with the cluster's.
     pub fn file_passwords(&self) -> FilePasswords {
         let (sources, table) = (self.sources.lock(), self.table());
-        let Some(all) = &sources.passwords else { return FilePasswords::default() };
+        // A line for `default`, as ACL SAVE writes it, overrides `requirepass`.
+        let is_overridden = !sources.has_stored_default()
+            && table.rules.contains_key(DEFAULT)
+            && table.ignores(&sources.requirepass);
+        let Some(all) = &sources.passwords else {
+            return FilePasswords { differ: is_overridden, are_retired: false };
+        };
         let is_retired = |name: &String| sources.own[name].iter().any(|it| all.is_retired(name, it));
         let is_on = |name: &str| table.get(name.as_bytes()).is_none_or(|user| user.is_on());
         let differs = |name: &String| {
             table.users.get(name).is_none_or(|own| !all.agrees_with(name, &passwords_in(&own.text)))
         };
         FilePasswords {
-            differ: sources.has_password_in_vain(all, is_on)
+            differ: is_overridden
+                || sources.has_password_in_vain(all, is_on)
                 || all.valid.keys().chain(table.users.keys()).filter(|it| is_on(it)).any(differs),
             are_retired: sources.own.keys().any(is_retired),
         }
@@ -288,9 +300,27 @@ impl Users {
 
     /// Whether `default` is stored and on, and this is not its password.
     pub fn ignores(&self, requirepass: &str) -> bool {
-        let user = self.table().default_user().clone();
-        let is_other = !requirepass.is_empty() && !user.passwords.contains(&hash_of(requirepass.as_bytes()));
-        is_other && user.is_on() && self.has_stored_default()
+        self.table().ignores(requirepass) && self.has_stored_default()
+    }
+
+    /// These users as the lines of a file.
+    pub fn lines_to_save(&self, mut rules: UserRules) -> String {
+        let sources = self.sources.lock();
+        // Its line would keep the previous password valid when that directive is removed.
+        if !sources.requirepass_previous.is_empty()
+            && (sources.has_stored_default() || !sources.files.contains_key(DEFAULT))
+        {
+            rules.remove(DEFAULT);
+        }
+        lines::text_of(&rules)
+    }
+
+    /// Notes that `aclfile` has no users but the stored ones any more, after ACL LOAD or ACL SAVE.
+    pub fn note_file_is_stored(&self) {
+        let mut sources = self.sources.lock();
+        if sources.stored().is_some() {
+            Arc::make_mut(&mut sources.files).retain(|name, _| name == DEFAULT);
+        }
     }
 
     /// Whether `users-from-file` makes this node ignore stored users or retired passwords.

@@ -12,7 +12,7 @@ use holdfast_protocol::resp::ReplyWriter;
 
 use super::acl;
 use super::context::{Next, NodeContext};
-use crate::acl::{DEFAULT, Subject, lines};
+use crate::acl::{DEFAULT, Subject};
 use crate::client::session::Session;
 use crate::cluster::bus_address;
 use crate::config::directives::{DIRECTIVES, Directive, Secrecy, Status, find};
@@ -44,15 +44,12 @@ pub fn config(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         (b"get", patterns) => get(node, patterns, caller, reply),
         (b"set", pairs) => return change(context, pairs, context.session.info.is_of_service_port),
         (b"rewrite", []) => {
-            let mut users = (*node.users.table().rules).clone();
-            // Its line would keep the previous password valid when that directive is removed.
-            if node.users.has_stored_default() && !node.config.snapshot().requirepass_previous.is_empty() {
-                users.remove(DEFAULT);
-            }
-            node.config.rewrite(&lines::text_of(&users)).map_err(|error| match node.config.file() {
-                None => CommandError::Text(format!("ERR {error}").into()),
-                Some(_) => CommandError::Text(format!("ERR Rewriting config file: {error}").into()),
-            })?;
+            node.config.rewrite(&node.users.lines_to_save((*node.users.table().rules).clone())).map_err(
+                |error| match node.config.file() {
+                    None => CommandError::Text(format!("ERR {error}").into()),
+                    Some(_) => CommandError::Text(format!("ERR Rewriting config file: {error}").into()),
+                },
+            )?;
             reply.ok();
         }
         (b"resetstat", []) => {

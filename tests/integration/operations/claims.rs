@@ -99,7 +99,7 @@ fn a_node_makes_up_for_deleted_older_files_and_takes_no_writes_without_the_other
 
 #[test]
 fn members_without_files_are_no_copies_and_a_backup_saves_their_memory() {
-    let set = ReplicaSet::formed(SUITE, "deleted", &SEGMENTS);
+    let mut set = ReplicaSet::formed(SUITE, "deleted", &SEGMENTS);
     set.wait_until_settled();
     let digest = fill(&set.nodes[0], "key");
     delete_files(&set.nodes[0]);
@@ -120,6 +120,7 @@ fn members_without_files_are_no_copies_and_a_backup_saves_their_memory() {
     tool(&format!("backup {url} --node {}", set.nodes[1].address())).unwrap();
     tool(&format!("restore --archive {url} --into {}", new.address())).unwrap();
     assert_eq!(new.say("DEBUG DIGEST"), digest);
+    set.kill9(master);
     let (port, file) = (set.nodes[0].port.to_string(), format!("{}/saved.rdb", set.directory().display()));
     assert!(redis_cli(&["-p", &port, "--rdb", &file]).status.success(), "a replica's memory is within reach");
 }
@@ -168,4 +169,18 @@ fn an_import_from_a_source_with_a_search_index_fails() {
     let import = format!("import --from {} --to {}", source.address(), target.address());
     assert_has(&tool(&import).unwrap_err(), &["search indexes"]);
     tool(&format!("{import} --without FT.*")).unwrap();
+}
+
+#[test]
+fn a_master_without_files_exports_its_memory_although_a_write_can_never_be_committed() {
+    let mut set = ReplicaSet::formed(SUITE, "uncommitted", &[]);
+    set.wait_until_settled();
+    (1..3).for_each(|member| set.pause(member));
+    let mut waiting = set.client(0);
+    waiting.send(&["SET", "key", "value"]).unwrap();
+    (1..3).for_each(|member| set.kill9(member));
+    delete_files(&set.nodes[0]);
+    let (port, file) = (set.nodes[0].port.to_string(), format!("{}/saved.rdb", set.directory().display()));
+    let export = ["60", "redis-cli", "-p", &port, "--rdb", &file];
+    assert!(std::process::Command::new("timeout").args(export).output().unwrap().status.success());
 }

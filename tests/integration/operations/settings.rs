@@ -135,7 +135,12 @@ fn a_change_of_passwords_that_is_under_way_or_taken_back_keeps_none_alive_unnoti
         }
     };
     let status = |set: &ReplicaSet, part| status_with(&set.nodes[0], " --user admin -a pw", part);
-    restart(&mut set.nodes, "a", "", "user shop on >old");
+    restart(&mut set.nodes, "b", "", "user default on >a ~* &* +@all");
+    status(&set, "does not have the valid password");
+    restart(&mut set.nodes[..2], "a", "", "user shop on >old");
+    restart(&mut set.nodes[2..], "a", "", "user shop off >old");
+    status(&set, "other permissions");
+    restart(&mut set.nodes[2..], "a", "", "user shop on >old");
     status(&set, "OK ");
     restart(&mut set.nodes[1..], "b", "", "user shop on >new");
     wait_until("the retirement", || {

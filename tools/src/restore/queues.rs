@@ -88,7 +88,7 @@ impl Queues {
             if let Some((_, job)) = equal.first() {
                 let (count, job) = (counted(equal.len() as u64, "job"), quoted(&job[..job.len().min(100)]));
                 print_line(format!(
-                    "  left out: {count} equal to one that waits there, such as {job}. --equal-jobs adds all"
+                    "  left out: {count} equal to one that waits there, such as {job}. With --equal-jobs all are added, also those that an earlier run has added"
                 ));
             }
             if let older @ 1.. = older.values().sum::<usize>() {

@@ -104,7 +104,7 @@ pub fn load(context: &NodeContext<'_, '_, '_>) -> CommandResult<Next> {
                 "The file has a retired password of the user {name}. Remove it, or first make it valid with ACL SETUSER. No user was changed"
             )));
         }
-        change(node, |all| {
+        change(node.clone(), |all| {
             // Fall back to `requirepass` only if `default` has no rules of its own yet. Once it has,
             // `requirepass` may be out of date on other nodes.
             match std::mem::replace(all, rules.clone()).remove(DEFAULT) {
@@ -114,6 +114,7 @@ pub fn load(context: &NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             Ok(None)
         })
         .await
+        .inspect(|_| node.users.note_file_is_stored())
     };
     Ok(answer_later(context.session.protocol, done))
 }
@@ -126,9 +127,11 @@ pub fn save(context: &NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         // Two clients must not write the same temporary file.
         static SAVING: Mutex<()> = Mutex::new(());
         let _saving = SAVING.lock();
-        let written =
-            platform::replace_secret_file(&path, lines::text_of(&node.users.table().all_rules()).as_bytes());
-        written.map_err(|why| {
+        let written = platform::replace_secret_file(
+            &path,
+            node.users.lines_to_save(node.users.table().all_rules()).as_bytes(),
+        );
+        written.map(|()| node.users.note_file_is_stored()).map_err(|why| {
             error(format!("There was an error trying to save the ACLs to {}: {why}", path.display()))
         })
     };

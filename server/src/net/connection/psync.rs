@@ -130,7 +130,9 @@ impl PsyncConnection<'_> {
         };
         let (node, ReplyPoint { lsn, .. }) = (self.node.clone(), file.point);
         self.keep_waiting(async {
-            while safe_lsn(&*node) < lsn {
+            // Nothing may ever be committed again, and this memory may have the only copy of all that was.
+            let is_rescue = || is_file_only && node.store.log().health() == LogHealth::Deleted;
+            while safe_lsn(&*node) < lsn && !is_rescue() {
                 platform::sleep_ms(IDLE_MS).await;
             }
         })

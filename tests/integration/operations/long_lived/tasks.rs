@@ -166,10 +166,14 @@ fn fail_over(pair: &mut Pair) {
     pair.run(&line.replace("10.0.0.2:7001", &pair.source.tls(replica)));
 }
 
-/// The machine is set up again from a template with the first password.
+/// The machine is set up again from a template with the first password. Not the first machine: `status`
+/// objects if no file has the valid one.
 fn replace_disk(region: &mut Region, index: usize) {
     region.move_away(index);
-    region.start_with(index, &format!("requirepass {FIRST_PASSWORD}"));
+    region.start_with(
+        index,
+        &Some(format!("requirepass {FIRST_PASSWORD}")).filter(|_| index > 0).unwrap_or_default(),
+    );
 }
 
 fn lose_disk(pair: &mut Pair) {
