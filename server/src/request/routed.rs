@@ -50,6 +50,7 @@ impl KnownRoutes {
 
 /// Finds the command's slots, in ascending order and without duplicates, and checks whether this node may
 /// serve them.
+#[inline(always)]
 pub(super) fn check_route(
     node: &Node,
     session: &Session,

@@ -282,7 +282,7 @@ fn has_read(data: &LockedSlots<'_>, reads: Reads) -> bool {
 /// acknowledged newer data. The read is refused if the lease does not come back. A write needs no lease,
 /// because it is not acknowledged once its epoch is over. A message on `service-port` needs one: its
 /// subscribers have gone to the new master.
-#[inline]
+#[inline(always)]
 fn check_lease(
     node: &Node,
     session: &Session,
@@ -304,7 +304,7 @@ fn check_lease(
 
 /// Queues the messages that the request has published, and its keyspace events. They are sent once everything
 /// that the client's replies have shown so far is safe in the log.
-#[inline]
+#[inline(always)]
 fn publish(
     node: &Node,
     session: &mut Session,

@@ -129,7 +129,7 @@ impl Output {
 
     /// The client has written something else, which may rely on its earlier pops. They are not undone any
     /// more.
-    #[inline]
+    #[inline(always)]
     pub fn make_pops_final(&mut self) {
         if !self.pops.is_empty() {
             self.pops.clear();

@@ -295,7 +295,7 @@ impl LockedSlots<'_> {
     ///
     /// # Errors
     /// As [`Self::commit`].
-    #[inline]
+    #[inline(always)]
     pub fn commit_and_hold(&mut self) -> Result<Lsn, AppendError> {
         if self.has_changes {
             self.append_records()?;
