@@ -114,3 +114,20 @@ impl Acknowledged {
         Ok(Some((ShardId(*shard), point)))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_start_knows_the_position_in_a_file_of_version_1() {
+        let root = tempfile::tempdir().unwrap();
+        std::fs::write(
+            root.path().join("acknowledged"),
+            b"ssssssssssssssssssss\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0",
+        )
+        .unwrap();
+        let point = LogPoint { epoch: Epoch(2), lsn: Lsn(3) };
+        assert_eq!(*Acknowledged::new(root.path()).newest.lock(), Some((ShardId([b's'; 20]), point)));
+    }
+}

@@ -489,7 +489,7 @@ pub(crate) fn server_callbacks(
                 let node = endpoints.node();
                 platform::spawn(async move {
                     let node = node?;
-                    node.relatives.meet(&node, connection).await
+                    relatives::meet(&node, connection).await
                 });
             }
             _ => give_to_worker(connection),

@@ -5,6 +5,10 @@
 pub(crate) mod turns;
 /// How CONFIG SET reaches the ports for clients.
 pub(crate) mod ports;
+/// Whether a related cluster has closed this one.
+mod fence;
+/// What it knows of the stored settings.
+mod settings_state;
 /// The node's memory, and what is left of `maxmemory`.
 mod memory;
 /// Records the cost of commands.
@@ -93,7 +97,7 @@ pub struct BusParts {
     /// The users.
     pub users: Arc<Users>,
     /// Other clusters with the same data.
-    pub relatives: Arc<relatives::Relatives>,
+    pub relatives: Arc<fence::Relatives>,
 }
 
 impl BusParts {
@@ -101,7 +105,7 @@ impl BusParts {
     /// has users: a lone node may have become the first node of a cluster.
     pub fn new(users: Arc<Users>, store: &Arc<Store>) -> Self {
         users.follow_log(store.slots());
-        let relatives = Arc::new(relatives::Relatives::new(store.clone()));
+        let relatives = Arc::new(fence::Relatives::new(store.clone()));
         Self { pause: Arc::default(), channels: Arc::default(), users, relatives }
     }
 }
@@ -185,10 +189,10 @@ pub struct Node {
     pub worker_count: usize,
     is_sharded: bool,
     /// Other clusters with the same data.
-    pub relatives: Arc<relatives::Relatives>,
+    pub relatives: Arc<fence::Relatives>,
     /// A file that was deleted, until a checkpoint has made up for it; else empty.
     pub missing_file: Mutex<String>,
-    shared_settings: Mutex<shared_settings::SettingsState>,
+    shared_settings: Mutex<settings_state::SettingsState>,
     queue_numbers: AtomicU64,
     active_expiry: AtomicBool,
     /// Whether this process, as a replica, has ever applied as much of the log as its master reported.

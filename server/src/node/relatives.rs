@@ -18,8 +18,6 @@ use holdfast_net::links::peer_error::next_body;
 use holdfast_net::wire::body;
 use holdfast_net::wire::registry::Introduction;
 use holdfast_replication::Handle;
-use holdfast_storage::platform::locks::Mutex;
-use holdfast_storage::store::Store;
 use tokio::task::JoinSet;
 
 use super::Node;
@@ -78,94 +76,38 @@ fn is_alive(view: &View, member: &NodeId) -> bool {
         .is_some_and(|it| it.myself || it.liveness.health == Health::Fine && it.liveness.pong_received_ms > 0)
 }
 
-#[derive(Default)]
-struct State {
-    /// The relation of each node that was met, by its address, and until when that counts.
-    met: BTreeMap<String, (&'static str, u64)>,
-    /// The successor's address in the registry, and that of one which the registry does not have yet.
-    successors: [Option<String>; 2],
-    /// The other cluster of the pair, if it is the one that takes writes.
-    source: Option<String>,
-}
-
-/// What this node knows of related clusters.
-pub struct Relatives {
-    store: Arc<Store>,
-    state: Mutex<State>,
-}
-
-impl Relatives {
-    /// For the node with this store.
-    pub fn new(store: Arc<Store>) -> Self {
-        Self { store, state: Mutex::default() }
-    }
-
-    /// Closes or opens this node to writes, as the registry says.
-    pub fn follow(&self, registry: &Registry) {
-        self.change(|state| {
-            state.successors[0] = registry.fenced_by().map(|it| it.address.clone());
-            state.source = registry.pair_role.is_closed.then(|| registry.pair_role.peer_name.clone());
-        });
-    }
-
-    fn change(&self, edit: impl FnOnce(&mut State)) {
-        let state = &mut *self.state.lock();
-        edit(state);
-        self.store.slots().set_fence(match (state.successors.iter().flatten().next(), &state.source) {
-            (Some(at), _) => Some(format!("this cluster is fenced, because it was recovered at {at}")),
-            (None, Some(at)) => {
-                Some(format!("this node is a standby of {}, or fenced by it", at.escape_debug()))
+/// Exchanges introductions. Returns the other node's if it is of a related cluster.
+pub async fn meet(node: &Node, mut connection: BusConnection) -> Option<Introduction> {
+    let (view, config) = (node.cluster.as_ref()?.view(), node.config.snapshot().clone());
+    let registry = Some(&view.registry).filter(|it| it.is_founded())?;
+    let own = Introduction {
+        cluster: registry.cluster,
+        address: match view.routes.why_not_serving() {
+            // Its record has the address of the original.
+            Some(DownReason::Copy) => {
+                format!("{}:{}", platform::machine_name(), config.port.max(config.tls_port))
             }
-            (None, None) => None,
-        });
+            _ => view.myself()?.record.address.shown(),
+        },
+        version: registry.version,
+        lineage: registry.lineage.clone(),
+        ancestors: registry.ancestors.clone(),
+        is_alone: registry.nodes.len() == 1,
+        is_fenced: node.relatives.fenced_by().is_some(),
+    };
+    platform::within_ms(ANSWER_MS, connection.writer.send(&body::encode(&own).ok()?)).await?.ok()?;
+    let other: Introduction = body::decode(&next_body(&mut connection.reader, ANSWER_MS).await.ok()?).ok()?;
+    let met = &mut node.relatives.state.lock().met;
+    let (before, relation) = (met.remove(&other.address), relation(&own, &other)?);
+    if before.is_none_or(|it| it.0 != relation) {
+        tracing::warn!(
+            address = other.address,
+            relation,
+            "another cluster has the same data, after holdfast cluster recover or a fork; holdfast status says what to do"
+        );
     }
-
-    /// Where the cluster is that has taken the place of this one.
-    pub fn fenced_by(&self) -> Option<String> {
-        self.state.lock().successors.iter().flatten().next().cloned()
-    }
-
-    /// The nodes of related clusters that were met lately, each as `RELATION@ADDRESS`.
-    pub fn met(&self) -> Vec<String> {
-        let met = &mut self.state.lock().met;
-        met.retain(|_, (_, until_ms)| platform::monotonic_ms() < *until_ms);
-        met.iter().map(|(address, (relation, _))| format!("{relation}@{address}")).collect()
-    }
-
-    /// Exchanges introductions. Returns the other node's if it is of a related cluster.
-    pub async fn meet(&self, node: &Node, mut connection: BusConnection) -> Option<Introduction> {
-        let (view, config) = (node.cluster.as_ref()?.view(), node.config.snapshot().clone());
-        let registry = Some(&view.registry).filter(|it| it.is_founded())?;
-        let own = Introduction {
-            cluster: registry.cluster,
-            address: match view.routes.why_not_serving() {
-                // Its record has the address of the original.
-                Some(DownReason::Copy) => {
-                    format!("{}:{}", platform::machine_name(), config.port.max(config.tls_port))
-                }
-                _ => view.myself()?.record.address.shown(),
-            },
-            version: registry.version,
-            lineage: registry.lineage.clone(),
-            ancestors: registry.ancestors.clone(),
-            is_alone: registry.nodes.len() == 1,
-            is_fenced: self.fenced_by().is_some(),
-        };
-        platform::within_ms(ANSWER_MS, connection.writer.send(&body::encode(&own).ok()?)).await?.ok()?;
-        let other: Introduction =
-            body::decode(&next_body(&mut connection.reader, ANSWER_MS).await.ok()?).ok()?;
-        let met = &mut self.state.lock().met;
-        let (before, relation) = (met.remove(&other.address), relation(&own, &other)?);
-        if before.is_none_or(|it| it.0 != relation) {
-            tracing::warn!(
-                address = other.address,
-                relation,
-                "another cluster has the same data, after holdfast cluster recover or a fork; holdfast status says what to do"
-            );
-        }
-        met.insert(other.address.clone(), (relation, platform::monotonic_ms() + KNOWN_MS));
-        Some(other)
-    }
+    met.insert(other.address.clone(), (relation, platform::monotonic_ms() + KNOWN_MS));
+    Some(other)
 }
 
 /// The addresses at which a relative may be, each with the member that should be there.
@@ -195,7 +137,7 @@ fn addresses(
 /// Asks at one address, and fences this cluster if its successor answers. Returns the address of a relative.
 async fn ask(node: Arc<Node>, address: SocketAddr, member: Option<NodeId>) -> Option<SocketAddr> {
     let cluster = node.cluster.as_ref()?;
-    let other = node.relatives.meet(&node, cluster.dial_relative(address).await?).await?;
+    let other = meet(&node, cluster.dial_relative(address).await?).await?;
     let view = cluster.view();
     let to = member.and_then(|it| successor(&view.registry, &other, it, |id| is_alive(&view, id)));
     if to.is_some() && view.registry.fenced_by().is_none() {

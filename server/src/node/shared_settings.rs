@@ -18,6 +18,7 @@ use holdfast_storage::keyspace::Keyspace;
 use holdfast_storage::types::ValueRef;
 
 use super::Node;
+use super::settings_state::{Entries, SettingsState};
 use super::user_changes::{Changed, in_log};
 use crate::acl::hash_of;
 use crate::config::Caller;
@@ -60,22 +61,8 @@ const EARLIER: &str = "earlier";
 const OVERRIDDEN: &str = "overridden";
 const GROWN: &str = "grown";
 
-type Entries = BTreeMap<String, String>;
 /// New values of entries; `None` removes one.
 pub type Edit = BTreeMap<String, Option<String>>;
-
-/// What a node knows of the stored settings.
-#[derive(Default)]
-pub struct SettingsState {
-    /// The entries in its log.
-    of_log: Arc<Entries>,
-    /// The entries that it has applied last.
-    applied: Arc<Entries>,
-    /// The settings that it is storing, once for each command.
-    storing: Vec<&'static str>,
-    /// The directives for which its file had an unknown value at the start.
-    edited: Vec<&'static str>,
-}
 
 fn storable() -> impl Iterator<Item = &'static Directive> {
     DIRECTIVES.iter().filter(|directive| directive.can_be_stored())

@@ -1,5 +1,5 @@
-//! The runbook's remedies for a disk or a system that refuses something. A folder under the name of a new file
-//! makes just that write fail, also for root.
+//! The runbook's remedies for a disk or a system that refuses something. A folder under the name of a new
+//! file makes just that write fail, also for root.
 
 use std::fs;
 use std::net::TcpStream;

@@ -13,7 +13,7 @@ const TEMPLATES: [&str; 5] = [
 ];
 
 /// Commands that no conversation has, and why.
-const EXCUSED: [(&str, &str); 8] = [
+const EXCUSED: [(&str, &str); 9] = [
     ("QUIT SHUTDOWN MONITOR PSYNC SYNC REPLCONF", "the connection ends, or answers no more requests"),
     ("FAILOVER REPLICAOF SLAVEOF ROLE", "they change or show the layout, in which the servers differ"),
     ("ASKING CLUSTER CLUSTERSCAN READONLY READWRITE RESTORE-ASKING", "only a sharded cluster has them"),

@@ -102,7 +102,7 @@ impl Pair {
         pair
     }
 
-    /// Lines of the manual with this pair's addresses. `holdfast` gets the options for TLS, and the answer yes.
+    /// Lines of the manual with this pair's addresses. `holdfast` gets options for TLS, and the answer yes.
     fn shell(&self, lines: &str) -> Command {
         const PREAMBLE: &str = r#"holdfast() {
             case "$1 ${2:-}" in
@@ -138,9 +138,10 @@ impl Pair {
     /// Sends a command with one key to the source's master of that key.
     pub fn send(&self, line: &str) -> Reply {
         soon(line, || {
-            self.source.with_role("master").iter().fold(Err(String::new()), |done, master| {
-                done.or_else(|_| ask(self.source.nodes[*master].port, line))
-            })
+            let mut errors = String::new();
+            let at =
+                |master: &usize| ask(self.source.nodes[*master].port, line).map_err(|it| errors += &it).ok();
+            self.source.with_role("master").iter().find_map(at).ok_or(errors)
         })
     }
 

@@ -1,0 +1,182 @@
+//! Tests of the judgement of nodes and clusters.
+
+use super::*;
+use holdfast_protocol::node_line::parse_nodes;
+
+const NODES: &str = "aa 10.0.0.1:7000@17000 master - 0 0 1 connected 0-16383\n\
+                     bb 10.0.0.2:7000@17000 slave aa 0 0 1 connected";
+
+fn fields(text: &str) -> Fields {
+    text.split(' ')
+        .filter_map(|pair| pair.split_once(':'))
+        .map(|(a, b)| (a.to_owned(), b.to_owned()))
+        .collect()
+}
+
+/// The states of a master and its replica that give these answers (`None`: no answer), and whether the
+/// cluster is well.
+fn states(master: Option<&str>, replica: Option<&str>) -> (String, String, bool) {
+    let answer = |text: Option<&str>| text.map(fields).ok_or(NoAnswer::Silent);
+    let cluster = ClusterState::of(
+        &fields("cluster_state:ok"),
+        parse_nodes(NODES),
+        vec![answer(master), answer(replica)],
+    );
+    (cluster.nodes[0].state.clone(), cluster.nodes[1].state.clone(), cluster.is_well)
+}
+
+#[test]
+fn a_node_that_refuses_writes_or_cannot_vote_or_lead_is_never_well() {
+    let (master, replica) = (
+        "sync_replica0:id=bb,in_sync=yes",
+        "master_link_status:up in_sync:1 setting_maxmemory-policy:allkeys-lru",
+    );
+    let is_well = |more: &str| states(Some(&format!("{master} {more}")), Some(replica)).2;
+    let full = "used_memory:200 maxmemory:100 maxmemory_policy:volatile-lru db0:keys=5,expires=";
+    assert!(is_well("cluster_can_vote:1 min_replicas_missing:0") && is_well(&format!("{full}1")));
+    assert!(is_well("standby_role:standby standby_behind_ms:900"));
+    assert!(is_well("standby_slowest:aa standby_backlog_bytes:1 standby_backlog_max_bytes:10"));
+    assert!(is_well("paused_actions:none longest_running_script_ms:30 recent_rollbacks:1"));
+    for trouble in [
+        "paused_actions:write",
+        "longest_running_script_ms:2500",
+        "recent_rollbacks:2",
+        "info_hangs:1",
+        "log_health:files_deleted",
+        "missing_file:images/1.img",
+        "scrub_damage_unrepaired:1 scrub_last_damage:crc",
+        "setting_maxmemory-policy:noeviction",
+        "settings_edited_in_vain:maxmemory",
+        "passwords_differ:1",
+        "users_from_file:1",
+        "related:fenced@a:1",
+        "recovered_at:a:1",
+        "cluster_can_vote:0",
+        "min_replicas_missing:1",
+        "import_source:a:1",
+        "standby_role:fenced",
+        "standby_unfenced_source:a",
+        "standby_role:switching",
+        "standby_role:standby",
+        "standby_role:standby standby_behind_ms:11000",
+        "standby_role:standby standby_behind_ms:10 standby_trouble:cut",
+        "standby_slowest:aa standby_silent_s:90 standby_backlog_max_bytes:10",
+        "standby_slowest:aa standby_backlog_bytes:9 standby_backlog_max_bytes:10",
+        &format!("{full}0"),
+    ] {
+        assert!(!is_well(trouble), "{trouble}");
+    }
+    let barred = parse_nodes(&NODES.replace("slave", "slave,nofailover"));
+    let answers = vec![Err(NoAnswer::Silent), Ok(fields(replica))];
+    assert_eq!(ClusterState::of(&Fields::new(), barred, answers).nodes[1].state, NOT_PROMOTED);
+}
+
+#[test]
+fn a_master_that_only_the_asking_node_misses_is_not_called_dead() {
+    let answers = vec![Err(NoAnswer::CutOff), Ok(fields("master_link_status:up in_sync:1"))];
+    let cluster = ClusterState::of(&Fields::new(), parse_nodes(NODES), answers);
+    assert_eq!((cluster.down_reason, cluster.problems.len()), (None, 1));
+    assert_eq!([&*cluster.nodes[0].state, &cluster.nodes[1].state], [CUT_OFF, "in sync"]);
+}
+
+#[test]
+fn after_a_power_cut_a_loss_is_proposed_only_without_a_synced_member() {
+    let log = |kind: &str| format!("log_may_lack_writes:1 log_after_power_cut:{kind}");
+    assert_eq!(states(None, Some(&log("synced in_sync:1"))).1, WILL_TAKE_OVER);
+    assert_eq!(states(None, Some(&log("synced in_sync:0"))).1, OUT_OF_SYNC);
+    assert_eq!(states(None, Some(&log("unsynced in_sync:1"))).1, OUT_OF_SYNC);
+    let remedy = |kind: &str| {
+        let master = fields(&format!("{} cluster_down_reason:{}", log(kind), Cause::NoLease.name()));
+        let answers = vec![Ok(master), Err(NoAnswer::Silent)];
+        ClusterState::of(&Fields::new(), parse_nodes(NODES), answers).problems[1].remedy.concat()
+    };
+    assert!(remedy("synced").starts_with("nothing"));
+    assert!(remedy("unsynced").ends_with("power cut: holdfast cluster accept-loss 10.0.0.1:7000"));
+}
+
+#[test]
+fn a_lone_node_has_a_state_too() {
+    let of = |text| {
+        let state = ClusterState::for_lone_node("h", 1, fields(text));
+        (state.nodes[0].role, state.nodes[0].state.clone(), state.is_well)
+    };
+    assert_eq!(of("role:master"), ("master", "ok".into(), true));
+    assert_eq!(of("role:slave master_link_status:up"), ("replica", "follows".into(), true));
+    assert_eq!(of("role:slave master_link_status:down"), ("replica", "link down".into(), false));
+}
+
+#[test]
+fn a_replica_set_is_well_with_a_witness_but_not_with_an_idle_member_or_only_two() {
+    let info = "cluster_replica_set:main cluster_service_addresses:a:1,b:1 cluster_metadata_voters:aa,bb,cc";
+    let with = |third: &str| {
+        let answers = [
+            "sync_replica0:id=bb,in_sync=yes archive_url:s3://a archive_state:ok",
+            "master_link_status:up in_sync:1 archive_url:s3://a archive_state:ok",
+            "log_health:good",
+        ];
+        let lines = parse_nodes(&format!("{NODES}\ncc 10.0.0.0:7000@17000 {third}"));
+        let answers = answers[..lines.len()].iter().map(|text| Ok(fields(text))).collect();
+        ClusterState::of(&fields(info), lines, answers)
+    };
+    let set = with("master,witness - 0 0 0 connected");
+    assert!(set.is_well && set.machines_that_may_fail == 1, "{set:?}");
+    assert_eq!((set.nodes[2].role, set.nodes[2].is_copy, set.shards[0].copies), ("witness", false, 2));
+    assert_eq!(set.replica_set.unwrap().service_addresses, ["a:1", "b:1"]);
+    let idle = with("master - 0 0 0 connected");
+    assert!(idle.problems.iter().any(|problem| problem.what.contains("holds no copy")), "{idle:?}");
+    assert!(with("").problems[0].what.contains("only 2 members"));
+}
+
+#[test]
+fn the_keys_of_all_databases_count() {
+    let of = |text: &str| {
+        let answers = vec![Ok(fields(text)), Err(NoAnswer::Silent)];
+        ClusterState::of(&Fields::new(), parse_nodes(NODES), answers).nodes[0].keys
+    };
+    assert_eq!(of("db0:keys=2,expires=1 db13:keys=5,expires=0 dbsize:keys=9"), Some(7));
+    assert_eq!(of("log_health:good"), Some(0));
+}
+
+#[test]
+fn a_node_that_refuses_the_password_is_neither_well_nor_a_copy() {
+    let cluster = |line: &str, answers: [Option<&str>; 2]| {
+        let answer = |answer: Option<&str>| answer.map(fields).ok_or(NoAnswer::OtherPassword);
+        ClusterState::of(
+            &fields("cluster_state:ok cluster_metadata_voters:aa"),
+            parse_nodes(line),
+            answers.into_iter().map(answer).collect(),
+        )
+    };
+    let replica = "log_health:good master_link_status:up in_sync:1";
+    let hidden_master = cluster(NODES, [None, Some(replica)]);
+    assert!(!hidden_master.is_well && hidden_master.shards[0].copies == 1, "{hidden_master:?}");
+    assert_eq!(hidden_master.nodes[0].state, OTHER_PASSWORD);
+    let master = "log_health:good sync_replica0:id=bb,in_sync=yes";
+    assert!(!cluster(NODES, [Some(master), None]).is_well);
+}
+
+#[test]
+fn a_nodes_fault_is_shown_and_a_dead_node_is_never_in_sync() {
+    let master =
+        "log_health:good log_written_lsn:90 server_time_usec:102000000 sync_replica0:id=bb,in_sync=yes";
+    let replica = "log_health:good log_written_lsn:80 master_link_status:up in_sync:1";
+    let report = |master, replica| {
+        let (first, second, is_well) = states(master, replica);
+        (first + " / " + &second, is_well)
+    };
+    assert_eq!(report(Some(master), Some(replica)), ("ok / in sync".into(), true));
+    assert_eq!(report(Some(master), None), ("ok / NO ANSWER".into(), false));
+    assert_eq!(report(None, Some(replica)), ("NO ANSWER / master gone: WILL TAKE OVER".into(), false));
+    let behind = replica.replace("in_sync:1", "in_sync:0");
+    assert_eq!(report(None, Some(&behind)).0, "NO ANSWER / master gone: OUT OF SYNC");
+    let out = master.replace("in_sync=yes", "in_sync=no,why=link_down,since=90");
+    assert_eq!(report(Some(&out), Some(replica)).0, "ok / OUT OF SYNC: link_down for 12 s");
+    let local = format!("{out} write_ack:local");
+    assert_eq!(report(Some(&local), Some(replica)), ("ok / follows".into(), true));
+    let full = master.replace("log_health:good", "log_health:full");
+    assert_eq!(report(Some(&full), Some(replica)).0, "TAKES NO WRITES: full / in sync");
+    let down = format!("{master} cluster_down_reason:no_lease_from_the_voters");
+    assert_eq!(report(Some(&down), Some(replica)).0, "DOWN: no_lease_from_the_voters / in sync");
+    let refused = format!("{down} cluster_refused_nodes:5");
+    assert_eq!(report(Some(&refused), Some(replica)).0, "DOWN: its cluster-secret differs / in sync");
+}

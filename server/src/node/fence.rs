@@ -1,0 +1,65 @@
+//! What a node knows of related clusters, and whether it refuses writes because of them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use holdfast_cluster::Registry;
+use holdfast_storage::platform::locks::Mutex;
+use holdfast_storage::store::Store;
+
+use crate::platform;
+
+#[derive(Default)]
+pub(super) struct State {
+    /// The relation of each node that was met, by its address, and until when that counts.
+    pub met: BTreeMap<String, (&'static str, u64)>,
+    /// The successor's address in the registry, and that of one which the registry does not have yet.
+    pub successors: [Option<String>; 2],
+    /// The other cluster of the pair, if it is the one that takes writes.
+    source: Option<String>,
+}
+
+/// What this node knows of related clusters.
+pub struct Relatives {
+    store: Arc<Store>,
+    pub(super) state: Mutex<State>,
+}
+
+impl Relatives {
+    /// For the node with this store.
+    pub fn new(store: Arc<Store>) -> Self {
+        Self { store, state: Mutex::default() }
+    }
+
+    /// Closes or opens this node to writes, as the registry says.
+    pub fn follow(&self, registry: &Registry) {
+        self.change(|state| {
+            state.successors[0] = registry.fenced_by().map(|it| it.address.clone());
+            state.source = registry.pair_role.is_closed.then(|| registry.pair_role.peer_name.clone());
+        });
+    }
+
+    pub(super) fn change(&self, edit: impl FnOnce(&mut State)) {
+        let state = &mut *self.state.lock();
+        edit(state);
+        self.store.slots().set_fence(match (state.successors.iter().flatten().next(), &state.source) {
+            (Some(at), _) => Some(format!("this cluster is fenced, because it was recovered at {at}")),
+            (None, Some(at)) => {
+                Some(format!("this node is a standby of {}, or fenced by it", at.escape_debug()))
+            }
+            (None, None) => None,
+        });
+    }
+
+    /// Where the cluster is that has taken the place of this one.
+    pub fn fenced_by(&self) -> Option<String> {
+        self.state.lock().successors.iter().flatten().next().cloned()
+    }
+
+    /// The nodes of related clusters that were met lately, each as `RELATION@ADDRESS`.
+    pub fn met(&self) -> Vec<String> {
+        let met = &mut self.state.lock().met;
+        met.retain(|_, (_, until_ms)| platform::monotonic_ms() < *until_ms);
+        met.iter().map(|(address, (relation, _))| format!("{relation}@{address}")).collect()
+    }
+}

@@ -1,0 +1,20 @@
+//! The state of `shared_settings.rs`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The stored values, by name.
+pub type Entries = BTreeMap<String, String>;
+
+/// What a node knows of the stored settings.
+#[derive(Default)]
+pub struct SettingsState {
+    /// The entries in its log.
+    pub of_log: Arc<Entries>,
+    /// The entries that it has applied last.
+    pub applied: Arc<Entries>,
+    /// The settings that it is storing, once for each command.
+    pub storing: Vec<&'static str>,
+    /// The directives for which its file had an unknown value at the start.
+    pub edited: Vec<&'static str>,
+}
