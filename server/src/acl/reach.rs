@@ -95,7 +95,7 @@ fn listed(name: &str, args: Arguments<'_>) -> Option<Reach> {
         "hf.standby|scripts" | "hf.standby|settings" if has(2, "REPLACE") => {
             (&[ALL_KEYS, "+function|restore"], Each(3))
         }
-        "hf.standby|scripts" | "hf.standby|settings" => (COPY, No),
+        "hf.standby|scripts" | "hf.standby|settings" => (COPY, Stream(2)),
         _ => return None,
     };
     Some(Reach { needs, audit })

@@ -122,7 +122,9 @@ fn registries_have_the_bytes_of_the_samples() {
     let bytes = encode(&PackedRegistry(full_registry())).unwrap();
     samples::check("metadata-registry", &[("Registry".to_owned(), bytes)]);
     let shorter = decode::<PackedRegistry>(&samples::read("metadata-registry-shorter")["Registry"]).unwrap();
-    assert_eq!(shorter.0, Registry { replacements: BTreeMap::new(), ..full_registry() });
+    let mut expected = Registry { replacements: BTreeMap::new(), ..full_registry() };
+    (expected.users.passwords, expected.users.passwords_version) = Default::default();
+    assert_eq!(shorter.0, expected);
 }
 
 #[test]

@@ -85,18 +85,22 @@ impl Region {
 
     /// Writes the node's file, with `more` at its end, and starts it.
     pub fn start_with(&mut self, index: usize, more: &str) {
+        self.write_file(index, more);
+        self.nodes[index].start();
+    }
+
+    pub fn write_file(&self, index: usize, more: &str) {
         let machine = ["a", "b", "c"][index % 3];
         let shipped =
             if self.is_sharded { &format!("three-machines/{machine}") } else { "replica-set/holdfast" };
         let mut text = std::fs::read_to_string(format!("../configs/{shipped}.conf")).unwrap();
         text.extend(self.lines.iter().map(|(name, value)| format!("{name} {value}\n")));
-        let node = &mut self.nodes[index];
+        let node = &self.nodes[index];
         std::fs::write(
             node.directory().with_extension("conf"),
             format!("{text}cluster-zone {machine}\n{more}\n"),
         )
         .unwrap();
-        node.start();
     }
 
     /// Moves the directory of a stopped node away, and returns where.

@@ -97,6 +97,9 @@ fn edit_setting(pair: &mut Pair) {
 
 /// As with Redis: CONFIG SET on each node, and the same line in each file.
 fn set_on_each_node(pair: &mut Pair) {
+    if pair.rng.bool() {
+        store_setting(pair);
+    }
     let (name, value) = any_setting(pair);
     match pair
         .source
@@ -133,11 +136,17 @@ fn password_by_files(pair: &mut Pair) {
     restart_all(pair);
 }
 
-/// The files keep the retired password.
+/// The files keep the retired password if the new one is stored.
 fn password_by_command(pair: &mut Pair) {
-    let line = format!("CONFIG SET requirepass {}", next_password(pair, "default").1);
+    let (_, new) = next_password(pair, "default");
+    let line = format!("CONFIG SET requirepass {new}");
     match pair.source.is_sharded || pair.rng.bool() {
-        true => pair.source.ports().iter().for_each(|port| _ = ask(*port, &line).unwrap()),
+        true => {
+            pair.source.ports().iter().for_each(|port| _ = ask(*port, &line).unwrap());
+            pair.source.lines.insert("requirepass", new);
+            // The other files are edited only before their next planned restart.
+            pair.source.write_file(0, "");
+        }
         false => as_application(pair, &line),
     }
 }
