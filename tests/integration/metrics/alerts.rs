@@ -109,6 +109,8 @@ fn each_incident_gives_its_alert_and_no_other() {
     let frozen_disk = MountedImage::create(&mounts.path().join("frozen"), 300 << 20).expect("a second disk");
     let path = |name: &str| files.join(name).display().to_string();
     make_certificates(&files);
+    let ends_soon = "req -x509 -key node.key -subj /CN=node -days 2 -out node.crt".split(' ');
+    succeeded(&Command::new("openssl").args(ends_soon).current_dir(&files).output().expect("it starts"));
     std::fs::create_dir(files.join("archive")).expect("a folder");
     let archive = format!("file://{}", path("archive"));
     let timers = holdfast_harness::timers::MEDIUM_TIMERS;
