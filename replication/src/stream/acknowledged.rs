@@ -35,8 +35,10 @@ impl Acknowledged {
     /// For the node with this directory.
     pub fn new(root: &Path) -> Self {
         let this = Self { path: root.join("acknowledged"), newest: Mutex::default(), saved: Arc::default() };
-        // After an error the file is read again when it is needed.
-        let saved = this.read().ok().flatten();
+        let saved = this.read().unwrap_or_else(|error| {
+            tracing::warn!(%error, path = %this.path.display(), "after a restart this node may not notice a fork");
+            None
+        });
         Self { newest: Mutex::new(saved), ..this }
     }
 

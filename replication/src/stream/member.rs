@@ -33,7 +33,7 @@ const STREAM_IS_UP: u64 = 0;
 pub struct ShardMember {
     /// The node's data.
     pub store: Arc<Store>,
-    /// What it has acknowledged as a master.
+    /// How far this node has acknowledged writes as a master.
     pub(crate) acknowledged: Acknowledged,
     /// Held during work for a master, which may take seconds, for example to copy or truncate the log.
     /// Raising the fence waits for it.

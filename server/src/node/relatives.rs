@@ -1,6 +1,6 @@
 //! Finds other clusters with the same data: one that `holdfast cluster recover` has made from this one, the
 //! one that this was made from, or the other side of a fork. They ignore each other's gossip, so nodes ask
-//! who is at the addresses of silent members and of lost ones.
+//! which cluster answers at the addresses of silent members and of lost ones.
 //!
 //! Both sides raise an alarm. The older one is fenced only if the recovered one answers *in place of* a
 //! survivor, and no survivor is still its member. So a drill on a copy of a directory stops no writes.
@@ -150,7 +150,7 @@ async fn ask(node: Arc<Node>, address: SocketAddr, member: Option<NodeId>) -> Op
     Some(address)
 }
 
-/// Looks for relatives for as long as the node runs. It asks nobody while all members answer.
+/// Looks for relatives for as long as the node runs. It sends nothing while all members answer.
 pub async fn watch(node: Arc<Node>) {
     let Some(cluster) = &node.cluster else { return };
     let (mut views, began_ms) = (cluster.view_changes(), platform::monotonic_ms());

@@ -70,7 +70,7 @@ impl Log {
             };
             match removed {
                 Ok(()) => spares.extend(spare),
-                // Somebody else has deleted it.
+                // Another process has deleted the file.
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
                 Err(error) => {
                     failure = Some(error);

@@ -51,7 +51,7 @@ impl Master {
     }
 
     /// Whether it has its role because of this cluster. A recovered cluster is fenced as its ancestor would
-    /// be. But it is nobody's source yet: a closed master may have writes that the recovery has lost.
+    /// be. But it cannot be a source yet: a closed master may have writes that the recovery has lost.
     pub fn has_peer(&self, cluster: Id, ancestors: &[Id]) -> bool {
         let peer = self.state.role.peer;
         peer == cluster || self.standing().phase == Phase::Open && ancestors.contains(&peer)
