@@ -171,11 +171,11 @@ impl Status {
         self.hangs.store(hangs, Ordering::Relaxed);
     }
 
-    /// Whether a node's log is writable, as the node last reported. True if it has never reported.
-    pub fn can_write(&self, node: NodeId) -> bool {
+    /// Whether a node's disk takes its log, as the node last reported. True if it has never reported.
+    pub fn has_good_disk(&self, node: NodeId) -> bool {
         let view = self.view.load();
         let reported = view.node(node).and_then(|node| node.liveness.positions);
-        reported.is_none_or(|positions| positions.can_write)
+        reported.is_none_or(|positions| !positions.disk_fails)
     }
 
     /// Whether a node has its shard's whole data and everything that it ever acknowledged, as it last

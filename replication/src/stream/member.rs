@@ -162,6 +162,7 @@ impl ShardMember {
             // In a handover this position acknowledges the held writes.
             applied_lsn = applied_lsn.min(durable_lsn);
         }
+        let disk_fails = log.health() != LogHealth::Good || self.has_hanging_disk();
         LogReport {
             shard: self.store.shard_id(),
             fence,
@@ -186,7 +187,8 @@ impl ShardMember {
                 STREAM_IS_UP => 0,
                 _ => now_ms.saturating_sub(down_since_ms),
             },
-            can_write: log.health() == LogHealth::Good && !self.has_hanging_disk(),
+            can_write: !disk_fails,
+            disk_fails,
         }
     }
 

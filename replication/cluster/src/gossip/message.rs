@@ -49,6 +49,8 @@ pub struct LogReport {
     pub synced: bool,
     /// The node's process has often stood still lately.
     pub stalls: bool,
+    /// Its disk is full, has failed or hangs. That is one of several reasons for `can_write` to be false.
+    pub disk_fails: bool,
 }
 
 impl LogReport {

@@ -47,6 +47,8 @@ struct LogReportDef {
     can_write: bool,
     synced: bool,
     stalls: bool,
+    #[serde(default)]
+    disk_fails: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -293,6 +295,7 @@ mod tests {
                 damaged: false,
                 synced: true,
                 stalls: false,
+                disk_fails: false,
                 trusted: true,
                 stream_down_ms: 12,
                 can_write: false,

@@ -53,7 +53,7 @@ impl Replicas {
         out_of_sync_reason(&Condition {
             is_connected: replica.stage != Stage::Away,
             is_copying: matches!(replica.stage, Stage::Copying(_)),
-            can_write: self.status.can_write(node),
+            can_write: self.status.has_good_disk(node),
             owes_ms: replica.unacked.map(|(_, since_ms)| now_ms.saturating_sub(since_ms)),
             owes_sync_only: is_durable && target.is_some_and(|target| replica.progress.written >= target),
             silent_ms: now_ms.saturating_sub(replica.heard_ms),

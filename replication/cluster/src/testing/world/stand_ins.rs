@@ -182,6 +182,7 @@ impl World {
             damaged: false,
             synced: false,
             stalls: false,
+            disk_fails: false,
             trusted: node.positions.trusted,
             stream_down_ms,
             can_write: !node.disk_is_full,
