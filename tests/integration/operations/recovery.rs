@@ -79,6 +79,7 @@ fn a_recovered_source_is_fenced_and_its_unsent_jobs_join_the_live_queue() {
     service.wait_until_caught_up(&to);
     drop(service);
     set.client(0).run_all(&["RPUSH jobs c c d", "RPOP jobs", "LINSERT jobs:idle AFTER a b"]);
+    set.client(0).run_all(&["RPUSH staged x y", "RENAME staged jobs:renamed"]);
     answers(&set.nodes[0], "HF.INFLIGHT jobs", "");
     set.client(0).run_all(&["SET last 1"]);
     set.kill9_all();
@@ -86,7 +87,7 @@ fn a_recovered_source_is_fenced_and_its_unsent_jobs_join_the_live_queue() {
     standby.kill();
     standby.start();
     assert_eq!([&*script, "CONFIG GET timeout"].map(|line| standby.say(line)), ["7", "timeout 700"]);
-    standby.client().run_all(&["LPOP jobs 2", "LPOP jobs:idle", "RPUSH jobs new"]);
+    standby.client().run_all(&["LPOP jobs 2", "LPOP jobs:idle", "RPUSH jobs new", "RPUSH jobs:renamed new"]);
 
     recover(set.nodes[0].directory(), &set.nodes[0]);
     set.restart(0);
@@ -97,8 +98,8 @@ fn a_recovered_source_is_fenced_and_its_unsent_jobs_join_the_live_queue() {
         tool(&format!("restore --quarantine {}/quarantine --into {to}", set.directory_of(0).display()))
             .unwrap();
         assert_eq!(
-            ["jobs", "jobs:idle"].map(|it| standby.say(&format!("LRANGE {it} 0 -1"))),
-            ["new c c", "b"]
+            ["jobs:renamed", "jobs", "jobs:idle"].map(|it| standby.say(&format!("LRANGE {it} 0 -1"))),
+            ["new x y", "new c c", "b"]
         );
     }
     tool(&format!("standby copy-again --from {to} --to {from}")).unwrap();

@@ -339,16 +339,21 @@ impl Quarantine {
             return Ok(());
         }
         let (mut changes, mut found) = (ChangeReader::default(), Queues::default());
+        // The queues that have got a whole value, as by RENAME.
+        let mut replaced = BTreeSet::new();
         let mut note = |record: &RecordView<'_>| -> Result<(), VisitError> {
             for (database, mutation) in changes.read(record)?.mutations {
-                let is_queue = |key: &&[u8]| {
-                    self.is_wanted(database, key)
-                        && patterns.iter().any(|it| glob::matches(it.as_bytes(), key))
+                let queue = |(database, key): (DatabaseId, &[u8])| {
+                    let is_queue = patterns.iter().any(|it| glob::matches(it.as_bytes(), key));
+                    (is_queue && self.is_wanted(database, key)).then(|| (database, key.to_vec()))
                 };
-                let Some(name) = mutation.key().filter(is_queue).map(|key| (database, key.to_vec())) else {
+                replaced.extend(mutation.destination(database).and_then(queue));
+                let Some(name) = mutation.key().and_then(|key| queue((database, key))) else {
                     continue;
                 };
-                if let Mutation::ListPush { end, values, .. } = &mutation {
+                if let Mutation::Restore { .. } = &mutation {
+                    replaced.insert(name);
+                } else if let Mutation::ListPush { end, values, .. } = &mutation {
                     found
                         .0
                         .entry(name)
@@ -371,6 +376,17 @@ impl Quarantine {
             is_damaged = true
         })?;
         self.damage.extend(is_damaged.then(|| "jobs may be in the damaged part of its log".to_owned()));
+        for (database, key) in replaced {
+            let Some(slot) = self.slots.get(&SlotId::from_key(&key)) else { continue };
+            let mut jobs = in_flight::elements(slot, database, &key);
+            if let Some(ValueRef::List(list)) = slot.keyspace(database).peek(&key, 0) {
+                jobs.extend(list.iter());
+            }
+            if !jobs.is_empty() {
+                let unsent = jobs.into_iter().map(|job| (ListEnd::Right, job.to_vec())).collect();
+                found.0.entry((database, key)).or_default().unsent = unsent;
+            }
+        }
         for ((database, key), mut queue) in found.0 {
             let is_whole = self.known(database, &key) == Known::Whole;
             let slot = self.slots.entry(SlotId::from_key(&key)).or_default();
