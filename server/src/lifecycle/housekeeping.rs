@@ -163,8 +163,8 @@ pub async fn watch_files(node: Arc<Node>) {
         match &found {
             Some(MissingFile::Vital(path)) if is_certain => return node.store.log().note_deleted(path),
             Some(MissingFile::Replaceable(path)) if repeats % THOROUGH_EVERY == 1 => {
-                tracing::warn!(path = %path.display(), "a file of this node was deleted; a checkpoint makes up for it");
-                *node.missing_file.lock() = format!("{} was deleted", path.display());
+                tracing::warn!(path = %path.display(), "a file of this node was deleted or cut short; a checkpoint makes up for it");
+                *node.missing_file.lock() = format!("{} was deleted or cut short", path.display());
                 node.checkpoint_in_background("a deleted file");
             }
             Some(_) => {}

@@ -28,7 +28,14 @@ impl Log {
     /// When that fails. The log's health then changes as after a failed write of its own.
     pub(crate) fn spill(&self, file: &mut SpillFile, record: &[u8]) -> Result<RecordBytes, AppendError> {
         let spilled = file.push(&self.directory, record);
-        spilled.map_err(|error| self.handle_io_error("keeping a long group of records", &error))
+        spilled.map_err(|error| match error.kind() {
+            // A log that has failed for good would put the data in memory out of a backup's reach.
+            io::ErrorKind::NotFound => {
+                self.note_deleted(&self.directory);
+                self.refusal()
+            }
+            _ => self.handle_io_error("keeping a long group of records", &error),
+        })
     }
 
     /// As [`Self::append`]. Returns where in the log the group is.

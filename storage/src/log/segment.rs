@@ -129,6 +129,12 @@ pub struct SealedSegment {
 }
 
 impl SealedSegment {
+    /// Whether its path still leads to its file, and that is long enough for its records.
+    pub(crate) fn is_in_place(&self) -> io::Result<bool> {
+        let end = SEGMENT_HEADER_SIZE + self.end_lsn.since(self.first_lsn);
+        Ok(self.file.is_at(&self.path)? && self.file.len()? >= end)
+    }
+
     /// Whether `other` is the same file, with the same end LSN.
     pub(super) fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.file, &other.file) && self.end_lsn == other.end_lsn

@@ -1,8 +1,11 @@
-//! Notices files that were deleted or replaced while the node runs. The kernel lets a process go on writing
-//! to a deleted file, so no write fails.
+//! Notices files that were deleted, replaced or cut short while the node runs. The kernel lets a process go
+//! on writing to a deleted file, so no write fails.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
+
+use holdfast_ids::SlotId;
 
 use super::state::Store;
 use crate::checkpoint::image_files;
@@ -34,7 +37,7 @@ impl Store {
     pub fn missing_file(&self, is_member: bool, is_thorough: bool) -> io::Result<Option<MissingFile>> {
         let (directory, mut segments) = (&self.directory, self.log.open_segments());
         if let Some(active) = segments.pop().filter(|_| self.is_complete())
-            && !active.file.is_at(&active.path)?
+            && !active.is_in_place()?
         {
             return Ok(Some(MissingFile::Vital(active.path)));
         }
@@ -50,14 +53,32 @@ impl Store {
             return Ok(None);
         }
         segments.retain(|it| it.end_lsn > self.manifest().covered_lsn());
-        let images =
-            self.manifest().files().into_iter().map(|it| image_files::path_of(&directory.images(), it));
-        for path in segments.into_iter().map(|it| it.path).chain(images) {
-            if !files::exists(&path)? {
-                return Ok(Some(MissingFile::Replaceable(path)));
+        for segment in segments {
+            if !segment.is_in_place()? {
+                return Ok(Some(MissingFile::Replaceable(segment.path)));
             }
         }
-        Ok(None)
+        let path = |(_, file)| image_files::path_of(&directory.images(), file);
+        Ok(self.missing_images()?.pop().map(path).map(MissingFile::Replaceable))
+    }
+
+    /// The slots whose images are gone, each with the number of its file.
+    fn missing_images(&self) -> io::Result<Vec<(SlotId, u64)>> {
+        let (rows, mut ends) = (self.manifest().rows().rows, BTreeMap::new());
+        for row in rows.values() {
+            let end = ends.entry(row.file).or_default();
+            *end = (row.offset + row.length).max(*end);
+        }
+        let mut missing = BTreeSet::new();
+        for (file, end) in ends {
+            let length = match files::open_read(&image_files::path_of(&self.directory.images(), file)) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
+                opened => opened?.len()?,
+            };
+            missing.extend((length < end).then_some(file));
+        }
+        let all = rows.into_iter().map(|(ImageOf::Slot(slot), row)| (slot, row.file));
+        Ok(all.filter(|(_, file)| missing.contains(file)).collect())
     }
 
     /// Has the next checkpoint make new images of the slots whose files are gone.
@@ -65,11 +86,8 @@ impl Store {
     /// # Errors
     /// When the disk does not tell which these are.
     pub fn forget_missing_images(&self) -> io::Result<()> {
-        let found = image_files::list(&self.directory.images(), false).map_err(io::Error::other)?;
-        for (ImageOf::Slot(slot), row) in self.manifest().rows().rows {
-            if !found.contains_key(&row.file) {
-                self.slots.with(slot, |slot| slot.mark_not_imaged());
-            }
+        for (slot, _) in self.missing_images()? {
+            self.slots.with(slot, |slot| slot.mark_not_imaged());
         }
         Ok(())
     }

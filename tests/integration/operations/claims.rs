@@ -75,8 +75,10 @@ fn wal_verify_fails_for_each_file_that_a_start_would_miss() {
 #[test]
 fn a_node_makes_up_for_deleted_older_files_and_takes_no_writes_without_the_others() {
     let metrics = free_port();
-    let mut node =
-        Node::temporary(SUITE.binary, &[&SEGMENTS[..], &["--metrics-port", &metrics.to_string()]].concat());
+    let mut node = Node::temporary(
+        SUITE.binary,
+        &[&SEGMENTS[..], &["--metrics-port", &metrics.to_string(), "--scrub-rate", "0"]].concat(),
+    );
     fill(&node, "imaged");
     node.say("SAVE");
     let digest = fill(&node, "logged");
@@ -84,6 +86,12 @@ fn a_node_makes_up_for_deleted_older_files_and_takes_no_writes_without_the_other
     files(&node.directory().join("images"), ".img").iter().for_each(|it| fs::remove_file(it).unwrap());
     wait_until("a checkpoint", || node.client().info::<u64>("rdb_saves") > 1);
     status_says(&node, "OK ");
+    let saves = node.client().info::<u64>("rdb_saves");
+    let image = fs::File::options().write(true).open(&files(&node.directory().join("images"), ".img")[0]);
+    image.unwrap().set_len(100).unwrap();
+    wait_until("a checkpoint for the image that is cut short", || {
+        node.client().info::<u64>("rdb_saves") > saves
+    });
     node.kill();
     node.start();
     assert_eq!(node.say("DEBUG DIGEST"), digest);
@@ -95,6 +103,17 @@ fn a_node_makes_up_for_deleted_older_files_and_takes_no_writes_without_the_other
     sees("this node's files were deleted", || node.log());
     assert_has(&node.say("SET key value"), &["MISCONF", "files_deleted"]);
     assert_eq!(["/readyz", "/healthz"].map(|path| web::get(metrics, path).0), [503, 200]);
+}
+
+#[test]
+fn a_huge_write_right_after_a_deletion_leaves_the_memory_within_reach() {
+    let node = Node::temporary(SUITE.binary, &SEGMENTS);
+    node.say("SET kept 1");
+    delete_files(&node);
+    let script = "for i = 1, 80 do redis.call('SET', i, ('x'):rep(2 ^ 20)) end";
+    node.client().call(&["EVAL", script, "0"]);
+    assert_has(&node.say("SET key value"), &["files_deleted"]);
+    tool(&format!("backup file://{}/saved --node {}", node.directory().display(), node.address())).unwrap();
 }
 
 #[test]

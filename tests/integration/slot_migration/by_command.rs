@@ -79,7 +79,10 @@ fn a_master_refuses_slots_whose_keys_exceed_its_maxmemory() {
     assert!(cluster.ask(to, &["CONFIG", "SET", "maxmemory", "1"]).is_ok());
     begin_migration(&cluster, from, to, first, last);
     let (state, why) = wait_for_end(&cluster, from);
+    let address = cluster.nodes[to].address();
+    let by_tool = crate::tool::tool(&format!("cluster rebalance --weight {address}=100 --node {address}"));
     assert!(cluster.ask(to, &["CONFIG", "SET", "maxmemory", "0"]).is_ok());
+    assert!(by_tool.unwrap_err().contains("maxmemory"));
     assert!(state == "failed" && why.contains("maxmemory"), "{state}: {why}");
     assert_eq!(cluster.master_of_slot(to, first), from);
     assert_all_there(&mut connect(&cluster.addresses()), "heavy", 0..2000);
