@@ -30,13 +30,18 @@ pub struct Standalone {
 }
 
 impl Standalone {
+    /// Whether the directory belongs to a cluster, so that a lone node only reads it.
+    pub fn is_of_a_member(store: &Store) -> bool {
+        store.directory().identity().in_group && !store.log().epoch().is_detached()
+    }
+
     /// Lets the node lead, unless it has the directory of a member. With a full disk it serves reads, and
     /// leads as soon as there is room.
     ///
     /// # Errors
     /// When the data cannot be loaded, or the log has failed.
     pub fn start(store: Arc<Store>) -> Result<Arc<Self>, RoleError> {
-        let is_of_a_member = store.directory().identity().in_group && !store.log().epoch().is_detached();
+        let is_of_a_member = Self::is_of_a_member(&store);
         store.slots().close_to_commands();
         let member = ShardMember::new(store, 0, u64::MAX);
         let this = Arc::new(Self { member, is_read_only: AtomicBool::new(false), beginning: Mutex::new(()) });

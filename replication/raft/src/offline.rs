@@ -138,6 +138,7 @@ fn describe_change(change: &Change) -> String {
     match change {
         Change::Stamped { change, .. } => describe_change(change),
         Change::SetUsers(change) => format!("SetUsers {:?}", change.users.keys()),
+        Change::InheritPasswords(_) => "InheritPasswords".to_owned(),
         Change::ReportLogins { node, logins } => format!("ReportLogins of {node} for {:?}", logins.keys()),
         change => format!("{change:?}"),
     }

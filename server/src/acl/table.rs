@@ -11,7 +11,7 @@ use holdfast_cluster::Registry;
 use holdfast_cluster::registry::passwords::{
     Logins, NOPASS, Passwords, logins_of, passwords_in, with_passwords,
 };
-use holdfast_cluster::registry::stored_users::UserRules;
+use holdfast_cluster::registry::stored_users::{StoredUsers, UserRules};
 use holdfast_ids::{DatabaseId, SlotId};
 use holdfast_storage::keyspace::Keyspace;
 use holdfast_storage::platform::locks::Mutex;
@@ -78,8 +78,12 @@ struct Sources {
     prefers_files: bool,
     requirepass: String,
     requirepass_previous: String,
-    /// The cluster's record of its passwords; `None` on a lone node.
+    /// The record of the passwords, once it is known.
     passwords: Option<Arc<Passwords>>,
+    /// This is a lone node, which keeps that record itself.
+    is_alone: bool,
+    /// On a lone node: the rules that the stored user `default` is to get, because its file has changed.
+    new_default: Option<String>,
     /// The passwords of the files that were valid while this process was a member. It keeps them when the
     /// others retire them, so that an operator can go from node to node with the old password.
     spared: Logins,
@@ -106,11 +110,39 @@ impl Sources {
     }
 
     fn in_effect(&self, name: &str, text: String) -> String {
-        if self.spared.get(name) == Some(&passwords_in(&text)) {
-            text
-        } else {
-            self.without_retired(name, text)
+        let own = passwords_in(&text);
+        match &self.passwords {
+            _ if self.spared.get(name) == Some(&own) => text,
+            Some(all) if !self.prefers_files && all.would_open(name, &own) => {
+                with_passwords(&text, &all.valid[name])
+            }
+            _ => self.without_retired(name, text),
         }
+    }
+
+    /// Whether `own` has a say in which passwords are valid.
+    fn do_files_count(&self) -> bool {
+        // A line for `default` may have more passwords than `requirepass`, which does not end those.
+        let has_all = |line: &String| passwords_in(line).is_superset(&self.own[DEFAULT]);
+        let is_void = self.has_stored_default() && self.files.get(DEFAULT).is_some_and(has_all);
+        !self.prefers_files && !is_void
+    }
+
+    /// Brings a lone node's record up to date, by the rules of a cluster with one member.
+    fn update_record(&mut self) {
+        let mut users =
+            StoredUsers { passwords: self.passwords.take().unwrap_or_default(), ..Default::default() };
+        if let Some(stored) = &self.stored {
+            (users.version, users.rules) = (1, stored.clone());
+            users.adopt_stored();
+        }
+        let mut next = users.clone();
+        if self.do_files_count() {
+            next.adopt_files(&self.own);
+        }
+        self.new_default = next.rules.get(DEFAULT).filter(|_| next.version != users.version).cloned();
+        // The record must not get ahead of the log.
+        self.passwords = Some(if self.new_default.is_some() { users.passwords } else { next.passwords });
     }
 
     /// Whether the files have a password that an operator expects to work, and that does not.
@@ -149,7 +181,7 @@ pub struct Users {
     table: ArcSwap<UserTable>,
     version: AtomicU64,
     sources: Mutex<Sources>,
-    /// Notified by CONFIG SET requirepass.
+    /// Notified by CONFIG SET requirepass, and on a lone node by any change.
     pub password_changed: tokio::sync::Notify,
 }
 
@@ -171,6 +203,8 @@ impl Users {
             requirepass,
             requirepass_previous: snapshot.requirepass_previous.clone(),
             passwords: None,
+            is_alone: false,
+            new_default: None,
             spared: Logins::new(),
             own: Logins::new(),
         });
@@ -245,10 +279,20 @@ impl Users {
             let is_valid = |(name, own): &(String, _)| valid.get(name).is_some_and(|it| it.is_superset(own));
             sources.spared.extend(sources.own.clone().into_iter().filter(is_valid));
         }
-        // A line for `default` may have more passwords than `requirepass`, which does not end those.
-        let has_all = |line: &String| passwords_in(line).is_superset(&sources.own[DEFAULT]);
-        let is_void = sources.has_stored_default() && sources.files.get(DEFAULT).is_some_and(has_all);
-        (!sources.prefers_files && !is_void).then(|| sources.own.clone())
+        sources.do_files_count().then(|| sources.own.clone())
+    }
+
+    /// Makes this the table of a lone node that has saved this record of its passwords.
+    pub fn go_alone(&self, saved: Arc<Passwords>) {
+        let mut sources = self.sources.lock();
+        (sources.passwords, sources.is_alone) = (Some(saved), true);
+        self.rebuild(&mut sources);
+    }
+
+    /// What a lone node has to store: its record of passwords, and perhaps new rules for `default`.
+    pub fn to_store(&self) -> (Arc<Passwords>, Option<String>) {
+        let sources = self.sources.lock();
+        (sources.passwords.clone().unwrap_or_default(), sources.new_default.clone())
     }
 
     /// Compares the passwords in this node's files with the cluster's.
@@ -269,6 +313,8 @@ impl Users {
         FilePasswords {
             differ: is_overridden
                 || sources.has_password_in_vain(all, is_on)
+                || !sources.has_stored_default()
+                    && sources.own.iter().any(|(name, own)| all.would_open(name, own))
                 || all.valid.keys().chain(table.users.keys()).filter(|it| is_on(it)).any(differs),
             are_retired: sources.own.keys().any(is_retired),
         }
@@ -290,17 +336,8 @@ impl Users {
     /// Whether the cluster has retired this password of `default`.
     pub fn is_retired(&self, password: &[u8]) -> bool {
         let rule = format!("#{}", hash_of(password));
-        self.sources.lock().passwords.as_ref().is_some_and(|all| all.is_retired(DEFAULT, &rule))
-    }
-
-    /// Whether the stored users include `default`, so that `requirepass` does not make it.
-    pub fn has_stored_default(&self) -> bool {
-        self.sources.lock().has_stored_default()
-    }
-
-    /// Whether `default` is stored and on, and this is not its password.
-    pub fn ignores(&self, requirepass: &str) -> bool {
-        self.table().ignores(requirepass) && self.has_stored_default()
+        let sources = self.sources.lock();
+        !sources.is_alone && sources.passwords.as_ref().is_some_and(|all| all.is_retired(DEFAULT, &rule))
     }
 
     /// These users as the lines of a file.
@@ -379,6 +416,15 @@ impl Users {
     pub fn follow_password(&self, requirepass: &str) {
         let mut sources = self.sources.lock();
         requirepass.clone_into(&mut sources.requirepass);
+        // An operator asks for this, which a file cannot.
+        let asked = passwords_in(&User::from_passwords(requirepass, "").text());
+        if let Sources { is_alone: true, passwords: Some(all), .. } = &mut *sources {
+            let all = Arc::make_mut(all);
+            all.retired.retain(|(user, password)| user != DEFAULT || !asked.contains(password));
+            all.configured.remove(DEFAULT);
+        } else if asked.contains(NOPASS) {
+            sources.spared.insert(DEFAULT.to_owned(), asked);
+        }
         self.rebuild(&mut sources);
         self.password_changed.notify_one();
     }
@@ -389,6 +435,10 @@ impl Users {
         sources.own.entry(DEFAULT.to_owned()).or_insert_with(|| passwords_in(&plain));
         if sources.has_stored_default() {
             sources.spared.clear();
+        }
+        if sources.is_alone {
+            sources.update_record();
+            self.password_changed.notify_one();
         }
         let of_files =
             sources.files.iter().map(|(name, text)| (name.clone(), sources.in_effect(name, text.clone())));

@@ -179,6 +179,10 @@ fn change(context: &mut NodeContext<'_, '_, '_>, args: &[&[u8]], is_for_all: boo
     let may_move_ports = !context.in_transaction && !is_for_all && !changes_user && stored.is_empty();
     let storing = Storing::begin(node, &stored);
     let before = set(node, &pairs, caller, may_move_ports, stored.contains(&"client-output-buffer-limit"))?;
+    // The directive may have had this value already, without effect, because the password was retired.
+    if !changes_user && pairs.iter().any(|(name, _)| is(name, "REQUIREPASS")) {
+        node.users.follow_password(&node.config.snapshot().requirepass);
+    }
     if before.iter().any(|(name, _)| ["bind", "port", "tls-port"].contains(name)) {
         // A task of its own, because the client may leave.
         let moving = platform::spawn(move_ports(node.clone(), before));

@@ -406,11 +406,10 @@ fn log(node: &Node, text: &mut String) {
 /// What `holdfast status` compares between the nodes, and what a restart or a failover would bring to light.
 fn safety(node: &Node, text: &mut String) {
     let (passwords, related) = (node.users.file_passwords(), node.relatives.met());
-    let is_in_vain = node.cluster.is_none() && node.is_password_edited_in_vain();
     fields!(text,
         "settings_stored": node.stored_directives().join(" "),
         "settings_edited_in_vain": node.settings_edited_in_vain().join(" "),
-        "passwords_differ": u8::from(passwords.differ || is_in_vain),
+        "passwords_differ": u8::from(passwords.differ),
         "passwords_retired_in_files": u8::from(passwords.are_retired),
         "passwords_being_changed": u8::from(!node.config.snapshot().requirepass_previous.is_empty()),
         "users_from_file": u8::from(node.users.prefers_files()),

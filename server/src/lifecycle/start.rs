@@ -358,6 +358,10 @@ fn serve(
     service_port.0.bind()?;
     platform::set_source_address(bus_settings::source_address(snapshot));
     let parts = BusParts::new(users, &store);
+    let is_alone = !snapshot.cluster_enabled && !Standalone::is_of_a_member(&store);
+    let passwords =
+        is_alone.then(|| holdfast_net::wire::password_file::load(store.directory().root())).transpose()?;
+    passwords.iter().for_each(|saved| parts.users.go_alone(saved.clone()));
     let (senders, receivers) = Workers::new(workers);
     let (mut cluster, mut standalone) = (None, None);
     if snapshot.cluster_enabled {
@@ -405,6 +409,9 @@ fn serve(
     block_on(heartbeat.run(async {
         tokio::spawn(service::watch_master(node.clone()));
         tokio::spawn(shared_settings::follow(node.clone()));
+        if let Some(saved) = passwords {
+            tokio::spawn(crate::node::user_changes::keep_passwords(node.clone(), saved));
+        }
         tokio::spawn(relatives::watch(node.clone()));
         tokio::spawn(housekeeping::watch_files(node.clone()));
         tokio::spawn(tls.clone().follow_files(node.clone()));

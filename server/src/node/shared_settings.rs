@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `earlier NAME` | marks of the values that a directive of [`OF_CLUSTER`] has had |
 //! | `overridden NAME` | marks of the values that files had when it was stored. A file with another value was edited in vain |
-//! | `grown` | the settings of the lone node from which the replica set has grown are taken over |
+//! | `grown` | the settings and passwords of the lone node from which the replica set has grown are taken over |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -233,37 +233,19 @@ impl Node {
         edited
     }
 
-    /// Whether a lone node's `requirepass` was changed after the user `default` was stored.
-    pub fn is_password_edited_in_vain(&self) -> bool {
-        let (stored, password) = (self.stored_settings(), self.config.value_at_start("requirepass"));
-        password.filter(|it| self.users.ignores(it)).is_some_and(|password| {
-            !marks(&stored, OVERRIDDEN, "requirepass").is_empty()
-                && !has_mark(&stored, OVERRIDDEN, "requirepass", &password)
-        })
-    }
-
-    /// On a lone node: notes the password in the file when the stored user `default` begins to override it.
-    pub async fn note_overridden_password(&self) {
-        let password = self.config.value_at_start("requirepass").unwrap_or_default();
-        if self.cluster.is_none()
-            && !self.is_replica()
-            && self.users.has_stored_default()
-            && !self.is_password_edited_in_vain()
-            && let Some(mark) = with_mark(&self.stored_settings(), OVERRIDDEN, "requirepass", &password)
-            && let Err(error) = store(self, [mark].into()).await
-        {
-            tracing::warn!(%error, "holdfast status may not notice if requirepass is edited in vain");
-        }
-    }
-
     /// Compares this node's file with the stored settings, once after a start or a join.
     async fn compare_file(&self) -> CommandResult {
         let (stored, mut edit) = (self.stored_settings(), Edit::new());
-        if let Some(registry) = self.cluster.as_ref().map(|cluster| cluster.view().registry.clone()) {
+        if let Some(cluster) = &self.cluster {
+            let registry = cluster.view().registry.clone();
             // A replica set that has grown from a lone node has the id of that node's shard.
             let has_grown = registry.shards.contains_key(&ShardId(registry.cluster.0));
             let of_log = self.shared_settings.lock().of_log.clone();
-            if has_grown && !of_log.is_empty() && !stored.contains_key(GROWN) {
+            if has_grown
+                && !stored.contains_key(GROWN)
+                && (self.bring_passwords(cluster).await.map_err(|why| CommandError::Text(why.into()))?
+                    || !of_log.is_empty())
+            {
                 edit.extend(of_log.iter().map(|(name, value)| (name.clone(), Some(value.clone()))));
                 edit.insert(GROWN.to_owned(), Some(String::new()));
             }
@@ -297,6 +279,16 @@ impl Node {
         Ok(())
     }
 
+    /// Whether [`Self::compare_file`] has worked. It is tried until it does, so an error is logged only if it is
+    /// not `last_error` again.
+    async fn has_compared_file(&self, last_error: &mut String) -> bool {
+        let Err(error) = self.compare_file().await else { return true };
+        if std::mem::replace(last_error, error.to_string()) != *last_error {
+            tracing::warn!(%error, "the settings in this node's file are not stored yet; it tries again");
+        }
+        false
+    }
+
     /// Whether this node's registry has every change from before its start.
     fn has_caught_up(&self, cluster: &Handle) -> bool {
         let view = cluster.view();
@@ -307,8 +299,9 @@ impl Node {
 
 /// Follows the stored settings, and tells the cluster what this node's files have.
 pub async fn follow(node: Arc<Node>) {
+    let mut error = String::new();
     let Some(cluster) = &node.cluster else {
-        while node.compare_file().await.is_err() {
+        while !node.has_compared_file(&mut error).await {
             platform::sleep_ms(PROPOSE_AGAIN_MS).await;
         }
         return;
@@ -326,7 +319,7 @@ pub async fn follow(node: Arc<Node>) {
         loop {
             let id = cluster.view().registry.cluster;
             if node.has_caught_up(cluster) {
-                if compared_in != Some(id) && node.compare_file().await.is_ok() {
+                if compared_in != Some(id) && node.has_compared_file(&mut error).await {
                     compared_in = Some(id);
                 }
                 if !node.report_logins(cluster).await || compared_in != Some(id) {

@@ -1,10 +1,13 @@
 //! Stores changes of the users: in a cluster in the registry, otherwise in the log.
 
+use std::io;
 use std::sync::Arc;
 
 use holdfast_cluster::registry::change::Change;
+use holdfast_cluster::registry::passwords::Passwords;
 use holdfast_cluster::registry::stored_users::UserRules;
 use holdfast_ids::{ClusterId, DatabaseId, Lsn, ShardId, SlotId};
+use holdfast_net::wire::password_file;
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_replication::Handle;
 use holdfast_storage::keyspace::Keyspace;
@@ -12,8 +15,8 @@ use holdfast_storage::log::{LogHealth, ReplyPoint};
 use holdfast_storage::mutation::{Expiry, Mutation};
 use holdfast_storage::slots::Scratch;
 
-use crate::acl::Users;
 use crate::acl::lines::{self, STORED_KEY};
+use crate::acl::{DEFAULT, Users};
 use crate::node::Node;
 use crate::platform;
 
@@ -67,7 +70,6 @@ pub async fn change<T>(
         }
     };
     node.users.prefer_stored();
-    node.note_overridden_password().await;
     wake_clients(&node);
     Ok(changed)
 }
@@ -146,6 +148,18 @@ fn append<T>(
 }
 
 impl Node {
+    /// Gives the cluster the passwords that this node has retired as a lone node. Returns whether there are any.
+    pub(super) async fn bring_passwords(&self, cluster: &Handle) -> Result<bool, String> {
+        let root = self.store.directory().root().to_owned();
+        let loading = platform::spawn_blocking(move || password_file::load(&root));
+        let saved = loading.await.map_err(|error| error.to_string())??;
+        // A later member may have been a lone node, too.
+        if saved.retired.is_empty() || cluster.view().registry.nodes.len() > 1 {
+            return Ok(false);
+        }
+        cluster.propose(Change::InheritPasswords(saved)).await.map(|_| true)
+    }
+
     /// Tells the cluster which passwords this node's files have, unless it knows. Returns whether it does
     /// now. The node must have caught up with its cluster.
     pub(super) async fn report_logins(&self, cluster: &Handle) -> bool {
@@ -157,6 +171,45 @@ impl Node {
             }
             _ => true,
         }
+    }
+}
+
+/// Stores a lone node's passwords whenever they change. `saved` is what its directory has.
+pub async fn keep_passwords(node: Arc<Node>, mut saved: Arc<Passwords>) {
+    if node.users.file_passwords().are_retired {
+        tracing::warn!(
+            "a password in this node's files is retired, and does not work: see docs/operations/secret.md"
+        );
+    }
+    let mut has_failed = false;
+    loop {
+        let stored = match node.users.to_store() {
+            (_, Some(_)) => {
+                let edit = |all: &mut UserRules| {
+                    all.extend(node.users.to_store().1.map(|rules| (DEFAULT.to_owned(), rules)));
+                    Ok(())
+                };
+                change(node.clone(), edit).await.map(drop).map_err(|error| error.to_string())
+            }
+            (record, None) if record != saved => {
+                let (store, new) = (node.store.clone(), record.clone());
+                let done = platform::spawn_blocking(move || {
+                    // If the log lost a change of the users that the record has, no start would make it again.
+                    store.log().sync().map_err(io::Error::other)?;
+                    password_file::save(store.directory().root(), new)
+                });
+                done.await
+                    .map_err(io::Error::other)
+                    .flatten()
+                    .map(|()| saved = record)
+                    .map_err(|it| it.to_string())
+            }
+            _ => Ok(()),
+        };
+        if let (Err(error), false) = (&stored, std::mem::replace(&mut has_failed, stored.is_err())) {
+            tracing::warn!(error, "a change of the passwords is not stored yet; this node tries again");
+        }
+        if has_failed { platform::sleep_ms(1000).await } else { node.users.password_changed.notified().await }
     }
 }
 
@@ -186,7 +239,6 @@ impl FollowedUsers {
         let of_table = users.version();
         if std::mem::replace(&mut self.of_table, of_table) != of_table {
             wake_clients(node);
-            node.note_overridden_password().await;
         }
         if let (Some(cluster), Some(rules)) = (&node.cluster, users.stored()) {
             self.bring_along(cluster, &rules).await;

@@ -59,7 +59,6 @@ const INCOMPLETE_DATA: u32 = 1;
 const OUTDATED_DATA: u32 = 2;
 
 pub(super) const HEADER_FILE: &str = "node";
-const HEADER_FILE_NEW: &str = "node.new";
 
 /// To which node and shard the directory belongs, and the node's state that must survive a restart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -337,15 +336,8 @@ pub(super) fn read_header(root: &Path) -> Result<Identity, DataDirError> {
 }
 
 pub(super) fn write_header(root: &Path, identity: &Identity) -> Result<(), DataDirError> {
-    let new = root.join(HEADER_FILE_NEW);
-    let path = root.join(HEADER_FILE);
-    let file = files::open_read_write(&new).map_err(io_error("create", &new))?;
-    file.set_len(0)
-        .and_then(|()| file.write_all_at(&encode_header(identity), 0))
-        .and_then(|()| file.sync_all())
-        .map_err(io_error("write", &new))?;
-    files::rename(&new, &path).map_err(io_error("rename", &new))?;
-    files::sync_directory(root).map_err(io_error("sync", root))
+    files::replace(root, HEADER_FILE, &encode_header(identity))
+        .map_err(io_error("write", &root.join(HEADER_FILE)))
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@
 //! quarantine/   quarantined data, moved here instead of deleted: truncated log tails, broken states
 //! standby-role only in a pair of clusters: see standby/saved_role.rs
 //! acknowledged how far it has acknowledged writes as a master: see replication/src/stream/acknowledged.rs
+//! passwords    only on a lone node with passwords: see replication/net/src/wire/password_file.rs
 //! FORKED       only after a fork of the cluster's history, until an operator deletes it: see `note_fork`
 //! ```
 //!

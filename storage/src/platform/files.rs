@@ -345,6 +345,18 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     std::fs::rename(from, to)
 }
 
+/// Gives a small file in `directory` new contents, durably. After an error or a crash it has the old or the
+/// new ones.
+pub fn replace(directory: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+    let new = directory.join(format!("{name}.new"));
+    let file = open_read_write(&new)?;
+    file.set_len(0)?;
+    file.write_all_at(bytes, 0)?;
+    file.sync_all()?;
+    rename(&new, &directory.join(name))?;
+    sync_directory(directory)
+}
+
 /// Removes a file.
 pub fn remove_file(path: &Path) -> io::Result<()> {
     may_wait_for_disk();

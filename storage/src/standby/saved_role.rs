@@ -13,7 +13,6 @@ use crate::platform::files;
 use crate::repair::salvage::Salvage;
 
 const FILE: &str = "standby-role";
-const FILE_NEW: &str = "standby-role.new";
 
 /// The role that was saved in this directory; the default one if none was.
 ///
@@ -33,12 +32,7 @@ pub fn load(root: &Path) -> io::Result<Role> {
 /// # Errors
 /// When it cannot be written. The earlier one stays then.
 pub fn save(root: &Path, role: &Role) -> io::Result<()> {
-    let file = files::open_read_write(&root.join(FILE_NEW))?;
-    file.set_len(0)?;
-    file.write_all_at(&encode(role), 0)?;
-    file.sync_all()?;
-    files::rename(&root.join(FILE_NEW), &root.join(FILE))?;
-    files::sync_directory(root)
+    files::replace(root, FILE, &encode(role))
 }
 
 /// Gives the salvaged data the saved role, if they have an older one. At a standby, the slots that have keys

@@ -87,6 +87,13 @@ fn an_old_file_revives_no_password_and_an_unknown_one_is_a_problem() {
     restart(&mut set.nodes[2], "unknown");
     status(&set, "does not have the valid password");
     status_with(&set.nodes[0], " -a new", "NOT CHECKED");
+    for member in [2, 1] {
+        restart(&mut set.nodes[member], "new");
+        restart_with(&mut set.nodes[member], &["--requirepass", ""]);
+        status_with(&set.nodes[0], " -a new", "does not have the valid password");
+    }
+    assert!(set.nodes.iter().all(|node| node.say("PING").starts_with("NOAUTH")));
+    restart(&mut set.nodes[1], "new");
     restart(&mut set.nodes[2], "old");
     status(&set, "OK ");
     let works = |login: &str| set.nodes[2].say(&format!("AUTH {login}")) == "OK";
@@ -106,6 +113,41 @@ fn an_old_file_revives_no_password_and_an_unknown_one_is_a_problem() {
     );
     set.client(0).run_all(&["AUTH stored", "CONFIG SET requirepass old"]);
     wait_until("the password that an operator asks for", || works("old"));
+}
+
+#[test]
+fn a_lone_node_retires_passwords_as_a_cluster_does_and_its_replica_set_knows_them() {
+    let mut node = Node::temporary(SUITE.binary, &["--requirepass", "a"]);
+    let record = node.directory().join("passwords");
+    let mut saved = Vec::new();
+    let mut expect = |node: &Node, valid: &str| {
+        wait_until("the passwords", || {
+            "abcd".chars().all(|it| (node.say(&format!("AUTH {it}")) == "OK") == valid.contains(it))
+        });
+        wait_until("their record", || std::fs::read(&record).is_ok_and(|it| it != saved));
+        saved = std::fs::read(&record).unwrap();
+    };
+    expect(&node, "a");
+    node.client().run_all(&["AUTH a", "SET key 1", "CONFIG SET requirepass b"]);
+    expect(&node, "b");
+    restart_with(&mut node, &[]);
+    expect(&node, "b");
+    status_with(&node, " -a b", "does not have the valid password");
+    node.client().run_all(&["AUTH b", "CONFIG SET requirepass a", "ACL SETUSER default -flushall"]);
+    expect(&node, "a");
+    for (previous, valid) in [("a", "ac"), ("", "c")] {
+        restart_with(&mut node, &["--requirepass", "c", "--requirepass-previous", previous]);
+        expect(&node, valid);
+    }
+    status_with(&node, " -a c", "OK ");
+    std::fs::write(node.directory().join("users"), "user default on >a ~* &* +@all").unwrap();
+    for layout in [&["--aclfile", "users"], &["--replica-set", "main"]] {
+        restart_with(&mut node, &[&layout[..], &["--requirepass", "a"]].concat());
+        let mut client = node.client();
+        client.say("AUTH c");
+        wait_until("the record", || client.say("INFO safety").contains("retired_in_files:1"));
+        assert_has(&client.say("ACL LOAD"), &["retired password"]);
+    }
 }
 
 #[test]

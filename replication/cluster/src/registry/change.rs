@@ -352,6 +352,8 @@ pub enum Change {
         /// Their hashes.
         logins: super::passwords::Logins,
     },
+    /// Takes over the record of passwords of the lone node from which the cluster has grown.
+    InheritPasswords(alloc::sync::Arc<super::passwords::Passwords>),
     /// Fences the cluster because it was recovered elsewhere, or lifts that fence.
     SetSuccessor {
         /// Nothing changes unless the registry has this.

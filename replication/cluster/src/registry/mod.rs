@@ -350,6 +350,7 @@ impl Registry {
             Change::Stamped { .. } => Ok(Outcome::Unchanged),
             Change::BeginRules { rules } => self.begin_rules(*rules),
             Change::SetUsers(change) => self.set_users(change),
+            Change::InheritPasswords(passwords) => Ok(self.inherit_passwords(passwords)),
             Change::ReportLogins { node, logins } => self.report_logins(*node, logins),
         }
     }

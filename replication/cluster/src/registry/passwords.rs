@@ -88,6 +88,11 @@ impl Passwords {
         }
     }
 
+    /// Whether `own` lets everybody in as a user who needs a password.
+    pub fn would_open(&self, user: &str, own: &PasswordSet) -> bool {
+        own.contains(NOPASS) && self.valid.get(user).is_some_and(|it| !it.is_empty() && !it.contains(NOPASS))
+    }
+
     /// Whether `own` has a password that the cluster never had, and no valid one.
     pub fn is_foreign(&self, user: &str, own: &PasswordSet) -> bool {
         !self.unretired(user, own).is_empty() && self.valid.get(user).is_none_or(|it| it.is_disjoint(own))

@@ -6,19 +6,15 @@ use holdfast_ids::NodeId;
 
 use super::Registry;
 use super::change::{Outcome, Refusal};
-use super::passwords::{DEFAULT, Logins, NOPASS, logins_of, passwords_in, with_passwords};
-use super::stored_users::UsersChange;
+use super::passwords::{DEFAULT, Logins, NOPASS, Passwords, logins_of, passwords_in, with_passwords};
+use super::stored_users::{StoredUsers, UsersChange};
 
 impl Registry {
     pub(super) fn set_users(&mut self, change: &UsersChange) -> Result<Outcome, Refusal> {
         if !self.users.apply(change) {
             return Err(Refusal::UsersChanged);
         }
-        let passwords = &self.users.passwords;
-        let mut valid =
-            Logins::from_iter(passwords.valid.get(DEFAULT).map(|it| (DEFAULT.into(), it.clone())));
-        valid.extend(logins_of(&self.users.rules));
-        self.users.change_passwords().make_valid(valid);
+        self.users.adopt_stored();
         Ok(Outcome::Done)
     }
 
@@ -27,13 +23,43 @@ impl Registry {
         if self.users.passwords.of_member(node) == logins {
             return Ok(Outcome::Unchanged);
         }
-        let (has_stored, stored_default) = (self.users.version > 0, self.users.rules.get(DEFAULT).cloned());
         let passwords = self.users.change_passwords();
         passwords.reports.insert(node, logins.clone());
         passwords.reports.retain(|node, own| self.nodes.contains_key(node) && *own != passwords.configured);
-        if passwords.reports.values().filter(|own| *own == logins).count() * 2 <= self.nodes.len() {
+        let agreeing = passwords.reports.values().filter(|own| *own == logins).count();
+        // Most members may come from a template without a password.
+        let opens = logins.iter().any(|(user, own)| passwords.would_open(user, own));
+        if agreeing * 2 <= self.nodes.len() || opens && agreeing < self.nodes.len() {
             return Ok(Outcome::Done);
         }
+        self.users.adopt_files(logins);
+        if self.slots.assigned() == 0 && self.users.version == 0 {
+            // The node is still being set up.
+            self.users.change_passwords().retired.clear();
+        }
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn inherit_passwords(&mut self, passwords: &Passwords) -> Outcome {
+        self.users.change_passwords().clone_from(passwords);
+        Outcome::Done
+    }
+}
+
+impl StoredUsers {
+    /// Makes the passwords of the stored users the valid ones.
+    pub fn adopt_stored(&mut self) {
+        let mut valid =
+            Logins::from_iter(self.passwords.valid.get(DEFAULT).map(|it| (DEFAULT.into(), it.clone())));
+        valid.extend(logins_of(&self.rules));
+        self.change_passwords().make_valid(valid);
+    }
+
+    /// Makes these passwords of the files the valid ones, unless they are retired or stored users override
+    /// them. That may change the stored user `default`.
+    pub fn adopt_files(&mut self, logins: &Logins) {
+        let (has_stored, stored_default) = (self.version > 0, self.rules.get(DEFAULT).cloned());
+        let passwords = self.change_passwords();
         let before = core::mem::replace(&mut passwords.configured, logins.clone());
         passwords.reports.retain(|_, own| own != logins);
         let mut valid = passwords.valid.clone();
@@ -60,15 +86,10 @@ impl Registry {
         }
         let of_default = valid.get(DEFAULT).filter(|it| Some(*it) != passwords.valid.get(DEFAULT)).cloned();
         passwords.make_valid(valid);
-        if self.slots.assigned() == 0 && !has_stored {
-            // The node is still being set up.
-            passwords.retired.clear();
-        }
         if let Some((rules, wanted)) = stored_default.zip(of_default) {
             let users = [(DEFAULT.to_owned(), Some(with_passwords(&rules, &wanted)))].into();
-            self.users.apply(&UsersChange { based_on: self.users.version, users });
+            self.apply(&UsersChange { based_on: self.version, users });
         }
-        Ok(Outcome::Done)
     }
 }
 
@@ -140,10 +161,21 @@ mod tests {
     #[test]
     fn a_password_is_retired_also_after_a_time_without_one() {
         let mut registry = cluster(1, 2);
-        ["#old", NOPASS, "#old", NOPASS].iter().for_each(|files| report(&mut registry, &[1, 2], files));
+        ["#old", NOPASS, "#old", NOPASS].iter().for_each(|files| report(&mut registry, &[1, 2, 3], files));
         assert!(!registry.users.passwords.agrees_with(DEFAULT, &passwords_in("#old")));
         report(&mut registry, &[1, 2], "#new");
         assert_eq!(registry.users.passwords.retired, [(DEFAULT.to_owned(), "#old".to_owned())]);
+    }
+
+    #[test]
+    fn only_the_files_of_all_members_remove_the_password() {
+        let mut registry = cluster(1, 2);
+        report(&mut registry, &[1, 2, 3], "#a");
+        for member in 1..=3 {
+            assert_eq!(registry.users.passwords.valid[DEFAULT], passwords_in("#a"));
+            report(&mut registry, &[member], NOPASS);
+        }
+        assert!(registry.users.passwords.valid[DEFAULT].contains(NOPASS));
     }
 
     #[test]

@@ -27,6 +27,8 @@ pub mod body;
 pub mod pack;
 /// FORMAT: the registry and its changes.
 pub mod registry;
+/// FORMAT: a lone node's record of its passwords.
+pub mod password_file;
 /// FORMAT: gossip messages.
 pub mod gossip;
 /// FORMAT: messages of the log stream.

@@ -260,6 +260,7 @@ enum ChangeDef {
         node: NodeId,
         logins: Logins,
     },
+    InheritPasswords(#[serde(with = "super::pack")] Arc<Passwords>),
     SetSuccessor {
         #[serde(with = "super::pack")]
         from: Option<Successor>,

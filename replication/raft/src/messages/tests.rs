@@ -91,6 +91,7 @@ fn one_of_each() -> Vec<Change> {
         Change::RemoveReplaced { node: id(1) },
         Change::SetSettings { settings: BTreeMap::from([("timeout".into(), Some("60".into()))]) },
         Change::ReportLogins { node: id(1), logins: [("default".into(), ["#ab".into()].into())].into() },
+        Change::InheritPasswords(Default::default()),
         Change::SetSuccessor {
             from: None,
             to: Some(Successor {
