@@ -31,7 +31,7 @@ pub fn write(
 }
 
 /// An argument as manuals write it, such as `[LIMIT <offset> <count>]`.
-fn syntax(argument: &ArgumentSpec) -> String {
+pub(crate) fn syntax(argument: &ArgumentSpec) -> String {
     let has = |flag| argument.flags.contains(&flag);
     let parts = |separator| argument.arguments.iter().map(syntax).collect::<Vec<_>>().join(separator);
     let token = argument.token.map(|token| format!("{token} ")).unwrap_or_default();

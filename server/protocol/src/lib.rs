@@ -11,5 +11,8 @@ pub mod command_table;
 pub mod help;
 /// Reads the replies of CLUSTER NODES and INFO.
 pub mod node_line;
+/// Writes docs/reference/commands.md.
+#[cfg(test)]
+mod reference;
 
 include!(concat!(env!("OUT_DIR"), "/handlers.rs"));
