@@ -306,6 +306,11 @@ impl Handle {
         self.send_request(Request::Core(ask)).await.map(drop)
     }
 
+    /// Whether this replica has stopped following, because a later version has written its master's log.
+    pub fn needs_newer_program(&self) -> bool {
+        self.status.needs_newer.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// Proposes a change of the registry. Returns when it is committed.
     ///
     /// # Errors

@@ -6,6 +6,8 @@
 pub mod platform;
 /// Numbers as Redis parses and prints them.
 pub mod number;
+/// Reads MessagePack to which a later version has added fields.
+pub mod message_pack;
 /// The data types of keys' values.
 pub mod types;
 /// FORMAT: mutations, the changes that a log record holds.

@@ -8,5 +8,8 @@ fn main() -> std::process::ExitCode {
     if let Some(number) = std::env::var("HOLDFAST_SABOTAGE").ok().and_then(|text| text.parse().ok()) {
         holdfast_storage::platform::sabotage::set_in_process(number);
     }
+    if std::env::var("HOLDFAST_LATER_VERSION").is_ok_and(|it| it == "true") {
+        holdfast_ids::FormatLevel::play_later();
+    }
     holdfast_tools::main()
 }

@@ -16,7 +16,6 @@ use holdfast_harness::cluster::{ClusterUnderTest, Suite, text_of};
 use holdfast_harness::ports;
 use holdfast_harness::process::Node;
 use holdfast_harness::router::Router;
-use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
 const SUITE: Suite = crate::suite("older_versions");
 /// Small segments, and `appendfsync always`, so that a log is trusted after a reboot. The kept directories
@@ -177,11 +176,8 @@ fn upgrade_under_load(name: &str, leave: impl Fn(&ClusterUnderTest, usize)) {
     assert!(written.errors.is_empty(), "{:?}\n{}", written.errors, cluster.logs());
     assert_eq!(written.lost(&cluster.ports()), Vec::<String>::new());
     assert_cluster_has(&cluster, &replies);
-    // Commands that older nodes do not know are refused until every node has said that it knows them.
-    wait_for("the newest rules", TIMEOUT, || {
-        let reply = ask_cluster(&mut router, "XADD after-the-upgrade * field value");
-        matches!(reply, Reply::Error(_)).then(|| reply.to_string())
-    });
+    let address = cluster.nodes[0].address().to_string();
+    run(Command::new(SUITE.binary).args(["upgrade", "finish", "--yes", "--node", &address]));
     cluster.assert_equal_digests();
     cluster.kill9_all();
     cluster.restart_all();

@@ -26,6 +26,8 @@ mod wal;
 mod status;
 /// `holdfast config`: the settings of all members.
 mod config;
+/// `holdfast upgrade`: finishes an upgrade.
+mod upgrade;
 /// `holdfast import`: copies keys into a cluster.
 mod import;
 /// `holdfast standby`: a second cluster that follows this one, and takes over.
@@ -83,6 +85,8 @@ enum Verb {
     Status(status::StatusArguments),
     /// Show or change the settings of all members
     Config(config::ConfigArguments),
+    /// Finish an upgrade, when all members run the new version
+    Upgrade(upgrade::UpgradeArguments),
     /// Run one node
     #[command(disable_help_flag = true, long_about = holdfast_server::lifecycle::start::HELP)]
     #[command(override_help = holdfast_server::lifecycle::start::HELP)]
@@ -177,6 +181,7 @@ fn run(verb: Verb) -> anyhow::Result<ExitCode> {
         Verb::Cli(arguments) => return cli::cli(arguments),
         Verb::Status(arguments) => return status::status(&arguments),
         Verb::Config(arguments) => config::config(&arguments),
+        Verb::Upgrade(arguments) => upgrade::upgrade(&arguments),
         Verb::Import(arguments) => import::import(&arguments),
         Verb::Standby(arguments) => return standby::standby(&arguments),
         Verb::Restore(arguments) => restore::restore(*arguments),

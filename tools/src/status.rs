@@ -1,6 +1,7 @@
 //! `holdfast status`: answers an operator's two questions. Are we safe now, and how far from trouble? All
 //! nodes are asked at once, so that a node that hangs costs no more than a second.
 
+use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -220,6 +221,7 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
         text += "jobs     a crash can lose a job on its way to a worker. If jobs may run twice, configure:\n";
         text += &format!("         at-least-once-keys {}\n", patterns.join(" "));
     }
+    text += &versions(&cluster.nodes, wide);
     let certificates = stats(&cluster.nodes).filter_map(|(_, stats)| stats.certificate_ends_at);
     text.extend(
         certificates.min().map(|end| format!("tls      certificates last until {}\n", safety::date(end))),
@@ -287,6 +289,25 @@ fn ways_out(cluster: &ClusterState) -> String {
 
 fn stats(nodes: &[Node]) -> impl Iterator<Item = (&Node, &NodeStats)> {
     nodes.iter().filter_map(|node| Some((node, node.stats.as_ref()?)))
+}
+
+/// Each member's version, if they differ, if an upgrade is not finished, or if `wide`.
+fn versions(nodes: &[Node], wide: bool) -> String {
+    let (mut programs, mut is_unfinished) = (BTreeMap::<_, Vec<&str>>::new(), false);
+    for (node, NodeStats { safety: own, .. }) in stats(nodes) {
+        programs.entry((own.newest_format_level, &own.version)).or_default().push(&node.address);
+        is_unfinished |= own.format_level < own.newest_format_level;
+    }
+    let mut text = String::new();
+    for ((level, version), members) in programs.iter().filter(|_| wide || is_unfinished || programs.len() > 1)
+    {
+        let members = if members.len() == nodes.len() { "all".to_owned() } else { members.join(" ") };
+        text += &format!("version  {version}, up to format level {level}: {members}\n");
+    }
+    if is_unfinished {
+        text += "upgrade  not finished, so each node can go back. When all run the new version: holdfast upgrade finish\n";
+    }
+    text
 }
 
 /// The node whose memory is fullest.

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use holdfast_cluster::registry::NEWEST_RULES;
 use holdfast_net::links::connect::BusConnection;
 use holdfast_net::platform;
 use holdfast_net::platform::sabotage::{self, Switch};
@@ -92,7 +91,6 @@ async fn answer_in(run: &Run, question: Question) -> Answer {
             Answer::MayStand(!lives && !run.store.disk().is_busy() || run.has_hanging_disk())
         }
         Question::MayTakeOver(last) => Answer::MayStand(run.give_way(last)),
-        Question::NewestRules => Answer::NewestRules(NEWEST_RULES),
         Question::WasForgotten { node, version } => {
             Answer::WasForgotten(forgotten::has_forgotten(&run.registry(), node, version))
         }

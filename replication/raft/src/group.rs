@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_cluster::{Change, Header, NodeRecord, Outcome, ProposalError};
-use holdfast_ids::{BootId, ClusterId, NodeId};
+use holdfast_ids::{BootId, ClusterId, FormatLevel, NodeId, UPGRADE_UNFINISHED};
 use holdfast_net::links::address_book::AddressBook;
 use holdfast_net::links::connect::BusConnection;
 use holdfast_net::wire::hello::Identity;
@@ -188,6 +188,9 @@ impl MetadataGroup {
     /// When the change was refused, there is no leader, or the outcome is not known.
     pub async fn propose(&self, change: Change) -> Result<Outcome, ProposalError> {
         match self.run() {
+            Some(run) if change.format_level() > run.registry().format_level.max(FormatLevel::FIRST) => {
+                Err(ProposalError::Refused(format!("ERR {UPGRADE_UNFINISHED}")))
+            }
             Some(run) => proposals::propose(&run, change).await,
             None => Err(ProposalError::NoLeader),
         }

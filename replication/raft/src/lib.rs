@@ -34,8 +34,6 @@ pub mod offline;
 mod state_machine;
 /// Makes Raft's membership follow the registry.
 mod membership;
-/// Decides when the cluster uses newer rules of the metadata.
-mod rules;
 /// Keeps the leader's queue of changes short.
 mod write_queue;
 /// One run of Raft, from its start to its stop.

@@ -22,6 +22,7 @@ use super::error::GroupError;
 use super::forks::Forks;
 use super::log_store::LogStore;
 use super::member_progress::MemberProgress;
+use super::membership;
 use super::network::MemberClients;
 use super::publisher::{GroupState, Publisher};
 use super::raft_state::{Metrics, leader_of, voting};
@@ -29,7 +30,6 @@ use super::registry_sync::client::{self, SyncClient};
 use super::settings::{ENTRIES_AT_ONCE, Settings};
 use super::state_machine::StateMachine;
 use super::write_queue::WriteQueue;
-use super::{membership, rules};
 use crate::messages::{LoggedChange, LoggedOutcome, TypeConfig, raft_id};
 
 /// An election for a shard takes this many syncs: two for each of its two entries, and one of the winner.
@@ -116,10 +116,6 @@ impl Run {
         platform::spawn_in(
             &mut tasks,
             membership::follow(raft.clone(), publisher.clone(), progress, settings),
-        );
-        platform::spawn_in(
-            &mut tasks,
-            rules::follow(raft.clone(), publisher.watch(), clients.clone(), settings),
         );
         let leader_watch = LeaderWatch::now(disk);
         platform::spawn_in(

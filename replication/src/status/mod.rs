@@ -48,6 +48,8 @@ pub struct Status {
     pub(crate) stream_received_bytes: AtomicU64,
     /// When this node last heard from its master (`platform::now_ms`).
     pub(crate) master_heard_ms: AtomicU64,
+    /// This replica has stopped following, because a later version has written its master's log.
+    pub(crate) needs_newer: AtomicBool,
     master_link: Mutex<Option<MasterLink>>,
     links: Mutex<Vec<Link>>,
     refused_nodes: AtomicUsize,
@@ -79,6 +81,7 @@ impl Status {
             catch_ups: Mutex::default(),
             stream_sent_bytes: AtomicU64::new(0),
             stream_received_bytes: AtomicU64::new(0),
+            needs_newer: AtomicBool::new(false),
             master_heard_ms: AtomicU64::new(0),
             master_link: Mutex::default(),
             links: Mutex::default(),

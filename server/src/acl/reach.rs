@@ -72,7 +72,7 @@ fn listed(name: &str, args: Arguments<'_>) -> Option<Reach> {
 
         "hf.config|list" => (&["+config|get"], No),
         "hf.config|set" | "hf.config|unset" => (&["+config|set"], Each(usize::MAX)),
-        "hf.unfence" => (&[ALL_KEYS], Each(1)),
+        "hf.unfence" | "hf.finishupgrade" => (&[ALL_KEYS], Each(1)),
 
         // The import's notes may name keys.
         "hf.import|state" => (&[READ_KEYS], No),
@@ -185,7 +185,7 @@ mod tests {
             ("~* +@all -function|flush", "hf.import cancel, hf.import restart"),
             (
                 "%R~* ~own* +@all",
-                "hf.archive tokens, hf.import apply, hf.import begin, hf.import cancel, hf.import end, \
+                "hf.archive tokens, hf.finishupgrade, hf.import apply, hf.import begin, hf.import cancel, hf.import end, \
                  hf.import restart, hf.standby apply, hf.standby attach, hf.standby change, hf.standby functions, \
                  hf.unfence, hf.zrestore",
             ),

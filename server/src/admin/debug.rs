@@ -1,7 +1,7 @@
 //! DEBUG: the subcommands that redis-cli, client libraries and tests use.
 
 use holdfast_commands::context::CommandResult;
-use holdfast_ids::SlotId;
+use holdfast_ids::{FormatLevel, SlotId};
 use holdfast_protocol::command_table::arguments::slot_number;
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::help;
@@ -81,6 +81,13 @@ pub fn debug(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             context.call.reply.simple(&shown.ok_or(CommandError::NoSuchKey)?);
         }
         (b"protocol", [kind]) => protocol(&mut context.call.reply, kind)?,
+        (b"later-change", []) if FormatLevel::is_later_played() => {
+            let cluster = context.node.cluster.clone().ok_or(CommandError::ClusterDisabled)?;
+            return Ok(Next::ok_later(context.session.protocol, async move {
+                let change = holdfast_cluster::Change::Played { level: FormatLevel::PLAYED };
+                cluster.propose(change).await.map(drop).map_err(|why| CommandError::Text(why.into()))
+            }));
+        }
         (b"panic", []) => panic!("a client has sent DEBUG PANIC"),
         (b"set-active-expire", [switch]) => {
             context.node.set_active_expiry(**switch != *b"0");

@@ -1,5 +1,5 @@
 //! FAILOVER: the master of a replica set and one of its replicas swap roles. HF.UNFENCE: a cluster that was
-//! recovered elsewhere takes writes again.
+//! recovered elsewhere takes writes again. HF.FINISHUPGRADE: it begins to write the newest formats.
 
 use holdfast_cluster::Change;
 use holdfast_cluster::registry::relatives::Successor;
@@ -16,6 +16,14 @@ fn refused(why: &str) -> CommandError {
 
 fn failed(error: HandoverError) -> CommandError {
     CommandError::Text(error.to_string().into())
+}
+
+/// HF.FINISHUPGRADE
+pub fn finish_upgrade(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
+    let finished = crate::node::upgrade::finish(context.node.clone());
+    Ok(Next::ok_later(context.session.protocol, async {
+        finished.await.map_err(|why| CommandError::Text(why.into()))
+    }))
 }
 
 /// HF.UNFENCE

@@ -74,6 +74,12 @@ pub fn of_node(node: &Node, nodes: &[Node]) -> Vec<(String, String)> {
             "compare ACL LIST at both, give all members the same users, and finish their restarts".to_owned(),
         ));
     }
+    if own.needs_newer_program {
+        found.push((
+            "it needs a newer holdfast to read its master's log. Its data are not damaged".to_owned(),
+            "install its master's version, and restart it (docs/operations/upgrade.md)".to_owned(),
+        ));
+    }
     if !own.damage.is_empty() {
         found.push((
             format!("its next start may fail: {}", own.damage),

@@ -183,6 +183,14 @@ pub struct Safety {
     pub recovered_at: String,
     /// A file that is missing or damaged; empty for none.
     pub damage: String,
+    /// The version of its program.
+    pub version: String,
+    /// The format level that it writes.
+    pub format_level: u64,
+    /// The newest format level that its program knows.
+    pub newest_format_level: u64,
+    /// It has stopped following, because a later version has written its master's log.
+    pub needs_newer_program: bool,
 }
 
 /// A node's part in a pair of a source and its standby.

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use holdfast_ids::Zone;
+use holdfast_ids::{FormatLevel, Lsn, Zone};
 use holdfast_net::wire::certificates::Certificates;
 use holdfast_net::wire::frame::FrameKind;
 use holdfast_net::wire::secrets::Secrets;
@@ -370,6 +370,9 @@ fn serve(
         let handle = holdfast_replication::start(bus, store.clone(), callbacks);
         cluster = Some(handle.map_err(|error| error.to_string())?);
     } else {
+        if is_alone && store.log().end().lsn == Lsn::ZERO {
+            store.use_format_level(FormatLevel::newest()).map_err(|error| error.to_string())?;
+        }
         let started = Standalone::start(store.clone());
         standalone = Some(started.map_err(|error| format!("the node cannot begin to serve: {error}"))?);
     }
@@ -412,6 +415,7 @@ fn serve(
         if let Some(saved) = passwords {
             tokio::spawn(crate::node::user_changes::keep_passwords(node.clone(), saved));
         }
+        tokio::spawn(crate::node::upgrade::follow(node.clone()));
         tokio::spawn(relatives::watch(node.clone()));
         tokio::spawn(housekeeping::watch_files(node.clone()));
         tokio::spawn(tls.clone().follow_files(node.clone()));

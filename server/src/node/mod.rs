@@ -39,6 +39,8 @@ pub(crate) mod shutdown;
 pub(crate) mod permission;
 /// Finds other clusters with the same data, and fences this one.
 pub(crate) mod relatives;
+/// Finishes an upgrade.
+pub(crate) mod upgrade;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};

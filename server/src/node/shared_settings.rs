@@ -279,8 +279,8 @@ impl Node {
         Ok(())
     }
 
-    /// Whether [`Self::compare_file`] has worked. It is tried until it does, so an error is logged only if it is
-    /// not `last_error` again.
+    /// Whether [`Self::compare_file`] has worked. It is tried until it does, so an error is logged only if it
+    /// is not `last_error` again.
     async fn has_compared_file(&self, last_error: &mut String) -> bool {
         let Err(error) = self.compare_file().await else { return true };
         if std::mem::replace(last_error, error.to_string()) != *last_error {

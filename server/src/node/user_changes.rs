@@ -148,7 +148,8 @@ fn append<T>(
 }
 
 impl Node {
-    /// Gives the cluster the passwords that this node has retired as a lone node. Returns whether there are any.
+    /// Gives the cluster the passwords that this node has retired as a lone node. Returns whether there are
+    /// any.
     pub(super) async fn bring_passwords(&self, cluster: &Handle) -> Result<bool, String> {
         let root = self.store.directory().root().to_owned();
         let loading = platform::spawn_blocking(move || password_file::load(&root));
@@ -194,7 +195,8 @@ pub async fn keep_passwords(node: Arc<Node>, mut saved: Arc<Passwords>) {
             (record, None) if record != saved => {
                 let (store, new) = (node.store.clone(), record.clone());
                 let done = platform::spawn_blocking(move || {
-                    // If the log lost a change of the users that the record has, no start would make it again.
+                    // If the log lost a change of the users that the record has, no start would make it
+                    // again.
                     store.log().sync().map_err(io::Error::other)?;
                     password_file::save(store.directory().root(), new)
                 });

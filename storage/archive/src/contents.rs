@@ -11,14 +11,15 @@ use std::io::{Read as _, Write as _};
 
 use holdfast_ids::{Epoch, Lsn, ShardId};
 use holdfast_storage::checkpoint::image_format::{ChunkHeader, ImageError};
-use holdfast_storage::log::format::{HeaderFault, SegmentHeader, Watermark, decode_record};
+use holdfast_storage::log::format::{HeaderFault, RecordFault, SegmentHeader, Watermark, decode_record};
 use holdfast_storage::log::{
     EpochHistory, MORE_FOLLOWS, RecordView, SEGMENT_HEADER_SIZE, view_checked_record,
 };
+use holdfast_storage::message_pack::{self, Unreadable};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{ArchiveError, Result, damaged};
+use crate::error::{ArchiveError, Result, damaged, newer_or_damaged};
 use crate::names::{LogName, Object, PASSES_PER_MS, SetupName, TimelineId};
 use crate::objects::Objects;
 
@@ -198,7 +199,8 @@ pub fn decode<T: DeserializeOwned>(name: &str, bytes: &[u8]) -> Result<T> {
         [version, ..] if *version > VERSION => return Err(ArchiveError::Newer(name.to_owned())),
         _ => return Err(damaged(name, "it has no version")),
     };
-    match rmp_serde::from_slice::<(String, T)>(body).map_err(|error| damaged(name, error))? {
+    let refused = |error| newer_or_damaged(matches!(error, Unreadable::Newer(_)), name, error);
+    match message_pack::decode::<(String, T)>(body).map_err(refused)? {
         (own, fields) if own == name => Ok(fields),
         (own, _) => Err(damaged(name, format!("it was written as {own}"))),
     }
@@ -280,8 +282,10 @@ impl LogChunk {
         }
         let (chunk, mut at, mut newest_ms) = (Self { first: name.first, bytes }, name.first, 0);
         while at < name.end {
-            let record =
-                decode_record(chunk.from(at), at).map_err(|fault| wrong(format!("LSN {at}: {fault}")))?;
+            let record = decode_record(chunk.from(at), at).map_err(|fault| match fault {
+                RecordFault::Unknown { .. } => ArchiveError::Newer(timeline.name(Object::Log(*name))),
+                _ => wrong(format!("LSN {at}: {fault}")),
+            })?;
             let continues = record.header.flags & MORE_FOLLOWS != 0;
             let fits = if name.is_open { continues } else { !continues || record.end() < name.end };
             if record.header.epoch != name.epoch || !fits {

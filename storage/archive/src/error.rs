@@ -1,5 +1,7 @@
 //! Why the archive cannot be used.
 
+use holdfast_ids::NEEDS_NEWER;
+
 /// Why the archive cannot be used.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ArchiveError {
@@ -15,7 +17,7 @@ pub enum ArchiveError {
         what: String,
     },
     /// A newer holdfast wrote the named object. That is not damage, so no repair touches it.
-    #[error("{0} was written by a newer holdfast: use that version. The object is not damaged")]
+    #[error("a later version has written {0}: {NEEDS_NEWER}")]
     Newer(String),
     /// The key for an object is missing or wrong. The object may be valid.
     #[error("{0}")]
@@ -38,4 +40,9 @@ pub(crate) fn if_valid<T>(read: Result<T>) -> Result<Option<T>> {
 
 pub(crate) fn damaged(object: &str, what: impl ToString) -> ArchiveError {
     ArchiveError::Damaged { object: object.to_owned(), what: what.to_string() }
+}
+
+/// The error for an object whose CRC is right, but whose contents this version cannot use.
+pub(crate) fn newer_or_damaged(is_newer: bool, object: &str, what: impl ToString) -> ArchiveError {
+    if is_newer { ArchiveError::Newer(object.to_owned()) } else { damaged(object, what) }
 }

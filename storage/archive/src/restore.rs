@@ -11,15 +11,15 @@ use holdfast_storage::log::{RecordKind, RecordView};
 use holdfast_storage::migration::changes_keys;
 use holdfast_storage::mutation::{Fragment, Mutation, decode_body};
 use holdfast_storage::platform::sabotage::{self, Switch};
-use holdfast_storage::slots::Slot;
 use holdfast_storage::slots::writers::WriterNumber;
+use holdfast_storage::slots::{ReplayError, Slot};
 use holdfast_storage::standby::steps::Notes;
 use holdfast_storage::types::ValueRef;
 use holdfast_storage::{MOVING, MigrationNote, is_note};
 
 use crate::catalog::Catalog;
 use crate::contents::{ImagePart, Index};
-use crate::error::{ArchiveError, Result, damaged, if_valid};
+use crate::error::{ArchiveError, Result, damaged, if_valid, newer_or_damaged};
 use crate::names::{Object, TimelineId};
 use crate::objects::Objects;
 use crate::plan::{Cut, cut_from};
@@ -73,7 +73,7 @@ struct Traced {
 }
 
 impl Traced {
-    fn apply(&mut self, record: &RecordView<'_>, cut: &Cut) -> Result<(), String> {
+    fn apply(&mut self, record: &RecordView<'_>, cut: &Cut) -> Result<(), ReplayError> {
         let (writer, at_ms) = (WriterNumber::of(&record.header), record.header.wall_clock_ms);
         if writer == WriterNumber::MOVED_AWAY {
             // If the image is newer than this record, it has none of the keys that left.
@@ -92,7 +92,7 @@ impl Traced {
         {
             (self.owned_ms, self.is_proven, self.left) = (Some(at_ms), true, None);
         }
-        self.data.replay(record).map(drop).map_err(|error| error.to_string())
+        self.data.replay(record).map(drop)
     }
 
     fn note(&self) -> Option<MigrationNote> {
@@ -239,7 +239,7 @@ fn find_arrivals(
                 found.push(header.slot);
             }
         });
-        read.map_err(|error| damaged(&records.object(), error))?;
+        read.map_err(|error| newer_or_damaged(error.is_newer, &records.object(), error))?;
     }
     Ok(())
 }
@@ -286,7 +286,7 @@ fn replay(
             })
             && let Err(what) = traced[place].apply(&record, cut)
         {
-            return Err(damaged(&records.object(), what));
+            return Err(newer_or_damaged(what.is_newer(), &records.object(), what));
         }
     }
     advance(unreported);
@@ -365,7 +365,9 @@ fn load_images(
                     }
                 });
                 chunks = &chunks[pushed.map_err(|error| wrong(&error))?.chunk_length() as usize..];
-                loaded.map_err(|error| wrong(&error))?;
+                loaded.map_err(|error| {
+                    if error.is_newer() { ArchiveError::Newer(name.clone()) } else { wrong(&error) }
+                })?;
                 if decoder.is_done() {
                     decoder.restart();
                     each(place, std::mem::take(&mut data))?;

@@ -17,9 +17,12 @@ mod identity;
 mod token_base;
 /// One name for each reason why something is not healthy.
 mod cause;
+/// Which formats a node may write.
+mod format_level;
 
 pub use cause::Cause;
 pub use database::{DATABASE_COUNT_MAX, DatabaseId};
+pub use format_level::{FormatLevel, NEEDS_NEWER, UPGRADE_UNFINISHED};
 pub use identity::{BootId, ClusterId, Incarnation, NodeId, ParseIdError, ShardId, Zone};
 pub use position::{CommitLimit, Epoch, LogPoint, Lsn, SlotSequence};
 pub use slot::{SLOT_COUNT, SlotId, SlotRange, hash_tag};

@@ -1,5 +1,7 @@
 //! The result of applying a mutation.
 
+use holdfast_ids::UPGRADE_UNFINISHED;
+
 use crate::types::value_format::ValueFault;
 
 /// How much a mutation changed.
@@ -41,4 +43,14 @@ pub enum ApplyError {
     /// The value cannot be read.
     #[error("Restore has a value that cannot be read: {0}")]
     Value(#[from] ValueFault),
+    /// Another cluster has made the mutation, with a higher format level than this node has.
+    #[error("{0}: {UPGRADE_UNFINISHED}")]
+    UpgradeUnfinished(&'static str),
+}
+
+impl ApplyError {
+    /// Whether the mutation is valid, and only needs newer formats.
+    pub fn is_newer(&self) -> bool {
+        matches!(self, Self::Value(ValueFault::Unknown { .. }) | Self::UpgradeUnfinished(_))
+    }
 }

@@ -20,7 +20,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use holdfast_ids::{Epoch, Lsn, NodeId, SlotSequence};
+use holdfast_ids::{Epoch, Lsn, NEEDS_NEWER, NodeId, SlotSequence};
 
 use crate::checkpoint::image_format::{
     CHUNK_HEADER_SIZE, ChunkHeader, ImageError, ImageKind, ImageSize, ImageStamp,
@@ -72,7 +72,7 @@ pub enum ImageFileError {
     },
     /// A newer version of holdfast wrote the file.
     #[error(
-        "image file {path} has format version {found}, this program reads up to {IMAGE_FILE_FORMAT_VERSION}: use the newer program"
+        "image file {path} has format version {found}, this program reads up to {IMAGE_FILE_FORMAT_VERSION}: {NEEDS_NEWER}"
     )]
     Newer {
         /// The image file.
@@ -92,6 +92,13 @@ pub enum ImageFileError {
         /// The fault that was found.
         source: ImageError,
     },
+}
+
+impl ImageFileError {
+    /// Whether a later version has written the file or the image. That is no damage.
+    pub fn is_newer(&self) -> bool {
+        matches!(self, Self::Newer { .. } | Self::Image { source: ImageError::Newer { .. }, .. })
+    }
 }
 
 pub(crate) fn io_error<'a>(

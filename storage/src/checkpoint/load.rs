@@ -11,6 +11,7 @@ use crate::checkpoint::manifest::Manifest;
 use crate::node_state::{ImageOf, ImageRow};
 use crate::platform::locks::Mutex;
 use crate::platform::threads;
+use crate::types::value_format;
 
 /// Receives the loaded images. The calls for one slot come from one thread, in order; different slots may be
 /// loaded by different threads.
@@ -48,10 +49,23 @@ pub enum LoadError {
         key: String,
         /// The visitor's reason.
         reason: String,
+        /// The value has a type that only a later version knows.
+        is_newer: bool,
     },
     /// A thread could not be started.
     #[error("start a thread to load images: {0}")]
     Thread(std::io::Error),
+}
+
+impl LoadError {
+    /// Whether a later version has written the image. That is no damage.
+    pub fn is_newer(&self) -> bool {
+        match self {
+            Self::File(error) => error.is_newer(),
+            Self::Entry { is_newer, .. } => *is_newer,
+            Self::Thread(_) => false,
+        }
+    }
 }
 
 /// Stats of a load.
@@ -161,13 +175,17 @@ impl Loader {
                     if refused.is_none()
                         && let Err(reason) = visitor.on_entry(stamp, entry)
                     {
-                        refused = Some((entry.key.escape_ascii().to_string(), reason));
+                        refused = Some((
+                            entry.key.escape_ascii().to_string(),
+                            reason,
+                            value_format::is_newer(entry.value),
+                        ));
                     }
                 })
                 .map_err(damaged)?;
-            if let Some((key, reason)) = refused {
+            if let Some((key, reason, is_newer)) = refused {
                 let path = file.path().display().to_string();
-                return Err(LoadError::Entry { of, path, offset: row.offset, key, reason });
+                return Err(LoadError::Entry { of, path, offset: row.offset, key, reason, is_newer });
             }
             offset += header.chunk_length();
             if header.last {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! node, 232 bytes, little-endian:
-//!  +0  8 bytes magic "HFNODE\0\0"     +8 u16 version
+//!  +0  8 bytes magic "HFNODE\0\0"     +8 u16 format level: the directory has nothing of a higher one
 //!  +10 u8 1: the node has been in a metadata group, so an empty metadata/ is a loss; 0: not yet, or not known
 //!  +11 u8 1: the node has begun a log, so an empty wal/ is a loss; 0: not yet, or not known
 //!  +12 u16 images/ has images of at least this many slots; 0: not known
@@ -26,12 +26,10 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use holdfast_ids::{BootId, Incarnation, Lsn, NodeId, ShardId};
+use holdfast_ids::{BootId, FormatLevel, Incarnation, Lsn, NEEDS_NEWER, NodeId, ShardId};
 
 use crate::platform::files;
 
-/// Version of the directory's layout and header; a higher one is refused.
-pub const DATA_DIR_FORMAT_VERSION: u16 = 1;
 const HEADER_SIZE: usize = 232;
 /// At most this many earlier starts are kept.
 const EARLIER_STARTS: usize = 15;
@@ -95,6 +93,8 @@ pub struct Identity {
     pub synced: bool,
     /// A lower bound for the images that exist.
     pub images: ImageTally,
+    /// Only a program that knows this level opens the directory.
+    pub format_level: FormatLevel,
 }
 
 /// A summary of the newest images of all slots. A newer image is in a file with a higher number, so both
@@ -163,13 +163,13 @@ pub enum DataDirError {
     },
     /// A newer version of holdfast wrote it.
     #[error(
-        "{path} has format version {found}, this program knows up to {DATA_DIR_FORMAT_VERSION}: start the newer program that \
-         wrote it"
+        "{path} has format level {found}, and this program knows up to {}: {NEEDS_NEWER}",
+        FormatLevel::newest()
     )]
     Newer {
         /// The header file.
         path: PathBuf,
-        /// Its version.
+        /// Its format level.
         found: u16,
     },
     /// The header is valid, but was written by a build from before the first release.
@@ -248,7 +248,7 @@ pub(super) fn io_error<'a>(
 fn encode_header(identity: &Identity) -> [u8; HEADER_SIZE] {
     let mut bytes = [0; HEADER_SIZE];
     bytes[MAGIC_AT].copy_from_slice(&MAGIC);
-    bytes[VERSION].copy_from_slice(&DATA_DIR_FORMAT_VERSION.to_le_bytes());
+    bytes[VERSION].copy_from_slice(&identity.format_level.0.to_le_bytes());
     bytes[IN_GROUP] = u8::from(identity.in_group);
     bytes[HAS_LOG] = u8::from(identity.has_log);
     bytes[SYNCED] = u8::from(identity.synced);
@@ -289,12 +289,13 @@ fn decode_header(path: &Path, bytes: &[u8]) -> Result<Identity, DataDirError> {
         }));
     }
     let found = u16::from_le_bytes([checked[VERSION.start], checked[VERSION.start + 1]]);
-    if found > DATA_DIR_FORMAT_VERSION {
+    if FormatLevel(found) > FormatLevel::newest() {
         return Err(DataDirError::Newer { path: path.to_owned(), found });
     }
     let bytes =
         <&[u8; HEADER_SIZE]>::try_from(bytes).map_err(|_| DataDirError::Older { path: path.to_owned() })?;
     Ok(Identity {
+        format_level: FormatLevel(found),
         node: NodeId(field(bytes, NODE)),
         shard: ShardId(field(bytes, SHARD)),
         incarnation: Incarnation(u64::from_le_bytes(field(bytes, INCARNATION))),
@@ -363,6 +364,7 @@ mod tests {
             has_log: false,
             synced: false,
             images: ImageTally::default(),
+            format_level: FormatLevel::FIRST,
         };
         let mut golden = b"HFNODE\0\0\x01\0\0\0\0\0\0\0".to_vec();
         golden.extend([0xaa; 20]);

@@ -28,7 +28,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use holdfast_ids::{BootId, Incarnation, Lsn, NodeId, ShardId};
+use holdfast_ids::{BootId, FormatLevel, Incarnation, Lsn, NodeId, ShardId};
 
 use crate::log::QUARANTINE;
 use crate::log::leftovers::free_space_for_start;
@@ -36,7 +36,7 @@ use crate::log::reserve;
 use crate::platform::locks::Mutex;
 use crate::platform::sabotage::{self, Switch};
 use crate::platform::{files, machine, random, threads};
-pub use header::{DATA_DIR_FORMAT_VERSION, DataDirError, EarlierStarts, Identity, ImageTally};
+pub use header::{DataDirError, EarlierStarts, Identity, ImageTally};
 use header::{HEADER_FILE, io_error, read_header, write_header};
 pub use kept::KeptDirectory;
 
@@ -131,6 +131,8 @@ impl DataDir {
                 has_log: false,
                 synced: false,
                 images: ImageTally::default(),
+                // The node may be about to join a cluster whose upgrade is not finished.
+                format_level: FormatLevel::FIRST,
             },
         };
         if files::free_bytes(root).map_err(io_error("ask for the free space of", root))? < START_BYTES {
@@ -378,6 +380,13 @@ impl DataDir {
             return Ok(());
         }
         self.change(|identity| identity.in_group = true)
+    }
+
+    pub(crate) fn raise_format_level(&self, level: FormatLevel) -> Result<(), DataDirError> {
+        if self.identity().format_level >= level {
+            return Ok(());
+        }
+        self.change(|identity| identity.format_level = level.max(identity.format_level))
     }
 
     /// Notes durably that the node has begun a log.

@@ -148,7 +148,7 @@ pub enum OpenError {
     },
     /// A valid record of a kind that this version does not know.
     #[error(
-        "{}: offset {offset} (LSN {lsn}): {source}; the record is valid, so a newer holdfast wrote it: start that version",
+        "{}: offset {offset} (LSN {lsn}): {source}",
         path.display()
     )]
     NewerRecord {

@@ -160,7 +160,7 @@ impl<'s> SegmentScan<'s> {
     /// Reads the next record, or says why there is none.
     ///
     /// # Errors
-    /// When the operating system reports an error.
+    /// When the operating system reports an error, or a later version has written the record.
     #[expect(clippy::should_implement_trait, reason = "the record borrows the scan's buffer")]
     pub fn next(&mut self) -> Result<Result<RecordView<'_>, RecordFault>, OpenError> {
         let lsn = self.lsn();
@@ -180,6 +180,11 @@ impl<'s> SegmentScan<'s> {
                 Err(RecordFault::Empty) if needed == 0 && self.can_grow(1) => {
                     needed = 1;
                     self.fill(RECORD_HEADER_SIZE)?;
+                }
+                // No caller may take this for damage, or for the log's end.
+                Err(source @ RecordFault::Unknown { .. }) => {
+                    let (path, offset) = (self.segment.path.clone(), self.segment.offset_of(lsn));
+                    return Err(OpenError::NewerRecord { path, offset, lsn, source });
                 }
                 Err(fault) => return Ok(Err(fault)),
             }

@@ -25,7 +25,6 @@ use crate::slots::notes::{ARRIVAL_TOKEN, MOVING, MigrationNote, QUEUED, queued_t
 use crate::slots::writers::WriterNumber;
 use crate::slots::{LockedSlots, MigrationPhase, Scratch, Slot};
 use crate::store::Store;
-use crate::types::value_format::VALUE_FORMAT_VERSION;
 
 /// Why a slot cannot migrate.
 #[derive(Debug, thiserror::Error)]
@@ -60,8 +59,8 @@ pub enum MigrationError {
     /// The received bytes are not an image.
     #[error("image of a slot: {0}")]
     Image(#[from] ImageError),
-    /// The slot was not announced, or its data have the format of another version.
-    #[error("slot {0} came unasked, or from another version")]
+    /// The slot was not announced.
+    #[error("slot {0} came unasked")]
     Unannounced(SlotId),
     /// Records are missing between the newest one and the received one.
     #[error("slot {slot}: record {found} came after {known}")]
@@ -211,7 +210,7 @@ impl IncomingSlots {
     pub fn take_image(&mut self, store: &Store, chunk: &[u8]) -> Result<(), MigrationError> {
         let header = crate::checkpoint::image_format::ChunkHeader::decode(chunk)?;
         let (slot, sequence) = (header.stamp.slot, header.stamp.sequence);
-        if !self.newest.contains_key(&slot) || header.stamp.value_version != VALUE_FORMAT_VERSION {
+        if !self.newest.contains_key(&slot) {
             return Err(MigrationError::Unannounced(slot));
         }
         if header.index == 0 {
@@ -618,7 +617,8 @@ pub fn changes_keys(body: &[u8]) -> bool {
         Mutation::Database { database: next } => database = next,
         _ => changes |= database != DatabaseId::SYSTEM,
     });
-    read.is_ok() && changes
+    // What cannot be read must not be skipped. Applying it reports the error.
+    read.is_err() || changes
 }
 
 #[cfg(test)]

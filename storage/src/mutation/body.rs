@@ -1,16 +1,19 @@
 //! A record's body: the mutations of one record, one after the other.
 
+use holdfast_ids::NEEDS_NEWER;
 use serde::de::{self, DeserializeSeed, Deserializer, SeqAccess, Visitor};
 
 use super::Mutation;
 use super::fields::{Elements, Expiry};
 use super::msgpack::{ARRAY_32, BIN_8, Encoder, FIX_ARRAY, FIX_ARRAY_MAX, UINT_64};
+use crate::message_pack::is_cut_short;
 
-/// The body is not an array of known mutations, though the record's CRC was right. A newer version wrote it,
-/// or there is a bug.
+/// The body is not an array of known mutations, though the record's CRC was right.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("mutation {index} of the record's body is not one this version knows: {reason}")]
+#[error("mutation {index} of the record's body is not one this version knows: {reason}{}", if *.is_newer { format!(": {NEEDS_NEWER}") } else { String::new() })]
 pub struct DecodeError {
+    /// A later version has written it. Otherwise a part of it is missing.
+    pub is_newer: bool,
     /// Number of mutations before the faulty one.
     pub index: usize,
     /// The decoder's message.
@@ -170,7 +173,7 @@ pub fn decode_body<'a>(body: &'a [u8], mut each: impl FnMut(Mutation<'a>)) -> Re
     let mut deserializer = rmp_serde::Deserializer::from_read_ref(body);
     match deserializer.deserialize_seq(BodyVisitor { each, index: &mut index }) {
         Ok(()) => Ok(index),
-        Err(error) => Err(DecodeError { index, reason: error.to_string() }),
+        Err(error) => Err(DecodeError { is_newer: !is_cut_short(&error), index, reason: error.to_string() }),
     }
 }
 

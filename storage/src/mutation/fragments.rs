@@ -29,9 +29,9 @@ pub struct Fragment<'b> {
     pub database: DatabaseId,
     /// The mutation's key, or nothing if that is long.
     pub key: &'b [u8],
-    offset: u32,
+    pub(super) offset: u32,
     length: u32,
-    bytes: &'b [u8],
+    pub(super) bytes: &'b [u8],
 }
 
 impl<'b> Fragment<'b> {
@@ -133,7 +133,7 @@ impl Joiner {
         if (begun.bytes.len(), begun.length) != (offset as usize, length) || end > length as usize {
             let reason =
                 format!("its fragment at byte {offset} of {length} does not continue the one before");
-            return Err(DecodeError { index: 0, reason });
+            return Err(DecodeError { is_newer: false, index: 0, reason });
         }
         // A few bytes that claim to be gigabytes must not allocate these.
         begun.bytes.reserve((length as usize).min(bytes.len() << 10).saturating_sub(begun.bytes.len()));

@@ -29,12 +29,14 @@ mod fields;
 mod body;
 /// One mutation that is cut into several records.
 pub(crate) mod fragments;
+/// Recognises the mutations of later versions.
+mod later;
 /// Groups of mutations, for matches without a wildcard.
 mod groups;
 /// Divides a mutation that is too long for one record.
 pub(crate) mod split;
 
-use holdfast_ids::DatabaseId;
+use holdfast_ids::{DatabaseId, FormatLevel};
 use serde::de::SeqAccess;
 
 pub use crate::types::list::ListEnd;
@@ -44,12 +46,16 @@ pub use body::{BodyBuilder, DecodeError, decode_body};
 pub use fields::{Bin, DeleteReason, Expiry, FieldValue};
 use fields::{Elements, Field};
 pub use fragments::{Fragment, Joiner};
+pub use later::check_known;
 use msgpack::Encoder;
 pub use small_list::SmallList;
 
 /// Version of the mutation format; a reader refuses a higher one. Version 2 brought databases, streams,
 /// fields that expire, values in parts and fragments.
 pub const MUTATION_FORMAT_VERSION: u8 = 2;
+
+/// The later version that tests play adds this to the opcode of a mutation of its own level.
+const PLAYED_OPCODES: u8 = 100;
 
 /// Defines [`Mutation`] with its format: each variant has the fields in the order in which they are written,
 /// and its opcode.
@@ -103,9 +109,10 @@ macro_rules! mutations {
             }
 
             fn encode(&self, out: &mut Encoder<'_>) {
+                let played = if self.format_level() == FormatLevel::PLAYED { PLAYED_OPCODES } else { 0 };
                 match self {
                     $(Self::$name $({ $($field),* })? => {
-                        out.mutation(1 $($(+ <$type as Field<$a>>::ELEMENTS)*)?, $opcode);
+                        out.mutation(1 $($(+ <$type as Field<$a>>::ELEMENTS)*)?, $opcode + played);
                         $($(<$type as Field<$a>>::write($field, out);)*)?
                     })*
                 }
@@ -116,6 +123,7 @@ macro_rules! mutations {
                 opcode: u8,
                 elements: &mut Elements<'_, A>,
             ) -> Result<Option<Self>, A::Error> {
+                let opcode = if FormatLevel::is_later_played() { opcode % PLAYED_OPCODES } else { opcode };
                 Ok(Some(match opcode {
                     $($opcode => Self::$name $({ $($field: <$type as Field<$a>>::read(elements)?),* })?,)*
                     _ => return Ok(None),

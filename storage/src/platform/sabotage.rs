@@ -153,6 +153,8 @@ pub enum Switch {
     LastReplicaDropped,
     /// A replica leads before it has applied all records of its log.
     PromotedBeforeApply,
+    /// A newer program logs its new mutations before the upgrade is finished.
+    UpgradeNotAwaited,
 }
 
 /// Whether the rule is broken on this thread.

@@ -1,10 +1,10 @@
 //! [`Slots`]: all slots of a node, each under its own lock.
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use holdfast_ids::{DatabaseId, Lsn, SLOT_COUNT, SlotId, SlotSequence};
+use holdfast_ids::{DatabaseId, FormatLevel, Lsn, SLOT_COUNT, SlotId, SlotSequence};
 
 use super::counts::{DatabaseCounts, Totals};
 use super::expiry::NextExpiries;
@@ -43,6 +43,8 @@ pub struct Slots {
     /// Set while commands must not change anything, because another node is the slots' master or is about to
     /// be.
     closed: AtomicBool,
+    /// See [`Self::format_level`].
+    format_level: AtomicU16,
     /// See [`Self::reloads`].
     reloads: AtomicU64,
     /// The text of the note [`IMPORT_NOTE`], and whether there is one.
@@ -73,6 +75,7 @@ impl Default for Slots {
             memory_bytes: AtomicI64::new(0),
             expired_fields: AtomicU64::new(0),
             closed: AtomicBool::new(false),
+            format_level: AtomicU16::new(FormatLevel::FIRST.0),
             reloads: AtomicU64::new(0),
             import_source: Mutex::default(),
             fence: Mutex::default(),
@@ -103,6 +106,15 @@ impl std::ops::Deref for SlotLock {
 }
 
 impl Slots {
+    /// The highest level of the mutations that commands may make.
+    pub fn format_level(&self) -> FormatLevel {
+        FormatLevel(self.format_level.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn set_format_level(&self, level: FormatLevel) {
+        self.format_level.store(level.0, Ordering::Release);
+    }
+
     /// Locks one slot to read it or to load data into it. Commands use [`super::LockedSlots`] instead.
     pub fn with<R>(&self, id: SlotId, work: impl FnOnce(&mut Slot) -> R) -> R {
         self.with_locked(id, self.slots[id.index()].lock(), work)

@@ -5,7 +5,7 @@ use holdfast_ids::{Lsn, SlotId, SlotSequence};
 use crate::apply::ApplyError;
 use crate::mutation::DecodeError;
 
-/// A record of the log does not fit the slot's state. This is damage or a bug; heavy load cannot cause it.
+/// A record of the log does not fit the slot's state. Heavy load cannot cause that.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ReplayError {
     /// A record of the slot is missing.
@@ -50,4 +50,15 @@ pub enum ReplayError {
         /// How the mutation contradicts the state.
         source: ApplyError,
     },
+}
+
+impl ReplayError {
+    /// Whether a later version has written the record. No data may be given up because of it.
+    pub fn is_newer(&self) -> bool {
+        match self {
+            Self::Body { source, .. } => source.is_newer,
+            Self::Apply { source, .. } => source.is_newer(),
+            Self::Gap { .. } | Self::Unreadable { .. } => false,
+        }
+    }
 }

@@ -23,6 +23,8 @@ pub enum Refusal {
     NoSpace,
     /// The change would exceed the memory margin.
     NoMemory,
+    /// The change needs a higher format level.
+    UpgradeUnfinished,
 }
 
 /// What a command, transaction or script has changed and not committed yet.

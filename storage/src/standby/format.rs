@@ -48,7 +48,7 @@ pub fn encode(value: &impl Serialize) -> Vec<u8> {
 /// When the bytes are not such a value.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, UnknownFormat> {
     match bytes.split_first() {
-        Some((&VERSION, rest)) => rmp_serde::from_slice(rest).map_err(|_| UnknownFormat),
+        Some((&VERSION, rest)) => crate::message_pack::decode(rest).map_err(|_| UnknownFormat),
         _ => Err(UnknownFormat),
     }
 }
@@ -245,6 +245,9 @@ pub struct Needs {
     pub lsn: u64,
     /// When the standby said so, ms since 1970.
     pub heard_ms: u64,
+    /// See [`Read::format_level`]; 0 until it has read.
+    #[serde(default)]
+    pub format_level: u16,
 }
 
 /// How far one master of the standby has one shard of the source.
@@ -448,6 +451,8 @@ pub struct State {
     /// The clusters from which its own was recovered. Set also if it does not lead.
     #[serde(default)]
     pub ancestors: Vec<Id>,
+    /// The format level that it uses.
+    pub format_level: u16,
 }
 
 /// The argument of HF.STANDBY READ.
@@ -466,6 +471,8 @@ pub struct Read {
     /// Asks for digests: the first slot, and the most slots. The source reads about a kilobyte of data for
     /// each slot that is asked for, and at least one slot.
     pub digests: Option<(u16, u16)>,
+    /// The highest format level that the service and the standby both take.
+    pub format_level: u16,
 }
 
 /// The digest of the clients' data in a slot.
@@ -613,13 +620,27 @@ mod tests {
         let written = [
             ("role", encode(&role)),
             ("opened", encode(&Opened { position, slots: SlotList(vec![(1, 5)]) })),
-            ("needs", encode(&Needs { lsn: 900, heard_ms: 10 })),
+            ("needs", encode(&Needs { lsn: 900, heard_ms: 10, format_level: 1 })),
             ("progress", encode(&progress)),
             ("slot", encode(&slot)),
             ("steps", steps),
         ];
         samples::check("standby", &written.map(|(name, bytes)| (name.to_owned(), bytes)));
         assert_eq!(decode::<Role>(&encode(&role)).unwrap(), role);
+        let state =
+            State { role: role.clone(), progress, slot_states: [(1, slot)].into(), ..State::default() };
+        let read = Read {
+            standby: id,
+            from: position,
+            furthest: complete,
+            needed_lsn: 1,
+            waits: true,
+            digests: None,
+            format_level: 1,
+        };
+        let messages = (state, read, ReadReply::Records(Head::default(), Vec::new()));
+        samples::check("standby-messages", &[("state, read, reply".to_owned(), encode(&messages))]);
+        samples::check_growth(&messages, |bytes| decode(&[&[VERSION], bytes].concat()));
         assert!(decode::<Role>(&[&[VERSION + 1], &encode(&role)[1..]].concat()).is_err());
     }
 }

@@ -50,6 +50,17 @@ pub enum StepError {
     Space,
 }
 
+impl StepError {
+    /// Whether the steps are valid, and only need a newer program or a finished upgrade.
+    pub fn is_newer(&self) -> bool {
+        match self {
+            Self::Record(MigrationError::Body { source, .. }) => source.is_newer,
+            Self::Record(MigrationError::Apply { source, .. }) => source.is_newer(),
+            _ => false,
+        }
+    }
+}
+
 /// A shard's notes, except for those of single slots.
 #[derive(Clone, Default, Debug)]
 pub struct Notes {

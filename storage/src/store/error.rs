@@ -79,6 +79,7 @@ impl StoreError {
     /// What is damaged on the disk; `None` when the error has another cause.
     pub fn damage(&self) -> Option<Damage> {
         match self {
+            Self::Load(error) if error.is_newer() => None,
             Self::Log(OpenError::Corrupt { .. })
             | Self::Log(OpenError::Header { source: HeaderFault::Damaged(_), .. }) => Some(Damage::Log),
             Self::Load(LoadError::File(ImageFileError::Header { .. } | ImageFileError::Image { .. }))
@@ -89,7 +90,7 @@ impl StoreError {
                 },
             ) => Some(Damage::Images),
             Self::Log(OpenError::Visitor { source, .. }) => match source.downcast_ref::<ReplayError>() {
-                // An undecodable record need not be damage: a newer version may have written it.
+                Some(error) if error.is_newer() => None,
                 None | Some(ReplayError::Body { .. } | ReplayError::Unreadable { .. }) => None,
                 Some(ReplayError::Gap { .. } | ReplayError::Apply { .. }) => Some(Damage::Images),
             },

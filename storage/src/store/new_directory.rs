@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use holdfast_ids::{DatabaseId, SLOT_COUNT, SlotId, SlotSequence, TokenBase};
+use holdfast_ids::{DatabaseId, FormatLevel, SLOT_COUNT, SlotId, SlotSequence, TokenBase};
 
 use super::error::StoreError;
 use super::state::{Store, StoreConfig};
@@ -38,6 +38,7 @@ impl NewDirectory {
     /// When it cannot be made.
     pub fn create(root: &Path) -> Result<Self, StoreError> {
         let (store, _) = Store::open(root, StoreConfig::default())?;
+        store.use_format_level(FormatLevel::newest())?;
         let sequences = vec![SlotSequence::ZERO; SLOT_COUNT.into()];
         Ok(Self { store, sequences, open: (SlotId::default(), 0), records: SlotRecords::default() })
     }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use holdfast_ids::{LogPoint, Lsn};
+use holdfast_ids::{FormatLevel, LogPoint, Lsn};
 
 use super::data_state::{DataState, SharedDataState};
 use super::disk_use::NewestDecision;
@@ -75,6 +75,17 @@ impl Store {
         Self::open_with(root, config, true)
     }
 
+    /// Lets commands use the formats of `level`. Older programs refuse the directory from then on. Waits for
+    /// the disk.
+    ///
+    /// # Errors
+    /// When the directory's header cannot be written. The level stays as it was.
+    pub fn use_format_level(&self, level: FormatLevel) -> Result<(), StoreError> {
+        self.directory.raise_format_level(level)?;
+        self.slots.set_format_level(level);
+        Ok(())
+    }
+
     fn open_with(
         root: &Path,
         config: StoreConfig,
@@ -109,6 +120,7 @@ impl Store {
             false => load::load_all(&manifest, config.load_threads, &LoadIntoSlots(&slots))?,
         };
         let identity = directory.identity();
+        slots.set_format_level(identity.format_level);
         let covered = manifest.covered_lsn();
         // A node begins its log before it joins a cluster, and before images cover anything.
         let has_had_a_log = identity.has_log || identity.in_group || covered > Lsn::ZERO;

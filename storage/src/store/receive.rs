@@ -8,9 +8,9 @@ use holdfast_ids::Lsn;
 use super::open_group::OpenGroup;
 use super::state::{Received, Store};
 use super::waiting_records::{Batch, Unapplied, WaitingRecords};
-use crate::log::format::view_checked_record;
+use crate::log::format::{RECORD_HEADER_SIZE, RecordFault, claimed_header, decode_record};
 use crate::log::{AppendError, RecordKind, group_length, whole_records};
-use crate::mutation::decode_body;
+use crate::mutation::check_known;
 use crate::platform::{clock, threads};
 use crate::slots::ReplayError;
 use crate::slots::prefetch_batch::PrefetchBatch;
@@ -21,6 +21,9 @@ pub enum ReceiveError {
     /// They do not continue the log, or it cannot be written.
     #[error(transparent)]
     Append(#[from] AppendError),
+    /// A later version has written one of them.
+    #[error("the record at LSN {0}: {1}")]
+    Newer(Lsn, String),
     /// They contradict the slots' state.
     #[error(transparent)]
     Replay(#[from] ReplayError),
@@ -32,18 +35,27 @@ const SLOT_TIMEOUT: Duration = Duration::from_millis(20);
 /// Applying more than this takes longer than the master's writers should wait.
 const QUICK_BYTES_MAX: usize = 512 << 10;
 
-/// Whether these verified records are applied within some milliseconds.
-fn are_quick(mut records: &[u8]) -> bool {
+/// Checks that this version can apply the records, which begin at `at`: one that it cannot must be neither
+/// logged nor acknowledged. Returns whether they are applied within some milliseconds. The log checks them
+/// for damage afterwards.
+fn inspect(mut at: Lsn, mut records: &[u8]) -> Result<bool, ReceiveError> {
     let mut are_quick = records.len() <= QUICK_BYTES_MAX && threads::apply_delay().is_zero();
-    while are_quick && !records.is_empty() {
-        let record = view_checked_record(records, Lsn::ZERO);
-        if record.header.kind == RecordKind::Mutations {
-            // Applying reports a body that cannot be read. Fragments come only in longer groups.
-            decode_body(record.body, |mutation| are_quick &= !mutation.may_take_long()).ok();
+    while let Some((header, length)) = claimed_header(records)
+        && let Some((record, rest)) = records.split_at_checked(length)
+    {
+        if header.kind == RecordKind::Mutations
+            && let Err(error) =
+                check_known(&record[RECORD_HEADER_SIZE..], |it| are_quick &= !it.may_take_long())
+            && decode_record(record, at).is_ok()
+        {
+            return Err(ReceiveError::Newer(at, error.to_string()));
         }
-        records = &records[record.bytes.len()..];
+        (at, records) = (at.advance(length as u64), rest);
     }
-    are_quick
+    match decode_record(records, at) {
+        Err(fault @ RecordFault::Unknown { .. }) => Err(ReceiveError::Newer(at, fault.to_string())),
+        _ => Ok(are_quick),
+    }
 }
 
 impl Store {
@@ -57,6 +69,7 @@ impl Store {
     /// When the records do not continue the log or cannot be written; nothing was taken then. When they
     /// contradict the state; the node must then copy its data anew.
     pub fn append_received(&self, at: Lsn, bytes: &[u8]) -> Result<Lsn, ReceiveError> {
+        let are_quick = inspect(at, bytes)?;
         if self.is_backlog_full() {
             self.apply_waiting()?;
         }
@@ -64,7 +77,7 @@ impl Store {
         let Received { open_group: open, waiting } = &mut *received;
         open.take_if(|open| open.end != at);
         if open.is_none() && whole_records(bytes).1 {
-            return self.append_groups(at, bytes, waiting);
+            return self.append_groups(at, bytes, are_quick, waiting);
         }
         let end = self.log.end().lsn;
         if open.is_none() && at != end {
@@ -75,7 +88,7 @@ impl Store {
         open.get_or_insert_with(|| OpenGroup::new(at)).push(&self.log, own)?;
         let Some(whole) = open.take_if(|_| closing.is_some()) else { return Ok(end) };
         let end = self.append_long_group(whole, waiting)?;
-        if later.is_empty() { Ok(end) } else { self.append_groups(end, later, waiting) }
+        if later.is_empty() { Ok(end) } else { self.append_groups(end, later, are_quick, waiting) }
     }
 
     fn append_long_group(
@@ -120,6 +133,7 @@ impl Store {
         &self,
         at: Lsn,
         bytes: &[u8],
+        are_quick: bool,
         waiting: &mut WaitingRecords,
     ) -> Result<Lsn, ReceiveError> {
         waiting.announce(at);
@@ -127,7 +141,7 @@ impl Store {
         threads::yield_in_simulation();
         // Records are applied in the order of the log. A full copy ends by the log's position, so it leaves
         // nothing for later.
-        let applies_now = waiting.is_empty() && (!self.is_complete() || are_quick(bytes));
+        let applies_now = waiting.is_empty() && (!self.is_complete() || are_quick);
         let applied = if applies_now { self.apply(at, bytes, 0, SLOT_TIMEOUT) } else { Ok(0) };
         let length = *applied.as_ref().unwrap_or(&0);
         if length < bytes.len() {

@@ -14,3 +14,4 @@ mod settings;
 mod rolling_update;
 mod run_time;
 mod systemd;
+mod upgrade;

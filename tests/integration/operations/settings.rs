@@ -142,7 +142,7 @@ fn a_lone_node_retires_passwords_as_a_cluster_does_and_its_replica_set_knows_the
     status_with(&node, " -a c", "OK ");
     std::fs::write(node.directory().join("users"), "user default on >a ~* &* +@all").unwrap();
     for layout in [&["--aclfile", "users"], &["--replica-set", "main"]] {
-        restart_with(&mut node, &[&layout[..], &["--requirepass", "a"]].concat());
+        restart_with(&mut node, &[&layout[..], &["--requirepass", "a"], SUITE.timers.options()].concat());
         let mut client = node.client();
         client.say("AUTH c");
         wait_until("the record", || client.say("INFO safety").contains("retired_in_files:1"));

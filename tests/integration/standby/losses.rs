@@ -99,7 +99,15 @@ fn a_standby_that_loses_its_notes_in_a_salvage_takes_no_writes() {
 /// What this master tells a standby about its cluster's losses; `None` while it has no lease.
 fn loss_epoch(master: &holdfast_harness::process::Node) -> Option<u64> {
     let (standby, from, furthest) = Default::default();
-    let read = encode(&Read { standby, from, furthest, needed_lsn: 0, waits: false, digests: None });
+    let read = encode(&Read {
+        format_level: 1,
+        standby,
+        from,
+        furthest,
+        needed_lsn: 0,
+        waits: false,
+        digests: None,
+    });
     let Reply::Bulk(bytes) = master.client().call(&[&b"HF.STANDBY"[..], b"READ", &read]) else { return None };
     let ReadReply::Records(head, _) = decode(&bytes).unwrap() else { panic!("the log has no beginning") };
     Some(head.loss_epoch)

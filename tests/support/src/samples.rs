@@ -6,6 +6,9 @@ use std::collections::BTreeMap;
 use std::fmt::{Debug, Write as _};
 use std::path::PathBuf;
 
+use rmpv::Value;
+use serde::Serialize;
+
 /// With this variable in the environment, [`check`] adds samples that are missing. Its value names the
 /// version that writes them.
 const ADD: &str = "HOLDFAST_ADD_SAMPLES";
@@ -85,6 +88,44 @@ pub fn check(file: &str, today: &[Sample]) {
              in the environment, where VERSION is the first version that writes them.\n"
         ),
     }
+}
+
+/// Checks that `decode` gives `message` again when a later version has appended a field to each of its
+/// structs.
+///
+/// # Panics
+/// When it does not.
+#[track_caller]
+pub fn check_growth<T: Serialize, E: Debug>(message: &T, decode: impl FnOnce(&'static [u8]) -> Result<T, E>) {
+    let bytes = rmp_serde::to_vec(message).expect("it can be encoded");
+    let grown = grown(&bytes, &rmp_serde::to_vec_named(message).expect("it can be encoded"));
+    let read = decode(grown.leak()).expect("further fields are skipped");
+    assert_eq!(rmp_serde::to_vec(&read).expect("it can be encoded"), bytes);
+}
+
+/// Structs and lists are both arrays in `bytes`. In `with_names`, the same message, structs are maps.
+fn grown(bytes: &[u8], with_names: &[u8]) -> Vec<u8> {
+    fn grow(value: &mut Value, with_names: &Value) {
+        match (value, with_names) {
+            (Value::Array(fields), Value::Map(named)) => {
+                fields.iter_mut().zip(named).for_each(|(field, named)| grow(field, &named.1));
+                fields.push(Value::Array(vec!["new".into()]));
+            }
+            (Value::Array(items), Value::Array(named)) => {
+                items.iter_mut().zip(named).for_each(|(it, named)| grow(it, named))
+            }
+            (Value::Map(entries), Value::Map(named)) => {
+                entries.iter_mut().zip(named).for_each(|(it, named)| grow(&mut it.1, &named.1))
+            }
+            _ => {}
+        }
+    }
+    let [mut value, with_names] =
+        [bytes, with_names].map(|mut it| rmpv::decode::read_value(&mut it).expect("it is MessagePack"));
+    let mut grown = Vec::new();
+    grow(&mut value, &with_names);
+    rmpv::encode::write_value(&mut grown, &value).expect("memory can be written");
+    grown
 }
 
 fn path_of(file: &str) -> PathBuf {

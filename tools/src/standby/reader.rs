@@ -37,6 +37,8 @@ pub trait Outlet {
     fn positions(&self, shard: Id) -> Option<(Position, Position)>;
     /// The slots that the masters want from the shard, as found after `since`.
     fn wanted(&self, shard: Id, since: Instant) -> Vec<u16>;
+    /// The highest format level that this program and the standby both take.
+    fn format_level(&self) -> u16;
     /// The source's users may have changed.
     fn note_users(&self);
     /// Whether a master of the standby waits for all slots to be compared.
@@ -76,7 +78,15 @@ impl Reader<'_> {
             let (count, pause) = if self.outlet.is_in_doubt() { URGENT_COMPARISON } else { COMPARISON };
             let digests = (!has_copied && asked >= comparison_due).then_some((next_compared, count));
             let (standby, needed_lsn) = (self.standby, needed.lsn);
-            let read = Read { standby, from, furthest, needed_lsn, waits: !has_copied, digests };
+            let read = Read {
+                standby,
+                from,
+                furthest,
+                needed_lsn,
+                waits: !has_copied,
+                digests,
+                format_level: self.outlet.format_level(),
+            };
             let (head, chunks) = match ask(&mut self.client, "READ", &[&encode(&read)])? {
                 ReadReply::Records(head, chunks) => (head, chunks),
                 ReadReply::Gone(position) => {

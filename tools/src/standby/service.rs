@@ -19,7 +19,7 @@ const TICK: Duration = Duration::from_millis(100);
 const LOOK_AT_STANDBY: Duration = Duration::from_millis(300);
 const LOOK_AT_SOURCE: Duration = Duration::from_secs(2);
 /// Errors of the standby that recur, and are reported for this long after each time.
-const LASTING: [&str; 3] = ["OOM", "MISCONF", "DIFFERS"];
+const LASTING: [&str; 4] = ["OOM", "MISCONF", "DIFFERS", "NEWER"];
 const LASTING_SHOWN: Duration = Duration::from_secs(5);
 /// Errors of a login. A service waits until the user exists; an operator should hear of them.
 const LOGIN: [&str; 3] = ["NOAUTH", "WRONGPASS", "NOPERM"];
@@ -284,7 +284,7 @@ impl Service {
             }),
         };
         let trouble = trouble.or(copied.err().map(|error| format!("{error:#}")));
-        let trouble = match session.tend(other, trouble) {
+        let trouble = match session.tend(own, other, trouble) {
             Ok(trouble) => trouble,
             Err(error) => {
                 let (failure, mut text) = (Failure::of(&error).clone(), format!("{error:#}"));

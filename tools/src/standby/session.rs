@@ -49,6 +49,8 @@ struct Report {
     addresses: Vec<String>,
     /// `None` until the source has answered.
     shards: Option<Vec<Id>>,
+    /// See [`Outlet::format_level`].
+    format_level: u16,
 }
 
 struct Shared {
@@ -92,6 +94,10 @@ impl Outlet for Queues {
             Some(stored.lock().lacking.get(&shard).filter(|lacking| lacking.as_of > since)?.wanted.clone())
         };
         self.shared.stored.iter().filter_map(of).flatten().collect()
+    }
+
+    fn format_level(&self) -> u16 {
+        self.shared.report.lock().format_level
     }
 
     fn note_users(&self) {
@@ -188,8 +194,11 @@ impl Session {
     ///
     /// # Errors
     /// When the session has ended.
-    pub fn tend(&mut self, source: &Side, trouble: Option<String>) -> Result<Option<String>> {
+    pub fn tend(&mut self, standby: &Side, source: &Side, trouble: Option<String>) -> Result<Option<String>> {
         let shared = self.queues.shared.clone();
+        if let Some(level) = standby.masters.iter().map(|it| it.state.format_level).min() {
+            shared.report.lock().format_level = level.min(holdfast_ids::FormatLevel::newest().0);
+        }
         if let Some(failure) = shared.failure.lock().take() {
             return Err(failure);
         }

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use holdfast_ids::Lsn;
 use holdfast_storage::data_dir::DataDir;
+use holdfast_storage::log::format::HeaderFault;
 use holdfast_storage::log::{OpenError, reader};
 
 /// Refines `error` if `directory` is a node's log. If slot images cover all damaged or missing parts, it adds
@@ -13,7 +14,7 @@ pub(super) fn explain(directory: &Path, error: OpenError) -> anyhow::Error {
     let is_damage = matches!(
         error,
         OpenError::Corrupt { .. }
-            | OpenError::Header { .. }
+            | OpenError::Header { source: HeaderFault::Damaged(_), .. }
             | OpenError::Missing { .. }
             | OpenError::MissingNewest { .. }
     );

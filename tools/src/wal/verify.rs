@@ -6,11 +6,12 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_archive::records::Records;
-use holdfast_ids::Lsn;
+use holdfast_ids::{Lsn, NEEDS_NEWER};
 use holdfast_storage::checkpoint::{image_files, manifest};
 use holdfast_storage::data_dir::DataDir;
 use holdfast_storage::log::reader::{self, SequenceCheck};
 use holdfast_storage::log::{RecordKind, RecordView, RecordVisitor, VisitError};
+use holdfast_storage::mutation::check_known;
 use holdfast_storage::node_state::ImageRows;
 use holdfast_storage::slots::writers::ChangeReader;
 
@@ -30,9 +31,14 @@ pub(super) fn verify(root: &Path, directory: &Path, out: &mut dyn Write) -> Resu
     }
     // The log first: its errors say more. A running node's log may grow beyond it, but never shrinks.
     let mut end = verify_log(directory, out)?;
-    let (data, images) = verify_images(root).with_context(|| {
-        format!("a start would not find all keys; holdfast salvage {} says what is lost", root.display())
-    })?;
+    let (data, images) =
+        verify_images(root).map_err(|error| match format!("{error:#}").contains(NEEDS_NEWER) {
+            true => error,
+            false => error.context(format!(
+                "a start would not find all keys; holdfast salvage {} says what is lost",
+                root.display()
+            )),
+        })?;
     let (identity, rows) = (data.identity(), || images.rows.values());
     ensure!(
         !identity.incomplete,
@@ -82,6 +88,7 @@ fn verify_log(directory: &Path, out: &mut dyn Write) -> Result<Lsn> {
         progress.reached(record.lsn);
         sequences.record(record)?;
         if record.header.kind == RecordKind::Mutations {
+            check_known(record.body, |_| ())?;
             mutations += changes.read(record)?.mutations.len() as u64;
         }
         records += 1;
@@ -129,7 +136,15 @@ pub(super) fn verify_archive(archive: &Archive, out: &mut dyn Write) -> Result<(
             SequenceCheck::default(),
         );
         while let Some(record) = records.take()? {
-            sequences.record(&record).map_err(|error| anyhow::anyhow!("{}: {error}", records.object()))?;
+            let known = if record.header.kind == RecordKind::Mutations {
+                check_known(record.body, |_| ())
+            } else {
+                Ok(())
+            };
+            sequences
+                .record(&record)
+                .and_then(|()| Ok(known?))
+                .map_err(|error| anyhow::anyhow!("{}: {error}", records.object()))?;
             count += 1;
         }
         for &name in &timeline.indexes {

@@ -8,7 +8,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
-use holdfast_ids::{ClusterId, Epoch, Incarnation, NodeId, ShardId, SlotId, SlotRange, Zone};
+use holdfast_ids::{ClusterId, Epoch, FormatLevel, Incarnation, NodeId, ShardId, SlotId, SlotRange, Zone};
 
 use super::durations::Durations;
 use super::obstacle::Obstacle;
@@ -380,11 +380,15 @@ pub enum Change {
         /// The node.
         node: NodeId,
     },
-    /// Switches the registry to a newer version of its rules. Proposed once every member has said that it
-    /// supports that version ([`Registry::rules`](crate::Registry::rules)).
-    BeginRules {
-        /// The number of the new rules.
-        rules: u32,
+    /// The new change of the later version that tests play. It does nothing but count as a change.
+    Played {
+        /// [`FormatLevel::PLAYED`].
+        level: FormatLevel,
+    },
+    /// Finishes an upgrade. Proposed once every member has said that it knows the level.
+    RaiseFormatLevel {
+        /// The new level. A lower one changes nothing.
+        level: FormatLevel,
     },
     /// ACL SETUSER, DELUSER and LOAD.
     SetUsers(UsersChange),
@@ -526,8 +530,6 @@ pub enum Refusal {
     NothingToAccept,
     /// A master is to hand over its shard and has no healthy replica, or the node is not a master.
     NoReplicaTakesOver(ShardId),
-    /// This build does not know the registry's rules of this version.
-    UnknownRules(u32),
     /// A majority of the voters cannot be reached, so nothing can be decided.
     NoMajority,
     /// CLUSTER MEET between two clusters that each have more than one node, or keys.
@@ -629,9 +631,6 @@ impl fmt::Display for Refusal {
             Self::NothingToAccept => f.write_str("This node leads its shard: nothing has to be lost"),
             Self::NoReplicaTakesOver(shard) => {
                 write!(f, "No replica of shard {shard} can take over: none is well")
-            }
-            Self::UnknownRules(rules) => {
-                write!(f, "The cluster uses rules {rules}, which this version does not know")
             }
             Self::NoMajority => f.write_str("No majority of the voters is reachable, nothing can be decided"),
             Self::MergeRefused => f.write_str(

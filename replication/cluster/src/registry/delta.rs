@@ -155,7 +155,7 @@ impl RegistryHistory {
             former_voters,
             voters_confirmed,
             voters_version,
-            rules,
+            format_level,
             durations,
             learners,
             users,
@@ -180,7 +180,7 @@ impl RegistryHistory {
             former_voters: former_voters.clone(),
             voters_confirmed: *voters_confirmed,
             voters_version: *voters_version,
-            rules: *rules,
+            format_level: *format_level,
             durations: ClusterDurations {
                 reported: records_of(&nodes, &durations.reported),
                 in_force: durations.in_force,

@@ -3,12 +3,12 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use holdfast_ids::{ClusterId, Epoch, NodeId, ShardId, SlotRange};
+use holdfast_ids::{ClusterId, Epoch, FormatLevel, NodeId, ShardId, SlotRange};
 
+use super::Registry;
 use super::change::{Change, Expected, NodeRecord, Outcome, Refusal};
 use super::shard_config::ShardConfig;
 use super::start_claim::StartClaim;
-use super::{FIRST_RULES, Registry};
 
 /// How many forgotten nodes are remembered. CLUSTER FORGET is sent to every node in turn, and has to succeed
 /// on each.
@@ -19,7 +19,7 @@ impl Registry {
         if self.is_founded() {
             return Err(Refusal::AlreadyFounded);
         }
-        (self.cluster, self.rules) = (cluster, FIRST_RULES);
+        (self.cluster, self.format_level) = (cluster, FormatLevel::FIRST);
         self.add_shard(node, Epoch::ZERO);
         self.nodes.insert(node.id, node.clone());
         self.voters.insert(node.id);

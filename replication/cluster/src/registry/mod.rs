@@ -48,7 +48,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use holdfast_ids::{ClusterId, Epoch, NodeId, ShardId, TokenBase};
+use holdfast_ids::{ClusterId, Epoch, FormatLevel, NodeId, ShardId, TokenBase};
 
 use crate::in_sync::WriteAck;
 use change::{Change, Expected, NodeRecord, Outcome, Refusal};
@@ -59,11 +59,15 @@ use shard_config::ShardConfig;
 use slot_table::SlotTable;
 use stored_users::StoredUsers;
 
-/// The rules of version 1.0 ([`Registry::rules`]), with which every cluster begins.
-const FIRST_RULES: u32 = 1;
-
-/// The newest rules that this build knows.
-pub const NEWEST_RULES: u32 = FIRST_RULES;
+impl Change {
+    /// The first format level that has this change. It must not be proposed below it.
+    pub fn format_level(&self) -> FormatLevel {
+        match self {
+            Self::Played { level } => *level,
+            _ => FormatLevel::FIRST,
+        }
+    }
+}
 
 /// The state that all nodes agree on. All fields are plain data; the code that stores or sends the registry
 /// converts them.
@@ -95,11 +99,9 @@ pub struct Registry {
     /// The registry's version as of the last change of voters. Voters grant no lease to a node whose registry
     /// is older.
     pub voters_version: u64,
-    /// The version of the rules by which changes are applied and encoded. All members must apply a change in
-    /// the same way, and older versions cannot read what newer ones would write. So newer rules begin with a
-    /// change of their own ([`Change::BeginRules`]), which is proposed once every member has said that it
-    /// knows them.
-    pub rules: u32,
+    /// The formats that members may write, and the rules by which they apply changes. It rises only by
+    /// [`Change::RaiseFormatLevel`], so that all members switch at the same change.
+    pub format_level: FormatLevel,
     /// The cluster's node timeout and lease time.
     pub durations: ClusterDurations,
     /// The members of the metadata group that do not vote. Nodes outside the group sync the registry from its
@@ -348,22 +350,21 @@ impl Registry {
             Change::SetSuccessor { .. } | Change::SetPairRole { .. } => Ok(Outcome::Unchanged),
             // A leader stamps a change only once.
             Change::Stamped { .. } => Ok(Outcome::Unchanged),
-            Change::BeginRules { rules } => self.begin_rules(*rules),
+            Change::RaiseFormatLevel { level } => Ok(self.raise_format_level(*level)),
+            Change::Played { .. } => Ok(Outcome::Done),
             Change::SetUsers(change) => self.set_users(change),
             Change::InheritPasswords(passwords) => Ok(self.inherit_passwords(passwords)),
             Change::ReportLogins { node, logins } => self.report_logins(*node, logins),
         }
     }
 
-    fn begin_rules(&mut self, rules: u32) -> Result<Outcome, Refusal> {
-        if rules > NEWEST_RULES {
-            return Err(Refusal::UnknownRules(rules));
+    /// A program that does not know `level` cannot decode the change, so it never gets here.
+    fn raise_format_level(&mut self, level: FormatLevel) -> Outcome {
+        if level <= self.format_level {
+            return Outcome::Unchanged;
         }
-        if rules <= self.rules {
-            return Ok(Outcome::Unchanged);
-        }
-        self.rules = rules;
-        Ok(Outcome::Done)
+        self.format_level = level;
+        Outcome::Done
     }
 
     fn shard_config(&mut self, shard: ShardId, expected: &Expected) -> Result<&mut ShardConfig, Refusal> {

@@ -405,10 +405,11 @@ fn a_promotion_is_void_when_its_winner_has_started_again_since_it_was_chosen() {
 }
 
 #[test]
-fn a_cluster_begins_with_rules_and_refuses_those_that_this_build_does_not_know() {
+fn the_format_level_only_rises() {
     let mut r = lone(1, "a");
-    assert_eq!(r.apply(&Change::BeginRules { rules: r.rules }), Outcome::Unchanged);
-    assert!(refusal(&mut r, Change::BeginRules { rules: NEWEST_RULES + 1 }).contains("does not know"));
+    let (first, later) = (r.format_level, FormatLevel::PLAYED);
+    let outcomes = [first, later, first].map(|level| r.apply(&Change::RaiseFormatLevel { level }));
+    assert_eq!((outcomes, r.format_level), ([Outcome::Unchanged, Outcome::Done, Outcome::Unchanged], later));
 }
 
 #[test]

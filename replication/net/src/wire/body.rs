@@ -1,16 +1,12 @@
 //! FORMAT: the body of a frame is one MessagePack value. Structs are arrays of their fields, variants are
-//! written by name.
-
-use std::io::ErrorKind;
+//! written by name. A reader skips the fields that a later version has appended to a struct.
 
 use bytes::{BufMut, BytesMut};
-use rmp_serde::decode::Error;
-use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
 /// Bytes that are not a valid message of the expected type.
 #[derive(Debug, thiserror::Error)]
-#[error("the body is no message of this connection: {0}")]
+#[error("a message cannot be read: {0}")]
 pub struct BodyError(pub String);
 
 /// Encodes a message.
@@ -33,26 +29,6 @@ pub fn encode_into<M: Serialize>(message: &M, out: &mut BytesMut) -> Result<(), 
 ///
 /// # Errors
 /// When the bytes are cut short, hold an unknown message, or more than one.
-pub fn decode<M: DeserializeOwned>(bytes: &[u8]) -> Result<M, BodyError> {
-    let mut rest = bytes;
-    let message = rmp_serde::from_read(&mut rest).map_err(|error| BodyError(error.to_string()))?;
-    match rest.len() {
-        0 => Ok(message),
-        extra => Err(BodyError(format!("{extra} bytes follow it"))),
-    }
-}
-
-/// As [`decode`], for a message that may borrow from `bytes`.
-///
-/// # Errors
-/// As [`decode`].
-pub fn decode_borrowed<'a, M: Deserialize<'a>>(bytes: &'a [u8]) -> Result<M, BodyError> {
-    let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
-    let message = M::deserialize(&mut deserializer).map_err(|error| BodyError(error.to_string()))?;
-    // The deserializer does not say how many bytes are left. If none are, the next read fails with
-    // `UnexpectedEof`.
-    match IgnoredAny::deserialize(&mut deserializer) {
-        Err(Error::InvalidMarkerRead(error)) if error.kind() == ErrorKind::UnexpectedEof => Ok(message),
-        _ => Err(BodyError("more bytes follow it".to_owned())),
-    }
+pub fn decode<'a, M: Deserialize<'a>>(bytes: &'a [u8]) -> Result<M, BodyError> {
+    holdfast_storage::message_pack::decode(bytes).map_err(|error| BodyError(error.to_string()))
 }

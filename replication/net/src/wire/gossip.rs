@@ -1,13 +1,15 @@
 //! FORMAT: gossip: messages of the cluster core ([`holdfast_cluster::Message`]) as MessagePack in frames of
 //! kind Gossip: `[version, header, body]`. Variants are written by name and fields by position: new ones go
-//! to the end and need a new version.
+//! to the end.
 
 use holdfast_cluster::gossip::message::{
     Body, Enquiry, Header, JoinRequest, LogReport, MeetRefusal, Message, NodeReport, Whereabouts,
 };
 use holdfast_cluster::registry::change::{NodeAddress, NodeRecord, SetMember};
 use holdfast_cluster::registry::obstacle::Obstacle;
-use holdfast_ids::{ClusterId, Epoch, Incarnation, LogPoint, Lsn, NodeId, ShardId, SlotRange, Zone};
+use holdfast_ids::{
+    ClusterId, Epoch, FormatLevel, Incarnation, LogPoint, Lsn, NodeId, ShardId, SlotRange, Zone,
+};
 use serde::{Deserialize, Serialize};
 
 use super::body::{self, BodyError};
@@ -93,7 +95,7 @@ struct NodeAddressDef {
     hostname: String,
     port: u16,
     bus_port: u16,
-    #[serde(with = "super::pack", default, skip_serializing_if = "Option::is_none")]
+    #[serde(with = "super::pack", default)]
     replica_set: Option<SetMember>,
 }
 
@@ -133,7 +135,6 @@ struct JoinRequestDef {
     claims: Vec<SlotRange>,
     may_join: bool,
     token: u64,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_automatic: bool,
 }
 
@@ -250,7 +251,13 @@ struct MessageForm(u16, #[serde(with = "super::pack")] Header, #[serde(with = "s
 /// # Errors
 /// Never in practice: the encoder writes into memory.
 pub fn encode(message: Message) -> Result<Vec<u8>, BodyError> {
-    body::encode(&MessageForm(GOSSIP_VERSION, message.header, message.body))
+    let mut bytes = body::encode(&MessageForm(GOSSIP_VERSION, message.header, message.body))?;
+    if FormatLevel::is_later_played() {
+        // The first byte counts the fields.
+        bytes[0] += 1;
+        bytes.extend(body::encode(&"a new field")?);
+    }
+    Ok(bytes)
 }
 
 /// Decodes a message.
@@ -365,6 +372,7 @@ mod tests {
     #[test]
     fn messages_have_the_bytes_of_the_samples() {
         let written = samples::of_each(&one_of_each(), |body| {
+            samples::check_growth(&MessageForm(GOSSIP_VERSION, header(), body.clone()), body::decode);
             encode(Message { header: header(), body: body.clone() }).unwrap()
         });
         samples::check("gossip", &written);

@@ -210,7 +210,7 @@ impl<'a> Message<'a> {
     /// # Errors
     /// When the bytes are cut short, hold an unknown message, or more than one.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, BodyError> {
-        body::decode_borrowed(bytes)
+        body::decode(bytes)
     }
 
     /// The sender's epoch, which the receiver checks against its fence. `None` for messages that are sent
@@ -287,6 +287,7 @@ mod tests {
 
     #[test]
     fn messages_have_the_bytes_of_the_samples() {
+        one_of_each().iter().for_each(|message| samples::check_growth(message, Message::decode));
         samples::check("log-stream", &samples::of_each(&one_of_each(), |message| message.encode().unwrap()));
     }
 

@@ -43,6 +43,7 @@ mod tests {
         let published = Published { is_sharded: true, ..published };
         let bytes = encode(&published).unwrap();
         assert_eq!(bytes, [0x93, 0xc4, 2, b'c', b'h', 0xc4, 2, 0, 255, 0xc3]);
+        holdfast_test_support::samples::check_growth(&published, decode);
         assert_eq!(decode::<Published>(&bytes).unwrap(), published);
     }
 }

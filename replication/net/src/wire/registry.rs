@@ -1,15 +1,14 @@
 //! FORMAT: the registry, its changes and its deltas, as the metadata group's log, snapshots and connections
 //! hold them. MessagePack; variants are written by name and fields by position: new ones go to the end. A new
-//! variant or field is written only once the cluster has switched to a rules version that includes it
-//! ([`Registry::rules`]).
-//!
-//! [`Registry::rules`]: holdfast_cluster::Registry::rules
+//! variant or field is written only at a format level that includes it, because all members must have the
+//! same registry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use holdfast_cluster::RegistryDelta;
 use holdfast_cluster::in_sync::WriteAck;
+use holdfast_cluster::registry::Registry;
 use holdfast_cluster::registry::change::{Change, Expected, NodeAddress, NodeRecord};
 use holdfast_cluster::registry::durations::{ClusterDurations, Durations};
 use holdfast_cluster::registry::lineage::Lineage;
@@ -18,8 +17,9 @@ use holdfast_cluster::registry::relatives::{Ancestor, PairRole, Successor};
 use holdfast_cluster::registry::shard_config::{Pending, ShardConfig};
 use holdfast_cluster::registry::slot_table::SlotTable;
 use holdfast_cluster::registry::stored_users::{StoredUsers, UserRules, UsersChange};
-use holdfast_cluster::registry::{NEWEST_RULES, Registry};
-use holdfast_ids::{ClusterId, Epoch, Incarnation, NodeId, ShardId, SlotRange, TokenBase, Zone};
+use holdfast_ids::{
+    ClusterId, Epoch, FormatLevel, Incarnation, NEEDS_NEWER, NodeId, ShardId, SlotRange, TokenBase, Zone,
+};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -204,10 +204,14 @@ enum ChangeDef {
         #[serde(with = "super::pack")]
         node: NodeId,
     },
-    /// Proposed only when every member supports the version `rules`.
-    BeginRules {
-        #[serde(deserialize_with = "known_rules")]
-        rules: u32,
+    #[serde(rename = "BeginRules")]
+    RaiseFormatLevel {
+        #[serde(with = "super::pack")]
+        level: FormatLevel,
+    },
+    Played {
+        #[serde(with = "super::pack")]
+        level: FormatLevel,
     },
     ReportDurations {
         #[serde(with = "super::pack")]
@@ -371,16 +375,20 @@ impl Pack for Arc<BTreeMap<String, String>> {
     }
 }
 
-/// Refuses changes and registries of newer rules than this build knows. It would apply them differently from
-/// the other members.
-fn known_rules<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
-    let rules = u32::deserialize(from)?;
-    if rules <= NEWEST_RULES {
-        return Ok(rules);
+impl Pack for FormatLevel {
+    fn pack<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        self.0.serialize(to)
     }
-    Err(D::Error::custom(format!(
-        "the cluster uses metadata rules {rules}, this version knows up to {NEWEST_RULES}: start the newer version"
-    )))
+
+    /// Refuses a level that this program does not know. It would apply changes differently from the others.
+    fn unpack<'de, D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        match (Self(u16::deserialize(from)?), Self::newest()) {
+            (level, newest) if level <= newest => Ok(level),
+            (level, newest) => Err(D::Error::custom(format!(
+                "the cluster has format level {level}, and this program knows up to {newest}: {NEEDS_NEWER}"
+            ))),
+        }
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -465,8 +473,8 @@ struct RegistryDef {
     former_voters: BTreeSet<NodeId>,
     voters_confirmed: bool,
     voters_version: u64,
-    #[serde(deserialize_with = "known_rules")]
-    rules: u32,
+    #[serde(with = "super::pack")]
+    format_level: FormatLevel,
     #[serde(with = "super::pack")]
     durations: ClusterDurations,
     #[serde(with = "super::pack")]

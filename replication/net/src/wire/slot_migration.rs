@@ -152,7 +152,7 @@ impl<'a> Message<'a> {
     /// # Errors
     /// When the bytes are cut short, hold an unknown message, or more than one.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, BodyError> {
-        body::decode_borrowed(bytes)
+        body::decode(bytes)
     }
 }
 
@@ -190,6 +190,7 @@ mod tests {
 
     #[test]
     fn messages_have_the_bytes_of_the_samples() {
+        one_of_each().iter().for_each(|message| samples::check_growth(message, Message::decode));
         let written = samples::of_each(&one_of_each(), |message| message.encode().unwrap());
         samples::check("slot-migration", &written);
     }

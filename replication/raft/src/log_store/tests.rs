@@ -48,6 +48,7 @@ fn records_have_the_bytes_of_the_samples() {
         ("Truncate", Record::Truncate(6)),
         ("Purge", Record::Purge(log_id(1, 2))),
         ("Snapshot", Record::Snapshot(snapshot(2, 10))),
+        ("Synced", Record::Synced(SyncedRecord::whole(&Registry::default(), committed))),
         ("Committed", Record::Committed(committed)),
         ("State", Record::State { group, vote, purged, committed }),
         ("State of a new group", Record::State { group, vote: None, purged: None, committed: None }),
@@ -55,6 +56,7 @@ fn records_have_the_bytes_of_the_samples() {
     let written = records.map(|(name, record)| {
         let bytes = body::encode(&record).unwrap();
         assert_eq!(body::encode(&body::decode::<Record>(&bytes).unwrap()).unwrap(), bytes, "{name}");
+        samples::check_growth(&record, body::decode);
         (name.to_owned(), bytes)
     });
     samples::check("metadata-log", &written);

@@ -144,8 +144,6 @@ pub enum Question {
     /// Whether the asker may stand for election, because the asked member has not heard from a leader lately
     /// either, and has no newer entry than this one, the asker's last.
     MayStand(Option<openraft::LogId<u64>>),
-    /// The newest rules that the asked member knows ([`Registry::rules`]).
-    NewestRules,
     /// Whether the cluster has forgotten `node` since registry version `version`.
     WasForgotten {
         /// The node that asks.
@@ -209,8 +207,6 @@ pub enum Answer {
     OtherCluster,
     /// The request failed, or its outcome is not known.
     Failed(String),
-    /// To [`Question::NewestRules`].
-    NewestRules(u32),
     /// To [`Question::WasForgotten`].
     WasForgotten(bool),
     /// To [`Question::News`].

@@ -73,6 +73,8 @@ mod tests {
     use super::*;
     use crate::messages::PackedRegistry;
     use crate::messages::tests::record;
+    use crate::messages::{Answer, Question};
+    use holdfast_test_support::samples;
 
     #[test]
     fn news_are_decoded_as_they_were_encoded_and_a_digest_is_that_of_the_snapshots_bytes() {
@@ -99,5 +101,8 @@ mod tests {
         let bytes = body::encode(&news).unwrap();
         assert_eq!(body::decode::<News>(&bytes).unwrap(), news);
         assert!((0..bytes.len()).all(|length| body::decode::<News>(&bytes[..length]).is_err()));
+        let both = (Question::News(Having::default()), Answer::News(Box::new(news)));
+        samples::check("metadata-news", &[("question and answer".to_owned(), body::encode(&both).unwrap())]);
+        samples::check_growth(&both, body::decode);
     }
 }

@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_cluster::in_sync::WriteAck;
-use holdfast_cluster::registry::NEWEST_RULES;
 use holdfast_cluster::registry::change::{Expected, NodeAddress, NodeRecord};
 use holdfast_cluster::registry::durations::Durations;
 use holdfast_cluster::registry::relatives::{PairRole, Successor};
 use holdfast_cluster::registry::stored_users::UsersChange;
-use holdfast_ids::{Incarnation, ShardId, SlotId, Zone};
+use holdfast_ids::{FormatLevel, Incarnation, NEEDS_NEWER, ShardId, SlotId, Zone};
 use holdfast_net::wire::body::{decode, encode};
 use holdfast_test_support::samples;
 use openraft::{CommittedLeaderId, EntryPayload, LogId, Membership, SnapshotMeta, StoredMembership, Vote};
@@ -77,7 +76,7 @@ fn one_of_each() -> Vec<Change> {
         Change::SetWriteAck { shard, expected, write_ack: WriteAck::Local },
         Change::AcceptLoss { shard, expected, node: id(2) },
         Change::PromoteUnclean { shard, expected, master: id(2) },
-        Change::BeginRules { rules: NEWEST_RULES },
+        Change::RaiseFormatLevel { level: FormatLevel::FIRST },
         Change::ReportDurations {
             node: id(1),
             durations: Durations { node_timeout_ms: 15_000, lease_ms: 900 },
@@ -115,12 +114,14 @@ fn one_of_each() -> Vec<Change> {
 #[test]
 fn changes_have_the_bytes_of_the_samples() {
     let encoded = |change: &Change| encode(&LoggedChange(change.clone())).unwrap();
+    samples::check_growth(&Vec::from_iter(one_of_each().into_iter().map(LoggedChange)), decode);
     samples::check("metadata-changes", &samples::of_each(&one_of_each(), encoded));
 }
 
 #[test]
 fn registries_have_the_bytes_of_the_samples() {
     let bytes = encode(&PackedRegistry(full_registry())).unwrap();
+    samples::check_growth(&PackedRegistry(full_registry()), decode);
     samples::check("metadata-registry", &[("Registry".to_owned(), bytes)]);
     let shorter = decode::<PackedRegistry>(&samples::read("metadata-registry-shorter")["Registry"]).unwrap();
     let mut expected = Registry { replacements: BTreeMap::new(), ..full_registry() };
@@ -164,7 +165,6 @@ fn requests_and_answers_have_the_bytes_of_the_samples() {
         Question::Propose(change),
         Question::MayStand(Some(log_id(4))),
         Question::MayTakeOver(Some(log_id(4))),
-        Question::NewestRules,
         Question::WasForgotten { node: id(2), version: 9 },
     ];
     let side = Side { version: 9, lineage: Lineage(vec![(1, 77), (5, 78)]), has_leader: true };
@@ -189,7 +189,6 @@ fn requests_and_answers_have_the_bytes_of_the_samples() {
         Answer::NotLeader,
         Answer::OtherCluster,
         Answer::Failed("why".to_owned()),
-        Answer::NewestRules(4),
         Answer::WasForgotten(true),
         forked,
     ];
@@ -201,6 +200,8 @@ fn requests_and_answers_have_the_bytes_of_the_samples() {
     for (name, bytes) in &written[..questions.len()] {
         assert_eq!(encode(&decode::<Request>(bytes).unwrap()).unwrap(), *bytes, "{name}");
     }
+    samples::check_growth(&Vec::from_iter(questions.iter().map(request)), decode);
+    samples::check_growth(&answers, decode);
     samples::check("metadata-requests", &written);
 }
 
@@ -252,11 +253,11 @@ fn a_registry_with_all_fields_set_survives_a_snapshot() {
 }
 
 #[test]
-fn newer_rules_than_this_build_knows_are_refused() {
-    let newer = BTreeMap::from([("BeginRules", [NEWEST_RULES + 1])]);
+fn a_newer_format_level_than_this_program_knows_is_refused() {
+    let newer = BTreeMap::from([("BeginRules", [FormatLevel::PLAYED.0])]);
     let error = decode::<LoggedChange>(&encode(&newer).unwrap()).unwrap_err().to_string();
-    assert!(error.contains("start the newer version"), "{error}");
-    let registry = Registry { rules: NEWEST_RULES + 1, ..Registry::default() };
+    assert!(error.contains(NEEDS_NEWER), "{error}");
+    let registry = Registry { format_level: FormatLevel::PLAYED, ..Registry::default() };
     let error = decode::<PackedRegistry>(&encode(&PackedRegistry(registry)).unwrap()).unwrap_err();
-    assert!(error.to_string().contains("start the newer version"), "{error}");
+    assert!(error.to_string().contains(NEEDS_NEWER), "{error}");
 }

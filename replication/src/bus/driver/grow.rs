@@ -4,7 +4,7 @@
 
 use holdfast_cluster::interface::OwnRecord;
 use holdfast_cluster::registry::change::Change;
-use holdfast_ids::{ClusterId, Epoch, SlotId, SlotRange, SlotSequence};
+use holdfast_ids::{ClusterId, Epoch, FormatLevel, SlotId, SlotRange, SlotSequence};
 use holdfast_net::links::SharedIdentity;
 use holdfast_raft::MetadataGroup;
 use holdfast_storage::store::Store;
@@ -41,6 +41,10 @@ pub(super) async fn found_with_data(
     // Begin a new epoch: a power cut may have lost records of the last one that a client has seen.
     let epoch = store.log().epoch().number().next();
     group.propose(Change::SetConfigEpoch { node, epoch }).await.map_err(StartError::NotGrown)?;
+    let level = store.directory().identity().format_level;
+    if level > FormatLevel::FIRST && (takes_slots || store.slots().key_count() > 0) {
+        group.propose(Change::RaiseFormatLevel { level }).await.map_err(StartError::NotGrown)?;
+    }
     if takes_slots {
         let slots = SlotRange::fold(SlotId::all());
         group.propose(Change::AssignSlots { node, slots }).await.map_err(StartError::NotGrown)?;

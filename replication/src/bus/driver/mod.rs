@@ -335,6 +335,7 @@ impl Driver {
             return;
         }
         self.book.follow(registry);
+        self.me.identity().format_level.store(registry.format_level.0, std::sync::atomic::Ordering::Relaxed);
         self.me.identity().starts.follow(registry, self.config.settings.node_timeout_ms);
         self.note_recorded_start(registry);
         self.links.keep_only(|node| registry.nodes.contains_key(&node));

@@ -126,8 +126,8 @@ impl MigrationContext {
     /// Tests with a no-op proposal whether the metadata group decides within `within_ms`. It does not while
     /// it has no leader, or when this node cannot reach the leader.
     pub async fn group_decides(&self, within_ms: u64) -> bool {
-        // The cluster uses these rules already, so this changes nothing, however late it is decided.
-        let change = Change::BeginRules { rules: self.registry().rules };
+        // The cluster has this level already, so this changes nothing, however late it is decided.
+        let change = Change::RaiseFormatLevel { level: self.registry().format_level };
         matches!(platform::within_ms(within_ms, self.propose(change)).await, Some(Ok(_)))
     }
 

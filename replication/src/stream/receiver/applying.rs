@@ -1,10 +1,13 @@
 //! Applies the records that the store has left for later, while further ones are logged and acknowledged.
 
+use std::sync::atomic::Ordering;
+
 use holdfast_net::platform;
 use holdfast_storage::platform::threads;
 use holdfast_storage::slots::ReplayError;
 
 use super::{FollowError, FollowTask};
+use crate::status::replication::LinkState;
 
 /// Pause between two looks at a full backlog.
 const BACKLOG_PAUSE_MS: u64 = 2;
@@ -24,6 +27,32 @@ impl FollowTask {
                 platform::spawn_blocking(move || store.apply_waiting().inspect_err(log)).await
             }));
         }
+    }
+
+    /// Discards the local data, because the master's records do not apply to them. The master then sends
+    /// everything again.
+    pub(super) async fn on_mismatch(&mut self, error: ReplayError) -> FollowError {
+        if error.is_newer() {
+            return FollowError::Newer(error.to_string());
+        }
+        tracing::warn!(%error, "the data do not match the log; they are thrown away and copied from the master");
+        match self.start_over().await {
+            Ok(()) => FollowError::DataMismatch(error.to_string()),
+            Err(error) => error,
+        }
+    }
+
+    /// Does not follow this master again. A full copy would replace the data by others that cannot be read.
+    pub(super) async fn wait_for_upgrade(mut self, what: String) {
+        tracing::error!(
+            what,
+            "a later version has written the master's log. This replica keeps its data, and follows again after its upgrade"
+        );
+        self.set_link_state(LinkState::Connecting);
+        self.apply_waiting();
+        self.context.status.needs_newer.store(true, Ordering::Relaxed);
+        self.stopped.wait_for(|stopped| *stopped).await.ok();
+        self.context.status.needs_newer.store(false, Ordering::Relaxed);
     }
 
     /// Waits until the backlog has room. The store itself would wait until all of it is applied.

@@ -102,6 +102,8 @@ enum FollowError {
     Append(AppendError),
     #[error("the data do not fit the master's records ({0}): everything is copied")]
     DataMismatch(String),
+    #[error("{0}")]
+    Newer(String),
     #[error("this node's role has changed")]
     Interrupted,
     #[error("the copy failed: {0}")]
@@ -202,6 +204,9 @@ impl FollowTask {
             if matches!(error, FollowError::Interrupted) {
                 break;
             }
+            if let FollowError::Newer(what) = error {
+                return self.wait_for_upgrade(what).await;
+            }
             self.log_error(&error);
             if platform::now_ms().saturating_sub(began_ms) > PAUSE_MAX_MS {
                 pause_ms = PAUSE_MS;
@@ -216,16 +221,6 @@ impl FollowTask {
         self.context.member.set_stream(false, platform::now_ms());
         // Not awaited: the next master's writes would wait for it.
         self.apply_waiting();
-    }
-
-    /// Discards the local data, because the master's records do not apply to them. The master then sends
-    /// everything again.
-    async fn on_mismatch(&mut self, error: ReplayError) -> FollowError {
-        tracing::warn!(%error, "the data do not match the log; they are thrown away and copied from the master");
-        match self.start_over().await {
-            Ok(()) => FollowError::DataMismatch(error.to_string()),
-            Err(error) => error,
-        }
     }
 
     fn log_error(&mut self, error: &FollowError) {
@@ -570,6 +565,7 @@ impl FollowTask {
                 Ok(_) => return self.complete_copy().await,
                 Err(ReceiveError::Append(AppendError::NoSpace)) => self.wait_for_space().await?,
                 Err(ReceiveError::Append(error)) => return Err(FollowError::Append(error)),
+                Err(newer @ ReceiveError::Newer(..)) => return Err(FollowError::Newer(newer.to_string())),
                 Err(ReceiveError::Replay(error)) => return Err(self.on_mismatch(error).await),
             }
         }

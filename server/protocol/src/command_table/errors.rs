@@ -204,6 +204,9 @@ impl CommandError {
     pub fn refused(why: Refusal) -> Self {
         match why {
             Refusal::Closed | Refusal::ImportTarget => Self::ReadOnly,
+            Refusal::UpgradeUnfinished => {
+                Self::Text(format!("ERR {}", holdfast_ids::UPGRADE_UNFINISHED).into())
+            }
             Refusal::NoMemory => Self::Oom,
             Refusal::NoSpace => Self::misconf(&LogHealth::NoSpace),
         }

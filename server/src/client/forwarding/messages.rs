@@ -198,7 +198,6 @@ pub struct MovedSession {
     /// Set if the first request in `Carried::unread` was blocked when the session moved.
     pub blocked: Option<MovedWait>,
     /// What the client is to be told of; `None`: nothing but its subscriptions.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed: Option<MovedObservations>,
 }
 
@@ -284,6 +283,7 @@ mod tests {
         let session =
             MovedSession { epoch: 7, database: 3, has_watched_key_changed: true, ..MovedSession::default() };
         let carried = Carried { start: Start::Moved(Box::new(session)), unread: b"PING".to_vec() };
+        holdfast_test_support::samples::check_growth(&carried, body::decode);
         let carried = body::encode(&carried).unwrap();
         let messages = [
             Message { kind: Kind::Handover, channel: 0, body: &handover },
@@ -291,8 +291,8 @@ mod tests {
         ];
         let mut frame = Vec::new();
         messages.iter().for_each(|message| message.write(&mut frame));
-        let known = b"\x0a\0\0\0\0\0\0\0\0\x03\0\0\0\x92\x07\x02\x06\x02\x01\0\0\0\0\0\0\x24\0\0\0\
-            \x92\x81\xa5Moved\x9d\x07\xc0\xc2\x03\xc4\0\x92\xc4\0\xc4\0\0\xc2\xc2\xc0\xc3\x93\x90\x90\x90\xc0\
+        let known = b"\x0a\0\0\0\0\0\0\0\0\x03\0\0\0\x92\x07\x02\x06\x02\x01\0\0\0\0\0\0\x25\0\0\0\
+            \x92\x81\xa5Moved\x9e\x07\xc0\xc2\x03\xc4\0\x92\xc4\0\xc4\0\0\xc2\xc2\xc0\xc3\x93\x90\x90\x90\xc0\xc0\
             \xc4\x04PING";
         assert_eq!(frame, known);
         let mut rest = &frame[..];

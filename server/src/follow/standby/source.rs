@@ -125,7 +125,7 @@ pub fn read(node: &Arc<Node>, session: &Session, read: Read) -> CommandResult<Ne
         wait(COMMIT_MS, || safe_lsn(&*node) >= end).await;
         let up_to = safe_lsn(&*node).min(end);
         let (chunks, tokens) = off_worker(&node, move |node| {
-            note_needs(node, read.standby, read.needed_lsn)?;
+            note_needs(node, read)?;
             Ok((source::read(node.store.log(), from, up_to, ANSWER_BYTES as u64), highest_token(node)))
         })
         .await?;
@@ -187,11 +187,14 @@ fn highest_token(node: &Node) -> i64 {
 }
 
 /// Logs from where on the standby needs the log, so that all members of the shard keep it.
-fn note_needs(node: &Node, standby: Id, lsn: u64) -> CommandResult {
+fn note_needs(node: &Node, Read { standby, needed_lsn: lsn, format_level, .. }: Read) -> CommandResult {
     let (heard_ms, slot, known) =
         (platform::wall_clock_ms(), [SlotId::default()], node.standby.notes.lock().clone());
     let is_due = known.needs.get(&standby).is_none_or(|needs| {
-        heard_ms.abs_diff(needs.heard_ms) >= NOTE_MS || lsn < needs.lsn || lsn - needs.lsn >= NOTE_BYTES
+        heard_ms.abs_diff(needs.heard_ms) >= NOTE_MS
+            || lsn < needs.lsn
+            || lsn - needs.lsn >= NOTE_BYTES
+            || needs.format_level != format_level
     });
     // During a handover the log must not grow.
     if !is_due || !node.accepts_writes() || node.store.log().health() != LogHealth::Good {
@@ -200,7 +203,7 @@ fn note_needs(node: &Node, standby: Id, lsn: u64) -> CommandResult {
     let mut scratch = Scratch::default();
     let mut data = node.store.lock(&slot, heard_ms, &mut scratch);
     let mut notes = Notes::of(&data).map_err(failed)?;
-    notes.needs.insert(standby, Needs { lsn, heard_ms });
+    notes.needs.insert(standby, Needs { lsn, heard_ms, format_level });
     if notes.needs.len() > STANDBYS_MAX {
         return Err(text(format!(
             "ERR This cluster has {STANDBYS_MAX} standbys: HF.STANDBY FORGET removes one"
@@ -208,7 +211,7 @@ fn note_needs(node: &Node, standby: Id, lsn: u64) -> CommandResult {
     }
     // A late request of the former standby must not make a new standby keep log.
     if notes.role.standing.takes_writes() {
-        set_needs(&mut data, standby, Some(Needs { lsn, heard_ms }));
+        set_needs(&mut data, standby, Some(Needs { lsn, heard_ms, format_level }));
         *node.standby.notes.lock() = notes;
     }
     data.commit()

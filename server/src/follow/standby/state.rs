@@ -138,6 +138,7 @@ pub fn state(node: &Node, slots: SlotList, notes: Notes) -> State {
     let has_keys = |number: &u8| node.store.slots().counts_of(DatabaseId(*number)).0 > 0;
     State {
         leads: true,
+        format_level: node.store.slots().format_level().0,
         node: Id(node.store.node_id().0),
         shard: Id(node.store.shard_id().0),
         slots,

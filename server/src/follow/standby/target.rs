@@ -137,7 +137,11 @@ pub fn change(
         match Transition::between(was, is) {
             Transition::Switch => {
                 // The old source continues from here.
-                let needs = Needs { lsn: note_opening(node, data, was, &slots), heard_ms: data.now_ms() };
+                let needs = Needs {
+                    lsn: note_opening(node, data, was, &slots),
+                    heard_ms: data.now_ms(),
+                    format_level: 0,
+                };
                 steps::set_needs(data, to.peer, Some(needs));
                 raise_tokens(data, &slots, to);
             }
@@ -293,6 +297,7 @@ pub fn apply(
     let refused = |error: StepError| match error {
         StepError::Space => CommandError::misconf(&LogHealth::NoSpace),
         StepError::Memory => text(error.to_string()),
+        _ if error.is_newer() => text(format!("NEWER {error}")),
         StepError::Format(_) | StepError::Record(_) => text(format!("DIFFERS {error}")),
     };
     steps::check_memory(batch, node.store.slots().memory_bytes(), limit).map_err(refused)?;

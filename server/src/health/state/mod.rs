@@ -336,6 +336,10 @@ pub fn stats(own: &Fields) -> NodeStats {
             has_previous_password: text("passwords_being_changed") == "1",
             permissions: text("users_in_files_digest"),
             prefers_files: text("users_from_file") == "1",
+            version: text("holdfast_version"),
+            format_level: number("format_level").unwrap_or_default(),
+            newest_format_level: number("format_level_newest").unwrap_or_default(),
+            needs_newer_program: text("needs_newer_program") == "1",
             related: words("related"),
             recovered_at: text("recovered_at"),
             damage: text(if number("scrub_damage_unrepaired") > Some(0) {

@@ -40,7 +40,7 @@ mod decoder;
 
 use std::ops::Range;
 
-use holdfast_ids::{DatabaseId, Epoch, Lsn, ShardId, SlotId, SlotSequence};
+use holdfast_ids::{DatabaseId, Epoch, Lsn, NEEDS_NEWER, ShardId, SlotId, SlotSequence};
 
 use crate::types::value_format::VALUE_FORMAT_VERSION;
 
@@ -156,11 +156,9 @@ pub enum ImageError {
     #[error("the chunk's header is damaged ({0})")]
     Header(&'static str),
     /// A newer version of holdfast wrote the image.
-    #[error(
-        "the image has {format} format version {found}, this program reads up to {known}: use the newer program"
-    )]
+    #[error("the image has {format} {found}, and this program knows up to {known}: {NEEDS_NEWER}")]
     Newer {
-        /// Which format is newer: `image` or `value`.
+        /// Which field of the header shows it.
         format: &'static str,
         /// Version in the header.
         found: u8,
@@ -260,8 +258,10 @@ impl ChunkHeader {
             return Err(ImageError::Header("crc32 differs"));
         }
         for (format, found, known) in [
-            ("image", bytes[VERSION], IMAGE_FORMAT_VERSION),
-            ("value", bytes[VALUE_VERSION], VALUE_FORMAT_VERSION),
+            ("format version", bytes[VERSION], IMAGE_FORMAT_VERSION),
+            ("value format", bytes[VALUE_VERSION], VALUE_FORMAT_VERSION),
+            ("kind", bytes[KIND], ImageKind::Slot as u8),
+            ("flags", bytes[FLAGS], FLAG_LZ4 | FLAG_LAST),
         ] {
             if found > known {
                 return Err(ImageError::Newer { format, found, known });
@@ -271,10 +271,7 @@ impl ChunkHeader {
             return Err(ImageError::Header("it was written before version 1.0"));
         }
         let stamp = ImageStamp {
-            kind: match bytes[KIND] {
-                0 => ImageKind::Slot,
-                _ => return Err(ImageError::Header("unknown kind of image")),
-            },
+            kind: ImageKind::Slot,
             shard: ShardId(field(bytes, SHARD)),
             slot: SlotId::new(u16::from_le_bytes(field(bytes, SLOT)))
                 .ok_or(ImageError::Header("no such slot"))?,

@@ -201,9 +201,12 @@ fn chunks_of_other_images_or_out_of_order_are_refused() {
 
 #[test]
 fn a_newer_version_is_not_reported_as_damage() {
-    for (format, at, known) in
-        [("image", VERSION, IMAGE_FORMAT_VERSION), ("value", VALUE_VERSION, VALUE_FORMAT_VERSION)]
-    {
+    for (format, at, known) in [
+        ("format version", VERSION, IMAGE_FORMAT_VERSION),
+        ("value format", VALUE_VERSION, VALUE_FORMAT_VERSION),
+        ("kind", KIND, 0),
+        ("flags", FLAGS, 3),
+    ] {
         let mut bytes = encoded(&[], Compression::None);
         bytes[at] = known + 1;
         assert_eq!(ChunkHeader::decode(&bytes), Err(ImageError::Header("crc32 differs")));

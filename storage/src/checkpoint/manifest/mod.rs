@@ -557,6 +557,7 @@ fn rebuild_if_stale(
     }
     let mut rows = match (scan(&directory, dir.identity().images_from), missing) {
         (Ok(rows), _) => rows,
+        (Err(error), _) if error.is_newer() => return Err(error.into()),
         (Err(_), Some(what)) if seems_current => return refuse(what).map(|()| None),
         (Err(_), None) if seems_current => return Ok(None),
         (Err(source), _) => return Err(ManifestError::Rebuild { source }),

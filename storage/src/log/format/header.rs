@@ -11,7 +11,7 @@
 //! The two sectors hold the durable watermarks. A watermark that is all zeros was never written. Each node
 //! writes its own watermarks.
 
-use holdfast_ids::{BootId, Epoch, Lsn, ShardId};
+use holdfast_ids::{BootId, Epoch, Lsn, NEEDS_NEWER, ShardId};
 
 use super::numbers::{u32_at, u64_at};
 use crate::mutation::MUTATION_FORMAT_VERSION;
@@ -70,9 +70,7 @@ pub enum HeaderFault {
     #[error("the segment's header is damaged ({0})")]
     Damaged(&'static str),
     /// The segment was written by a newer version of holdfast.
-    #[error(
-        "the segment has format version {found}, this holdfast reads up to {SEGMENT_VERSION}: start the version that wrote it"
-    )]
+    #[error("the segment has format version {found}: {NEEDS_NEWER}")]
     Newer {
         /// The format version of the segment.
         found: u32,

@@ -12,7 +12,7 @@
 
 use std::ops::Range;
 
-use holdfast_ids::{Epoch, Lsn, SlotId, SlotSequence};
+use holdfast_ids::{Epoch, Lsn, NEEDS_NEWER, SlotId, SlotSequence};
 
 use super::crc::crc32;
 use super::numbers::{u32_at, u64_at};
@@ -125,7 +125,7 @@ pub enum RecordFault {
         computed: u32,
     },
     /// The CRC is right, but the contents are unknown: a newer version wrote the record.
-    #[error("the record's kind {kind} or slot {slot} is not known to this version")]
+    #[error("the record's kind {kind} or slot {slot} is not known to this version: {NEEDS_NEWER}")]
     Unknown {
         /// The record's kind as read.
         kind: u8,

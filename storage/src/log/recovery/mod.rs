@@ -13,8 +13,8 @@ use holdfast_ids::{BootId, LogPoint, Lsn, ShardId};
 
 use super::error::{OpenError, VisitError};
 use super::format::{
-    EpochHistory, HeaderFault, MORE_FOLLOWS, RecordFault, RecordKind, RecordView, SEGMENT_HEADER_SIZE,
-    SegmentHeader, Watermark, decode_record, view_checked_record,
+    EpochHistory, HeaderFault, MORE_FOLLOWS, RecordKind, RecordView, SEGMENT_HEADER_SIZE, SegmentHeader,
+    Watermark, decode_record, view_checked_record,
 };
 use super::segment::{lsn_of_name, offset_of};
 use super::segment_scan::{FoundSegment, SegmentScan, end_of_valid_records, read_seal};
@@ -250,10 +250,9 @@ fn read_records(
                     last_header = Some(record.header);
                 }
                 Err(fault) => {
-                    let is_newer_record = matches!(fault, RecordFault::Unknown { .. });
                     let goes_on =
                         found.segments.get(index + 1).is_some_and(|next| next.header.first_lsn == end);
-                    if end >= durable && found.watermark.is_of(found.boot) && !goes_on && !is_newer_record {
+                    if end >= durable && found.watermark.is_of(found.boot) && !goes_on {
                         let last = found.segments.last().unwrap_or(segment);
                         let written = end_of_valid_records(last, end.max(last.header.first_lsn))?;
                         if written > end && read_again != Some(end) {
@@ -273,7 +272,6 @@ fn read_records(
             }
         };
         let next = found.segments.get(index + 1);
-        let is_newer_record = matches!(fault, RecordFault::Unknown { .. });
         let next_covered = next.filter(|next| next.header.first_lsn <= covered);
         // If no next segment begins by the covered LSN, the log may resume at that LSN in this segment.
         let goes_on_here = end < covered && has_reached(segment, covered, durable);
@@ -286,13 +284,12 @@ fn read_records(
                 None => Next::HalfMade,
             },
             is_below_watermark: end < durable,
-            is_newer_record,
             group: match group.since {
                 None => OpenGroup::None,
                 Some(start) if start < durable => OpenGroup::BelowWatermark,
                 Some(_) => OpenGroup::AboveWatermark,
             },
-            is_covered: !is_newer_record && (next_covered.is_some() || goes_on_here),
+            is_covered: next_covered.is_some() || goes_on_here,
         };
         match (place.row(), next) {
             (Row::A, _) => {}
@@ -342,10 +339,6 @@ fn read_records(
                 let start = group.since.unwrap_or(end);
                 let segment = &found.segments[segment_with(&found.segments, start)];
                 return Err(corrupt(segment, start, "?".into(), GROUP_IS_OPEN.into(), durable));
-            }
-            (Row::H, _) => {
-                let (path, offset) = (segment.path.clone(), segment.offset_of(end));
-                return Err(OpenError::NewerRecord { path, offset, lsn: end, source: fault });
             }
             (Row::E, Some(next)) => {
                 return Err(OpenError::Missing { path: next.path.clone(), end, next: next.header.first_lsn });

@@ -9,7 +9,7 @@
 //! | E | at the end of a sealed segment, below the durable watermark, and the next segment begins later | a segment is missing: refuse |
 //! | F | as B, C or G, but a group of records lacks its last one | the log ends before the group; if the group began below the durable watermark: D |
 //! | G | as B, and a newer segment was never finished (a crash while it was made) | the log ends here; that segment is quarantined |
-//! | H | at or above the durable watermark: a valid record of a kind that this version does not know | a newer version wrote it: refuse |
+//! | H | a valid record of a kind that this version does not know | a newer version wrote it: the scan itself refuses |
 //! | I | at the end of a sealed segment, and there is no next one, although a segment is sealed only when the next one exists | a segment is missing: refuse |
 //! | J | anywhere except in row A, but slot images hold everything up to a later place at which the log can go on | nothing is lost: the log begins there; what is before it is quarantined |
 //!
@@ -17,8 +17,8 @@
 //! since it was written, all later writes can be read too, synced or not. The end of the last valid record
 //! then serves as the watermark, so a bad record with valid ones after it is damage. After a reboot the disk
 //! can have a later page without an earlier one. Then the valid records after the end are quarantined before
-//! they are removed (rows B, C and F). Row J comes before all others except A. It applies only to a start
-//! whose images can all be read.
+//! they are removed (rows B, C and F). Row J comes before all others except A and H. It applies only to a
+//! start whose images can all be read.
 
 /// What follows a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -52,8 +52,6 @@ pub(super) struct Place {
     pub(super) next: Next,
     /// The place is below the durable watermark.
     pub(super) is_below_watermark: bool,
-    /// A valid record stands here, whose kind this version does not know.
-    pub(super) is_newer_record: bool,
     pub(super) group: OpenGroup,
     /// Slot images hold everything from here up to a later place at which the log can go on.
     pub(super) is_covered: bool,
@@ -69,23 +67,20 @@ pub(super) enum Row {
     E,
     F,
     G,
-    H,
     I,
     J,
 }
 
 impl Row {
-    const ALL: [Self; 10] =
-        [Self::A, Self::B, Self::C, Self::D, Self::E, Self::F, Self::G, Self::H, Self::I, Self::J];
+    const ALL: [Self; 9] = [Self::A, Self::B, Self::C, Self::D, Self::E, Self::F, Self::G, Self::I, Self::J];
 
     /// Whether the row describes this place. Exactly one row does.
     fn describes(self, place: &Place) -> bool {
-        let Place { is_sealed_end, next, is_below_watermark, is_newer_record, group, is_covered } = *place;
+        let Place { is_sealed_end, next, is_below_watermark, group, is_covered } = *place;
         let is_needed = next != Next::Here && !is_covered;
         let is_segment_missing =
             is_sealed_end && (next == Next::Nothing || next == Next::Elsewhere && is_below_watermark);
-        let is_newer = is_newer_record && !is_sealed_end;
-        let ends_log = is_needed && !is_below_watermark && !is_segment_missing && !is_newer;
+        let ends_log = is_needed && !is_below_watermark && !is_segment_missing;
         let ends_whole = ends_log && group == OpenGroup::None;
         match self {
             Self::A => next == Next::Here,
@@ -98,7 +93,6 @@ impl Row {
             Self::E => is_needed && is_segment_missing && next == Next::Elsewhere,
             Self::F => ends_log && group == OpenGroup::AboveWatermark,
             Self::G => ends_whole && next == Next::HalfMade,
-            Self::H => is_needed && !is_below_watermark && is_newer,
             Self::I => is_needed && is_segment_missing && next == Next::Nothing,
             Self::J => next != Next::Here && is_covered,
         }
@@ -121,17 +115,10 @@ mod tests {
         let mut places = Vec::new();
         for next in [Next::Here, Next::Elsewhere, Next::HalfMade, Next::Nothing] {
             for group in [OpenGroup::None, OpenGroup::AboveWatermark, OpenGroup::BelowWatermark] {
-                for bits in 0..16 {
-                    let [is_sealed_end, is_below_watermark, is_newer_record, is_covered] =
-                        [1, 2, 4, 8].map(|bit| bits & bit != 0);
-                    places.push(Place {
-                        is_sealed_end,
-                        next,
-                        is_below_watermark,
-                        is_newer_record,
-                        group,
-                        is_covered,
-                    });
+                for bits in 0..8 {
+                    let [is_sealed_end, is_below_watermark, is_covered] =
+                        [1, 2, 4].map(|bit| bits & bit != 0);
+                    places.push(Place { is_sealed_end, next, is_below_watermark, group, is_covered });
                 }
             }
         }
@@ -141,7 +128,7 @@ mod tests {
     #[test]
     fn exactly_one_row_describes_each_place() {
         let places = all_places();
-        assert_eq!(places.len(), 192);
+        assert_eq!(places.len(), 96);
         for place in &places {
             let rows: Vec<Row> = Row::ALL.into_iter().filter(|row| row.describes(place)).collect();
             assert_eq!(rows.len(), 1, "{place:?}: {rows:?}");

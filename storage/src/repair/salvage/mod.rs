@@ -286,6 +286,9 @@ fn load_valid(
     for (of, row) in manifest.rows().rows {
         let ImageOf::Slot(slot) = of;
         if let Err(error) = load::load_one(manifest, of, &LoadIntoSlots(slots)) {
+            if error.is_newer() {
+                return Err(error);
+            }
             slots.with(slot, |slot| slot.begin_load(SlotSequence::ZERO, Lsn::ZERO));
             damaged.insert(slot, (row, error.to_string()));
         }

@@ -10,7 +10,7 @@ use crate::log::format::{RECORD_HEADER_SIZE, record_length, record_slot, view_ch
 use crate::log::reader::{LostPart, PastDamageVisitor};
 use crate::log::segment_scan::FoundSegment;
 use crate::log::{MORE_FOLLOWS, RecordKind, RecordView, VisitError};
-use crate::mutation::Fragment;
+use crate::mutation::{Fragment, check_known};
 use crate::slots::{ReplayError, Slots};
 
 /// What to do with a slot's valid records after a missing one.
@@ -40,6 +40,8 @@ pub(super) struct SalvageReplay<'s> {
     broken: BTreeMap<SlotId, Vec<HeldRecord>>,
     newest_ms: BTreeMap<SlotId, u64>,
     last_ms: Option<u64>,
+    /// Set if joined fragments have turned out to be of a later version.
+    newer: Option<ReplayError>,
 }
 
 impl<'s> SalvageReplay<'s> {
@@ -53,6 +55,7 @@ impl<'s> SalvageReplay<'s> {
             broken: BTreeMap::new(),
             newest_ms: BTreeMap::new(),
             last_ms: None,
+            newer: None,
         }
     }
 
@@ -119,6 +122,7 @@ impl<'s> SalvageReplay<'s> {
                     }
                     return;
                 }
+                Err(error) if error.is_newer() => self.newer = Some(error),
                 // The rest of a change that is lost already.
                 Err(ReplayError::Body { .. })
                     if self.losses.doubtful.contains(&slot) && Fragment::of(record.body).is_some() =>
@@ -181,6 +185,7 @@ impl PastDamageVisitor for SalvageReplay<'_> {
         if record.header.kind != RecordKind::Mutations {
             return Ok(());
         }
+        check_known(record.body, |_| ())?;
         if record.header.flags & MORE_FOLLOWS != 0 {
             self.group.push((record.lsn, record.bytes.to_vec()));
             return Ok(());
@@ -189,7 +194,7 @@ impl PastDamageVisitor for SalvageReplay<'_> {
             self.apply(&view_checked_record(&bytes, lsn));
         }
         self.apply(record);
-        Ok(())
+        self.newer.take().map_or(Ok(()), |error| Err(error.into()))
     }
 
     fn lost(&mut self, lost: LostPart, segment: &FoundSegment, bytes: &[u8]) {

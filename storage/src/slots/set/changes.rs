@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use holdfast_ids::{DatabaseId, Lsn, SlotId};
+use holdfast_ids::{DatabaseId, FormatLevel, Lsn, SlotId};
 use smallvec::SmallVec;
 
 use super::{FIRST_SLOTS, HeldSlots, KEPT_BYTES_OF_REST, LockedSlots, Refusal, Uncommitted};
@@ -14,6 +14,7 @@ use crate::keyspace::Keyspace;
 use crate::log::long_group::LongGroup;
 use crate::log::{AppendError, Log, LogHealth};
 use crate::mutation::Mutation;
+use crate::platform::sabotage::{self, Switch};
 use crate::slots::notes::TokenNote;
 use crate::slots::observer::KeyEventListener;
 use crate::slots::records::{SlotRecords, Stamp};
@@ -91,7 +92,19 @@ impl LockedSlots<'_> {
         mutation: &Mutation<'_>,
     ) -> Result<Applied, ApplyError> {
         let position = self.position(id).expect("a command touches only the slots it holds");
+        if self.awaits_upgrade(mutation) {
+            return Err(ApplyError::UpgradeUnfinished(mutation.name()));
+        }
         self.try_mutate_by::<true>(position, mutation, |keys| apply(keys, mutation))
+    }
+
+    /// Whether the mutation must not be logged yet, because the version before this one could not read it.
+    #[inline(always)]
+    fn awaits_upgrade(&self, mutation: &Mutation<'_>) -> bool {
+        let needed = mutation.format_level();
+        needed > FormatLevel::FIRST
+            && needed > self.slots.format_level()
+            && !sabotage::is_on(Switch::UpgradeNotAwaited)
     }
 
     /// Whether changes with this many bytes of records may be made. If not, the command is refused.
@@ -114,6 +127,9 @@ impl LockedSlots<'_> {
         change: impl FnOnce(&mut Keyspace) -> Result<Applied, ApplyError>,
     ) -> Result<Applied, ApplyError> {
         let bytes = mutation.bytes_max();
+        if RECORDS && self.awaits_upgrade(mutation) {
+            self.refused = Some(Refusal::UpgradeUnfinished);
+        }
         if RECORDS && !self.admits(bytes) {
             return Ok(Applied::default());
         }

@@ -1,6 +1,7 @@
 //! Tests of stores, partly with a master and a replica: full copies, also interrupted ones, and the barrier
 //! that stops commands when a node loses its slots.
 
+mod later_version;
 mod long_command;
 mod long_read;
 mod scrub;

@@ -21,6 +21,8 @@
 
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
+use holdfast_ids::NEEDS_NEWER;
+
 use super::entry::STRING_MAX;
 use smallvec::SmallVec;
 
@@ -79,7 +81,7 @@ pub enum ValueFault {
     #[error("a value has too few or too many bytes, at byte {0}")]
     Length(usize),
     /// A version or type that this version of holdfast does not know.
-    #[error("value format {version} with type {kind} is not known to this version")]
+    #[error("value format {version} with type {kind} is not known to this version: {NEEDS_NEWER}")]
     Unknown {
         /// Version as read.
         version: u8,
@@ -98,6 +100,15 @@ fn version_of(kind: Kind) -> u8 {
         Kind::String | Kind::Hash | Kind::List | Kind::Set | Kind::SortedSet => 1,
         Kind::Stream | Kind::ExpiringHash => 2,
     }
+}
+
+fn known_kind(version: u8, kind: u8) -> Option<Kind> {
+    Kind::from_byte(kind).filter(|known| version == version_of(*known))
+}
+
+/// Whether these bytes of a value name a version or a type that only a later holdfast knows.
+pub fn is_newer(value: &[u8]) -> bool {
+    matches!(*value, [version, kind, ..] if known_kind(version, kind).is_none())
 }
 
 fn header_of(kind: Kind) -> [u8; HEADER_SIZE] {
@@ -494,8 +505,7 @@ fn read_items(
 /// Reads the header before the items; `None` when the bytes end within it.
 fn begin(reader: &mut Reader<'_>) -> Result<Option<Begun>, ValueFault> {
     let Some([version, kind]) = reader.array() else { return Ok(None) };
-    let known = Kind::from_byte(kind).filter(|known| version == version_of(*known));
-    let kind = known.ok_or(ValueFault::Unknown { version, kind })?;
+    let kind = known_kind(version, kind).ok_or(ValueFault::Unknown { version, kind })?;
     let value = match kind {
         Kind::String => return Ok(Some(Begun { kind, value: Value::Bytes(Vec::new()), left: 0 })),
         Kind::Hash | Kind::ExpiringHash => Value::Hash(Hash::default()),

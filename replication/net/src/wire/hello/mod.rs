@@ -3,8 +3,8 @@
 //! `cluster-secret`. MessagePack arrays in frames of kind Hello.
 //!
 //! ```text
-//! dialer → listener   Hello     its versions, the connection's kind, its id and start, the id it expects, a proof for each of its secrets
-//! listener → dialer   Welcome   the version chosen, its id and start, whether it takes the dialer for that node, its cluster and member key, a proof
+//! dialer → listener   Hello     its format level in use and its newest, the connection's kind, its id and start, the id it expects, a proof for each of its secrets
+//! listener → dialer   Welcome   the format level chosen, its id and start, whether it takes the dialer for that node, its cluster and member key, a proof
 //!
 //! proof = HMAC-SHA256(secret, "holdfast bus: dialer\0" or "holdfast bus: listener\0", then the tls-exporter of RFC 9266)
 //! ```
@@ -18,16 +18,19 @@
 //! offline, so the secret must be random.
 //!
 //! A node may know several secrets (`secrets.rs`). The listener takes the first of its own that the dialer
-//! has proved, and answers with that. The listener also chooses the highest protocol version that both speak.
+//! has proved, and answers with that. The listener also chooses the highest format level that both know.
+//! If that is below the level that one of them uses, both end the connection after the Welcome.
 //!
 //! A process on a copy of a node's directory has the node's id and secret, but another incarnation ("start").
 //! Both sides refuse an incarnation that is not the real node's (`start_book.rs`).
 
 use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
 
 use holdfast_cluster::membership::join::Target;
 use holdfast_cluster::{StartClaim, Verdict};
-use holdfast_ids::{Incarnation, NodeId};
+use holdfast_ids::{FormatLevel, Incarnation, NEEDS_NEWER, NodeId};
 use ring::hmac;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -42,10 +45,6 @@ use crate::wire::secrets::{Membership, Secrets, SharedSecrets};
 use crate::wire::start_book::StartBook;
 use crate::wire::tls::{self, TlsReader, TlsWriter};
 
-/// The oldest version of the bus protocol (the messages after the hello) that this build speaks.
-pub const OLDEST_VERSION: u16 = 2;
-/// The newest version that this build speaks.
-pub const NEWEST_VERSION: u16 = 2;
 /// A hello that takes longer fails. It is long, because it includes the TLS handshake and several round
 /// trips, for each of which both processes have to get a processor.
 pub const HELLO_TIME_MS: u64 = 10_000;
@@ -60,8 +59,8 @@ type Id = ByteArray<20>;
 
 #[derive(Serialize, Deserialize)]
 struct Hello {
-    oldest_version: u16,
-    newest_version: u16,
+    level: u16,
+    newest_level: u16,
     kind: u8,
     node: Id,
     dialed: Option<Id>,
@@ -92,7 +91,7 @@ impl Start {
 
 #[derive(Serialize, Deserialize)]
 struct Welcome {
-    version: u16,
+    level: u16,
     node: Id,
     start: Start,
     #[serde(with = "VerdictDef")]
@@ -130,6 +129,8 @@ pub struct Identity {
     pub bus_port: u16,
     /// The accepted incarnations of the other members.
     pub starts: StartBook,
+    /// The format level of its cluster. Copies of the identity share it.
+    pub format_level: Arc<AtomicU16>,
 }
 
 impl Identity {
@@ -137,7 +138,18 @@ impl Identity {
     pub fn new(node: NodeId, secrets: impl Into<Secrets>) -> Self {
         let (start, starts) = (StartClaim::default(), StartBook::default());
         let (secrets, certificates) = (SharedSecrets::new(secrets.into()), Certificates::default());
-        Self { node, secrets, certificates, start, bus_port: 0, starts }
+        let format_level = Arc::new(FormatLevel::FIRST.0.into());
+        Self { node, secrets, certificates, start, bus_port: 0, starts, format_level }
+    }
+
+    /// The least format level that the other side must know.
+    fn level_for(&self, kind: FrameKind) -> u16 {
+        // Lost machines must learn of their recovered cluster, however old their program is.
+        if kind == FrameKind::Relatives {
+            FormatLevel::FIRST.0
+        } else {
+            self.format_level.load(Ordering::Relaxed)
+        }
     }
 }
 
@@ -165,15 +177,13 @@ pub enum HelloError {
     Malformed(String),
     /// The two nodes have no version in common.
     #[error(
-        "the other node speaks versions {oldest} to {newest} of the bus, this one {OLDEST_VERSION} to {NEWEST_VERSION}"
+        "{}", level_text(*.level)
     )]
     Version {
-        /// The oldest version that the other node speaks.
-        oldest: u16,
-        /// The newest version that it speaks.
-        newest: u16,
-        /// The id that it claims, if it sent one.
-        claimed: Option<NodeId>,
+        /// The level that the other node needs, or the newest that it knows.
+        level: u16,
+        /// The other node.
+        claimed: NodeId,
     },
     /// The other node does not know the secret.
     #[error("{} {}. {SAME_SECRET}", if *.has_none { "no cluster-secret from" } else { "a wrong cluster-secret from" }, Claimed(*.claimed))]
@@ -246,11 +256,24 @@ impl HelloError {
     pub fn claimed(&self) -> Option<NodeId> {
         match self {
             Self::Secret { claimed, .. } => Some(*claimed),
-            Self::Version { claimed, .. } => *claimed,
+            Self::Version { claimed, .. } => Some(*claimed),
             Self::AnotherNode { found, .. } => Some(*found),
             Self::NotTheNode { claimed, .. } => Some(*claimed),
             _ => None,
         }
+    }
+}
+
+fn level_text(level: u16) -> String {
+    match FormatLevel::newest().0 {
+        newest if level > newest => {
+            format!(
+                "the other node has format level {level}, and this program knows up to {newest}: {NEEDS_NEWER}"
+            )
+        }
+        _ => format!(
+            "the other node knows only format level {level}, and this cluster's upgrade is finished: install the newer holdfast there"
+        ),
     }
 }
 
@@ -282,6 +305,8 @@ pub struct Connection<R, W> {
     pub bus_port: u16,
     /// The cluster of the node that was dialed. A dialer does not tell its own.
     pub membership: Option<Membership>,
+    /// The highest format level that both programs know.
+    pub common_level: FormatLevel,
     /// The receiving half.
     pub reader: FrameReader<TlsReader<R>>,
     /// The sending half.
@@ -341,8 +366,8 @@ async fn dial_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     let mut writer = FrameWriter::new(writer, FrameKind::Hello);
     let secrets = me.secrets.all();
     let hello = Hello {
-        oldest_version: OLDEST_VERSION,
-        newest_version: NEWEST_VERSION,
+        level: me.level_for(kind),
+        newest_level: FormatLevel::newest().0,
         kind: kind.number(),
         node: Id::new(me.node.0),
         dialed: dialed.map(|node| Id::new(node.0)),
@@ -351,7 +376,7 @@ async fn dial_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         proofs: secrets.iter().map(|secret| prove(secret, PROOF_OF_DIALER, &binding)).collect(),
     };
     send(&mut writer, &hello).await?;
-    let Welcome { version, node, start, verdict, membership, proof } = receive(&mut reader).await?;
+    let Welcome { level, node, start, verdict, membership, proof } = receive(&mut reader).await?;
     let found = NodeId(node.into_array());
     let Some(secret) = secrets.iter().find(|secret| proves(&proof, secret, PROOF_OF_LISTENER, &binding))
     else {
@@ -359,8 +384,8 @@ async fn dial_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         // one answered although it cannot prove the secret.
         return Err(HelloError::Secret { claimed: found, has_none: false });
     };
-    if !(OLDEST_VERSION..=NEWEST_VERSION).contains(&version) {
-        return Err(HelloError::Version { oldest: version, newest: version, claimed: Some(found) });
+    if !(hello.level..=hello.newest_level).contains(&level) {
+        return Err(HelloError::Version { level, claimed: found });
     }
     if found == me.node && start != hello.start {
         return Err(HelloError::Twin);
@@ -376,6 +401,7 @@ async fn dial_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         start: Incarnation(start.incarnation),
         bus_port: start.bus_port,
         membership: Some(membership),
+        common_level: FormatLevel(level),
         reader: reader.for_kind(kind),
         writer: writer.for_kind(kind),
     })
@@ -392,28 +418,33 @@ async fn accept_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     let mut writer = FrameWriter::new(writer, FrameKind::Hello);
     let hello: Hello = receive(&mut reader).await?;
     let claimed = NodeId(hello.node.into_array());
-    let version = hello.newest_version.min(NEWEST_VERSION);
-    if version < hello.oldest_version.max(OLDEST_VERSION) {
-        let (oldest, newest) = (hello.oldest_version, hello.newest_version);
-        return Err(HelloError::Version { oldest, newest, claimed: Some(claimed) });
-    }
-    let kind = FrameKind::from_number(hello.kind)
-        .filter(|kind| *kind != FrameKind::Hello)
-        .ok_or_else(|| HelloError::Malformed(format!("unknown kind of connection {}", hello.kind)))?;
+    let kind =
+        FrameKind::from_number(hello.kind).filter(|kind| *kind != FrameKind::Hello).ok_or_else(|| {
+            HelloError::Malformed(format!(
+                "unknown kind of connection {}, perhaps of a later version",
+                hello.kind
+            ))
+        })?;
     let is_proven =
         |secret: &&Vec<u8>| hello.proofs.iter().any(|proof| proves(proof, secret, PROOF_OF_DIALER, &binding));
     let secrets = me.secrets.all();
     let Some(secret) = secrets.iter().find(is_proven) else {
         return Err(HelloError::Secret { claimed, has_none: !hello.has_secret });
     };
-    let taken = if claimed == me.node { Ok(()) } else { check_start(me, claimed, &hello.start, from) };
+    let level = hello.newest_level.min(FormatLevel::newest().0).max(me.level_for(kind));
+    let taken = match () {
+        () if level < hello.level => Err(HelloError::Version { level: hello.level, claimed }),
+        () if level > hello.newest_level => Err(HelloError::Version { level: hello.newest_level, claimed }),
+        () if claimed == me.node => Ok(()),
+        () => check_start(me, claimed, &hello.start, from),
+    };
     let verdict = match &taken {
         Err(HelloError::NotTheNode { verdict, .. }) => verdict.clone(),
         _ => Verdict::Welcome,
     };
     let (node, proof) = (Id::new(me.node.0), prove(secret, PROOF_OF_LISTENER, &binding));
     let membership = me.secrets.membership();
-    send(&mut writer, &Welcome { version, node, start: Start::of(me), verdict, membership, proof }).await?;
+    send(&mut writer, &Welcome { level, node, start: Start::of(me), verdict, membership, proof }).await?;
     if claimed == me.node {
         return Err(HelloError::Myself);
     }
@@ -428,6 +459,7 @@ async fn accept_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         start: Incarnation(hello.start.incarnation),
         bus_port: hello.start.bus_port,
         membership: None,
+        common_level: FormatLevel(level),
         reader: reader.for_kind(kind),
         writer: writer.for_kind(kind),
     })
@@ -473,7 +505,7 @@ async fn receive<R: AsyncRead + Unpin, M: DeserializeOwned>(
     reader: &mut FrameReader<R>,
 ) -> Result<M, HelloError> {
     let body = reader.next().await?.ok_or(HelloError::HungUp)?;
-    rmp_serde::from_slice(&body).map_err(|error| HelloError::Malformed(error.to_string()))
+    holdfast_storage::message_pack::decode(&body).map_err(|error| HelloError::Malformed(error.to_string()))
 }
 
 #[cfg(test)]

@@ -17,8 +17,8 @@ fn identity(node: NodeId, secret: &str) -> Identity {
 /// What node one says when it dials.
 fn hello(proof: ByteBuf) -> Hello {
     Hello {
-        oldest_version: 2,
-        newest_version: 2,
+        level: 1,
+        newest_level: 1,
         kind: FrameKind::Gossip.number(),
         node: Id::new(ONE.0),
         dialed: Some(Id::new(TWO.0)),
@@ -32,7 +32,7 @@ fn hello(proof: ByteBuf) -> Hello {
 fn welcome(proof: ByteBuf) -> Welcome {
     let start = Start { incarnation: 5, follows: vec![4], bus_port: 17_000 };
     let membership = Membership { cluster: ClusterId([8; 20]), key: Some(MemberKey([9; 32].into())) };
-    Welcome { version: 2, node: Id::new(TWO.0), start, verdict: Verdict::Welcome, membership, proof }
+    Welcome { level: 1, node: Id::new(TWO.0), start, verdict: Verdict::Welcome, membership, proof }
 }
 
 /// A peer that has completed the TLS handshake, which needs no secret.
@@ -220,10 +220,22 @@ async fn bytes_that_are_not_tls_get_only_an_alert() {
 }
 
 #[tokio::test(flavor = "current_thread")]
-async fn a_node_without_a_common_version_is_refused_with_its_versions() {
-    let refusal = refusal_of(|_| Hello { oldest_version: 7, newest_version: 9, ..hello(ByteBuf::new()) });
-    let error = refusal.await.unwrap();
-    assert!(matches!(error, HelloError::Version { oldest: 7, newest: 9, claimed: Some(ONE) }), "{error}");
+async fn a_program_that_is_too_old_for_the_cluster_is_told_so_and_only_meets_relatives() {
+    let (old, upgraded) = (identity(ONE, "s"), identity(TWO, "s"));
+    upgraded.format_level.store(7, Ordering::Relaxed);
+    for kind in [FrameKind::Gossip, FrameKind::Relatives] {
+        for (dialer, listener) in [(&old, &upgraded), (&upgraded, &old)] {
+            let (near, far) = duplex(4096);
+            let both =
+                tokio::join!(dial(split(near), dialer, kind, None, ""), accept(split(far), listener, ""));
+            let said =
+                [both.0, both.1].map(|it| it.err().map(|error| error.to_string().contains(NEEDS_NEWER)));
+            assert_eq!(
+                said,
+                [dialer, listener].map(|it| (kind == FrameKind::Gossip).then_some(it.node == ONE))
+            );
+        }
+    }
 }
 
 #[tokio::test(flavor = "current_thread")]
@@ -263,6 +275,10 @@ fn hellos_have_the_bytes_of_the_samples() {
         ("Hello", rmp_serde::to_vec(&hello(proof(PROOF_OF_DIALER)))),
         ("Welcome", rmp_serde::to_vec(&welcome(proof(PROOF_OF_LISTENER)))),
     ];
+    samples::check_growth(
+        &(hello(proof(PROOF_OF_DIALER)), welcome(ByteBuf::new())),
+        crate::wire::body::decode,
+    );
     samples::check("hello", &written.map(|(name, bytes)| (name.to_owned(), bytes.unwrap())));
 }
 

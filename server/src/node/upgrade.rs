@@ -1,0 +1,123 @@
+//! Raises the format level: when an operator finishes an upgrade, and when a new cluster has formed.
+//!
+//! A member may go back to the older program between the check and the change. That loses nothing: it cannot
+//! read the change, the others refuse its hello, and it acknowledges no record that it cannot read.
+
+use std::sync::Arc;
+
+use holdfast_cluster::Change;
+use holdfast_ids::{FormatLevel, SLOT_COUNT, ShardId};
+use holdfast_net::wire::frame::FrameKind;
+use holdfast_replication::Handle;
+
+use super::Node;
+use crate::platform;
+
+/// Pause after a failure, ms.
+const AGAIN_MS: u64 = 1000;
+
+/// Lets the whole cluster, or this lone node, write the newest formats.
+///
+/// # Errors
+/// The text of the error reply: who is not ready, and what to do.
+pub async fn finish(node: Arc<Node>) -> Result<(), String> {
+    let level = FormatLevel::newest();
+    if node.store.slots().format_level() >= level {
+        return Ok(());
+    }
+    let refused = |why| format!("ERR {why}. Nothing was changed");
+    if let Some(cluster) = &node.cluster {
+        check_members(cluster, level).await.map_err(refused)?;
+    }
+    check_standbys(&node, level).map_err(refused)?;
+    if let Some(cluster) = &node.cluster {
+        cluster.propose(Change::RaiseFormatLevel { level }).await?;
+    }
+    use_level(&node, level).await.map_err(|why| format!("ERR {why}"))
+}
+
+async fn check_members(cluster: &Handle, level: FormatLevel) -> Result<(), String> {
+    for member in cluster.view().nodes.iter().filter(|member| !member.myself) {
+        let address = format!("{}:{}", member.record.address.ip, member.record.address.port);
+        match cluster.dial_server(member.record.id, FrameKind::NodeStats).await {
+            Ok(connection) if connection.common_level >= level => {}
+            Ok(_) => return Err(format!("{address} runs an older holdfast: upgrade it first")),
+            Err(error) => {
+                return Err(format!(
+                    "{address} does not answer ({error}): start it, or remove it from the cluster"
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn check_standbys(node: &Node, level: FormatLevel) -> Result<(), String> {
+    let has_notes = node.cluster.as_ref().map_or(!node.is_replica(), |cluster| {
+        let is_own = |id| id == node.store.shard_id() && node.store.is_complete();
+        cluster.view().shards.iter().any(|shard| is_own(shard.id) && !shard.slots.is_empty())
+    });
+    if !has_notes {
+        return Err(
+            "this node does not know whether there is a standby: name a master that has slots".to_owned()
+        );
+    }
+    let notes = node.standby_notes();
+    match notes.needs.iter().find(|(_, needs)| needs.format_level < level.0) {
+        Some((id, _)) if notes.role.standing.takes_writes() => Err(format!(
+            "the standby {0} is not ready: upgrade its nodes and its service, and finish the upgrade there first. If it is gone for good, send each master HF.STANDBY FORGET {0}",
+            ShardId(id.0)
+        )),
+        _ => Ok(()),
+    }
+}
+
+async fn use_level(node: &Node, level: FormatLevel) -> Result<(), String> {
+    let store = node.store.clone();
+    let done = platform::spawn_blocking(move || store.use_format_level(level).map_err(|it| it.to_string()));
+    done.await.map_err(|error| error.to_string())??;
+    tracing::info!(%level, "this node writes the formats of another level now");
+    Ok(())
+}
+
+/// Keeps a member at its cluster's format level. A cluster that forms around this node gets the newest.
+pub async fn follow(node: Arc<Node>) {
+    let Some(cluster) = &node.cluster else { return };
+    let (mut views, mut unformed, mut has_failed) = (cluster.view_changes(), None, false);
+    loop {
+        let (registry, slots) = (cluster.view().registry.clone(), node.store.slots());
+        if registry.is_founded() && registry.format_level != slots.format_level() {
+            if let Err(error) = use_level(&node, registry.format_level).await {
+                if !std::mem::replace(&mut has_failed, true) {
+                    tracing::warn!(
+                        error,
+                        "this node cannot note that the upgrade is finished; it tries again"
+                    );
+                }
+                platform::sleep_ms(AGAIN_MS).await;
+            }
+            continue;
+        }
+        // Every empty node founds a cluster. That keeps the first level, because the node may yet join an
+        // older one.
+        let assigned = registry.slots.assigned();
+        if assigned == 0 && slots.key_count() == 0 && registry.nodes.keys().eq([&node.store.node_id()]) {
+            unformed = Some(registry.cluster);
+        } else if assigned == usize::from(SLOT_COUNT)
+            && unformed.take() == Some(registry.cluster)
+            && let level = FormatLevel::newest()
+            && level > registry.format_level
+        {
+            let raised = async {
+                check_members(cluster, level).await?;
+                cluster.propose(Change::RaiseFormatLevel { level }).await
+            };
+            if let Err(why) = raised.await {
+                tracing::warn!(why, "this new cluster has older formats until `holdfast upgrade finish`");
+            }
+        }
+        if views.changed().await.is_err() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! One number for all that a node may write, on disk and on the bus. docs/internals/formats.md has the rules.
+
+use core::fmt;
+use core::sync::atomic::{AtomicBool, Ordering};
+
+/// How every error about the work of a later version ends.
+pub const NEEDS_NEWER: &str = "nothing is damaged, but this needs a newer holdfast";
+/// Why something that only a later format level has is refused.
+pub const UPGRADE_UNFINISHED: &str =
+    "the version before this one could not read that: first run `holdfast upgrade finish`";
+
+/// The formats that a cluster or a lone node writes. A program reads all levels up to [`Self::newest`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+pub struct FormatLevel(pub u16);
+
+static IS_LATER_PLAYED: AtomicBool = AtomicBool::new(false);
+
+impl FormatLevel {
+    /// The formats of version 1.0.
+    pub const FIRST: Self = Self(1);
+    const NEWEST: Self = Self::FIRST;
+    /// The level of the later version that tests play.
+    pub const PLAYED: Self = Self(Self::NEWEST.0 + 1);
+
+    /// The newest level that this program knows.
+    pub fn newest() -> Self {
+        if Self::is_later_played() { Self::PLAYED } else { Self::NEWEST }
+    }
+
+    /// Makes this process a later version, with a new opcode, a new field of gossip and a new change of the
+    /// registry. Only the tests' own program calls this. It has no effect in a release build.
+    pub fn play_later() {
+        IS_LATER_PLAYED.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether [`Self::play_later`] is in effect.
+    #[inline(always)]
+    pub fn is_later_played() -> bool {
+        cfg!(debug_assertions) && IS_LATER_PLAYED.load(Ordering::Relaxed)
+    }
+}
+
+impl fmt::Display for FormatLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}

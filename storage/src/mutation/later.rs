@@ -1,0 +1,49 @@
+//! Recognises the mutations of later versions.
+
+use holdfast_ids::FormatLevel;
+
+use super::Mutation;
+use super::body::{DecodeError, decode_body};
+use super::fragments::Fragment;
+use crate::types::value_format;
+
+impl Mutation<'_> {
+    /// The first format level that has this mutation. Below it, a command that makes one is refused.
+    #[inline(always)]
+    pub fn format_level(&self) -> FormatLevel {
+        match self {
+            Self::SetInteger { key, .. } if FormatLevel::is_later_played() && key.starts_with(b"later:") => {
+                FormatLevel::PLAYED
+            }
+            _ => FormatLevel::FIRST,
+        }
+    }
+}
+
+/// Checks that no later version has written this body, before any of it is applied. Calls `each` with its
+/// mutations. Of a mutation in fragments only the opcode is checked.
+///
+/// # Errors
+/// For an unknown opcode, field or type of value. Other faults show when the body is applied.
+pub fn check_known(body: &[u8], mut each: impl FnMut(&Mutation<'_>)) -> Result<(), DecodeError> {
+    let body = match Fragment::of(body) {
+        None => body,
+        Some(Fragment { offset: 0, bytes, .. }) => bytes,
+        Some(_) => return Ok(()),
+    };
+    let (mut index, mut unknown) = (0, None);
+    let read = decode_body(body, |mutation| {
+        if let Mutation::Restore { value, .. } | Mutation::RestoreMore { value, .. } = &mutation
+            && value_format::is_newer(value)
+        {
+            unknown.get_or_insert(DecodeError {
+                is_newer: true,
+                index,
+                reason: "unknown type of value".to_owned(),
+            });
+        }
+        index += 1;
+        each(&mutation);
+    });
+    unknown.or(read.err().filter(|error| error.is_newer)).map_or(Ok(()), Err)
+}
