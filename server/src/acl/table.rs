@@ -100,7 +100,7 @@ impl Sources {
         self.stored().is_some_and(|stored| stored.contains_key(DEFAULT))
     }
 
-    /// The rules of a user from the files, without retired passwords.
+    /// The rules of a user from the files, without retired passwords, and with a password if it needs one.
     fn without_retired(&self, name: &str, text: String) -> String {
         let (own, passwords) = (passwords_in(&text), self.passwords.as_ref().filter(|_| !self.prefers_files));
         match passwords.map(|all| all.in_effect(name, &own)) {
@@ -110,13 +110,10 @@ impl Sources {
     }
 
     fn in_effect(&self, name: &str, text: String) -> String {
-        let own = passwords_in(&text);
-        match &self.passwords {
-            _ if self.spared.get(name) == Some(&own) => text,
-            Some(all) if !self.prefers_files && all.would_open(name, &own) => {
-                with_passwords(&text, &all.valid[name])
-            }
-            _ => self.without_retired(name, text),
+        if self.spared.get(name) == Some(&passwords_in(&text)) {
+            text
+        } else {
+            self.without_retired(name, text)
         }
     }
 
@@ -157,7 +154,7 @@ impl Sources {
             // One member's file may be from an old template, but not those of all.
             let is_usual = all.reports.is_empty() && all.configured.get(name) == Some(own);
             let lacks = if is_stored(name) {
-                all.is_foreign(name, own)
+                all.is_foreign(name, own) || name == DEFAULT && all.valid.get(name).is_some_and(|it| it.contains(NOPASS))
             } else {
                 is_usual && !all.agrees_with(name, own)
             };
@@ -183,6 +180,8 @@ pub struct Users {
     sources: Mutex<Sources>,
     /// Notified by CONFIG SET requirepass, and on a lone node by any change.
     pub password_changed: tokio::sync::Notify,
+    /// Held while a lone node stores its passwords.
+    pub storing: tokio::sync::Mutex<()>,
 }
 
 impl Users {
@@ -212,6 +211,7 @@ impl Users {
             table: ArcSwap::default(),
             version: AtomicU64::new(0),
             sources,
+            storing: Default::default(),
             password_changed: Default::default(),
         };
         users.rebuild(&mut users.sources.lock());
@@ -279,7 +279,9 @@ impl Users {
             let is_valid = |(name, own): &(String, _)| valid.get(name).is_some_and(|it| it.is_superset(own));
             sources.spared.extend(sources.own.clone().into_iter().filter(is_valid));
         }
-        sources.do_files_count().then(|| sources.own.clone())
+        // The users of a lone node are stored first, or they would retire a new password of its file.
+        let brings_users = registry.nodes.len() == 1 && registry.users.version == 0 && sources.stored.is_some();
+        (sources.do_files_count() && !brings_users).then(|| sources.own.clone())
     }
 
     /// Makes this the table of a lone node that has saved this record of its passwords.
@@ -290,9 +292,9 @@ impl Users {
     }
 
     /// What a lone node has to store: its record of passwords, and perhaps new rules for `default`.
-    pub fn to_store(&self) -> (Arc<Passwords>, Option<String>) {
+    pub fn to_store(&self) -> Option<(Arc<Passwords>, Option<String>)> {
         let sources = self.sources.lock();
-        (sources.passwords.clone().unwrap_or_default(), sources.new_default.clone())
+        Some((sources.passwords.clone().filter(|_| sources.is_alone)?, sources.new_default.clone()))
     }
 
     /// Compares the passwords in this node's files with the cluster's.

@@ -176,11 +176,12 @@ fn change(context: &mut NodeContext<'_, '_, '_>, args: &[&[u8]], is_for_all: boo
     }
     let stored = stored_names(node, &pairs, is_for_all)?;
     // Whether a port could move is known only later, and everything must then be undone.
-    let may_move_ports = !context.in_transaction && !is_for_all && !changes_user && stored.is_empty();
+    let sets_password = pairs.iter().any(|(name, _)| is(name, "REQUIREPASS"));
+    let may_move_ports = !context.in_transaction && !is_for_all && !sets_password && stored.is_empty();
     let storing = Storing::begin(node, &stored);
     let before = set(node, &pairs, caller, may_move_ports, stored.contains(&"client-output-buffer-limit"))?;
     // The directive may have had this value already, without effect, because the password was retired.
-    if !changes_user && pairs.iter().any(|(name, _)| is(name, "REQUIREPASS")) {
+    if !changes_user && sets_password {
         node.users.follow_password(&node.config.snapshot().requirepass);
     }
     if before.iter().any(|(name, _)| ["bind", "port", "tls-port"].contains(name)) {
@@ -205,6 +206,13 @@ fn change(context: &mut NodeContext<'_, '_, '_>, args: &[&[u8]], is_for_all: boo
     }
     if changes_user {
         return acl::set_default_password(context, &node.config.snapshot().requirepass);
+    }
+    if sets_password && !context.in_transaction && node.users.to_store().is_some() {
+        let storing = platform::spawn(crate::node::user_changes::store_passwords(node.clone()));
+        return Ok(Next::ok_later(context.session.protocol, async {
+            let stored = storing.await.unwrap_or_else(|error| Err(error.to_string()));
+            stored.map_err(|why| CommandError::Text(format!("ERR The password is changed, but a restart may take that back: {why}").into()))
+        }));
     }
     context.call.reply.ok();
     Ok(Next::Reply)
@@ -285,7 +293,7 @@ fn set(
     let mut before = Vec::from_iter(pairs.iter().take(DIRECTIVES.len()).filter_map(old_value));
     let accepts = |old: &Config, new: &Config| {
         if !may_move_ports && !old.has_same_ports(new) {
-            return Err("change bind, port and tls-port at the node's own port, outside MULTI, and apart from settings that hold for all nodes".into());
+            return Err("change bind, port and tls-port at the node's own port, outside MULTI, and apart from requirepass and from settings that hold for all nodes".into());
         }
         let limit = new.client_output_buffer_limit.normal;
         if stores_output_limit

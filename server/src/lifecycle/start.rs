@@ -359,9 +359,9 @@ fn serve(
     platform::set_source_address(bus_settings::source_address(snapshot));
     let parts = BusParts::new(users, &store);
     let is_alone = !snapshot.cluster_enabled && !Standalone::is_of_a_member(&store);
-    let passwords =
-        is_alone.then(|| holdfast_net::wire::password_file::load(store.directory().root())).transpose()?;
-    passwords.iter().for_each(|saved| parts.users.go_alone(saved.clone()));
+    if is_alone {
+        parts.users.go_alone(holdfast_net::wire::password_file::load(store.directory().root())?);
+    }
     let (senders, receivers) = Workers::new(workers);
     let (mut cluster, mut standalone) = (None, None);
     if snapshot.cluster_enabled {
@@ -370,7 +370,7 @@ fn serve(
         let handle = holdfast_replication::start(bus, store.clone(), callbacks);
         cluster = Some(handle.map_err(|error| error.to_string())?);
     } else {
-        if is_alone && store.log().end().lsn == Lsn::ZERO {
+        if store.directory().is_new() {
             store.use_format_level(FormatLevel::newest()).map_err(|error| error.to_string())?;
         }
         let started = Standalone::start(store.clone());
@@ -412,8 +412,8 @@ fn serve(
     block_on(heartbeat.run(async {
         tokio::spawn(service::watch_master(node.clone()));
         tokio::spawn(shared_settings::follow(node.clone()));
-        if let Some(saved) = passwords {
-            tokio::spawn(crate::node::user_changes::keep_passwords(node.clone(), saved));
+        if is_alone {
+            tokio::spawn(crate::node::user_changes::keep_passwords(node.clone()));
         }
         tokio::spawn(crate::node::upgrade::follow(node.clone()));
         tokio::spawn(relatives::watch(node.clone()));

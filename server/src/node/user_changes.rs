@@ -148,14 +148,13 @@ fn append<T>(
 }
 
 impl Node {
-    /// Gives the cluster the passwords that this node has retired as a lone node. Returns whether there are
-    /// any.
+    /// Gives the cluster the record that this node has kept as a lone node. Returns whether there is one.
     pub(super) async fn bring_passwords(&self, cluster: &Handle) -> Result<bool, String> {
         let root = self.store.directory().root().to_owned();
         let loading = platform::spawn_blocking(move || password_file::load(&root));
         let saved = loading.await.map_err(|error| error.to_string())??;
         // A later member may have been a lone node, too.
-        if saved.retired.is_empty() || cluster.view().registry.nodes.len() > 1 {
+        if *saved == Passwords::default() || cluster.view().registry.nodes.len() > 1 {
             return Ok(false);
         }
         cluster.propose(Change::InheritPasswords(saved)).await.map(|_| true)
@@ -175,43 +174,45 @@ impl Node {
     }
 }
 
-/// Stores a lone node's passwords whenever they change. `saved` is what its directory has.
-pub async fn keep_passwords(node: Arc<Node>, mut saved: Arc<Passwords>) {
+/// Stores a lone node's passwords, unless its directory has them. The future must not be dropped.
+///
+/// # Errors
+/// Why the disk has not taken them.
+pub async fn store_passwords(node: Arc<Node>) -> Result<(), String> {
+    let _storing = node.users.storing.lock().await;
+    let new_default = || Some((DEFAULT.to_owned(), node.users.to_store()?.1?));
+    if new_default().is_some() {
+        let edit = |all: &mut UserRules| {
+            all.extend(new_default());
+            Ok(())
+        };
+        change(node.clone(), edit).await.map_err(|error| error.to_string())?;
+    }
+    let (Some((record, _)), store) = (node.users.to_store(), node.store.clone()) else { return Ok(()) };
+    let done = platform::spawn_blocking(move || {
+        if password_file::load(store.directory().root()).as_ref() == Ok(&record) {
+            return Ok(());
+        }
+        // If the log lost a change of the users that the record has, no start would make it again.
+        store.log().sync().map_err(io::Error::other)?;
+        password_file::save(store.directory().root(), record)
+    });
+    done.await.map_err(io::Error::other).flatten().map_err(|error| error.to_string())
+}
+
+/// Stores a lone node's passwords whenever they change, or their file is lost.
+pub async fn keep_passwords(node: Arc<Node>) {
+    const AGAIN_MS: u64 = 5000;
     if node.users.file_passwords().are_retired {
-        tracing::warn!(
-            "a password in this node's files is retired, and does not work: see docs/operations/secret.md"
-        );
+        tracing::warn!("a password in this node's files is retired, and does not work: see docs/operations/secret.md");
     }
     let mut has_failed = false;
     loop {
-        let stored = match node.users.to_store() {
-            (_, Some(_)) => {
-                let edit = |all: &mut UserRules| {
-                    all.extend(node.users.to_store().1.map(|rules| (DEFAULT.to_owned(), rules)));
-                    Ok(())
-                };
-                change(node.clone(), edit).await.map(drop).map_err(|error| error.to_string())
-            }
-            (record, None) if record != saved => {
-                let (store, new) = (node.store.clone(), record.clone());
-                let done = platform::spawn_blocking(move || {
-                    // If the log lost a change of the users that the record has, no start would make it
-                    // again.
-                    store.log().sync().map_err(io::Error::other)?;
-                    password_file::save(store.directory().root(), new)
-                });
-                done.await
-                    .map_err(io::Error::other)
-                    .flatten()
-                    .map(|()| saved = record)
-                    .map_err(|it| it.to_string())
-            }
-            _ => Ok(()),
-        };
+        let stored = store_passwords(node.clone()).await;
         if let (Err(error), false) = (&stored, std::mem::replace(&mut has_failed, stored.is_err())) {
             tracing::warn!(error, "a change of the passwords is not stored yet; this node tries again");
         }
-        if has_failed { platform::sleep_ms(1000).await } else { node.users.password_changed.notified().await }
+        platform::within_ms(AGAIN_MS, node.users.password_changed.notified()).await;
     }
 }
 

@@ -252,6 +252,11 @@ impl DataDir {
         *self.identity.lock()
     }
 
+    /// Whether this process has created it.
+    pub fn is_new(&self) -> bool {
+        self.previous.is_none()
+    }
+
     /// The machine's current boot.
     pub fn boot(&self) -> BootId {
         self.boot

@@ -40,6 +40,16 @@ impl Log {
         writer.sealed.iter().cloned().chain([writer.active.as_sealed()]).collect()
     }
 
+    /// Whether something else has cut the active segment's file. Later writes leave a hole in it, so only the
+    /// space that was reserved behind them shows that.
+    pub(crate) fn is_active_segment_cut(&self) -> io::Result<bool> {
+        let (file, reserved) = {
+            let active = &self.writer.lock().active;
+            (active.file.clone(), active.reserved)
+        };
+        Ok(file.len()? < reserved)
+    }
+
     /// Refuses all further writes, because no start would find them without `missing`.
     pub fn note_deleted(&self, missing: &std::path::Path) {
         let next = |health| matches!(health, GOOD | NO_SPACE).then_some(DELETED);

@@ -37,7 +37,7 @@ impl Store {
     pub fn missing_file(&self, is_member: bool, is_thorough: bool) -> io::Result<Option<MissingFile>> {
         let (directory, mut segments) = (&self.directory, self.log.open_segments());
         if let Some(active) = segments.pop().filter(|_| self.is_complete())
-            && !active.is_in_place()?
+            && (!active.is_in_place()? || self.log.is_active_segment_cut()?)
         {
             return Ok(Some(MissingFile::Vital(active.path)));
         }

@@ -117,6 +117,14 @@ fn a_huge_write_right_after_a_deletion_leaves_the_memory_within_reach() {
 }
 
 #[test]
+fn a_log_that_is_cut_short_under_writes_takes_no_more() {
+    let node = Node::temporary(SUITE.binary, &[]);
+    node.say("SET lost 1");
+    fs::write(&segments(&node)[0], "").unwrap();
+    sees("files_deleted", || node.say("SET key value"));
+}
+
+#[test]
 fn members_without_files_are_no_copies_and_a_backup_saves_their_memory() {
     let mut set = ReplicaSet::formed(SUITE, "deleted", &SEGMENTS);
     set.wait_until_settled();

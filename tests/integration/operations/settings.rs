@@ -129,9 +129,11 @@ fn a_lone_node_retires_passwords_as_a_cluster_does_and_its_replica_set_knows_the
     };
     expect(&node, "a");
     node.client().run_all(&["AUTH a", "SET key 1", "CONFIG SET requirepass b"]);
+    node.kill();
+    node.start();
     expect(&node, "b");
-    restart_with(&mut node, &[]);
-    expect(&node, "b");
+    std::fs::remove_file(&record).unwrap();
+    wait_until("the record to be back", || record.exists());
     status_with(&node, " -a b", "does not have the valid password");
     node.client().run_all(&["AUTH b", "CONFIG SET requirepass a", "ACL SETUSER default -flushall"]);
     expect(&node, "a");
@@ -147,6 +149,22 @@ fn a_lone_node_retires_passwords_as_a_cluster_does_and_its_replica_set_knows_the
         client.say("AUTH c");
         wait_until("the record", || client.say("INFO safety").contains("retired_in_files:1"));
         assert_has(&client.say("ACL LOAD"), &["retired password"]);
+    }
+}
+
+#[test]
+fn an_old_aclfile_opens_no_node_and_a_password_may_change_while_the_node_grows() {
+    let mut node = Node::temporary(SUITE.binary, &[]);
+    std::fs::write(node.directory().join("users"), "user default on nopass ~* &* +@all").unwrap();
+    restart_with(&mut node, &["--requirepass", "a", "--aclfile", "users"]);
+    node.client().run_all(&["AUTH a", "SET key 1", "ACL SETUSER default nopass"]);
+    status_says(&node, "does not have the valid password");
+    node.client().run_all(&["ACL SETUSER default >a", "ACL LOAD"]);
+    assert_has(&node.say("PING"), &["NOAUTH"]);
+    node.add_options(&[&["--replica-set", "main", "--requirepass", "b"], SUITE.timers.options()].concat());
+    for previous in ["a", ""] {
+        restart_with(&mut node, &["--requirepass-previous", previous]);
+        wait_until("the files to count", || node.say("AUTH b") == "OK" && (node.say("AUTH a") == "OK") != previous.is_empty());
     }
 }
 

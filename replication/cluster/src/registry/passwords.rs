@@ -77,11 +77,11 @@ impl Passwords {
         self.reports.get(&node).unwrap_or(&self.configured)
     }
 
-    /// The passwords that `user` has on a node whose files give it `own`. If all of these are retired, it has
-    /// the valid ones. A file with a password never opens a node.
+    /// The passwords that `user` has on a node whose files give it `own`. If all of these are retired, or it
+    /// needs none there, it has the valid ones. So no single file opens a node.
     pub fn in_effect(&self, user: &str, own: &PasswordSet) -> PasswordSet {
         match self.unretired(user, own) {
-            kept if kept.is_empty() && !own.is_empty() => {
+            kept if kept.is_empty() && !own.is_empty() || self.would_open(user, own) => {
                 self.valid.get(user).into_iter().flatten().filter(|it| *it != NOPASS).cloned().collect()
             }
             kept => kept,

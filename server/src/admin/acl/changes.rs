@@ -96,9 +96,15 @@ pub fn load(context: &NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         let requirepass = config.requirepass.clone();
         let read =
             platform::spawn_blocking(move || lines::read_configured(&config, &[])).await.map_err(error)?;
-        let rules = read.map_err(|why| error(format!("{why}. No user was changed")))?;
-        let revives =
-            |(name, text): &(&String, &String)| node.users.without_retired(name, text.to_string()) != **text;
+        let mut rules = read.map_err(|why| error(format!("{why}. No user was changed")))?;
+        let is_open = |text: &String| text.split(' ').any(|rule| rule == "nopass");
+        // Redis writes such a line by itself, and it must not switch `requirepass` off.
+        if let Some(text) = rules.get_mut(DEFAULT).filter(|text| is_open(text) && !requirepass.is_empty()) {
+            *text = node.users.without_retired(DEFAULT, text.clone());
+        }
+        let revives = |(name, text): &(&String, &String)| {
+            !is_open(text) && node.users.without_retired(name, text.to_string()) != **text
+        };
         if let Some((name, _)) = rules.iter().find(revives) {
             return Err(error(format!(
                 "The file has a retired password of the user {name}. Remove it, or first make it valid with ACL SETUSER. No user was changed"
