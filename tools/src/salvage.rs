@@ -239,6 +239,7 @@ fn others(dir: &Path, out: &mut dyn Write) -> Result<Option<Vec<OtherMember>>> {
     };
     let group = match opened {
         Ok(group) => group,
+        Err(error) if error.contains(holdfast_ids::NEEDS_NEWER) => bail!(error),
         Err(error) => {
             writeln!(
                 out,

@@ -306,6 +306,14 @@ fn versions(nodes: &[Node], wide: bool) -> String {
     }
     if is_unfinished {
         text += "upgrade  not finished, so each node can go back. When all run the new version: holdfast upgrade finish\n";
+        for (node, _) in
+            stats(nodes).filter(|(_, it)| it.safety.directory_format_level > it.safety.format_level)
+        {
+            text += &format!(
+                "         EXCEPT {}: its directory has had newer formats, so it would have to start empty\n",
+                node.address
+            );
+        }
     }
     text
 }

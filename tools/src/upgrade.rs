@@ -65,9 +65,7 @@ pub fn upgrade(
         ));
         return Ok(());
     }
-    print_line(
-        "From now on the older version cannot read these data, or their archive. Take a backup first.",
-    );
+    print_line("After this the older version cannot read these data, or their archive. Take a backup first.");
     confirm(*yes, &mut stdin().lock(), &mut stdout())?;
     let mut client = node.connect()?;
     client.set_answer_timeout(TIMEOUT)?;

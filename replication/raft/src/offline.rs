@@ -102,6 +102,14 @@ impl OfflineGroup {
     }
 }
 
+/// Checks that this version can read a record of the group's log.
+///
+/// # Errors
+/// Why it cannot.
+pub fn check_readable(record: &[u8]) -> Result<(), body::BodyError> {
+    body::decode::<Record>(record).map(drop)
+}
+
 /// The body of a record of the group's log as one line, without the hashes of passwords.
 pub fn describe(record: &[u8]) -> String {
     let index = |entry: Option<LogId<u64>>| entry.map_or(0, |entry| entry.index);

@@ -154,7 +154,8 @@ impl Sources {
             // One member's file may be from an old template, but not those of all.
             let is_usual = all.reports.is_empty() && all.configured.get(name) == Some(own);
             let lacks = if is_stored(name) {
-                all.is_foreign(name, own) || name == DEFAULT && all.valid.get(name).is_some_and(|it| it.contains(NOPASS))
+                all.is_foreign(name, own)
+                    || name == DEFAULT && all.valid.get(name).is_some_and(|it| it.contains(NOPASS))
             } else {
                 is_usual && !all.agrees_with(name, own)
             };
@@ -280,7 +281,8 @@ impl Users {
             sources.spared.extend(sources.own.clone().into_iter().filter(is_valid));
         }
         // The users of a lone node are stored first, or they would retire a new password of its file.
-        let brings_users = registry.nodes.len() == 1 && registry.users.version == 0 && sources.stored.is_some();
+        let brings_users =
+            registry.nodes.len() == 1 && registry.users.version == 0 && sources.stored.is_some();
         (sources.do_files_count() && !brings_users).then(|| sources.own.clone())
     }
 

@@ -211,7 +211,11 @@ fn change(context: &mut NodeContext<'_, '_, '_>, args: &[&[u8]], is_for_all: boo
         let storing = platform::spawn(crate::node::user_changes::store_passwords(node.clone()));
         return Ok(Next::ok_later(context.session.protocol, async {
             let stored = storing.await.unwrap_or_else(|error| Err(error.to_string()));
-            stored.map_err(|why| CommandError::Text(format!("ERR The password is changed, but a restart may take that back: {why}").into()))
+            stored.map_err(|why| {
+                CommandError::Text(
+                    format!("ERR The password is changed, but a restart may take that back: {why}").into(),
+                )
+            })
         }));
     }
     context.call.reply.ok();

@@ -187,6 +187,8 @@ pub struct Safety {
     pub version: String,
     /// The format level that it writes.
     pub format_level: u64,
+    /// The level that a program needs for its directory. It is higher after a time in another cluster.
+    pub directory_format_level: u64,
     /// The newest format level that its program knows.
     pub newest_format_level: u64,
     /// It has stopped following, because a later version has written its master's log.

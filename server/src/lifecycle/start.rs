@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use holdfast_ids::{FormatLevel, Lsn, Zone};
+use holdfast_ids::{FormatLevel, Zone};
 use holdfast_net::wire::certificates::Certificates;
 use holdfast_net::wire::frame::FrameKind;
 use holdfast_net::wire::secrets::Secrets;

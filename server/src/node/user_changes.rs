@@ -204,7 +204,9 @@ pub async fn store_passwords(node: Arc<Node>) -> Result<(), String> {
 pub async fn keep_passwords(node: Arc<Node>) {
     const AGAIN_MS: u64 = 5000;
     if node.users.file_passwords().are_retired {
-        tracing::warn!("a password in this node's files is retired, and does not work: see docs/operations/secret.md");
+        tracing::warn!(
+            "a password in this node's files is retired, and does not work: see docs/operations/secret.md"
+        );
     }
     let mut has_failed = false;
     loop {

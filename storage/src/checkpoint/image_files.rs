@@ -97,7 +97,11 @@ pub enum ImageFileError {
 impl ImageFileError {
     /// Whether a later version has written the file or the image. That is no damage.
     pub fn is_newer(&self) -> bool {
-        matches!(self, Self::Newer { .. } | Self::Image { source: ImageError::Newer { .. }, .. })
+        matches!(
+            self,
+            Self::Newer { .. }
+                | Self::Image { source: ImageError::Newer { .. } | ImageError::NewerValue, .. }
+        )
     }
 }
 

@@ -26,6 +26,8 @@ pub struct NewDirectory {
     /// The slot that `records` belong to, and their approximate size in bytes.
     open: (SlotId, usize),
     records: SlotRecords,
+    /// The least that the keys need, so that a restore during an upgrade keeps the way back.
+    level: FormatLevel,
 }
 
 impl NewDirectory {
@@ -38,9 +40,14 @@ impl NewDirectory {
     /// When it cannot be made.
     pub fn create(root: &Path) -> Result<Self, StoreError> {
         let (store, _) = Store::open(root, StoreConfig::default())?;
-        store.use_format_level(FormatLevel::newest())?;
         let sequences = vec![SlotSequence::ZERO; SLOT_COUNT.into()];
-        Ok(Self { store, sequences, open: (SlotId::default(), 0), records: SlotRecords::default() })
+        Ok(Self {
+            store,
+            sequences,
+            open: (SlotId::default(), 0),
+            records: SlotRecords::default(),
+            level: FormatLevel::FIRST,
+        })
     }
 
     /// Adds a key. Keys of one slot should follow each other.
@@ -82,6 +89,7 @@ impl NewDirectory {
     }
 
     fn push(&mut self, database: DatabaseId, mutation: &Mutation<'_>) {
+        self.level = self.level.max(mutation.format_level());
         self.open.1 += mutation.bytes_max();
         self.records.push(database, mutation, self.store.log.record_size());
     }
@@ -113,6 +121,7 @@ impl NewDirectory {
     /// When the log or the directory's header cannot be written.
     pub fn finish(mut self) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         self.append()?;
+        self.store.use_format_level(self.level)?;
         self.store.log.close()?;
         Ok(self.store.directory.mark_stopped()?)
     }

@@ -164,7 +164,9 @@ fn an_old_aclfile_opens_no_node_and_a_password_may_change_while_the_node_grows()
     node.add_options(&[&["--replica-set", "main", "--requirepass", "b"], SUITE.timers.options()].concat());
     for previous in ["a", ""] {
         restart_with(&mut node, &["--requirepass-previous", previous]);
-        wait_until("the files to count", || node.say("AUTH b") == "OK" && (node.say("AUTH a") == "OK") != previous.is_empty());
+        wait_until("the files to count", || {
+            node.say("AUTH b") == "OK" && (node.say("AUTH a") == "OK") != previous.is_empty()
+        });
     }
 }
 

@@ -98,6 +98,7 @@ fn an_upgrade_can_be_taken_back_until_it_is_finished_and_loses_nothing() {
     finish_says(&standby, "The upgrade is finished");
     service.wait_until_caught_up(&to);
     finish_says(&set.nodes[0], "and its service");
+    shows("has older formats", || tool(&format!("standby switch --to {to}")).unwrap_err());
     drop(service);
     let service = Service::start(later_tool(&format!("standby follow --from {from} --to {to}")));
     finish_says(&set.nodes[0], "The upgrade is finished");

@@ -354,7 +354,18 @@ impl Pair {
 
     /// Why the cluster `side` could not take over, although it has the data.
     pub fn unfit(&self, side: usize) -> Option<String> {
-        self.missing_databases(side).or_else(|| self.lack_of_memory(side)).or_else(|| self.early_clock(side))
+        let older = "the standby has older formats than its source: upgrade it, and run holdfast upgrade finish there";
+        let unfit = self
+            .missing_databases(side)
+            .or_else(|| self.lack_of_memory(side))
+            .or_else(|| self.early_clock(side));
+        unfit.or_else(|| self.has_older_formats(side).then(|| older.to_owned()))
+    }
+
+    /// Whether the other cluster may write what `side` does not take.
+    pub fn has_older_formats(&self, side: usize) -> bool {
+        let levels = |side: usize| self.sides[side].masters.iter().map(|it| it.state.format_level);
+        levels(side).min().zip(levels(1 - side).max()).is_some_and(|(own, other)| own < other)
     }
 
     fn lack_of_memory(&self, side: usize) -> Option<String> {

@@ -44,6 +44,12 @@ impl Pause {
 pub fn check_ready(pair: &Pair, side: usize, session: &Session, max_pause: Duration) -> Result<()> {
     let source = &pair.sides[1 - side];
     source.check_whole()?;
+    // Afterwards the source has to read what the standby writes.
+    ensure!(
+        !pair.has_older_formats(1 - side),
+        "{} has older formats: upgrade it, and run holdfast upgrade finish there",
+        source.name
+    );
     let ages: Option<Vec<u64>> = session.progress().iter().map(|it| it.behind_ms(it.heard_ms)).collect();
     // An idle standby is a quarter of a second behind.
     let behind = ages.and_then(|all| all.into_iter().max()).context("the copy is not complete")?;

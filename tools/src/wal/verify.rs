@@ -90,6 +90,8 @@ fn verify_log(directory: &Path, out: &mut dyn Write) -> Result<Lsn> {
         if record.header.kind == RecordKind::Mutations {
             check_known(record.body, |_| ())?;
             mutations += changes.read(record)?.mutations.len() as u64;
+        } else if record.header.kind == RecordKind::Metadata {
+            holdfast_raft::offline::check_readable(record.body)?;
         }
         records += 1;
         Ok(())

@@ -338,6 +338,7 @@ pub fn stats(own: &Fields) -> NodeStats {
             prefers_files: text("users_from_file") == "1",
             version: text("holdfast_version"),
             format_level: number("format_level").unwrap_or_default(),
+            directory_format_level: number("format_level_of_directory").unwrap_or_default(),
             newest_format_level: number("format_level_newest").unwrap_or_default(),
             needs_newer_program: text("needs_newer_program") == "1",
             related: words("related"),

@@ -165,6 +165,9 @@ pub enum ImageError {
         /// The newest version that this program reads.
         known: u8,
     },
+    /// A value in it has a type that only a later version knows.
+    #[error("the image has an unknown type of value: {NEEDS_NEWER}")]
+    NewerValue,
     /// The body's crc is wrong.
     #[error("the chunk's body is damaged (crc32 is {found:08x}, the header says {expected:08x})")]
     BodyCrc {

@@ -31,12 +31,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use holdfast_ids::Lsn;
 
 use crate::checkpoint::image_files::{self, ImageFile, ImageFileError, ImageFileWriter};
-use crate::checkpoint::image_format::{ImageError, ImageStamp};
+use crate::checkpoint::image_format::{ImageDecoder, ImageError, ImageStamp};
 use crate::data_dir::{DataDir, DataDirError, ImageTally, quarantine_limit};
 use crate::node_state::{ImageOf, ImageRow, ImageRows, NodeState, NodeStateError};
 use crate::platform::files;
 use crate::platform::locks::{Mutex, MutexGuard};
 use crate::platform::sabotage::{self, Switch};
+use crate::types::value_format;
 
 /// Why the manifest cannot be opened or changed.
 #[derive(Debug, thiserror::Error)]
@@ -613,11 +614,18 @@ pub fn verify(dir: &DataDir) -> Result<ImageRows, ManifestError> {
     if let Some(what) = shortfall(dir, &rows) {
         return Err(ManifestError::ImagesLost { what });
     }
-    let mut chunk = Vec::new();
+    let (mut chunk, mut decoder) = (Vec::new(), ImageDecoder::new());
     for number in files_of(&rows) {
         let file = ImageFile::open(&dir.images(), number)?;
         for (of, row) in rows.rows.iter().filter(|(_, row)| row.file == number) {
-            file.for_each_chunk(*of, row, &mut chunk, |_| Ok::<(), ImageFileError>(()))?;
+            decoder.restart();
+            file.for_each_chunk(*of, row, &mut chunk, |chunk| {
+                let mut is_newer = false;
+                let read =
+                    decoder.push_chunk(chunk, |_, entry| is_newer |= value_format::is_newer(entry.value));
+                let checked = if is_newer { Err(ImageError::NewerValue) } else { read.map(drop) };
+                checked.map_err(|error| file.damaged(row.offset, Some(*of), error))
+            })?;
         }
     }
     Ok(rows)

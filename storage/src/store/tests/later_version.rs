@@ -129,6 +129,9 @@ fn a_later_image_stops_a_start_and_a_salvage_with_or_without_the_index() {
             chunk[crc_at..][..4].copy_from_slice(&crc.to_le_bytes());
         }
         assert_refused_and_kept(root.path(), &path, &bytes);
+        assert_needs_newer(crate::checkpoint::manifest::verify(
+            &crate::data_dir::DataDir::open_read_only(root.path()).unwrap(),
+        ));
         std::fs::remove_dir_all(root.path().join("state")).unwrap();
         assert_refused_and_kept(root.path(), &path, &bytes);
     }
