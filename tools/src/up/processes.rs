@@ -132,6 +132,8 @@ impl LocalNode {
     pub(super) fn wait_until_answers(&mut self, host: &str, progress: &Progress) -> Result<()> {
         let mut deadline = Instant::now() + TIMEOUT;
         let mut error_line = None;
+        // After `--forget requirepass` the nodes keep their password until all have told the cluster.
+        let opens_by = Instant::now() + Duration::from_secs(30);
         loop {
             self.check_alive()?;
             check_interrupted()?;
@@ -141,7 +143,7 @@ impl LocalNode {
             let failure = Failure::of(&error);
             ensure!(!failure.has_code(&["NOPERM"]), "{error:#}: give --user with all permissions");
             ensure!(
-                !failure.is_refused_login(),
+                !failure.is_refused_login() || failure.has_code(&["NOAUTH"]) && Instant::now() < opens_by,
                 "the node on port {} does not take the login of holdfast up. If CONFIG SET or ACL has changed the password, or this one was replaced before, give --password, and perhaps --user",
                 self.port
             );
