@@ -5,7 +5,7 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use holdfast_ids::{SLOT_COUNT, ShardId, SlotId, SlotRange};
+use holdfast_ids::{ShardId, SlotId, SlotRange};
 
 /// Slot ownership as sorted, disjoint, maximal ranges.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -16,11 +16,9 @@ pub struct SlotTable {
 impl SlotTable {
     /// A table from ranges in any order; where two overlap the later one wins.
     pub fn from_ranges(ranges: impl IntoIterator<Item = (SlotRange, ShardId)>) -> Self {
-        let mut owners = [None; SLOT_COUNT as usize];
-        for (range, shard) in ranges {
-            range.slots().for_each(|slot| owners[slot.index()] = Some(shard));
-        }
-        Self::fold(&owners)
+        let mut table = Self::default();
+        ranges.into_iter().for_each(|(range, shard)| table.assign(range, Some(shard)));
+        table
     }
 
     /// The ranges, ascending.
@@ -51,11 +49,7 @@ impl SlotTable {
 
     /// Gives all of `slots` to `owner`; `None` leaves them without an owner.
     pub fn set(&mut self, slots: &[SlotRange], owner: Option<ShardId>) {
-        let mut owners = self.unfold();
-        for slot in slots.iter().flat_map(|range| range.slots()) {
-            owners[slot.index()] = owner;
-        }
-        *self = Self::fold(&owners);
+        slots.iter().for_each(|range| self.assign(*range, owner));
     }
 
     /// The slots that do not have the same owner in both tables.
@@ -80,39 +74,32 @@ impl SlotTable {
     /// This table, but with the owners that `newer` has for its slots, and without an owner for the `freed`
     /// ones.
     pub fn overlaid(&self, newer: &Self, freed: &[SlotRange]) -> Self {
-        if newer.ranges.is_empty() && freed.is_empty() {
-            return self.clone();
-        }
-        let mut owners = self.unfold();
-        for slot in freed.iter().flat_map(|range| range.slots()) {
-            owners[slot.index()] = None;
-        }
-        for &(range, shard) in &newer.ranges {
-            owners[range.first.index()..=range.last.index()].fill(Some(shard));
-        }
-        Self::fold(&owners)
+        let mut table = self.clone();
+        table.set(freed, None);
+        newer.ranges.iter().for_each(|&(range, shard)| table.assign(range, Some(shard)));
+        table
     }
 
-    fn unfold(&self) -> [Option<ShardId>; SLOT_COUNT as usize] {
-        let mut owners = [None; SLOT_COUNT as usize];
-        for &(range, shard) in &self.ranges {
-            owners[range.first.index()..=range.last.index()].fill(Some(shard));
-        }
-        owners
-    }
-
-    fn fold(owners: &[Option<ShardId>]) -> Self {
-        let mut ranges: Vec<(SlotRange, ShardId)> = Vec::new();
-        for (slot, owner) in SlotId::all().zip(owners) {
-            let Some(owner) = *owner else { continue };
-            match ranges.last_mut() {
-                Some((range, last)) if *last == owner && range.last.number() + 1 == slot.number() => {
-                    range.last = slot;
-                }
-                _ => ranges.push((SlotRange { first: slot, last: slot }, owner)),
+    /// Replaces only the ranges that overlap or touch `range`, so the cost does not grow with its slots.
+    fn assign(&mut self, range: SlotRange, owner: Option<ShardId>) {
+        let (start, end) = (range.first.index(), range.last.index() + 1);
+        let from = self.ranges.partition_point(|(old, _)| old.last.index() + 1 < start);
+        let to = self.ranges.partition_point(|(old, _)| old.first.index() <= end);
+        let touched = &self.ranges[from..to];
+        let before = touched.first().filter(|(old, _)| old.first < range.first).and_then(|&(old, shard)| {
+            Some((SlotRange { last: SlotId::new(range.first.number() - 1)?, ..old }, shard))
+        });
+        let after = touched.last().filter(|(old, _)| old.last > range.last).and_then(|&(old, shard)| {
+            Some((SlotRange { first: SlotId::new(range.last.number() + 1)?, ..old }, shard))
+        });
+        let mut pieces: Vec<(SlotRange, ShardId)> = Vec::new();
+        for (piece, shard) in [before, owner.map(|shard| (range, shard)), after].into_iter().flatten() {
+            match pieces.last_mut() {
+                Some((last, of_last)) if owner.is_some() && *of_last == shard => last.last = piece.last,
+                _ => pieces.push((piece, shard)),
             }
         }
-        Self { ranges }
+        self.ranges.splice(from..to, pieces);
     }
 }
 
@@ -142,6 +129,22 @@ mod tests {
         assert_eq!(piecewise, at_once);
         assert_eq!(at_once.ranges().len(), 4);
         assert_eq!(at_once.assigned(), 60);
+    }
+
+    #[test]
+    fn any_three_assignments_give_each_slot_its_last_owner_in_the_fewest_ranges() {
+        let owners = [None, Some(ShardId([1; 20])), Some(ShardId([2; 20]))];
+        let ranges = (0..5).flat_map(|first| (first..5).map(move |last| range(first, last)));
+        let all = Vec::from_iter(ranges.flat_map(|range| owners.map(|owner| (range, owner))));
+        for number in 0..all.len().pow(3) {
+            let (mut table, mut model) = (SlotTable::default(), [None; 6]);
+            for (range, owner) in [0, 1, 2].map(|digit| all[number / all.len().pow(digit) % all.len()]) {
+                table.set(&[range], owner);
+                model[range.first.index()..=range.last.index()].fill(owner);
+            }
+            assert!(SlotId::all().zip(model).all(|(slot, owner)| table.owner(slot) == owner), "{table:?}");
+            assert_eq!(table.ranges().len(), model.chunk_by(Option::eq).filter(|it| it[0].is_some()).count());
+        }
     }
 
     #[test]
