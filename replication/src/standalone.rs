@@ -11,10 +11,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use holdfast_cluster::Registry;
 use holdfast_ids::{CommitLimit, Epoch, Lsn, TokenBase};
 use holdfast_net::platform;
+use holdfast_raft::offline::OfflineGroup;
 use holdfast_storage::data_dir::EarlierStarts;
-use holdfast_storage::log::AppendError;
+use holdfast_storage::log::{AppendError, reader};
 use holdfast_storage::platform::locks::Mutex;
 use holdfast_storage::store::Store;
 
@@ -33,6 +35,20 @@ impl Standalone {
     /// Whether the directory belongs to a cluster, so that a lone node only reads it.
     pub fn is_of_a_member(store: &Store) -> bool {
         store.directory().identity().in_group && !store.log().epoch().is_detached()
+    }
+
+    /// The newest registry in a member's directory. Waits for the disk.
+    ///
+    /// # Errors
+    /// When the directory's metadata cannot be read.
+    pub fn last_registry(store: &Store) -> Result<Registry, String> {
+        let (folder, boot) = (store.directory().metadata(), store.directory().boot());
+        // Opening would make a new log, and hide the loss of the old one from the next start.
+        if reader::open_segments(&folder).map_err(|error| error.to_string())?.segments.is_empty() {
+            return Err(format!("{} is empty", folder.display()));
+        }
+        let group = OfflineGroup::open(&folder, boot);
+        group.map(|group| group.known().registry.clone()).map_err(|error| error.to_string())
     }
 
     /// Lets the node lead, unless it has the directory of a member. With a full disk it serves reads, and

@@ -293,6 +293,11 @@ impl Users {
         self.rebuild(&mut sources);
     }
 
+    /// The record of the passwords; that of a node without passwords if none is known.
+    pub fn record(&self) -> Arc<Passwords> {
+        self.sources.lock().passwords.clone().unwrap_or_default()
+    }
+
     /// What a lone node has to store: its record of passwords, and perhaps new rules for `default`.
     pub fn to_store(&self) -> Option<(Arc<Passwords>, Option<String>)> {
         let sources = self.sources.lock();

@@ -4,7 +4,8 @@ use holdfast_commands::context::CommandResult;
 use holdfast_protocol::command_table::arguments::{integer, is};
 use holdfast_protocol::command_table::errors::CommandError;
 
-use super::context::{Next, NodeContext, encoded};
+use super::context::{Next, NodeContext};
+use crate::node::user_changes;
 use crate::platform;
 
 /// ROLE
@@ -74,18 +75,21 @@ pub fn replicaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     if context.in_transaction {
         return Err(CommandError::NotInTransaction);
     }
-    let protocol = context.session.protocol;
-    Ok(Next::ReplyLater(Box::pin(async move {
+    let node = node.clone();
+    // A task of its own, so that it also ends if the client leaves.
+    let detaching = platform::spawn(async move {
         let detached = platform::spawn_blocking(move || standalone.detach()).await;
-        encoded(protocol, |reply| match detached.unwrap_or_else(|error| Err(error.into())) {
-            Ok(()) => reply.ok(),
-            Err(error) => {
-                reply.error(&CommandError::Text(
-                    format!("ERR the directory is still only read: {error}").into(),
-                ));
-            }
+        let detached = detached.unwrap_or_else(|error| Err(error.into()));
+        detached.map_err(|error| format!("the directory is still only read: {error}"))?;
+        let kept = user_changes::keep_after_detach(node).await;
+        kept.map_err(|why| {
+            format!("the directory takes writes, but a restart may bring old users back: {why}")
         })
-    })))
+    });
+    Ok(Next::ok_later(context.session.protocol, async {
+        let detached = detaching.await.unwrap_or_else(|error| Err(error.to_string()));
+        detached.map_err(|why| CommandError::Text(format!("ERR {why}").into()))
+    }))
 }
 
 /// `REPLCONF option value [option value …]`

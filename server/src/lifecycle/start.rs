@@ -40,7 +40,7 @@ use crate::net::tls::Tls;
 use crate::net::workers::Workers;
 use crate::node::shutdown::ShutdownRequest;
 use crate::node::{BusParts, Node};
-use crate::node::{relatives, shared_settings};
+use crate::node::{relatives, shared_settings, user_changes};
 use crate::platform::{self, huge_pages};
 use crate::replica_set::{sentinel, service};
 
@@ -358,9 +358,8 @@ fn serve(
     service_port.0.bind()?;
     platform::set_source_address(bus_settings::source_address(snapshot));
     let parts = BusParts::new(users, &store);
-    let is_alone = !snapshot.cluster_enabled && !Standalone::is_of_a_member(&store);
-    if is_alone {
-        parts.users.go_alone(holdfast_net::wire::password_file::load(store.directory().root())?);
+    if !snapshot.cluster_enabled {
+        user_changes::load_without_cluster(&parts.users, &store)?;
     }
     let (senders, receivers) = Workers::new(workers);
     let (mut cluster, mut standalone) = (None, None);
@@ -412,8 +411,8 @@ fn serve(
     block_on(heartbeat.run(async {
         tokio::spawn(service::watch_master(node.clone()));
         tokio::spawn(shared_settings::follow(node.clone()));
-        if is_alone {
-            tokio::spawn(crate::node::user_changes::keep_passwords(node.clone()));
+        if !snapshot.cluster_enabled {
+            tokio::spawn(user_changes::keep_passwords(node.clone()));
         }
         tokio::spawn(crate::node::upgrade::follow(node.clone()));
         tokio::spawn(relatives::watch(node.clone()));

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use holdfast_cluster::registry::change::Change;
+use holdfast_cluster::registry::passwords::Passwords;
 use holdfast_ids::{DatabaseId, ShardId, SlotId};
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_replication::Handle;
@@ -248,6 +249,10 @@ impl Node {
             {
                 edit.extend(of_log.iter().map(|(name, value)| (name.clone(), Some(value.clone()))));
                 edit.insert(GROWN.to_owned(), Some(String::new()));
+            }
+            // A lone node that has never taken a write founds a new cluster instead.
+            if !has_grown && *registry.users.passwords == Passwords::default() {
+                self.bring_passwords(cluster).await.map_err(|why| CommandError::Text(why.into()))?;
             }
         }
         for &Directive { name, default, .. } in storable() {

@@ -9,11 +9,12 @@ use holdfast_cluster::registry::stored_users::UserRules;
 use holdfast_ids::{ClusterId, DatabaseId, Lsn, ShardId, SlotId};
 use holdfast_net::wire::password_file;
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
-use holdfast_replication::Handle;
+use holdfast_replication::{Handle, Standalone};
 use holdfast_storage::keyspace::Keyspace;
 use holdfast_storage::log::{LogHealth, ReplyPoint};
 use holdfast_storage::mutation::{Expiry, Mutation};
 use holdfast_storage::slots::Scratch;
+use holdfast_storage::store::Store;
 
 use crate::acl::lines::{self, STORED_KEY};
 use crate::acl::{DEFAULT, Users};
@@ -174,6 +175,36 @@ impl Node {
     }
 }
 
+/// Gives a node without a cluster the record of passwords in its directory. A member's directory keeps the
+/// users of its cluster, because an old file may be the reason why it runs alone.
+///
+/// # Errors
+/// Why a lone node's record cannot be read.
+pub fn load_without_cluster(users: &Users, store: &Store) -> Result<(), String> {
+    if !Standalone::is_of_a_member(store) {
+        return password_file::load(store.directory().root()).map(|record| users.go_alone(record));
+    }
+    match Standalone::last_registry(store) {
+        Ok(registry) => users.follow_registry(&registry),
+        // This is how the keys are rescued from a directory with damaged metadata.
+        Err(error) => tracing::warn!(error, "the cluster's users cannot be read, and do not apply"),
+    }
+    Ok(())
+}
+
+/// Stores the users and passwords of a member's directory as a lone node does, after it was detached.
+///
+/// # Errors
+/// Why the disk has not taken them.
+pub async fn keep_after_detach(node: Arc<Node>) -> Result<(), String> {
+    if let Some(rules) = node.users.stored() {
+        let text = |_: &Keyspace| Ok((lines::text_of(&rules), ()));
+        in_log(&node, STORED_KEY, text).await.map_err(|error| error.to_string())?;
+    }
+    node.users.go_alone(node.users.record());
+    store_passwords(node).await
+}
+
 /// Stores a lone node's passwords, unless its directory has them. The future must not be dropped.
 ///
 /// # Errors
@@ -238,7 +269,9 @@ impl FollowedUsers {
     pub async fn follow(&mut self, node: &Node) {
         let (slots, users) = (node.store.slots(), &node.users);
         let of_log = slots.system_version();
-        if std::mem::replace(&mut self.of_log, of_log) != of_log && node.cluster.is_none() {
+        // The log of a member's directory may have the users from before its cluster.
+        let is_alone = node.cluster.is_none() && !node.is_replica();
+        if std::mem::replace(&mut self.of_log, of_log) != of_log && is_alone {
             users.follow_log(slots);
         }
         let of_table = users.version();

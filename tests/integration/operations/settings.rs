@@ -171,6 +171,25 @@ fn an_old_aclfile_opens_no_node_and_a_password_may_change_while_the_node_grows()
 }
 
 #[test]
+fn a_password_stays_retired_when_an_empty_node_grows_and_when_its_directory_leaves_the_set() {
+    let mut node = Node::temporary(SUITE.binary, &["--requirepass", "old"]);
+    node.client().run_all(&["AUTH old", "CONFIG SET requirepass new"]);
+    let works = |node: &Node, logins: [&str; 2]| logins.map(|it| node.say(&format!("AUTH {it}")) == "OK");
+    restart_with(&mut node, &[&["--replica-set", "main"], SUITE.timers.options()].concat());
+    wait_until("the lone node's record", || works(&node, ["old", "new"]) == [false, true]);
+    let mut client = node.client();
+    client.run_all(&["AUTH new", "CLUSTER ADDSLOTSRANGE 0 16383"]);
+    wait_until("a stored user", || client.say("ACL SETUSER shop on >pw") == "OK");
+
+    restart_with(&mut node, &["--replica-set", ""]);
+    assert_eq!(works(&node, ["old", "shop pw"]), [false, true]);
+    node.client().run_all(&["AUTH new", "REPLICAOF NO ONE"]);
+    node.kill();
+    node.start();
+    assert_eq!(works(&node, ["old", "shop pw"]), [false, true]);
+}
+
+#[test]
 fn a_restore_of_an_earlier_moment_brings_the_newest_passwords() {
     let [node, new] = [(); 2].map(|()| Node::temporary(SUITE.binary, &[]));
     let (url, address) = (format!("file://{}/archive", node.directory().display()), node.address());

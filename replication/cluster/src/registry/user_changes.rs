@@ -32,10 +32,11 @@ impl Registry {
         if agreeing * 2 <= self.nodes.len() || opens && agreeing < self.nodes.len() {
             return Ok(Outcome::Done);
         }
+        let inherited = passwords.retired.clone();
         self.users.adopt_files(logins);
         if self.slots.assigned() == 0 && self.users.version == 0 {
             // The node is still being set up.
-            self.users.change_passwords().retired.clear();
+            self.users.change_passwords().retired = inherited;
         }
         Ok(Outcome::Done)
     }
