@@ -3,7 +3,7 @@
 //! On a busy machine any process can stand still for seconds. With short timers the cluster takes that for a
 //! failure, and the test meets a failover that it did not plan. So the timers are long. A test that has to
 //! wait for one to run out gets medium ones, which still outlast such a pause. Only a test that is about a
-//! timer gets short ones. Its name begins with `timed_`, and `.ci/run` runs these tests one at a time.
+//! timer gets short ones. Its name begins with `timed_`, and `.ci/run` runs it beside no other node.
 
 use std::time::Duration;
 

@@ -165,7 +165,7 @@ fn check(connect: impl Fn(usize) -> Client, other: &Node, time: Duration) {
 #[test]
 fn all_that_clients_observe_fits_one_order() {
     let options = [&EVENTS[..], &["--io-threads", "8"]].concat();
-    let time = Duration::from_secs(setting("HOLDFAST_TEST_MINUTES").unwrap_or(1) * 20);
+    let time = Duration::from_secs(setting("HOLDFAST_TEST_MINUTES").map_or(5, |minutes| minutes * 20));
     let node = Node::temporary(crate::BINARY, &options);
     check(|_| node.client(), &node, time);
     let set = ReplicaSet::formed(crate::suite("one-order"), "set", &options);

@@ -177,7 +177,7 @@ fn a_flipped_bit_in_the_log_of_a_stopped_node_is_repaired_before_it_serves() {
 
 #[test]
 fn a_node_with_a_damaged_log_waits_for_the_member_that_has_the_bytes() {
-    let mut shard = Shard::filled(SUITE, "waiting");
+    let mut shard = Shard::filled(SUITE.with_medium_timers(), "waiting");
     let (master, replica) = (shard.master, shard.replica);
     shard.cluster.kill9(replica);
     shard.cluster.kill9(master);

@@ -2,14 +2,14 @@
 //! joins and gets a quarter of the slots. Then slots move again and again, and a node is killed at a step of
 //! each migration. At last the shard is drained and leaves.
 //!
-//! Each of five nodes is killed at each of five steps.
+//! In a long run each of five nodes is killed at each of five steps. Otherwise each is killed at two.
 
 use std::net::SocketAddr;
 
 use holdfast_harness::cluster::{ClusterUnderTest, redis_cli, slot_of, text_of};
 use holdfast_harness::mixed_keys::{assert_all_there, connect, write};
 use holdfast_harness::recorded_clients::RecordedClients;
-use holdfast_test_support::long_run::setting;
+use holdfast_test_support::long_run::{is_long_run, setting};
 use holdfast_test_support::wait::TIMEOUT;
 
 use super::migrations::{
@@ -71,7 +71,8 @@ fn rounds() -> Vec<(&'static str, Victim)> {
         None => USUAL_SEED,
     });
     println!("HOLDFAST_TEST_SEED={seed}");
-    let count = asked_for.map_or(STEPS.len() * VICTIMS.len(), |count| count as usize);
+    let steps = if is_long_run() { STEPS.len() } else { 2 };
+    let count = asked_for.map_or(steps * VICTIMS.len(), |count| count as usize);
     steps_and_victims(seed).into_iter().cycle().take(count).collect()
 }
 

@@ -42,14 +42,15 @@ impl Podman {
             podman.remove_all();
             std::fs::remove_dir_all(&podman.folder).expect("it can be removed");
         }
-        // As little as possible is asked of the machine: no overlays, no systemd, no higher limits.
+        // As little as possible is asked of the machine: no systemd, no higher limits.
         let engine = format!(
             "[containers]\ndefault_ulimits = ['nofile=4096:4096', 'nproc=4096:4096']\ncgroups = 'no-conmon'\nlog_driver = 'k8s-file'\n\
              [engine]\nruntime = 'runc'\ncgroup_manager = 'cgroupfs'\nevents_logger = 'none'\ntmp_dir = '/run/holdfast-test/podman'\n\
              [network]\nnetwork_backend = 'netavark'\nnetwork_config_dir = '{path}/networks'\n"
         );
         let storage = format!(
-            "[storage]\ndriver = 'vfs'\ngraphroot = '{path}/store'\nrunroot = '/run/holdfast-test/store'\n"
+            "[storage]\ndriver = 'overlay'\ngraphroot = '{path}/store'\nrunroot = '/run/holdfast-test/store'\n\
+             [storage.options.overlay]\nskip_mount_home = 'true'\n"
         );
         std::fs::create_dir_all(&podman.folder).expect("a folder");
         std::fs::write(podman.folder.join("containers.conf"), engine).expect("a file");
@@ -122,8 +123,9 @@ fn wait_for_keys(nodes: &[SocketAddr], options: &[&str], command: &str, wanted: 
             text_of(&cli.env("REDISCLI_AUTH", PASSWORD).output().expect("redis-cli is installed"))
         };
         wait_for(command, TIMEOUT, || {
-            let replies: Vec<_> = nodes.iter().map(ask).collect();
-            (!replies.iter().any(|reply| reply.trim() == wanted)).then(|| format!("{replies:?}"))
+            // Stops at the first node that gives the answer.
+            let others = nodes.iter().map(|node| Some(ask(node)).filter(|reply| reply.trim() != wanted));
+            others.collect::<Option<Vec<_>>>().map(|replies| format!("{replies:?}"))
         });
     }
 }
@@ -185,7 +187,7 @@ fn compose_replica_set(podman: &Podman) {
     assert_eq!(code, "0", "{}", podman.run(&["podman", "logs", "set_create_1"]));
     wait_for_keys(&[([127, 0, 0, 1], port).into()], &[], "SET before:# kept", "OK");
     let status = ["--env=HOLDFAST_PASSWORD", "set_b_1", "holdfast", "status", "--host=c"];
-    // podman's name server can fail a lookup, and its copies of the image can slow the disk down. Any other
+    // podman's name server can fail a lookup, and other tests can slow the disk down. Any other
     // error fails the test at once.
     wait_for("status to say OK", TIMEOUT, || {
         let error = podman.try_run(&[&["podman", "exec"], &status[..]].concat()).err()?;

@@ -164,7 +164,11 @@ impl Scenario {
         testbed.run_documented_commands("Form, once", 0).expect("formed");
         Testbed::nodes().into_iter().for_each(|node| wait_for_status(node, "serving"));
         testbed.wait_until_whole().expect("the cluster is whole");
-        println!("{}", testbed.run_documented_commands("Check", 0).expect("all is as the page says"));
+        // While another test slows the disk down, `status` rightly objects.
+        wait_for("all to be as the page says", TIMEOUT, || {
+            let outcome = testbed.run_documented_commands("Check", 0);
+            outcome.map(|text| println!("{text}")).err().map(|error| format!("{error:#}"))
+        });
         self.assert_shards_are_spread();
         let rating =
             testbed.on(A, "systemd-analyze security --no-pager %.service | tail -n 1").expect("rated");

@@ -6,6 +6,7 @@
 //! certificate must be valid for server authentication; a client-only one is refused. Names are not compared,
 //! because nodes change their addresses.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -45,11 +46,18 @@ static SELF_SIGNED: LazyLock<Result<Arc<TlsSetup>, Error>> = LazyLock::new(|| {
 )]
 pub fn provider() -> CryptoProvider {
     let mut provider = rustls::crypto::ring::default_provider();
-    // rustls prefers P-384, which took a quarter of a simulated run's time. A simulation has no secrets.
-    if cfg!(feature = "simulation") {
+    if cfg!(debug_assertions) && HAS_ONLY_X25519.load(Ordering::Relaxed) {
         provider.kx_groups = vec![rustls::crypto::ring::kx_group::X25519];
     }
     provider
+}
+
+static HAS_ONLY_X25519: AtomicBool = AtomicBool::new(cfg!(feature = "simulation"));
+
+/// For tests, before the first connection; a release ignores it. rustls prefers P-384, which took a quarter
+/// of a simulated run's time, and a ninth of the tests with real nodes.
+pub fn offer_only_x25519() {
+    HAS_ONLY_X25519.store(true, Ordering::Relaxed);
 }
 
 /// The operator's authorities, and the certificates that they have revoked.
