@@ -74,6 +74,8 @@ struct Sources {
     files: Arc<UserRules>,
     stored: Option<Arc<UserRules>>,
     stored_since: u64,
+    /// `stored` is from a registry, and not from this node's log.
+    is_of_registry: bool,
     /// Ignore the stored users. Set by `users-from-file`, and cleared when the users are changed.
     prefers_files: bool,
     requirepass: String,
@@ -199,6 +201,7 @@ impl Users {
             files: Arc::new(files),
             stored: None,
             stored_since: 0,
+            is_of_registry: false,
             prefers_files,
             requirepass,
             requirepass_previous: snapshot.requirepass_previous.clone(),
@@ -232,13 +235,20 @@ impl Users {
 
     /// Switches to these stored users.
     pub fn follow(&self, stored: &Arc<UserRules>) {
+        self.follow_from(stored, false);
+    }
+
+    fn follow_from(&self, stored: &Arc<UserRules>, is_of_registry: bool) {
         let mut sources = self.sources.lock();
+        // A member's log may still have its users from before the cluster. Replacing those is no change.
+        let was_of_registry = std::mem::replace(&mut sources.is_of_registry, is_of_registry);
+        let is_first = sources.stored.is_none() || is_of_registry && !was_of_registry;
         if sources.stored.as_ref().is_some_and(|known| Arc::ptr_eq(known, stored) || known == stored) {
             return;
         }
         // A change of the stored users ends `users-from-file`: all nodes may have been started with it, and
         // another node may now have stored its users.
-        sources.prefers_files &= sources.stored.is_none();
+        sources.prefers_files &= is_first;
         let differs = |(name, text): &(&String, &String)| stored.get(*name) != Some(text);
         let ignored: Vec<&String> = sources.files.iter().filter(differs).map(|(name, _)| name).collect();
         if sources.prefers_files {
@@ -267,7 +277,7 @@ impl Users {
         }
         drop(sources);
         if registry.users.version > 0 {
-            self.follow(&registry.users.rules);
+            self.follow_from(&registry.users.rules, true);
         }
     }
 
@@ -293,9 +303,22 @@ impl Users {
         self.rebuild(&mut sources);
     }
 
-    /// The record of the passwords; that of a node without passwords if none is known.
-    pub fn record(&self) -> Arc<Passwords> {
-        self.sources.lock().passwords.clone().unwrap_or_default()
+    /// Goes by this record of the passwords, without keeping it up to date.
+    pub fn follow_record(&self, record: Arc<Passwords>) {
+        let mut sources = self.sources.lock();
+        sources.passwords = Some(record);
+        self.rebuild(&mut sources);
+    }
+
+    /// The record with which a member's directory goes on as a lone node. Files without a password do not
+    /// count as an edit that removes it.
+    pub fn record_to_go_alone(&self) -> Arc<Passwords> {
+        let sources = self.sources.lock();
+        let mut record = Passwords::clone(&sources.passwords.clone().unwrap_or_default());
+        let open = sources.own.clone().into_iter().filter(|(user, own)| record.would_open(user, own));
+        let open = Logins::from_iter(open);
+        record.configured.extend(open);
+        Arc::new(record)
     }
 
     /// What a lone node has to store: its record of passwords, and perhaps new rules for `default`.

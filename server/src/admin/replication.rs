@@ -75,17 +75,8 @@ pub fn replicaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     if context.in_transaction {
         return Err(CommandError::NotInTransaction);
     }
-    let node = node.clone();
     // A task of its own, so that it also ends if the client leaves.
-    let detaching = platform::spawn(async move {
-        let detached = platform::spawn_blocking(move || standalone.detach()).await;
-        let detached = detached.unwrap_or_else(|error| Err(error.into()));
-        detached.map_err(|error| format!("the directory is still only read: {error}"))?;
-        let kept = user_changes::keep_after_detach(node).await;
-        kept.map_err(|why| {
-            format!("the directory takes writes, but a restart may bring old users back: {why}")
-        })
-    });
+    let detaching = platform::spawn(user_changes::detach(node.clone(), standalone));
     Ok(Next::ok_later(context.session.protocol, async {
         let detached = detaching.await.unwrap_or_else(|error| Err(error.to_string()));
         detached.map_err(|why| CommandError::Text(format!("ERR {why}").into()))

@@ -327,7 +327,9 @@ pub async fn follow(node: Arc<Node>) {
                 if compared_in != Some(id) && node.has_compared_file(&mut error).await {
                     compared_in = Some(id);
                 }
-                if !node.report_logins(cluster).await || compared_in != Some(id) {
+                // A first report would take the place of the record that a lone node brings.
+                let may_report = compared_in == Some(id) || cluster.view().registry.nodes.len() > 1;
+                if !may_report || !node.report_logins(cluster).await || compared_in != Some(id) {
                     platform::sleep_ms(PROPOSE_AGAIN_MS).await;
                     continue;
                 }

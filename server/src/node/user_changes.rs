@@ -181,28 +181,52 @@ impl Node {
 /// # Errors
 /// Why a lone node's record cannot be read.
 pub fn load_without_cluster(users: &Users, store: &Store) -> Result<(), String> {
+    let saved = || password_file::load(store.directory().root());
     if !Standalone::is_of_a_member(store) {
-        return password_file::load(store.directory().root()).map(|record| users.go_alone(record));
+        return saved().map(|record| users.go_alone(record));
     }
-    match Standalone::last_registry(store) {
-        Ok(registry) => users.follow_registry(&registry),
-        // This is how the keys are rescued from a directory with damaged metadata.
-        Err(error) => tracing::warn!(error, "the cluster's users cannot be read, and do not apply"),
+    let error = match Standalone::last_registry(store) {
+        Ok(registry) if registry.is_founded() => {
+            users.follow_registry(&registry);
+            return Ok(());
+        }
+        Ok(_) => "this directory has no registry yet".to_owned(),
+        Err(error) => error,
+    };
+    // This is how the keys are rescued from a directory with damaged metadata.
+    tracing::warn!(error, "the cluster's users cannot be read, and do not apply");
+    if let Some(record) = Some(saved()?).filter(|record| **record != Passwords::default()) {
+        users.follow_record(record);
     }
     Ok(())
 }
 
-/// Stores the users and passwords of a member's directory as a lone node does, after it was detached.
+/// REPLICAOF NO ONE: makes a lone node of a member's directory, with the cluster's users and passwords. The
+/// future must not be dropped.
 ///
 /// # Errors
-/// Why the disk has not taken them.
-pub async fn keep_after_detach(node: Arc<Node>) -> Result<(), String> {
-    if let Some(rules) = node.users.stored() {
+/// What the disk has not taken.
+pub async fn detach(node: Arc<Node>, standalone: Arc<Standalone>) -> Result<(), String> {
+    let (record, store) = (node.users.record_to_go_alone(), node.store.clone());
+    let saved = record.clone();
+    let detached = platform::spawn_blocking(move || {
+        password_file::save(store.directory().root(), saved)?;
+        standalone.detach().map_err(io::Error::other)
+    });
+    let detached = detached.await.map_err(io::Error::other).flatten();
+    detached.map_err(|error| format!("the directory is still only read: {error}"))?;
+    let stored = async {
+        let Some(rules) = node.users.stored() else { return Ok(()) };
         let text = |_: &Keyspace| Ok((lines::text_of(&rules), ()));
         in_log(&node, STORED_KEY, text).await.map_err(|error| error.to_string())?;
-    }
-    node.users.go_alone(node.users.record());
-    store_passwords(node).await
+        let store = node.store.clone();
+        let synced = platform::spawn_blocking(move || store.log().sync().map_err(io::Error::other));
+        synced.await.map_err(io::Error::other).flatten().map(drop).map_err(|error| error.to_string())
+    };
+    let stored = stored.await;
+    node.users.go_alone(record);
+    stored
+        .map_err(|why| format!("the directory takes writes, but its users last only until a restart: {why}"))
 }
 
 /// Stores a lone node's passwords, unless its directory has them. The future must not be dropped.

@@ -183,10 +183,24 @@ fn a_password_stays_retired_when_an_empty_node_grows_and_when_its_directory_leav
 
     restart_with(&mut node, &["--replica-set", ""]);
     assert_eq!(works(&node, ["old", "shop pw"]), [false, true]);
+    restart_with(&mut node, &["--requirepass", ""]);
     node.client().run_all(&["AUTH new", "REPLICAOF NO ONE"]);
     node.kill();
     node.start();
+    assert_has(&node.say("PING"), &["NOAUTH"]);
+    restart_with(&mut node, &["--requirepass", "old"]);
     assert_eq!(works(&node, ["old", "shop pw"]), [false, true]);
+}
+
+#[test]
+fn users_from_file_works_in_a_replica_set_that_has_grown_from_a_lone_node_with_users() {
+    let mut node = Node::temporary(SUITE.binary, &[]);
+    node.client().run_all(&["SET key 1", "ACL SETUSER shop on >first"]);
+    restart_with(&mut node, &[&["--replica-set", "main"], SUITE.timers.options()].concat());
+    wait_until("writes", || node.say("SET key 2") == "OK");
+    wait_until("a stored change", || node.say("ACL SETUSER default resetpass >forgotten") == "OK");
+    restart_with(&mut node, &["--users-from-file", "yes"]);
+    wait_until("writes without a login", || node.say("SET key 3") == "OK");
 }
 
 #[test]
