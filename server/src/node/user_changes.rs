@@ -220,13 +220,19 @@ pub async fn detach(node: Arc<Node>, standalone: Arc<Standalone>) -> Result<(), 
         let text = |_: &Keyspace| Ok((lines::text_of(&rules), ()));
         in_log(&node, STORED_KEY, text).await.map_err(|error| error.to_string())?;
         let store = node.store.clone();
-        let synced = platform::spawn_blocking(move || store.log().sync().map_err(io::Error::other));
-        synced.await.map_err(io::Error::other).flatten().map(drop).map_err(|error| error.to_string())
+        let synced = platform::spawn_blocking(move || write_and_sync(&store));
+        synced.await.map_err(io::Error::other).flatten().map_err(|error| error.to_string())
     };
     let stored = stored.await;
     node.users.go_alone(record);
     stored
         .map_err(|why| format!("the directory takes writes, but its users last only until a restart: {why}"))
+}
+
+/// Makes all appended records durable. A sync alone leaves out those that no worker has written yet.
+fn write_and_sync(store: &Store) -> io::Result<()> {
+    let log = store.log();
+    log.write_up_to(log.end().lsn).and_then(|()| log.sync()).map(drop).map_err(io::Error::other)
 }
 
 /// Stores a lone node's passwords, unless its directory has them. The future must not be dropped.
@@ -249,7 +255,7 @@ pub async fn store_passwords(node: Arc<Node>) -> Result<(), String> {
             return Ok(());
         }
         // If the log lost a change of the users that the record has, no start would make it again.
-        store.log().sync().map_err(io::Error::other)?;
+        write_and_sync(&store)?;
         password_file::save(store.directory().root(), record)
     });
     done.await.map_err(io::Error::other).flatten().map_err(|error| error.to_string())
