@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use holdfast_harness::client::{Client, Reply};
 use holdfast_harness::cluster::{ClusterUnderTest, Suite};
 use holdfast_harness::process::Node;
-use holdfast_test_support::wait::TIMEOUT;
+use holdfast_test_support::wait::{TIMEOUT, wait_until};
 
 const SUITE: Suite = crate::suite("pubsub");
 
@@ -268,4 +268,21 @@ fn messages_published_before_reset_arrive_before_its_reply() {
         }
     };
     assert_eq!((replies.len(), replies[2].text().as_str()), (3, "b"));
+}
+
+#[test]
+fn a_subscriber_that_is_far_behind_gets_the_reply_to_its_request() {
+    const MESSAGES: usize = 1500;
+    let node = Node::temporary(SUITE.binary, &[]);
+    let publish = format!("for i = 1, {MESSAGES} do redis.call('PUBLISH', 'news', ('x'):rep(5000)) end");
+    // Whether the request arrives while the connection waits for the socket depends on the kernel.
+    for _ in 0..6 {
+        let mut subscriber = node.client();
+        subscriber.say("SUBSCRIBE news");
+        node.client().call(&["EVAL", &publish, "0"]);
+        wait_until("a full socket", || !node.say("CLIENT LIST TYPE pubsub").contains(" omem=0 "));
+        subscriber.send(&["UNSUBSCRIBE"]).unwrap();
+        let replies = (0..=MESSAGES).map(|_| subscriber.read().unwrap());
+        assert_eq!(replies.last().unwrap().flat(), "unsubscribe news 0");
+    }
 }

@@ -200,7 +200,12 @@ impl Connection {
             self.session.info.wake.send();
         }
         while !self.input_is_over {
+            let unread = self.unread.len();
             self.take_in_mail().await?;
+            // Input that was read during that wait wakes nobody.
+            if self.unread.len() > unread {
+                self.session.info.wake.send();
+            }
             let count = match self.event().await? {
                 Event::Read(0) => {
                     self.on_end_of_input()?;
