@@ -153,7 +153,10 @@ impl Endpoints {
             ("/", _) => Reply::of("text/html; charset=utf-8", Some(include_str!("page.html").into())),
             ("/healthz", _) => check(self.why_not_alive()),
             ("/rollout", Some(node))
-                if self.why_not_ready().is_some() && !self.is_stopping.load(Ordering::Relaxed) =>
+                if self.why_not_ready().is_some()
+                    && !self.is_stopping.load(Ordering::Relaxed)
+                    // Its memory may have the only copy.
+                    && node.store.log().health() != LogHealth::Deleted =>
             {
                 let said = "not ready, but most nodes do not run: they may be replaced";
                 let make = async move {

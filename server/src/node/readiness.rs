@@ -28,11 +28,15 @@ pub fn why_not_serving(node: &Node) -> Option<&'static str> {
     if link.as_ref().zip(of_master).is_some_and(|(link, master)| link.applied_lsn >= master.written.lsn) {
         node.has_reached_master.store(true, Relaxed);
     }
+    // The in-sync set may still name a member whose log has lost its end, or whose directory is older.
+    let is_outdated = me.and_then(|me| me.liveness.positions).is_some_and(|own| own.outdated);
     let state = RoleState {
         is_open: node.store.slots().are_open_to_commands(),
         link_is_up: link.is_some(),
         is_damaged: node.store.is_damaged(),
         has_caught_up: node.store.is_complete()
+            && node.store.directory().is_log_complete()
+            && !is_outdated
             && match config.write_ack == WriteAck::InSync {
                 true => me.is_some_and(|me| me.in_sync),
                 false => node.has_reached_master.load(Relaxed),

@@ -65,6 +65,9 @@ fn an_update_goes_on_only_to_nodes_that_the_cluster_can_spare() {
             .map(|it| it.1)
     });
     assert_eq!(web::get(metrics, "/readyz").0, 503);
+    // Now its memory has the only copy.
+    std::fs::remove_dir_all(set.directory_of(0).join("wal")).unwrap();
+    answers("/rollout", 503);
     set.kill9(0);
     assert_has(&check(&[2, 1, 0]).unwrap(), &["none of these nodes runs"]);
 }

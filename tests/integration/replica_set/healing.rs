@@ -115,6 +115,24 @@ fn an_empty_node_that_hears_no_member_is_not_ready_and_approves_no_restart() {
 }
 
 #[test]
+fn a_replica_whose_log_may_have_lost_its_end_is_not_ready_without_its_master() {
+    let mut set = formed("doubtful", 3, true);
+    wait_until_well(&set, 3);
+    (0..2).for_each(|member| set.pause(member));
+    (0..2).for_each(|member| set.kill9(member));
+    // A copy is trusted as little as a directory after a power cut.
+    let (directory, old) = (set.directory_of(1), set.directory().join("before-the-copy"));
+    std::fs::rename(&directory, &old).unwrap();
+    holdfast_test_support::files::copy(&old, &directory);
+    let systemd = Supervisor::of(&mut set.nodes[1]);
+    set.restart(1);
+    let status = "STATUS=a replica that is not in sync, and whose master does not answer";
+    assert!(systemd.is_notified(status, TIMEOUT), "{}", set.logs());
+    set.restart(0);
+    assert!(systemd.is_notified("READY=1", TIMEOUT), "{}", set.logs());
+}
+
+#[test]
 fn a_member_that_is_added_by_hand_is_ready_only_as_a_replica() {
     let mut set = formed("by-hand", 4, false);
     set.nodes[3].add_options(&["--cluster-seeds", "127.0.0.99"]);
