@@ -37,7 +37,7 @@ resources:
   limits: {memory: 2Gi}
 
 # Patterns of job queues that a crash must not cost a job; a job may then run twice (docs/applications/job-queues.md). For Sidekiq, Celery, RQ, Resque
-# and Huey: "queue:* celery celery??[0-9] rq:queue:* resque:queue:* huey.redis.*"
+# and Huey: "queue:* celery celery:[0-9] celery??[0-9] rq:queue:* resque:queue:* huey.redis.*"
 atLeastOnceKeys: ""
 
 # More lines of holdfast.conf. A change restarts the pods, one after the other.

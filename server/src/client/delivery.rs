@@ -40,8 +40,13 @@ fn is_at_least_once(key: &[u8], config: &Config) -> bool {
 /// clients are blocked. Empty if all are covered.
 pub fn advice(clients: &[Arc<ClientInfo>], config: &Config) -> String {
     /// The lists of Sidekiq, Celery, RQ, Resque and Huey.
-    const LIBRARIES: [&[&str]; 5] =
-        [&["queue:*"], &["celery", "celery??[0-9]"], &["rq:queue:*"], &["resque:queue:*"], &["huey.redis.*"]];
+    const LIBRARIES: [&[&str]; 5] = [
+        &["queue:*"],
+        &["celery", "celery:[0-9]", "celery??[0-9]"],
+        &["rq:queue:*"],
+        &["resque:queue:*"],
+        &["huey.redis.*"],
+    ];
     /// Of each request, at most this many arguments of at most this many bytes are looked at.
     const LOOKED_AT_MAX: usize = 128;
     let mut missing = std::collections::BTreeSet::new();

@@ -111,7 +111,7 @@ fn the_shipped_patterns_protect_the_lists_of_each_library_and_priority() {
     ] {
         let patterns = file[file.find("queue:* ").unwrap()..].split(['"', '\n']).next().unwrap();
         assert!(other.call(&["CONFIG", "SET", "at-least-once-keys", patterns]).is_ok());
-        let of_celery = ["celery", "celery\x06\x163", "celery\x06\x166", "celery\x06\x169"];
+        let of_celery = ["celery", "celery:3", "celery\x06\x163", "celery\x06\x166", "celery\x06\x169"];
         let of_others = ["queue:default", "rq:queue:default", "resque:queue:mail", "huey.redis.main"];
         for list in of_celery.into_iter().chain(of_others) {
             other.call(&["LPUSH", list, "job"]);
@@ -234,7 +234,7 @@ fn status_gives_the_line_for_a_queue_that_no_pattern_covers_and_stays_ok() {
         send(worker, line);
     }
     wait_for_blocked(&set, 0, 3);
-    let patterns = "jobs* celery celery??[0-9] queue:*";
+    let patterns = "jobs* celery celery:[0-9] celery??[0-9] queue:*";
     let await_status = |text: &str, is_shown| {
         wait_for(text, TIMEOUT, || {
             match crate::tool::tool(&format!("status --node {}", set.addresses()[1])) {
