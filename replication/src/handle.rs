@@ -24,6 +24,7 @@ use holdfast_net::links::{SharedIdentity, dial_server};
 use holdfast_net::platform;
 use holdfast_net::wire::frame::FrameKind;
 use holdfast_net::wire::published::Published;
+use holdfast_storage::log::Log;
 use holdfast_storage::repair::sources::ByteSource;
 use tokio::sync::watch;
 
@@ -60,6 +61,8 @@ pub struct ClusterPart {
     pub me: SharedIdentity,
     /// The addresses of the other nodes.
     pub book: AddressBook,
+    /// See [`Handle::metadata_log`].
+    pub metadata_log: Arc<Log>,
 }
 
 impl Handle {
@@ -71,6 +74,11 @@ impl Handle {
         cluster: ClusterPart,
     ) -> Self {
         Self { status, requests, byte_source, cluster }
+    }
+
+    /// The log of the metadata group, for checks of its files.
+    pub fn metadata_log(&self) -> Arc<Log> {
+        self.cluster.metadata_log.clone()
     }
 
     // ---- what this node shows ----

@@ -9,6 +9,7 @@ use holdfast_ids::{BootId, ClusterId, FormatLevel, NodeId, UPGRADE_UNFINISHED};
 use holdfast_net::links::address_book::AddressBook;
 use holdfast_net::links::connect::BusConnection;
 use holdfast_net::wire::hello::Identity;
+use holdfast_storage::log::Log;
 use holdfast_storage::platform::locks::Mutex;
 use tokio::sync::watch;
 
@@ -30,6 +31,7 @@ struct Shared {
     group_state: watch::Sender<GroupState>,
     /// Locked while the node leaves one group for another.
     store: tokio::sync::Mutex<LogStore>,
+    log: Arc<Log>,
     run: Mutex<Option<Arc<Run>>>,
 }
 
@@ -53,6 +55,11 @@ impl MetadataGroup {
         Self::open_with(directory, boot, identity, book, Settings::new(node_timeout_ms)).await
     }
 
+    /// The group's log, for checks of its files.
+    pub fn log(&self) -> Arc<Log> {
+        self.0.log.clone()
+    }
+
     pub(super) async fn open_with(
         directory: &Path,
         boot: BootId,
@@ -67,6 +74,7 @@ impl MetadataGroup {
             settings,
             group_state: watch::Sender::default(),
             store: tokio::sync::Mutex::new(store.clone()),
+            log: store.log(),
             run: Mutex::default(),
         };
         let this = Self(Arc::new(shared));

@@ -141,10 +141,10 @@ pub async fn watch_files(node: Arc<Node>) {
     let (mut before, mut repeats) = (None, 0);
     for second in 1_u64.. {
         platform::sleep_ms(1000).await;
-        let (store, is_member) = (node.store.clone(), node.cluster.is_some());
+        let (store, metadata) = (node.store.clone(), node.cluster.as_ref().map(|it| it.metadata_log()));
         let is_thorough = before.is_some() || second.is_multiple_of(THOROUGH_EVERY);
         let looked = platform::spawn_blocking(move || {
-            let found = store.missing_file(is_member, is_thorough)?;
+            let found = store.missing_file(metadata.as_deref(), is_thorough)?;
             if let Some(MissingFile::Replaceable(_)) = found {
                 store.forget_missing_images()?;
             }
@@ -159,7 +159,7 @@ pub async fn watch_files(node: Arc<Node>) {
         };
         repeats = if found == before { repeats + 1 } else { 0 };
         // If a job cleans all machines, the replicas give up first. The master then stays, for a backup.
-        let is_certain = repeats >= if node.is_replica() || !is_member { 1 } else { 3 };
+        let is_certain = repeats >= if node.is_replica() || node.cluster.is_none() { 1 } else { 3 };
         match &found {
             Some(MissingFile::Vital(path)) if is_certain => return node.store.log().note_deleted(path),
             Some(MissingFile::Replaceable(path)) if repeats % THOROUGH_EVERY == 1 => {

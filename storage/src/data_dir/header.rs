@@ -245,7 +245,7 @@ pub(super) fn io_error<'a>(
     move |source| DataDirError::Io { action, path: path.to_owned(), source }
 }
 
-fn encode_header(identity: &Identity) -> [u8; HEADER_SIZE] {
+pub(super) fn encode_header(identity: &Identity) -> [u8; HEADER_SIZE] {
     let mut bytes = [0; HEADER_SIZE];
     bytes[MAGIC_AT].copy_from_slice(&MAGIC);
     bytes[VERSION].copy_from_slice(&identity.format_level.0.to_le_bytes());

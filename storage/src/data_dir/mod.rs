@@ -37,7 +37,7 @@ use crate::platform::locks::Mutex;
 use crate::platform::sabotage::{self, Switch};
 use crate::platform::{files, machine, random, threads};
 pub use header::{DataDirError, EarlierStarts, Identity, ImageTally};
-use header::{HEADER_FILE, io_error, read_header, write_header};
+use header::{HEADER_FILE, encode_header, io_error, read_header, write_header};
 pub use kept::KeptDirectory;
 
 /// The lock can outlive its holder for a moment: until the process has fully ended, or until a child that it
@@ -73,8 +73,8 @@ pub struct DataDir {
     root: PathBuf,
     /// Locked only to read or replace the value.
     identity: Mutex<Identity>,
-    /// Locked while the header is written.
-    changing: Mutex<()>,
+    /// Locked while the header is written. After a write that has failed, the file may have this identity.
+    changing: Mutex<Option<Identity>>,
     previous: Option<Identity>,
     boot: BootId,
     log_is_complete: AtomicBool,
@@ -220,6 +220,16 @@ impl DataDir {
     /// Path of the header.
     pub fn header(&self) -> PathBuf {
         self.root.join(HEADER_FILE)
+    }
+
+    /// Whether the header's file has what this process has written last.
+    pub(crate) fn is_header_as_written(&self) -> io::Result<bool> {
+        let attempted = self.changing.lock();
+        match files::read(&self.header()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            read => read
+                .map(|bytes| attempted.iter().chain([&self.identity()]).any(|it| bytes == encode_header(it))),
+        }
     }
 
     /// Path of the shard's log.
@@ -514,9 +524,10 @@ impl DataDir {
         assert!(self.lock.is_some(), "a data directory that was opened read-only was to be changed");
         // The identity has a lock of its own, because threads that must not wait for the disk read it while
         // the header is written.
-        let _changing = self.changing.lock();
+        let mut attempted = self.changing.lock();
         let mut changed = self.identity();
         change(&mut changed);
+        *attempted = Some(changed);
         write_header(&self.root, &changed)?;
         *self.identity.lock() = changed;
         Ok(())

@@ -3,12 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use holdfast_ids::SlotId;
 
 use super::state::Store;
 use crate::checkpoint::image_files;
+use crate::log::Log;
 use crate::node_state::ImageOf;
 use crate::platform::files;
 
@@ -21,37 +22,37 @@ pub enum MissingFile {
     Replaceable(PathBuf),
 }
 
-fn names_in(directory: &Path) -> io::Result<Vec<String>> {
-    match files::list(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        listed => listed,
-    }
+/// The path of the log's active segment, unless it still leads to all that was written there.
+fn lost_active_segment(log: &Log) -> io::Result<Option<PathBuf>> {
+    let Some(active) = log.open_segments().pop() else { return Ok(None) };
+    Ok((!active.is_in_place()? || log.is_active_segment_cut()?).then_some(active.path))
 }
 
 impl Store {
     /// Looks for a missing file; with `is_thorough` also among the older segments and the images. It may name
-    /// one that the node is just replacing, so believe only a result that repeats.
+    /// one that the node is just replacing, so believe only a result that repeats. `metadata` is a member's
+    /// log of its metadata group.
     ///
     /// # Errors
     /// When the disk does not tell.
-    pub fn missing_file(&self, is_member: bool, is_thorough: bool) -> io::Result<Option<MissingFile>> {
-        let (directory, mut segments) = (&self.directory, self.log.open_segments());
-        if let Some(active) = segments.pop().filter(|_| self.is_complete())
-            && (!active.is_in_place()? || self.log.is_active_segment_cut()?)
-        {
-            return Ok(Some(MissingFile::Vital(active.path)));
-        }
-        for path in [directory.header(), directory.images()] {
-            if !files::exists(&path)? {
+    pub fn missing_file(&self, metadata: Option<&Log>, is_thorough: bool) -> io::Result<Option<MissingFile>> {
+        let directory = &self.directory;
+        for log in self.is_complete().then_some(&*self.log).into_iter().chain(metadata) {
+            if let Some(path) = lost_active_segment(log)? {
                 return Ok(Some(MissingFile::Vital(path)));
             }
         }
-        if is_member && !names_in(&directory.metadata())?.iter().any(|name| name.ends_with(".wal")) {
-            return Ok(Some(MissingFile::Vital(directory.metadata())));
+        if !directory.is_header_as_written()? {
+            return Ok(Some(MissingFile::Vital(directory.header())));
+        }
+        if !files::exists(&directory.images())? {
+            return Ok(Some(MissingFile::Vital(directory.images())));
         }
         if !is_thorough || !self.is_complete() {
             return Ok(None);
         }
+        let mut segments = self.log.open_segments();
+        segments.pop();
         segments.retain(|it| it.end_lsn > self.manifest().covered_lsn());
         for segment in segments {
             if !segment.is_in_place()? {

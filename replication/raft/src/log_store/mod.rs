@@ -348,6 +348,11 @@ impl LogStore {
         Ok(Self { inner: Arc::new(inner), begun: 0 })
     }
 
+    /// The files below it.
+    pub(crate) fn log(&self) -> Arc<Log> {
+        self.inner.log.clone()
+    }
+
     /// The group whose log this is; `None` in a fresh directory.
     pub fn group(&self) -> Option<Group> {
         self.inner.state.lock().group

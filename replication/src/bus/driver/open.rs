@@ -124,8 +124,13 @@ impl Driver {
         let listeners = listeners.into_iter().map(platform::listen).collect::<Result<Vec<_>, _>>()?;
         let links = Links::open(me.clone(), book.clone(), listeners, event_sender);
         let (result_sender, task_results) = mpsc::unbounded_channel();
-        let cluster_part =
-            ClusterPart { replicas: stream.replicas.clone(), pubsub, me: me.clone(), book: book.clone() };
+        let cluster_part = ClusterPart {
+            replicas: stream.replicas.clone(),
+            pubsub,
+            me: me.clone(),
+            book: book.clone(),
+            metadata_log: group.log(),
+        };
         let handle = Handle::new(status.clone(), request_sender, stream.byte_source.clone(), cluster_part);
         let mut driver = Self {
             config,
