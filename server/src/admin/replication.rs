@@ -5,7 +5,7 @@ use holdfast_protocol::command_table::arguments::{integer, is};
 use holdfast_protocol::command_table::errors::CommandError;
 
 use super::context::{Next, NodeContext};
-use crate::node::user_changes;
+use crate::node::without_cluster;
 use crate::platform;
 
 /// ROLE
@@ -63,7 +63,7 @@ pub fn replicaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
              To follow a Redis or Valkey server: holdfast import --follow --from HOST:PORT --to HOST:PORT",
         );
     }
-    if !node.is_replica() {
+    if !node.is_replica() && !node.is_attached() {
         context.call.reply.ok();
         return Ok(Next::Reply);
     }
@@ -76,7 +76,7 @@ pub fn replicaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         return Err(CommandError::NotInTransaction);
     }
     // A task of its own, so that it also ends if the client leaves.
-    let detaching = platform::spawn(user_changes::detach(node.clone(), standalone));
+    let detaching = platform::spawn(without_cluster::detach(node.clone(), standalone));
     Ok(Next::ok_later(context.session.protocol, async {
         let detached = detaching.await.unwrap_or_else(|error| Err(error.to_string()));
         detached.map_err(|why| CommandError::Text(format!("ERR {why}").into()))

@@ -40,7 +40,7 @@ use crate::net::tls::Tls;
 use crate::net::workers::Workers;
 use crate::node::shutdown::ShutdownRequest;
 use crate::node::{BusParts, Node};
-use crate::node::{relatives, shared_settings, user_changes};
+use crate::node::{relatives, shared_settings, user_changes, without_cluster};
 use crate::platform::{self, huge_pages};
 use crate::replica_set::{sentinel, service};
 
@@ -358,9 +358,10 @@ fn serve(
     service_port.0.bind()?;
     platform::set_source_address(bus_settings::source_address(snapshot));
     let parts = BusParts::new(users, &store);
-    if !snapshot.cluster_enabled {
-        user_changes::load_without_cluster(&parts.users, &store)?;
-    }
+    let settings = match snapshot.cluster_enabled {
+        true => None,
+        false => without_cluster::load(&parts.users, &store)?,
+    };
     let (senders, receivers) = Workers::new(workers);
     let (mut cluster, mut standalone) = (None, None);
     if snapshot.cluster_enabled {
@@ -377,6 +378,7 @@ fn serve(
     }
     let (checkpoint_wanted, checkpoints) = mpsc::unbounded_channel();
     let node = Node::new(store, config, cluster, standalone, parts, workers, checkpoint_wanted);
+    settings.into_iter().for_each(|entries| node.keep_settings_of_cluster(entries));
     let changing = tls.clone();
     node.ports.prepare_by(Box::new(move |old, new| {
         ports::check_change(old, new).and_then(|()| changing.configure(new))

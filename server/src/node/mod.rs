@@ -23,12 +23,14 @@ mod settings;
 pub(crate) mod user_changes;
 /// Settings that hold on all nodes.
 pub(crate) mod shared_settings;
+/// The users and settings of a node without a cluster.
+pub(crate) mod without_cluster;
 /// The node's interfaces for the archive and psync.
 mod hosts;
 /// What it keeps in memory for standbys.
 pub(crate) mod standby_state;
 /// Keeps the log for standbys, and describes them in INFO.
-mod standby;
+pub(crate) mod standby;
 /// Why the node does not serve yet.
 pub(crate) mod readiness;
 /// The target of `service-port`.

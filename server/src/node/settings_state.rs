@@ -11,6 +11,10 @@ pub type Entries = BTreeMap<String, String>;
 pub struct SettingsState {
     /// The entries in its log.
     pub of_log: Arc<Entries>,
+    /// The entries of the cluster whose directory it has opened alone, until its log has them.
+    pub of_cluster: Option<Arc<Entries>>,
+    /// That cluster's users and settings are not durable in its log yet.
+    pub is_attached: bool,
     /// The entries that it has applied last.
     pub applied: Arc<Entries>,
     /// The settings that it is storing, once for each command.

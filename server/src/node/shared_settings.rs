@@ -104,18 +104,23 @@ pub fn removal(names: &[&str]) -> Edit {
     names.iter().flat_map(keys).map(|key| (key, None)).collect()
 }
 
-async fn store(node: &Node, edit: Edit) -> CommandResult<Changed<()>> {
+/// Stores the edit. The first one in a detached directory also stores the entries of its cluster.
+pub(super) async fn store(node: &Node, edit: Edit) -> CommandResult<Changed<()>> {
     if let Some(cluster) = &node.cluster {
         let proposed = cluster.propose(Change::SetSettings { settings: edit }).await;
         return proposed.map(|_| Changed::in_registry(())).map_err(|why| CommandError::Text(why.into()));
     }
     let edited = |notes: &Keyspace| {
-        let mut all = entries_in(notes);
+        let of_cluster = node.shared_settings.lock().of_cluster.clone();
+        let mut all = of_cluster.map_or_else(|| entries_in(notes), Arc::unwrap_or_clone);
         all.retain(|name, _| !edit.contains_key(name));
         all.extend(edit.clone().into_iter().filter_map(|(name, value)| Some((name, value?))));
         Ok((serde_json::json!(all).to_string(), ()))
     };
-    in_log(node, NOTE, edited).await.inspect(|_| node.read_settings_of_log())
+    in_log(node, NOTE, edited).await.inspect(|_| {
+        node.read_settings_of_log();
+        node.shared_settings.lock().of_cluster = None;
+    })
 }
 
 /// Settings that a command changes on this node and then stores. Until this is dropped, no stored value
@@ -164,7 +169,24 @@ impl Node {
     }
 
     fn stored_with(&self, state: &SettingsState) -> Arc<Entries> {
-        self.cluster.as_ref().map_or(state.of_log.clone(), |cluster| cluster.view().registry.settings.clone())
+        let alone = state.of_cluster.as_ref().unwrap_or(&state.of_log);
+        self.cluster.as_ref().map_or(alone.clone(), |cluster| cluster.view().registry.settings.clone())
+    }
+
+    /// Makes a member's directory that is started alone go by the last settings of its cluster. Its log may
+    /// have those from before the cluster.
+    pub fn keep_settings_of_cluster(&self, mut entries: Arc<Entries>) {
+        // Without replicas it would refuse every write.
+        Arc::make_mut(&mut entries).remove("min-replicas-to-write");
+        let mut state = self.shared_settings.lock();
+        (state.of_cluster, state.is_attached) = (Some(entries), true);
+        drop(state);
+        self.follow_shared_settings();
+    }
+
+    /// Whether this is a member's directory whose REPLICAOF NO ONE has not succeeded yet.
+    pub fn is_attached(&self) -> bool {
+        self.shared_settings.lock().is_attached
     }
 
     /// The directives that have a stored value.

@@ -9,7 +9,7 @@ use holdfast_cluster::registry::stored_users::UserRules;
 use holdfast_ids::{ClusterId, DatabaseId, Lsn, ShardId, SlotId};
 use holdfast_net::wire::password_file;
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
-use holdfast_replication::{Handle, Standalone};
+use holdfast_replication::Handle;
 use holdfast_storage::keyspace::Keyspace;
 use holdfast_storage::log::{LogHealth, ReplyPoint};
 use holdfast_storage::mutation::{Expiry, Mutation};
@@ -175,62 +175,8 @@ impl Node {
     }
 }
 
-/// Gives a node without a cluster the record of passwords in its directory. A member's directory keeps the
-/// users of its cluster, because an old file may be the reason why it runs alone.
-///
-/// # Errors
-/// Why a lone node's record cannot be read.
-pub fn load_without_cluster(users: &Users, store: &Store) -> Result<(), String> {
-    let saved = || password_file::load(store.directory().root());
-    if !Standalone::is_of_a_member(store) {
-        return saved().map(|record| users.go_alone(record));
-    }
-    let error = match Standalone::last_registry(store) {
-        Ok(registry) if registry.is_founded() => {
-            users.follow_registry(&registry);
-            return Ok(());
-        }
-        Ok(_) => "this directory has no registry yet".to_owned(),
-        Err(error) => error,
-    };
-    // This is how the keys are rescued from a directory with damaged metadata.
-    tracing::warn!(error, "the cluster's users cannot be read, and do not apply");
-    if let Some(record) = Some(saved()?).filter(|record| **record != Passwords::default()) {
-        users.follow_record(record);
-    }
-    Ok(())
-}
-
-/// REPLICAOF NO ONE: makes a lone node of a member's directory, with the cluster's users and passwords. The
-/// future must not be dropped.
-///
-/// # Errors
-/// What the disk has not taken.
-pub async fn detach(node: Arc<Node>, standalone: Arc<Standalone>) -> Result<(), String> {
-    let (record, store) = (node.users.record_to_go_alone(), node.store.clone());
-    let saved = record.clone();
-    let detached = platform::spawn_blocking(move || {
-        password_file::save(store.directory().root(), saved)?;
-        standalone.detach().map_err(io::Error::other)
-    });
-    let detached = detached.await.map_err(io::Error::other).flatten();
-    detached.map_err(|error| format!("the directory is still only read: {error}"))?;
-    let stored = async {
-        let Some(rules) = node.users.stored() else { return Ok(()) };
-        let text = |_: &Keyspace| Ok((lines::text_of(&rules), ()));
-        in_log(&node, STORED_KEY, text).await.map_err(|error| error.to_string())?;
-        let store = node.store.clone();
-        let synced = platform::spawn_blocking(move || write_and_sync(&store));
-        synced.await.map_err(io::Error::other).flatten().map_err(|error| error.to_string())
-    };
-    let stored = stored.await;
-    node.users.go_alone(record);
-    stored
-        .map_err(|why| format!("the directory takes writes, but its users last only until a restart: {why}"))
-}
-
 /// Makes all appended records durable. A sync alone leaves out those that no worker has written yet.
-fn write_and_sync(store: &Store) -> io::Result<()> {
+pub(super) fn write_and_sync(store: &Store) -> io::Result<()> {
     let log = store.log();
     log.write_up_to(log.end().lsn).and_then(|()| log.sync()).map(drop).map_err(io::Error::other)
 }

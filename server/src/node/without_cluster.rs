@@ -1,0 +1,92 @@
+//! The users and settings of a node without a cluster. A member's directory keeps those of its cluster, also
+//! after REPLICAOF NO ONE.
+
+use std::io;
+use std::sync::Arc;
+
+use holdfast_cluster::registry::passwords::Passwords;
+use holdfast_net::wire::password_file;
+use holdfast_replication::Standalone;
+use holdfast_storage::keyspace::Keyspace;
+use holdfast_storage::store::Store;
+
+use super::Node;
+use super::settings_state::Entries;
+use super::shared_settings::{self, Edit};
+use super::user_changes::{in_log, write_and_sync};
+use crate::acl::Users;
+use crate::acl::lines::{self, STORED_KEY};
+use crate::platform;
+
+/// Gives a node without a cluster the record of passwords in its directory. A member's directory keeps the
+/// users of its cluster, because an old file may be the reason why it runs alone. Returns that
+/// cluster's stored settings.
+///
+/// # Errors
+/// Why a lone node's record cannot be read.
+pub fn load(users: &Users, store: &Store) -> Result<Option<Arc<Entries>>, String> {
+    let saved = || password_file::load(store.directory().root());
+    if !Standalone::is_of_a_member(store) {
+        users.go_alone(saved()?);
+        return Ok(None);
+    }
+    let error = match Standalone::last_registry(store) {
+        Ok(registry) if registry.is_founded() => {
+            users.follow_registry(&registry);
+            return Ok(Some(registry.settings));
+        }
+        Ok(_) => "this directory has no registry yet".to_owned(),
+        Err(error) => error,
+    };
+    // This is how the keys are rescued from a directory with damaged metadata.
+    tracing::warn!(error, "the cluster's users and settings cannot be read, and do not apply");
+    if let Some(record) = Some(saved()?).filter(|record| **record != Passwords::default()) {
+        users.follow_record(record);
+    }
+    Ok(None)
+}
+
+/// REPLICAOF NO ONE: makes a lone node of a member's directory, with the cluster's users, passwords and
+/// settings. The future must not be dropped.
+///
+/// # Errors
+/// What the disk has not taken.
+pub async fn detach(node: Arc<Node>, standalone: Arc<Standalone>) -> Result<(), String> {
+    if !node.is_replica() {
+        return finish_detaching(&node).await;
+    }
+    let (record, store) = (node.users.record_to_go_alone(), node.store.clone());
+    let saved = record.clone();
+    let detached = platform::spawn_blocking(move || {
+        password_file::save(store.directory().root(), saved)?;
+        standalone.detach().map_err(io::Error::other)
+    });
+    let detached = detached.await.map_err(io::Error::other).flatten();
+    detached.map_err(|error| format!("the directory is still only read: {error}"))?;
+    let stored = finish_detaching(&node).await;
+    node.users.go_alone(record);
+    stored
+}
+
+/// Writes the cluster's users and settings into the log of a directory that has just been detached.
+///
+/// # Errors
+/// What the disk has not taken. The call can be repeated then.
+async fn finish_detaching(node: &Node) -> Result<(), String> {
+    if !node.is_attached() {
+        return Ok(());
+    }
+    let stored = async {
+        if let Some(rules) = node.users.stored() {
+            let text = |_: &Keyspace| Ok((lines::text_of(&rules), ()));
+            in_log(node, STORED_KEY, text).await.map_err(|error| error.to_string())?;
+        }
+        shared_settings::store(node, Edit::new()).await.map_err(|error| error.to_string())?;
+        let store = node.store.clone();
+        let synced = platform::spawn_blocking(move || write_and_sync(&store));
+        synced.await.map_err(io::Error::other).flatten().map_err(|error| error.to_string())
+    };
+    stored.await.inspect(|()| node.shared_settings.lock().is_attached = false).map_err(|why| {
+        format!("the directory takes writes, but a restart would lose its users and settings: {why}. Send the command again")
+    })
+}
