@@ -121,10 +121,13 @@ impl Sources {
 
     /// Whether `own` has a say in which passwords are valid.
     fn do_files_count(&self) -> bool {
-        // A line for `default` may have more passwords than `requirepass`, which does not end those.
+        !self.prefers_files && !self.is_requirepass_void()
+    }
+
+    /// A line for `default` may have more passwords than `requirepass`, which does not end those.
+    fn is_requirepass_void(&self) -> bool {
         let has_all = |line: &String| passwords_in(line).is_superset(&self.own[DEFAULT]);
-        let is_void = self.has_stored_default() && self.files.get(DEFAULT).is_some_and(has_all);
-        !self.prefers_files && !is_void
+        self.has_stored_default() && self.files.get(DEFAULT).is_some_and(has_all)
     }
 
     /// Brings a lone node's record up to date, by the rules of a cluster with one member.
@@ -344,12 +347,19 @@ impl Users {
         };
         FilePasswords {
             differ: is_overridden
+                || sources.is_requirepass_void() && !sources.requirepass_previous.is_empty()
                 || sources.has_password_in_vain(all, is_on)
                 || !sources.has_stored_default()
                     && sources.own.iter().any(|(name, own)| all.would_open(name, own))
                 || all.valid.keys().chain(table.users.keys()).filter(|it| is_on(it)).any(differs),
             are_retired: sources.own.keys().any(is_retired),
         }
+    }
+
+    /// Whether a user that had a password was deleted, as far as the record of passwords goes back.
+    pub fn has_deleted_users(&self) -> bool {
+        let sources = self.sources.lock();
+        sources.passwords.iter().any(|all| all.retired.iter().any(|(user, _)| !all.valid.contains_key(user)))
     }
 
     /// A digest of the permissions of the users from the files; empty if stored users apply.

@@ -412,6 +412,7 @@ fn safety(node: &Node, text: &mut String) {
         "passwords_differ": u8::from(passwords.differ),
         "passwords_retired_in_files": u8::from(passwords.are_retired),
         "passwords_being_changed": u8::from(!node.config.snapshot().requirepass_previous.is_empty()),
+        "users_were_deleted": u8::from(node.users.has_deleted_users()),
         "users_from_file": u8::from(node.users.prefers_files()),
         "users_in_files_digest": node.users.digest_of_files(),
         "related_nodes": related.len(),

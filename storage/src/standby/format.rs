@@ -453,6 +453,8 @@ pub struct State {
     pub ancestors: Vec<Id>,
     /// The format level that it uses.
     pub format_level: u16,
+    /// It has `requirepass-previous`.
+    pub has_previous_password: bool,
 }
 
 /// The argument of HF.STANDBY READ.
@@ -566,6 +568,7 @@ mod tests {
     use holdfast_test_support::samples;
 
     use super::*;
+    use crate::message_pack;
 
     #[test]
     fn notes_and_steps_have_the_bytes_of_the_samples() {
@@ -642,5 +645,42 @@ mod tests {
         samples::check("standby-messages", &[("state, read, reply".to_owned(), encode(&messages))]);
         samples::check_growth(&messages, |bytes| decode(&[&[VERSION], bytes].concat()));
         assert!(decode::<Role>(&[&[VERSION + 1], &encode(&role)[1..]].concat()).is_err());
+        samples::check_growth(&Needs { lsn: 900, heard_ms: 10, format_level: 1 }, message_pack::decode);
+    }
+
+    #[test]
+    fn answers_of_a_source_have_the_bytes_of_the_samples_and_can_grow() {
+        let (position, slots) = (Position { lsn: 900, epoch: 3 }, SlotList(vec![(1, 5)]));
+        let state = State {
+            opened: Some(Opened { position, slots: slots.clone() }),
+            survey: Some(Survey { keys: 1, tokens: 2, is_moving: true }),
+            ..State::default()
+        };
+        let head = Head {
+            now_ms: 1,
+            waited_ms: 2,
+            end_lsn: 3,
+            slots,
+            tokens: 4,
+            libraries_version: 5,
+            users_version: 6,
+            loss_epoch: 7,
+            digests: vec![SlotDigest { slot: 1, lsn: 2, digest: 3, bytes: 4 }],
+        };
+        let chunks = vec![Chunk { records: b"ab".into(), to: position, is_open: true }];
+        let replies =
+            [ReadReply::Records(head, chunks), ReadReply::Gone(position), ReadReply::Diverged(position)];
+        let pieces =
+            vec![Piece::Image(b"ab".into()), Piece::End { slot: 1, token: 2, empty_at_lsn: Some(3) }];
+        let written = [
+            samples::of_growing("State", &state, message_pack::decode),
+            samples::of_growing("ReadReply", &replies, message_pack::decode),
+            samples::of_growing(
+                "Copied",
+                &Copied { pieces, done: Some(1), end: position },
+                message_pack::decode,
+            ),
+        ];
+        samples::check("standby-answers", &written);
     }
 }

@@ -193,6 +193,53 @@ fn a_password_stays_retired_when_an_empty_node_grows_and_when_its_directory_leav
 }
 
 #[test]
+fn a_detached_directory_has_the_last_settings_of_its_set_and_not_those_from_before() {
+    let mut node = Node::temporary(SUITE.binary, &[]);
+    let store = |node: &Node, policy: &str| {
+        let line = format!("config set maxmemory-policy {policy} --node {}", node.address());
+        wait_until("a stored value", || tool(&line).is_ok());
+    };
+    node.say("SET key 1");
+    store(&node, "allkeys-lru");
+    restart_with(&mut node, &[&["--replica-set", "main"], SUITE.timers.options()].concat());
+    answers(&node, "CONFIG GET maxmemory-policy", "maxmemory-policy allkeys-lru");
+    answers(&node, "SET key 2", "OK");
+    store(&node, "volatile-ttl");
+    tool(&format!("config set min-replicas-to-write 1 --node {}", node.address())).unwrap();
+    restart_with(&mut node, &["--replica-set", ""]);
+    assert_has(&node.say("CONFIG GET maxmemory-policy"), &["volatile-ttl"]);
+    assert_eq!(node.say("REPLICAOF NO ONE"), "OK");
+    node.kill();
+    node.start();
+    assert_has(&node.say("CONFIG GET maxmemory-policy"), &["volatile-ttl"]);
+    answers(&node, "SET key 3", "OK");
+}
+
+#[test]
+fn a_restore_from_another_cluster_brings_back_no_user_that_the_target_has_deleted() {
+    let [old, new] = [(); 2].map(|()| Node::temporary(SUITE.binary, &[]));
+    old.client().run_all(&["SET key 1", "ACL SETUSER shop on >leaked"]);
+    let url = format!("file://{}/saved", old.directory().display());
+    tool(&format!("backup {url} --node {}", old.address())).unwrap();
+    let restore = |more| tool(&format!("restore --archive {url} --into {}{more}", new.address())).unwrap();
+    restore("");
+    new.client().run_all(&["ACL DELUSER shop", "DEL key"]);
+    assert_has(&restore(""), &["left out", "shop"]);
+    assert_has(&new.say("AUTH shop leaked"), &["WRONGPASS"]);
+    restore(" --users");
+    assert_eq!(new.say("AUTH shop leaked"), "OK");
+}
+
+#[test]
+fn a_line_for_default_that_makes_a_change_of_requirepass_void_is_a_problem() {
+    let mut node = Node::temporary(SUITE.binary, &["--requirepass", "old"]);
+    node.client().run_all(&["AUTH old", "ACL SETUSER default >new"]);
+    std::fs::write(node.directory().join("users"), "user default on >old >new ~* &* +@all").unwrap();
+    restart_with(&mut node, &["--requirepass", "new", "--requirepass-previous", "old", "--aclfile", "users"]);
+    status_with(&node, " -a new", "overrides requirepass");
+}
+
+#[test]
 fn users_from_file_works_in_a_replica_set_that_has_grown_from_a_lone_node_with_users() {
     let mut node = Node::temporary(SUITE.binary, &[]);
     node.client().run_all(&["SET key 1", "ACL SETUSER shop on >first"]);

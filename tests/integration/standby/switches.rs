@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use holdfast_harness::cluster::{ClusterUnderTest, slot_of};
+use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_test_support::long_run::is_long_run;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
@@ -185,4 +186,28 @@ fn a_switch_reports_the_whole_pause_when_the_source_stays_frozen_after_an_attemp
     let said = tool(&format!("standby switch --max-pause 4s --to {to}")).unwrap_or_else(|text| text);
     let seconds = said.split_once(" s without writes").and_then(|(before, _)| before.rsplit(' ').next());
     assert!(seconds.is_some_and(|it| it.parse::<f64>().unwrap() >= 3.0), "{from}: {said}");
+}
+
+#[test]
+fn while_a_password_is_changed_no_switch_is_made_and_other_users_are_still_copied() {
+    let admin = ["--user", "admin on >pw ~* &* +@all", "--requirepass", "old"];
+    let ((mut source, from), (mut standby, to)) =
+        (lone_node("rotated", &admin), lone_node("rotating", &admin));
+    let login = ["--user", "admin", "-a", "pw", "--from-user", "admin", "--from-password", "pw"];
+    let take_first_step = |node: &mut Node| {
+        node.terminate();
+        node.add_options(&["--requirepass", "new", "--requirepass-previous", "old"]);
+        node.start();
+    };
+    take_first_step(&mut standby);
+    source.client().run_all(&["AUTH old", "ACL SETUSER shop on >fresh"]);
+    let service = Service::follow(&from, &to, &login);
+    wait_for("the user after default", TIMEOUT, || {
+        Some(standby.say("AUTH shop fresh")).filter(|it| it != "OK")
+    });
+    take_first_step(&mut source);
+    wait_for("the refusal", TIMEOUT, || {
+        let refusal = tool(&format!("standby switch --to {to} --user admin -a pw")).unwrap_err();
+        (!refusal.contains("first finish the change of the password")).then(|| refusal + &service.screen())
+    });
 }

@@ -103,6 +103,17 @@ pub fn check_growth<T: Serialize, E: Debug>(message: &T, decode: impl FnOnce(&'s
     assert_eq!(rmp_serde::to_vec(&read).expect("it can be encoded"), bytes);
 }
 
+/// What today's code writes for `message`, after [`check_growth`].
+#[track_caller]
+pub fn of_growing<T: Serialize, E: Debug>(
+    name: &str,
+    message: &T,
+    decode: impl FnOnce(&'static [u8]) -> Result<T, E>,
+) -> Sample {
+    check_growth(message, decode);
+    (name.to_owned(), rmp_serde::to_vec(message).expect("it can be encoded"))
+}
+
 /// Structs and lists are both arrays in `bytes`. In `with_names`, the same message, structs are maps.
 fn grown(bytes: &[u8], with_names: &[u8]) -> Vec<u8> {
     fn grow(value: &mut Value, with_names: &Value) {

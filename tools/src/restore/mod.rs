@@ -182,7 +182,12 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
         memory_bytes: arguments.memory.bytes(),
         is_partial_copy: Cell::default(),
     };
-    let users = Users { wanted: &reading.wanted, replaces: arguments.replace, is_dry: arguments.dry_run };
+    let users = Users {
+        wanted: &reading.wanted,
+        replaces: arguments.replace,
+        is_asked: arguments.users,
+        is_dry: arguments.dry_run,
+    };
     match (&servers, &arguments.dir) {
         (Some(servers), _) if arguments.users => users.restore(setups.latest()?, servers)?,
         (Some(servers), _) => {

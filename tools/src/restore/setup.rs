@@ -7,6 +7,7 @@ use holdfast_archive::catalog::Catalog;
 use holdfast_archive::objects::Objects;
 use holdfast_archive::plan::Cut;
 use holdfast_archive::setup::{self, Setup};
+use holdfast_archive::timeline::Timeline;
 use holdfast_ids::ShardId;
 use holdfast_server::acl::lines::rules_of;
 use holdfast_server::platform::time::utc;
@@ -30,15 +31,14 @@ impl Setups {
         Self(cuts.iter().filter(|cut| !cut.is_gone).map(|cut| (cut.timeline.shard, read(cut))).collect())
     }
 
-    /// Reads the last setup of each of the cluster's timelines.
+    /// Reads the last setup of each of the cluster's timelines. If that of the timeline which reaches
+    /// furthest cannot be read, the others are left out, because they may have a retired password.
     pub(super) fn newest(catalog: &Catalog) -> Self {
-        Self(
-            catalog
-                .timelines
-                .iter()
-                .map(|it| (it.id.shard, setup::at(&*catalog.objects, it.id, None)))
-                .collect(),
-        )
+        let read = |it: &Timeline| (it.id.shard, setup::at(&*catalog.objects, it.id, None));
+        let mut all = Vec::from_iter(catalog.timelines.iter().map(|it| (it.last_ms(), read(it))));
+        all.sort_by_key(|(last_ms, (_, setup))| (*last_ms, setup.is_ok()));
+        let furthest = all.pop_if(|(_, (_, setup))| setup.is_err());
+        Self(furthest.map_or(all, |it| vec![it]).into_iter().map(|(_, read)| read).collect())
     }
 
     /// The setup that was written last. All shards have the same users, but one may have failed earlier.
@@ -77,6 +77,8 @@ pub(super) struct Users<'u> {
     pub wanted: &'u Wanted,
     /// Users that exist get their old rules, too.
     pub replaces: bool,
+    /// The operator has asked for users, and not only for keys.
+    pub is_asked: bool,
     pub is_dry: bool,
 }
 
@@ -100,6 +102,18 @@ impl Users<'_> {
         let mut node = target.connect(&target.masters()?.0)?;
         node.set_answer_timeout(TIMEOUT)?;
         let present = rules_of(node.call::<Vec<String>>(&["ACL", "LIST"])?.join("\n").as_bytes());
+        // Its deleted users may be among these, with passwords that have leaked.
+        if !self.is_asked
+            && node.fields(&["INFO", "safety"])?.get("users_were_deleted").is_some_and(|it| it == "1")
+        {
+            let absent = Vec::from_iter(old.extract_if(.., |it| !present.contains_key(&it.0)).map(|it| it.0));
+            if !absent.is_empty() {
+                print_line(format!(
+                    "warning: the target has deleted users, so these are left out: {}. --users brings them",
+                    absent.join(" ")
+                ));
+            }
+        }
         let (mut restored, mut kept) = (Vec::new(), Vec::new());
         for (name, rules) in old.iter().filter(|(name, rules)| present.get(name) != Some(rules)) {
             if present.contains_key(name) && !self.replaces {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_storage::standby::format::Role;
 
 use super::pair::Pair;
@@ -50,6 +50,11 @@ pub fn check_ready(pair: &Pair, side: usize, session: &Session, max_pause: Durat
         "{} has older formats: upgrade it, and run holdfast upgrade finish there",
         source.name
     );
+    // The standby has a copy of both passwords. As the source it would give them back for ever.
+    let mut masters = pair.sides.iter().flat_map(|side| &side.masters);
+    if let Some(Master { address, .. }) = masters.find(|it| it.state.has_previous_password) {
+        bail!("{address} has requirepass-previous: first finish the change of the password");
+    }
     let ages: Option<Vec<u64>> = session.progress().iter().map(|it| it.behind_ms(it.heard_ms)).collect();
     // An idle standby is a quarter of a second behind.
     let behind = ages.and_then(|all| all.into_iter().max()).context("the copy is not complete")?;

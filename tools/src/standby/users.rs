@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 
 use super::side::{Side, connect};
+use crate::client::errors::Failure;
 use crate::client::nodes::NodeClient;
 use crate::print::print_line;
 
@@ -51,16 +52,23 @@ pub fn copy(source: &Side, standby: &mut Side) -> Result<Option<String>> {
     if !copied.iter().eq(wanted.keys()) {
         standby.change_first(|role| role.users = wanted.keys().cloned().collect())?;
     }
+    // One user that is refused must not keep another one's old password valid.
+    let mut refusal = None;
     for (name, rules) in wanted.iter().filter(|(name, rules)| present.get(*name) != Some(rules)) {
         let rules = Vec::from_iter(rules.split(' ').map(str::as_bytes));
-        client.call_with::<()>(&["ACL", "SETUSER", name, "reset"], &rules)?;
-        if present.contains_key(name) && !copied.contains(name) {
+        if let Err(error) = client.call_with::<()>(&["ACL", "SETUSER", name, "reset"], &rules) {
+            match Failure::of(&error).has_code(&["ERR"]) {
+                true => refusal = Some(error),
+                false => return Err(error),
+            }
+        } else if present.contains_key(name) && !copied.contains(name) {
             print_line(format!(
                 "the user {name} of {} has the source's password and permissions now",
                 standby.name
             ));
         }
     }
+    refusal.map_or(Ok(()), Err)?;
     if stays_closed && !differs {
         return Ok(Some(format!(
             "warning: {} needs no password. {} keeps its user default, which does",

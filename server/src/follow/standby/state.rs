@@ -138,6 +138,7 @@ pub fn state(node: &Node, slots: SlotList, notes: Notes) -> State {
     let has_keys = |number: &u8| node.store.slots().counts_of(DatabaseId(*number)).0 > 0;
     State {
         leads: true,
+        has_previous_password: !node.config.snapshot().requirepass_previous.is_empty(),
         format_level: node.store.slots().format_level().0,
         node: Id(node.store.node_id().0),
         shard: Id(node.store.shard_id().0),
@@ -156,7 +157,11 @@ pub fn state(node: &Node, slots: SlotList, notes: Notes) -> State {
         memory_bytes: node.all_memory_bytes(),
         maxmemory: node.config.snapshot().maxmemory,
         users_version: node.users.version() + node.standby.setup_changes(),
-        cannot_write: check_space(node, 0).err().map(|error| error.to_string()).unwrap_or_default(),
+        cannot_write: check_space(node, 0)
+            .and_then(|()| node.may_append(&node.config.snapshot()))
+            .err()
+            .map(|error| error.to_string())
+            .unwrap_or_default(),
         ..identity(node)
     }
 }
