@@ -221,7 +221,7 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
         text += "jobs     a crash can lose a job on its way to a worker. If jobs may run twice, configure:\n";
         text += &format!("         at-least-once-keys {}\n", patterns.join(" "));
     }
-    text += &versions(&cluster.nodes, wide);
+    text += &versions(cluster, wide);
     let certificates = stats(&cluster.nodes).filter_map(|(_, stats)| stats.certificate_ends_at);
     text.extend(
         certificates.min().map(|end| format!("tls      certificates last until {}\n", safety::date(end))),
@@ -292,11 +292,13 @@ fn stats(nodes: &[Node]) -> impl Iterator<Item = (&Node, &NodeStats)> {
 }
 
 /// Each member's version, if they differ, if an upgrade is not finished, or if `wide`.
-fn versions(nodes: &[Node], wide: bool) -> String {
+fn versions(cluster: &ClusterState, wide: bool) -> String {
+    // An empty node keeps the first level until it is in a cluster.
+    let (nodes, is_formed) = (&cluster.nodes, cluster.slots_assigned > 0 || cluster.nodes.len() > 1);
     let (mut programs, mut is_unfinished) = (BTreeMap::<_, Vec<&str>>::new(), false);
     for (node, NodeStats { safety: own, .. }) in stats(nodes) {
         programs.entry((own.newest_format_level, &own.version)).or_default().push(&node.address);
-        is_unfinished |= own.format_level < own.newest_format_level;
+        is_unfinished |= is_formed && own.format_level < own.newest_format_level;
     }
     let mut text = String::new();
     for ((level, version), members) in programs.iter().filter(|_| wide || is_unfinished || programs.len() > 1)

@@ -12,6 +12,7 @@ use holdfast_protocol::command_table::errors::CommandError;
 use super::context::{Next, NodeContext, encoded};
 use crate::archive::upload::{self, PERIOD_MS};
 use crate::node::Node;
+use crate::node::standby::PARTIAL_COPY;
 use crate::platform;
 
 /// HF.ARCHIVE POSITION | UPLOAD | REPAIR | BACKUP | TOKENS given
@@ -27,8 +28,7 @@ pub fn archive(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             position(context);
         }
         [word] if is(word, "BACKUP") && context.node.standby_notes().is_partial_copy() => {
-            let text = "ERR This standby's copy is not complete: holdfast standby status says more";
-            return Err(CommandError::Text(text.into()));
+            return Err(CommandError::Text(format!("ERR {PARTIAL_COPY}").into()));
         }
         [word] if is(word, "BACKUP") => return backup(context),
         [word, given] if is(word, "TOKENS") => raise_tokens(context, integer(given)?)?,

@@ -14,6 +14,9 @@ use holdfast_storage::standby::steps::Notes;
 use super::Node;
 use crate::platform;
 
+/// Why a standby that lacks data gives neither a backup nor an RDB file.
+pub const PARTIAL_COPY: &str = "This standby's copy is not complete: holdfast standby status says more";
+
 impl Node {
     /// The notes; if slot 0 is locked, as they were read last.
     pub fn standby_notes(&self) -> Notes {

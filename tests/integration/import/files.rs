@@ -60,6 +60,13 @@ fn a_file_that_is_damaged_or_has_keys_of_modules_leaves_the_target_empty_and_ope
         assert!(!succeeds && text.contains(complaint) && text.contains("empty again"), "{text}");
         assert_eq!([target.say("DBSIZE"), target.say("DEL k")], ["0", "0"]);
     }
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("base.rdb"), "").unwrap();
+    for (manifest, complaint) in [("", "names no file"), ("file base.rdb seq 1 type b", "it is empty")] {
+        std::fs::write(folder.path().join("a.manifest"), manifest).unwrap();
+        let output = import(&target, &["--from", folder.path().to_str().unwrap()]);
+        assert!(!output.status.success() && text_of(&output).contains(complaint), "{}", text_of(&output));
+    }
     let (succeeds, text) = run(&many, &["--from", path.to_str().unwrap()]);
     assert!(!succeeds && text.contains("an earlier source has the key \"k\""), "{text}");
     let (succeeds, text) = run(&with_module, &["--without", "rejson*"]);

@@ -125,6 +125,65 @@ fn a_log_that_is_cut_short_under_writes_takes_no_more() {
 }
 
 #[test]
+fn a_member_whose_header_or_metadata_are_replaced_takes_no_more_writes() {
+    let harms: [fn(&Path); 3] = [
+        |root| fs::write(root.join("node"), "").unwrap(),
+        |root| files(&root.join("metadata"), ".wal").iter().for_each(|it| fs::write(it, "").unwrap()),
+        |root| {
+            fs::rename(root.join("metadata"), root.join("moved")).unwrap();
+            copy(&root.join("moved"), &root.join("metadata"));
+        },
+    ];
+    let nodes = harms.map(|harm| {
+        let node = Node::temporary(SUITE.binary, &[&SEGMENTS[..], &["--replica-set", "main"]].concat());
+        answers(&node, "CLUSTER ADDSLOTSRANGE 0 16383", "OK");
+        answers(&node, "SET key value", "OK");
+        harm(node.directory());
+        node
+    });
+    nodes.iter().for_each(|node| sees("files_deleted", || node.say("SET key value")));
+}
+
+#[test]
+fn a_backup_that_lacks_its_users_fails_the_check_and_brings_no_older_ones() {
+    let mut node = Node::temporary(SUITE.binary, &[]);
+    let (root, from) = (node.directory().to_owned(), node.address());
+    let url = format!("file://{}/saved", root.display());
+    for password in ["leaked", "fresh"] {
+        node.client().run_all(&["SET key 1", &format!("ACL SETUSER shop on resetpass >{password}")]);
+        // Backups within one second are refused.
+        wait_for("the backup", TIMEOUT, || tool(&format!("backup {url} --node {from}")).err());
+    }
+    tool(&format!("wal verify {url}")).unwrap();
+    let list = |folder: &Path| fs::read_dir(folder).unwrap().map(|it| it.unwrap().path());
+    let mut setups = vec![root.join("saved")];
+    for _ in ["cluster", "shard", "backup", "setup"] {
+        setups = setups.iter().filter(|it| it.is_dir()).flat_map(|it| list(it)).collect();
+    }
+    fs::remove_dir_all(setups.iter().filter(|it| it.ends_with("setup")).max().unwrap()).unwrap();
+    assert_has(&tool(&format!("wal verify {url}")).unwrap_err(), &["the users"]);
+    let new = Node::temporary(SUITE.binary, &[]);
+    let restore = tool(&format!("restore --archive {url} --into {}", new.address()));
+    assert_has(&restore.unwrap_err(), &["the users are not"]);
+    assert_has(&new.say("AUTH shop leaked"), &["WRONGPASS"]);
+
+    node.kill();
+    fs::write(root.join("passwords"), "cut").unwrap();
+    assert_has(&tool(&format!("wal verify {}", root.display())).unwrap_err(), &["passwords is damaged"]);
+}
+
+#[test]
+fn an_import_from_a_source_that_lacks_its_data_fails() {
+    let target = Node::temporary(SUITE.binary, &[]);
+    let (empty, replica) = (Node::temporary(SUITE.binary, &["--replica-set", "main"]), Node::redis_server());
+    replica.say(&format!("REPLICAOF 127.0.0.1 {}", free_port()));
+    for (source, why) in [(empty, "no master with slots"), (replica, "does not reach its master")] {
+        let import = tool(&format!("import --from {} --to {}", source.address(), target.address()));
+        assert_has(&import.unwrap_err(), &[why]);
+    }
+}
+
+#[test]
 fn members_without_files_are_no_copies_and_a_backup_saves_their_memory() {
     let mut set = ReplicaSet::formed(SUITE, "deleted", &SEGMENTS);
     set.wait_until_settled();

@@ -189,18 +189,24 @@ fn a_transaction_that_one_master_lacks_needs_partial() {
 fn an_incomplete_standby_makes_no_backup_and_its_archive_fails_the_rehearsal() {
     let url = |name: &str| format!("file://{}", SUITE.empty_directory(name).display());
     let (source, from) = lone_node("unfit-source", &[]);
-    let (_standby, to) =
+    let (standby, to) =
         lone_node("unfit-standby", &["--archive", &url("unfit-archive"), "--archive-delay", "1"]);
     source.client().run_all(&["SET k v", "ACL SETUSER blind on nopass ~* +@all -hf.standby|copy"]);
     Service::follow(&from, &to, &["--from-user", "blind"]).wait_for("NOPERM");
     let (backup, verify) =
         (format!("backup {} --node {to}", url("unfit-backup")), format!("restore --verify --node {to}"));
     assert_has(&tool(&backup).unwrap_err(), &["copy is not complete"]);
+    assert_has(&standby.say("SYNC"), &["LOADING", "copy is not complete"]);
     wait_for("the archive", TIMEOUT, || {
         Some(format!("{:?}", tool(&verify))).filter(|it| !it.contains("NOT ALL KEYS"))
     });
     Service::follow(&from, &to, &[]).wait_until_caught_up(&to);
     tool(&backup).unwrap();
+
+    let rehearse = || tool(&format!("standby promote --dry-run --to {to}"));
+    rehearse().unwrap();
+    standby.say("CONFIG SET min-replicas-to-write 1");
+    assert_has(&rehearse().unwrap_err(), &["could not take the new role", "NOREPLICAS"]);
 }
 
 #[test]

@@ -168,6 +168,10 @@ fn judge(cluster: &ClusterState, named: &[(&str, Option<&str>)]) -> Result<()> {
             node.address
         );
     }
+    let mut nodes = cluster.nodes.iter().filter(|node| node.state != FILES_DELETED);
+    if let Some(node) = nodes.find(|node| node.stats.iter().any(|it| !it.safety.damage.is_empty())) {
+        bail!("the next start of {} may fail. Repair that first: holdfast status says how", node.address);
+    }
     let Some(first) = named.iter().position(|(_, id)| is_well(*id)) else { return Ok(()) };
     // The nodes before the first well one are restarted first, and may be the members that do not answer.
     let silent_before = named[..first].iter().filter(|(_, id)| id.is_none()).count();
@@ -200,6 +204,15 @@ mod tests {
         let cluster = ClusterState { nodes: ["a", "b", "c"].map(node).into(), ..ClusterState::default() };
         let named = Vec::from_iter(order.split(' ').map(|id| (id, Some(id).filter(answers))));
         judge(&cluster, &named).err().map(|error| error.to_string()).unwrap_or_default()
+    }
+
+    #[test]
+    fn a_node_with_damaged_files_is_not_restarted() {
+        let mut stats = NodeStats::default();
+        stats.safety.damage = "an image was deleted".into();
+        let node = Node { id: "a".into(), is_well: true, stats: Some(stats), ..Node::default() };
+        let cluster = ClusterState { nodes: vec![node], ..ClusterState::default() };
+        assert!(judge(&cluster, &[("a", Some("a"))]).unwrap_err().to_string().contains("may fail"));
     }
 
     #[test]

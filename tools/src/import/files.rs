@@ -47,21 +47,24 @@ fn files_of(path: &Path) -> Result<Vec<PathBuf>> {
             _ => {}
         }
     }
+    ensure!(!files.is_empty(), "its manifest names no file");
     Ok(files)
 }
 
 fn replay_file(replay: &mut Replay, path: &Path, input: impl Read) -> Result<()> {
     let mut input = BufReader::with_capacity(256 << 10, input);
+    let is_rdb = path.extension().is_some_and(|extension| extension == "rdb");
     let mut commands: Box<dyn Read> = match input.fill_buf()? {
         head if has_head(head) => {
             let mut file = FileReader::new(input)?;
             replay.load(&mut file, || true)?;
             // Ignore trailing bytes, as Redis does: `redis-cli --rdb` leaves an older file's tail.
-            if path.extension().is_some_and(|extension| extension == "rdb") {
+            if is_rdb {
                 return Ok(());
             }
             Box::new(file.into_rest())
         }
+        [] if is_rdb => bail!("it is empty, and even the RDB file of an empty server is not"),
         [] | [b'*' | b'#', ..] => Box::new(input),
         _ => bail!("it is neither an RDB file nor an append-only file"),
     };

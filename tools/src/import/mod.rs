@@ -217,6 +217,7 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
     let (from, to) = (&from_servers.first()?, &to_servers.first()?);
     let (from_login, to_login) = (&from_servers.login, &to_servers.login);
     let (sources, is_from_cluster) = masters(from, from_login)?;
+    ensure!(!sources.is_empty(), "{from} knows no master with slots: name a member that has data");
     let (_, is_to_cluster) = masters(to, to_login)?;
     let from_processes = processes(&sources, from_login)?;
     let to_processes = through_failovers(|| processes(&to_servers.masters()?.1, to_login))?;
@@ -230,6 +231,14 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
     for (host, port) in sources {
         let mut node = NodeClient::connect(&host, port, from_login)?;
         let changes_before = writes_of(&mut node);
+        // A member's directory that is started alone is a replica without a master.
+        let link = node.fields(&["INFO", "replication"])?;
+        if link.contains_key("master_host") && link.get("master_link_status").is_some_and(|it| it == "down") {
+            problems.push(format!(
+                "{} is a replica that does not reach its master, so it may lack writes. Import from the master; if that is lost, first send the replica REPLICAOF NO ONE",
+                node.address
+            ));
+        }
         if arguments.pattern == "*" {
             let tally = Tally { without: arguments.without.clone(), ..Tally::default() };
             problems.extend(tally.check_indexes(&mut node).err().map(|error| format!("{error:#}")));

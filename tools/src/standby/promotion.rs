@@ -167,6 +167,9 @@ pub fn promote(mut side: Side, yes: bool, partial: bool, is_dry: bool) -> Result
     ));
     check(lag.as_ref().is_none_or(|lag| is_complete(&side, lag)))?;
     if is_dry {
+        if let Some(it) = side.masters.iter().find(|it| !it.state.cannot_write.is_empty()) {
+            bail!("{} could not take the new role: {}", it.address, it.state.cannot_write);
+        }
         first_token(&side)?;
         print_line(format!("\n{name} can be promoted. Nothing was changed"));
         return Ok(());

@@ -5,8 +5,12 @@ use std::io::Write;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_archive::catalog::Catalog;
+use holdfast_archive::plan::{Moment, plan};
 use holdfast_archive::records::Records;
+use holdfast_archive::setup;
 use holdfast_ids::{Lsn, NEEDS_NEWER};
+use holdfast_net::wire::password_file;
 use holdfast_storage::checkpoint::{image_files, manifest};
 use holdfast_storage::data_dir::DataDir;
 use holdfast_storage::log::reader::{self, SequenceCheck};
@@ -58,6 +62,8 @@ pub(super) fn verify(root: &Path, directory: &Path, out: &mut dyn Write) -> Resu
     if identity.in_group {
         let read = log_directory(&data.metadata()).and_then(|log| verify_log(&log, &mut std::io::sink()));
         read.context("the keys are whole, but the node cannot start as a member without its metadata")?;
+    } else {
+        password_file::load(root).map_err(anyhow::Error::msg)?;
     }
     let (slots, keys) =
         (counted(rows().len() as u64, "slot"), counted(rows().map(|row| row.keys).sum(), "key"));
@@ -123,7 +129,7 @@ fn verify_log(directory: &Path, out: &mut dyn Write) -> Result<Lsn> {
     Ok(found.end_lsn)
 }
 
-/// Checks the whole log of an archive, and uses the archive's listing to check that no image is missing.
+/// Checks the whole log of an archive, and by its listing that no object is missing.
 pub(super) fn verify_archive(archive: &Archive, out: &mut dyn Write) -> Result<()> {
     let mut count = 0;
     for (catalog, timeline) in archive
@@ -153,9 +159,26 @@ pub(super) fn verify_archive(archive: &Archive, out: &mut dyn Write) -> Result<(
             timeline.check_images(&timeline.read_index(&*catalog.objects, name)?)?;
         }
     }
+    archive.catalogs.iter().try_for_each(check_plans)?;
     let records = counted(count, "record");
     Ok(writeln!(
         out,
-        "{records}: every CRC, LSN and slot sequence is right, and no object is missing. `holdfast restore --verify` reads the images, too"
+        "{records}: every CRC, LSN and slot sequence is right, and the newest moment and each backup have their objects. `holdfast restore --verify` reads the images, and checks older moments"
     )?)
+}
+
+/// A listing does not show what is gone as a whole, such as a shard. Planning a restore does.
+fn check_plans(catalog: &Catalog) -> Result<()> {
+    let mut moments = Vec::from_iter(catalog.is_continuous().then_some(Moment::Newest));
+    for name in &catalog.restore_points {
+        let point = catalog.restore_point(name)?;
+        moments.extend(point.backup.is_some().then_some(Moment::RestorePoint(point)));
+    }
+    ensure!(!moments.is_empty(), "nothing of the cluster {} can be restored", catalog.cluster);
+    for moment in moments {
+        for cut in plan(catalog, &moment)?.iter().filter(|cut| !cut.is_gone) {
+            setup::at(&*catalog.objects, cut.timeline, None)?;
+        }
+    }
+    Ok(())
 }

@@ -17,6 +17,7 @@ use holdfast_storage::number::parse_i64;
 use super::{Connection, Then, disconnected};
 use crate::acl::Subject;
 use crate::node::Node;
+use crate::node::standby::PARTIAL_COPY;
 use crate::platform;
 use crate::psync::replicas::{PSYNC_REPLICAS_MAX, Place, PsyncReplica};
 use crate::psync::{PsyncStream, make_file, safe_lsn};
@@ -107,6 +108,9 @@ impl PsyncConnection<'_> {
     async fn send_file(&mut self) -> io::Result<Option<PsyncStream>> {
         let (node, wishes) = (self.node.clone(), self.connection.session.psync_replica.clone());
         let (is_file_only, has_psync) = (wishes.is_file_only, wishes.goes_on_at.is_some());
+        if node.standby_notes().is_partial_copy() {
+            return self.refuse(PARTIAL_COPY).await.map(|()| None);
+        }
         let turn = self.keep_waiting(node.psync_replicas.making_file.clone().acquire_owned()).await?;
         let waiting = Arc::new(());
         let is_waited_for = Arc::downgrade(&waiting);
