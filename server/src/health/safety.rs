@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_ids::Cause;
+use holdfast_ids::{Cause, FormatLevel};
 
 use super::report::{
     ANOTHER_NODE, AfterPowerCut, CUT_OFF, FILES_DELETED, HANGS, LACKS_WRITES, NOT_PROMOTED, Node,
@@ -149,10 +149,14 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
             "nothing if the new member has cluster-auto-join; else, when it is in sync: holdfast cluster remove"
         }
         () if begins(ANOTHER_NODE) => {
-            let way_out = format!(
+            let mut way_out = format!(
                 "bring its directory back; if that is lost: CLUSTER FORGET {}, then holdfast cluster add",
                 node.id
             );
+            let mut members = nodes.iter().flat_map(|it| &it.stats).map(|it| &it.safety);
+            if let Some(own) = members.find(|it| it.format_level > u64::from(FormatLevel::FIRST.0)) {
+                way_out += &format!(". First install holdfast {}: an older one cannot join", own.version);
+            }
             return Some((node.state.clone(), way_out));
         }
         () if begins("TAKES NO WRITES: fenced") || begins("TAKES NO WRITES: switching") => {

@@ -189,12 +189,18 @@ fn new_data_have_the_newest_formats_and_an_empty_member_takes_those_of_its_clust
         let mut set = ReplicaSet::stopped(SUITE, &format!("new-{is_later}"), 4, &[]);
         (0..4).for_each(|member| restart_as(&mut set.nodes[member], is_later == (member < 3)));
         let addresses = set.addresses();
+        assert!(!super::remedies::status(&set.nodes[0]).contains(FINISH), "an empty node has no upgrade");
         tool(&format!("cluster create {}", addresses[..3].join(" "))).unwrap();
         if is_later {
             answers(&set.nodes[0], "INCR later:n", "1");
             set.nodes[0].say(&format!("CLUSTER MEET {}", addresses[3].replace(':', " ")));
             shows(NEEDS_NEWER, || set.nodes[3].log());
             assert_has(&set.nodes[0].say("CLUSTER INFO"), &["cluster_known_nodes:3"]);
+            set.kill9(2);
+            std::fs::remove_dir_all(set.directory_of(2)).unwrap();
+            std::fs::create_dir(set.directory_of(2)).unwrap();
+            restart_as(&mut set.nodes[2], false);
+            status_says(&set.nodes[0], "an older one cannot join");
         } else {
             tool(&format!("cluster add {} --node {}", addresses[3], addresses[0])).unwrap();
             set.wait_until_settled();

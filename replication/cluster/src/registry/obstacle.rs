@@ -60,7 +60,7 @@ impl Obstacle {
     pub const fn remedy(self) -> &'static str {
         match self {
             Self::NoAnswer => {
-                "start the other members, and check cluster-seeds and cluster-secret. Only if there is no cluster yet: holdfast cluster create"
+                "start the other members, and check cluster-seeds, cluster-secret, and that this node's holdfast is not older. Only if there is no cluster yet: holdfast cluster create"
             }
             Self::WasRemoved => "stop the node, or restart it to let it join again",
             Self::OtherName => "give it the replica-set of the members, or other cluster-seeds",

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use holdfast_cluster::in_sync::WriteAck;
 use holdfast_cluster::registry::change::{Expected, NodeAddress, NodeRecord};
 use holdfast_cluster::registry::durations::Durations;
-use holdfast_cluster::registry::relatives::{PairRole, Successor};
+use holdfast_cluster::registry::relatives::{Ancestor, PairRole, Successor};
 use holdfast_cluster::registry::stored_users::UsersChange;
 use holdfast_ids::{FormatLevel, Incarnation, NEEDS_NEWER, ShardId, SlotId, Zone};
 use holdfast_net::wire::body::{decode, encode};
@@ -116,6 +116,21 @@ fn changes_have_the_bytes_of_the_samples() {
     let encoded = |change: &Change| encode(&LoggedChange(change.clone())).unwrap();
     samples::check_growth(&Vec::from_iter(one_of_each().into_iter().map(LoggedChange)), decode);
     samples::check("metadata-changes", &samples::of_each(&one_of_each(), encoded));
+}
+
+#[test]
+fn an_introduction_has_the_bytes_of_the_sample() {
+    let lost = vec![("b".into(), 17000)];
+    let introduction = holdfast_net::wire::registry::Introduction {
+        cluster: ClusterId([3; 20]),
+        address: "a:7000".into(),
+        version: 9,
+        lineage: Lineage(vec![(1, 77)]),
+        ancestors: vec![Ancestor { cluster: ClusterId([4; 20]), survivors: [id(1)].into(), lost }],
+        is_alone: true,
+        is_fenced: false,
+    };
+    samples::check("introduction", &[samples::of_growing("Introduction", &introduction, decode)]);
 }
 
 #[test]

@@ -274,8 +274,70 @@ pub struct Handover {
 #[cfg(test)]
 mod tests {
     use holdfast_net::wire::body;
+    use holdfast_storage::slots::in_flight::Ticket;
+    use holdfast_test_support::samples;
 
     use super::*;
+    use crate::client::delivery::Fate;
+
+    #[test]
+    fn bodies_have_the_bytes_of_the_samples_and_can_grow() {
+        let text = |text: &str| ByteBuf::from(text);
+        let tracking = MovedTracking {
+            mode: 3,
+            no_loop: true,
+            redirect: Some(9),
+            prefixes: vec![text("p")],
+            is_caching_set: false,
+        };
+        let session = MovedSession {
+            epoch: 7,
+            login: Some(MovedLogin { user: "app".into(), passwords: Some(vec!["5e".into()]) }),
+            is_resp3: true,
+            database: 3,
+            name: text("name"),
+            library: (text("lib"), text("1")),
+            reply_mode: 2,
+            no_touch: true,
+            no_evict: false,
+            transaction: Some(MovedTransaction {
+                queue: vec![vec![text("PING")]],
+                failed: true,
+                selected: Some(4),
+            }),
+            has_watched_key_changed: true,
+            subscriptions: ["a", "b*", "c"].map(|name| vec![text(name)]),
+            blocked: Some(MovedWait { left_ms: Some(5), arguments: Some(vec![text("XREAD")]), number: 6 }),
+            observed: Some(MovedObservations {
+                watched: vec![(3, text("key"), 8)],
+                tracking: Some(tracking),
+                is_redirect_target: true,
+                is_monitor: false,
+            }),
+        };
+        let carried = Carried { start: Start::Moved(Box::new(session)), unread: b"PING".to_vec() };
+        let opening = Opening {
+            id: 1,
+            address: "10.0.0.9:40000".parse().unwrap(),
+            local_address: "[::1]:6379".parse().unwrap(),
+            connected_at_ms: 2,
+            epoch: 7,
+            start: Start::New(Some(vec!["app".into()])),
+            holder: 3,
+        };
+        let key = b"queue".as_slice().into();
+        let ticket =
+            Ticket { key, database: 1, is_from_right: true, holder: 2, issuer: 3, number: 4, count: 5 };
+        let fates = [Fate::Received, Fate::Closed, Fate::NotReceived, Fate::Held, Fate::Reset];
+        let written = [
+            samples::of_growing("Open", &opening, body::decode),
+            samples::of_growing("Return", &carried, body::decode),
+            samples::of_growing("Handover", &Handover { epoch: 7, subscribers: 2 }, body::decode),
+            samples::of_growing("Ticket", &ticket, body::decode),
+            samples::of_growing("Fate", &fates, body::decode),
+        ];
+        samples::check("forwarding", &written);
+    }
 
     #[test]
     fn known_messages_have_the_bytes_that_they_had_in_version_1() {
@@ -283,7 +345,6 @@ mod tests {
         let session =
             MovedSession { epoch: 7, database: 3, has_watched_key_changed: true, ..MovedSession::default() };
         let carried = Carried { start: Start::Moved(Box::new(session)), unread: b"PING".to_vec() };
-        holdfast_test_support::samples::check_growth(&carried, body::decode);
         let carried = body::encode(&carried).unwrap();
         let messages = [
             Message { kind: Kind::Handover, channel: 0, body: &handover },
