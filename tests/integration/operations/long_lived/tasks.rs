@@ -125,6 +125,7 @@ fn next_password(pair: &mut Pair, user: &str) -> (String, String) {
     (all[all.len() - 2].clone(), all[all.len() - 1].clone())
 }
 
+/// At the end one machine gets its old file back.
 fn password_by_files(pair: &mut Pair) {
     let (old, new) = next_password(pair, "default");
     pair.source.lines.extend([("requirepass", new.clone()), ("requirepass-previous", old.clone())]);
@@ -134,6 +135,9 @@ fn password_by_files(pair: &mut Pair) {
     }
     pair.source.lines.remove("requirepass-previous");
     restart_all(pair);
+    let last = pair.source.nodes.len() - 1;
+    pair.source.nodes[last].terminate();
+    pair.source.start_with(last, &format!("requirepass {old}"));
 }
 
 /// The files keep the retired password if the new one is stored.
