@@ -12,10 +12,31 @@ jobs:
   ci:
     uses: ./.github/workflows/ci.yml
 
-  release:
+  build:
     needs: ci
-    runs-on: ubuntu-24.04
+    strategy:
+      matrix:
+        machine: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.machine }}
     timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+      - uses: azure/setup-helm@v4
+      - run: sudo apt-get update && sudo apt-get install -y podman
+      - run: cargo install --locked cargo-audit
+      - run: .ci/advisories --strict
+      # The job `ci` runs only on x86-64.
+      - run: cargo test --workspace
+      - run: cargo install --locked --no-default-features --features gzip --version 3.8.0 cargo-deb
+      - run: .ci/release "${GITHUB_REF_NAME#v}" target/files
+      - uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.machine }}
+          path: target/files
+
+  release:
+    needs: build
+    runs-on: ubuntu-24.04
     permissions:
       contents: write
       packages: write
@@ -24,10 +45,15 @@ jobs:
       attestations: write
     steps:
       - uses: actions/checkout@v4
-      - run: cargo install --locked cargo-audit
-      - run: .ci/advisories --strict
-      - run: cargo install --locked --no-default-features --features gzip --version 3.8.0 cargo-deb
-      - run: .ci/release "${GITHUB_REF_NAME#v}" target/files
+      - uses: actions/download-artifact@v4
+        with:
+          path: target/built
+      - name: Join the files of both architectures
+        run: |
+          mkdir target/files
+          for built in target/built/*; do cp "$built"/* target/files; done
+          cd target/files
+          sha256sum holdfast* >SHA256SUMS
       - name: Sign the provenance of the files
         id: provenance
         uses: actions/attest-build-provenance@v3
@@ -40,7 +66,9 @@ jobs:
         run: |
           image=ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}
           podman login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
-          podman push --digestfile target/digest "localhost/holdfast:${GITHUB_REF_NAME#v}" "$image"
+          podman manifest create both
+          for file in target/files/*-image-*.tar.gz; do podman manifest add both "docker-archive:$file"; done
+          podman manifest push --all --digestfile target/digest both "docker://$image"
           printf 'name=%s\ndigest=%s\n' "${image%:*}" "$(cat target/digest)" >>"$GITHUB_OUTPUT"
       - name: Sign the provenance of the image
         uses: actions/attest-build-provenance@v3

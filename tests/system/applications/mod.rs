@@ -18,6 +18,8 @@ mod web;
 mod consumers;
 /// Queues of jobs on a replica set.
 mod replica_set;
+/// An hour of faults under those queues.
+mod soak;
 /// Queues with millions of jobs.
 mod backlog;
 /// Client libraries that ask Sentinels for the master.

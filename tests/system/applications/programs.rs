@@ -20,7 +20,7 @@ use super::{BINARY, NODE_PACKAGES, NODE_REDIS, PYTHON_PACKAGES, TARGET, ledger};
 /// Programs that hang end after this many seconds. So none outlives a killed test for long.
 const TIMEOUT_S: &str = "120";
 /// The same for programs that run until the test stops them.
-const STEADY_TIMEOUT_S: &str = "3600";
+const STEADY_TIMEOUT_S: &str = "10800";
 
 /// An application and its servers. When its test fails, the logs are printed.
 pub struct Application {

@@ -159,13 +159,24 @@ fn behind_balancer(suite: Suite, name: &str, options: &[&str]) -> ReplicaSet {
     set
 }
 
-struct Trial {
+/// A replica set behind a balancer, and queues that use it.
+pub struct Trial {
     queues: Vec<Queue>,
-    balancer: Balancer,
-    set: ReplicaSet,
+    pub balancer: Balancer,
+    pub set: ReplicaSet,
 }
 
 impl Trial {
+    /// Sidekiq and Celery with a backlog, on the shipped `at-least-once-keys`.
+    pub fn at_least_once(name: &str, more: &[&str]) -> Self {
+        let shipped = include_str!("../../../configs/replica-set/holdfast.conf");
+        let patterns =
+            shipped.lines().find_map(|line| line.strip_prefix("#at-least-once-keys ")).expect("patterns");
+        let options = [&["--at-least-once-keys", patterns, "--cluster-node-timeout", "4000"], more].concat();
+        let set = behind_balancer(SUITE.with_short_timers(), name, &options);
+        Self::begin(set, &LIBRARIES[..2], Some("BACKLOG"))
+    }
+
     /// `variable` is set for the applications.
     fn begin(set: ReplicaSet, libraries: &'static [Library], variable: Option<&'static str>) -> Self {
         let balancer = Balancer::over(&set);
@@ -319,7 +330,7 @@ impl Trial {
     }
 
     /// Waits until all jobs so far have run. Returns how many the server has delivered twice.
-    fn assert_no_job_lost(&mut self, after: &str) -> usize {
+    pub fn assert_no_job_lost(&mut self, after: &str) -> usize {
         let counts: Vec<_> = self.queues.iter_mut().map(|queue| queue.ledger().queued.len()).collect();
         let mut stranded = 0;
         holdfast_test_support::wait::wait_for(&format!("the jobs after {after}"), TIMEOUT, || {
@@ -342,17 +353,8 @@ impl Trial {
 /// Sidekiq and Celery with a backlog, and plain consumers, on lists of `at-least-once-keys`. In a power cut a
 /// member stands still, and then its process ends.
 fn lose_no_job(name: &str, kills: usize, power_cuts: usize) {
-    let shipped = include_str!("../../../configs/replica-set/holdfast.conf");
-    let patterns =
-        shipped.lines().find_map(|line| line.strip_prefix("#at-least-once-keys ")).expect("patterns");
     // With rare checkpoints each restart would replay the log of all earlier rounds.
-    let options =
-        ["--at-least-once-keys", patterns, "--cluster-node-timeout", "4000", "--checkpoint-log-size", "16mb"];
-    let mut trial = Trial::begin(
-        behind_balancer(SUITE.with_short_timers(), name, &options),
-        &LIBRARIES[..2],
-        Some("BACKLOG"),
-    );
+    let mut trial = Trial::at_least_once(name, &["--checkpoint-log-size", "16mb"]);
     let consumers = Consumers::start(trial.balancer.port());
     for successor in [1, 2] {
         trial.set.hand_over_to(successor);
