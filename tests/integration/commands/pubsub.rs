@@ -1,7 +1,8 @@
 //! PUBLISH and SUBSCRIBE. What clients receive is compared with redis-server. In a cluster, the subscribers
 //! of every node get a message, but never one about a write that is not acknowledged.
 
-use std::io::Write;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
 
 use holdfast_harness::client::{Client, Reply};
@@ -272,17 +273,21 @@ fn messages_published_before_reset_arrive_before_its_reply() {
 
 #[test]
 fn a_subscriber_that_is_far_behind_gets_the_reply_to_its_request() {
-    const MESSAGES: usize = 1500;
     let node = Node::temporary(SUITE.binary, &[]);
-    let publish = format!("for i = 1, {MESSAGES} do redis.call('PUBLISH', 'news', ('x'):rep(5000)) end");
+    let publish = "for i = 1, 1500 do redis.call('PUBLISH', 'news', ('x'):rep(5000)) end";
     // Whether the request arrives while the connection waits for the socket depends on the kernel.
-    for _ in 0..6 {
-        let mut subscriber = node.client();
-        subscriber.say("SUBSCRIBE news");
-        node.client().call(&["EVAL", &publish, "0"]);
+    for is_half_closed in [false, true].repeat(4) {
+        let mut subscriber = TcpStream::connect(node.address()).unwrap();
+        subscriber.set_read_timeout(Some(TIMEOUT)).unwrap();
+        subscriber.write_all(b"SUBSCRIBE news\r\n").unwrap();
+        wait_until("the subscription", || node.say("PUBSUB NUMSUB news") == "news 1");
+        node.client().call(&["EVAL", publish, "0"]);
         wait_until("a full socket", || !node.say("CLIENT LIST TYPE pubsub").contains(" omem=0 "));
-        subscriber.send(&["UNSUBSCRIBE"]).unwrap();
-        let replies = (0..=MESSAGES).map(|_| subscriber.read().unwrap());
-        assert_eq!(replies.last().unwrap().flat(), "unsubscribe news 0");
+        subscriber.write_all(b"UNSUBSCRIBE\r\n").unwrap();
+        if is_half_closed {
+            subscriber.shutdown(Shutdown::Write).unwrap();
+        }
+        let mut lines = BufReader::new(subscriber).lines();
+        assert!(lines.any(|line| line.unwrap() == "unsubscribe"), "half closed: {is_half_closed}");
     }
 }

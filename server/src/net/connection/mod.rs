@@ -203,10 +203,8 @@ impl Connection {
             let unread = self.unread.len();
             self.take_in_mail().await?;
             // Input that was read during that wait wakes nobody.
-            if self.unread.len() > unread {
-                self.session.info.wake.send();
-            }
-            let count = match self.event().await? {
+            let event = if self.unread.len() > unread { Event::Woken } else { self.event().await? };
+            let count = match event {
                 Event::Read(0) => {
                     self.on_end_of_input()?;
                     break;
