@@ -297,6 +297,12 @@ fn describe_losses(losses: &Losses, keys: u64) -> String {
         lines.push(format!("DOUBTFUL: keys that a lost record changed, in slots {}", slots.join(" ")));
         lines.extend(and_more(losses.doubtful.len(), "slots"));
     }
+    if !losses.in_part.named.is_empty() {
+        lines.push(format!(
+            "IN PART: commands over several slots, such as RENAME, may be applied only to some of their keys{}",
+            keys_text(&losses.in_part)
+        ));
+    }
     let lost = losses.places.iter().flat_map(|place| &place.slots);
     let touched: BTreeSet<SlotId> = lost
         .chain(losses.slots.keys())

@@ -87,6 +87,8 @@ pub struct Losses {
     pub slots: BTreeMap<SlotId, SlotWithGap>,
     /// Slots whose records were applied although earlier ones are missing.
     pub doubtful: BTreeSet<SlotId>,
+    /// Keys that a command has changed whose part in another slot may be lost.
+    pub in_part: Keys,
     /// Damage without loss, because images have the effect of the records that were there.
     pub harmless: Vec<LostPart>,
     /// Number of records that were applied.

@@ -6,7 +6,7 @@ use std::path::Path;
 use holdfast_ids::{Lsn, SlotId};
 
 use super::losses::{Keys, Losses, LostPlace, SlotWithGap, note_keys};
-use crate::log::format::{RECORD_HEADER_SIZE, record_length, record_slot, view_checked_record};
+use crate::log::format::{RECORD_HEADER_SIZE, group_length, record_length, record_slot, view_checked_record};
 use crate::log::reader::{LostPart, PastDamageVisitor};
 use crate::log::segment_scan::FoundSegment;
 use crate::log::{MORE_FOLLOWS, RecordKind, RecordView, VisitError};
@@ -38,6 +38,8 @@ pub(super) struct SalvageReplay<'s> {
     /// Records of groups that damage has cut short, by slot. They are applied if their slot's next record
     /// continues their sequence without a gap.
     broken: BTreeMap<SlotId, Vec<HeldRecord>>,
+    /// The next records may be the rest of a group whose beginning is lost.
+    may_lack_beginning: bool,
     newest_ms: BTreeMap<SlotId, u64>,
     last_ms: Option<u64>,
     /// Set if joined fragments have turned out to be of a later version.
@@ -53,6 +55,7 @@ impl<'s> SalvageReplay<'s> {
             losses: Losses::default(),
             group: Vec::new(),
             broken: BTreeMap::new(),
+            may_lack_beginning: false,
             newest_ms: BTreeMap::new(),
             last_ms: None,
             newer: None,
@@ -72,10 +75,7 @@ impl<'s> SalvageReplay<'s> {
     }
 
     fn note_lost(&mut self, lost: LostPart, slots: BTreeSet<SlotId>, all_slots_known: bool, keys: Keys) {
-        for held in std::mem::take(&mut self.group) {
-            let slot = view_checked_record(&held.1, held.0).header.slot;
-            self.broken.entry(slot).or_default().push(held);
-        }
+        let group = std::mem::take(&mut self.group);
         let has_it = |slot: &SlotId| self.slots.with(*slot, |slot| slot.newest_lsn()) >= lost.to_lsn;
         let is_imaged = lost.to_lsn <= self.covered && lost.from_lsn < lost.to_lsn;
         if is_imaged || (all_slots_known && slots.iter().all(has_it)) {
@@ -83,6 +83,19 @@ impl<'s> SalvageReplay<'s> {
         } else {
             let written_ms = (self.last_ms, None);
             self.losses.places.push(LostPlace { lost, slots, all_slots_known, keys, written_ms });
+            self.note_part(group.iter().map(|(lsn, bytes)| view_checked_record(bytes, *lsn)));
+            self.may_lack_beginning = true;
+        }
+        for held in group {
+            let slot = view_checked_record(&held.1, held.0).header.slot;
+            self.broken.entry(slot).or_default().push(held);
+        }
+    }
+
+    /// Notes the keys of a group that is not whole, unless their slots go back.
+    fn note_part<'r>(&mut self, records: impl Iterator<Item = RecordView<'r>>) {
+        for record in records.filter(|record| !self.losses.slots.contains_key(&record.header.slot)) {
+            note_keys(record.body, record.header.slot, &mut self.losses.in_part);
         }
     }
 
@@ -190,10 +203,14 @@ impl PastDamageVisitor for SalvageReplay<'_> {
             self.group.push((record.lsn, record.bytes.to_vec()));
             return Ok(());
         }
-        for (lsn, bytes) in std::mem::take(&mut self.group) {
-            self.apply(&view_checked_record(&bytes, lsn));
+        let group = std::mem::take(&mut self.group);
+        let records = || group.iter().map(|(lsn, bytes)| view_checked_record(bytes, *lsn)).chain([*record]);
+        records().for_each(|record| self.apply(&record));
+        if std::mem::take(&mut self.may_lack_beginning)
+            || records().any(|record| self.losses.slots.contains_key(&record.header.slot))
+        {
+            self.note_part(records());
         }
-        self.apply(record);
         self.newer.take().map_or(Ok(()), |error| Err(error.into()))
     }
 
@@ -221,6 +238,8 @@ impl PastDamageVisitor for SalvageReplay<'_> {
         }
         // Without an index, the slots of the records after the first one are not known.
         let all_slots_known = seal.is_some() && !slots.is_empty();
+        let ends_a_group = group_length(bytes).map(|it| it as u64) == Some(lost.to_lsn.since(lost.from_lsn));
         self.note_lost(lost, slots, all_slots_known, keys);
+        self.may_lack_beginning &= !ends_a_group;
     }
 }

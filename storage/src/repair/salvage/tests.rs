@@ -9,9 +9,10 @@ use holdfast_test_support::files::flip;
 use super::*;
 use crate::log::format::Watermark;
 use crate::log::{RecordView, VisitError, reader};
-use crate::mutation::decode_body;
+use crate::mutation::{Expiry, Mutation, decode_body};
 use crate::repair::at_start::{Extent, repair_log};
 use crate::repair::member_log::MemberLog;
+use crate::slots::Scratch;
 use crate::store::testing::{self, set};
 use crate::store::{Store, StoreConfig, StoreError};
 
@@ -97,7 +98,7 @@ fn a_slot_ends_before_its_missing_record_and_all_others_are_complete() {
     assert!(place.keys.named.contains(&b"key:7"[..]) && place.written_ms.0.is_some(), "{place:?}");
     assert_eq!(losses.slots.keys().collect::<Vec<_>>(), [&slot]);
     assert_eq!(losses.slots[&slot].left_out, 1, "only the record of the third value is left out");
-    assert_eq!(salvage.keys(), KEYS as u64);
+    assert_eq!((salvage.keys(), &losses.in_part), (KEYS as u64, &Keys::default()));
     drop(salvage);
     assert!(open(temp.path()).unwrap_err().damage().is_some(), "`examine` changed the data");
 
@@ -115,6 +116,30 @@ fn a_slot_ends_before_its_missing_record_and_all_others_are_complete() {
     drop(store);
     let store = open(temp.path()).unwrap();
     assert_all_but(&store, "key:7", Some(b'd'));
+}
+
+#[test]
+fn the_other_key_of_a_command_that_is_lost_in_part_is_named() {
+    // Either record of the command is damaged, or an earlier one of one of its slots.
+    for (damaged, round, other) in [("key:1", 3, "key:2"), ("key:2", 3, "key:1"), ("key:1", 1, "key:2")] {
+        let temp = tempfile::tempdir().unwrap();
+        let (store, mut scratch) = (filled(temp.path()), Scratch::default());
+        let keys = ["key:1", "key:2"].map(|key| (SlotId::from_key(key.as_bytes()), key.as_bytes()));
+        let mut slots = keys.map(|(slot, _)| slot);
+        slots.sort();
+        let mut held = store.lock(&slots, 1, &mut scratch);
+        for (slot, key) in keys {
+            let (key, value) = (key.into(), vec![b'd'; 500].into());
+            held.mutate_in(slot, &Mutation::SetString { key, value, expiry: Expiry::Clear });
+        }
+        held.commit().unwrap();
+        write(&store, "e");
+        drop(store);
+        let (path, offset) = place_of(temp.path(), damaged, round);
+        flip(&path, offset + 200);
+        let salvage = Salvage::examine(temp.path(), 1, RecordsAfterGap::LeaveOut).unwrap();
+        assert_eq!(salvage.losses().in_part.named, [other.into()].into(), "{damaged} {round}");
+    }
 }
 
 #[test]
