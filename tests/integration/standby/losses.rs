@@ -1,13 +1,13 @@
 //! The source or the standby loses data, or the standby is not fit to take over.
 
 use holdfast_harness::client::Reply;
-use holdfast_harness::cluster::slot_of;
+use holdfast_harness::cluster::{redis_cli, slot_of};
 use holdfast_harness::ports::free_port;
 use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_harness::router::Router;
 use holdfast_harness::web;
 use holdfast_storage::standby::format::{Read, ReadReply, decode, encode};
-use holdfast_test_support::wait::{TIMEOUT, wait_for};
+use holdfast_test_support::wait::{TIMEOUT, wait_for, wait_until};
 
 use super::support::*;
 use crate::tool::{assert_has, holdfast_answering, succeeded, tool};
@@ -207,6 +207,17 @@ fn an_incomplete_standby_makes_no_backup_and_its_archive_fails_the_rehearsal() {
     rehearse().unwrap();
     standby.say("CONFIG SET min-replicas-to-write 1");
     assert_has(&rehearse().unwrap_err(), &["could not take the new role", "NOREPLICAS"]);
+}
+
+#[test]
+fn an_incomplete_standby_whose_files_are_deleted_still_gives_its_memory() {
+    let ((source, from), (standby, to)) = (lone_node("rescue-source", &[]), lone_node("rescue-standby", &[]));
+    source.client().run_all(&["SET k v", "ACL SETUSER blind on nopass ~* +@all -hf.standby|copy"]);
+    Service::follow(&from, &to, &["--from-user", "blind"]).wait_for("NOPERM");
+    std::fs::remove_dir_all(standby.directory().join("wal")).unwrap();
+    let (port, file) =
+        (standby.port.to_string(), standby.directory().join("saved.rdb").display().to_string());
+    wait_until("the file", || redis_cli(&["-p", &port, "--rdb", &file]).status.success());
 }
 
 #[test]

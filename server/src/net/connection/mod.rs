@@ -202,7 +202,7 @@ impl Connection {
         while !self.input_is_over {
             let unread = self.unread.len();
             self.take_in_mail().await?;
-            // Input that was read during that wait wakes nobody.
+            // `take_in_mail` may have read input, and `event` would not return for it.
             let event = if self.unread.len() > unread { Event::Woken } else { self.event().await? };
             let count = match event {
                 Event::Read(0) => {

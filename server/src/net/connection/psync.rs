@@ -108,7 +108,9 @@ impl PsyncConnection<'_> {
     async fn send_file(&mut self) -> io::Result<Option<PsyncStream>> {
         let (node, wishes) = (self.node.clone(), self.connection.session.psync_replica.clone());
         let (is_file_only, has_psync) = (wishes.is_file_only, wishes.goes_on_at.is_some());
-        if node.standby_notes().is_partial_copy() {
+        // Nothing may ever be committed again, and this memory may have the only copy of all that was.
+        let is_rescue = |node: &Node| is_file_only && node.store.log().health() == LogHealth::Deleted;
+        if node.standby_notes().is_partial_copy() && !is_rescue(&node) {
             return self.refuse(PARTIAL_COPY).await.map(|()| None);
         }
         let turn = self.keep_waiting(node.psync_replicas.making_file.clone().acquire_owned()).await?;
@@ -134,9 +136,7 @@ impl PsyncConnection<'_> {
         };
         let (node, ReplyPoint { lsn, .. }) = (self.node.clone(), file.point);
         self.keep_waiting(async {
-            // Nothing may ever be committed again, and this memory may have the only copy of all that was.
-            let is_rescue = || is_file_only && node.store.log().health() == LogHealth::Deleted;
-            while safe_lsn(&*node) < lsn && !is_rescue() {
+            while safe_lsn(&*node) < lsn && !is_rescue(&node) {
                 platform::sleep_ms(IDLE_MS).await;
             }
         })
