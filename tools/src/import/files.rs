@@ -21,16 +21,16 @@ fn files_of(path: &Path) -> Result<Vec<PathBuf>> {
     if !path.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
-    let mut manifests =
-        std::fs::read_dir(path)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
-    manifests.retain(|file| file.extension().is_some_and(|extension| extension == "manifest"));
+    let mut unnamed = std::fs::read_dir(path)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
+    let manifests =
+        Vec::from_iter(unnamed.extract_if(.., |file| file.extension().is_some_and(|it| it == "manifest")));
     let [manifest] = &manifests[..] else {
         bail!(
             "it has {} files *.manifest, and an appendonlydir has one. For a snapshot, name the file dump.rdb itself",
             manifests.len()
         );
     };
-    let mut files = Vec::new();
+    let (mut files, mut has_base) = (Vec::new(), false);
     for line in
         std::fs::read_to_string(manifest)?.lines().filter(|line| !line.is_empty() && !line.starts_with('#'))
     {
@@ -40,6 +40,8 @@ fn files_of(path: &Path) -> Result<Vec<PathBuf>> {
             .zip(field(b"type"))
             .with_context(|| format!("its manifest has the line {line:?}"))?;
         let file = path.join(&*String::from_utf8_lossy(name));
+        unnamed.retain(|other| *other != file);
+        has_base |= kind == b"b";
         match kind {
             b"b" => files.insert(0, file),
             b"i" => files.push(file),
@@ -48,6 +50,17 @@ fn files_of(path: &Path) -> Result<Vec<PathBuf>> {
         }
     }
     ensure!(!files.is_empty(), "its manifest names no file");
+    // A crash during a rewrite may leave a second base file, or an empty increment.
+    for file in unnamed {
+        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        // The file of Redis 6 keeps its name when it becomes the base.
+        let is_base = name.contains(".base.") || file == manifest.with_extension("");
+        let is_needed = name.ends_with(".incr.aof") || !has_base && is_base;
+        ensure!(
+            !is_needed || file.metadata()?.len() == 0,
+            "its manifest does not name {name}, so writes may be missing. Copy the server's folder again, into an empty one"
+        );
+    }
     Ok(files)
 }
 
