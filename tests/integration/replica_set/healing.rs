@@ -239,6 +239,20 @@ fn two_lost_disks_wait_for_a_recovery_and_then_join() {
 }
 
 #[test]
+fn a_witness_approves_neither_the_restart_of_frozen_copies_nor_its_own_recovery() {
+    let mut set = formed("witness-left", 3, true);
+    let addresses = set.addresses();
+    (0..2).for_each(|member| set.pause(member));
+    wait_for("the refusal", TIMEOUT, || {
+        let said = format!("{:?}", tool(&format!("cluster check-restart {}", addresses.join(" "))));
+        Some(said).filter(|it| !it.contains("the only copy in its memory"))
+    });
+    (0..2).for_each(|member| drop(start_empty(&mut set, member)));
+    let check = format!("cluster check-restart --for-recovery {} {}", addresses[2], addresses[..2].join(" "));
+    assert_has(&tool(&check).unwrap_err(), &["is a witness"]);
+}
+
+#[test]
 fn a_replica_set_grows_by_itself_and_shrinks_by_one_command() {
     let mut set = formed("scaling", 5, false);
     let addresses = set.addresses();

@@ -87,7 +87,16 @@ pub fn check_restart(arguments: &CheckRestartArguments, out: &mut dyn Write) -> 
         return Ok(writeln!(out, "{NONE_RUNS}")?);
     };
     let named = addresses.iter().zip(&ids).map(|(address, id)| (address.as_str(), id.as_deref()));
-    judge(&cluster, &Vec::from_iter(named))?;
+    judge(&cluster, &Vec::from_iter(named.clone()))?;
+    if cluster.shards.iter().any(|shard| shard.copies == 0) {
+        for (address, _) in named.filter(|(_, id)| id.is_none()) {
+            let (host, port) = parse_address(address)?;
+            ensure!(
+                is_stopped(&host, port),
+                "{address} may run, and have the only copy in its memory. If `holdfast wal verify DIR` passes there, restart that node by hand"
+            );
+        }
+    }
     Ok(writeln!(out, "these nodes may be restarted in this order")?)
 }
 
@@ -98,6 +107,8 @@ fn check_only_survivor(addresses: &[String], login: &Login) -> Result<()> {
         let members = NodeClient::connect_within(ANSWER_TIMEOUT, &host, port, login)
             .and_then(|mut node| node.cluster_nodes())
             .with_context(|| format!("it is not known whether {address} has data"))?;
+        let is_witness = members.iter().any(|node| node.has("myself") && node.has("witness"));
+        ensure!(at > 0 || !is_witness, "{address} is a witness, and has no data: restore from an archive");
         let is_empty = members.len() == 1 && members[0].slots.is_empty();
         ensure!(at > 0 || !is_empty, "{address} is empty: recover the node that has data");
         ensure!(
