@@ -13,6 +13,8 @@ use holdfast_archive::catalog::{self, Catalog, Occurrence};
 use holdfast_archive::losses::{Loss, losses};
 use holdfast_archive::names::TimelineId;
 use holdfast_archive::objects::Objects;
+use holdfast_archive::plan::{Moment, plan};
+use holdfast_archive::setup;
 use holdfast_archive::timeline::Timeline;
 use holdfast_ids::{ClusterId, ShardId};
 use holdfast_protocol::resp::quoting;
@@ -405,4 +407,31 @@ fn contents(catalog: &Catalog) -> String {
         ));
     }
     lines.join("\n")
+}
+
+/// Checks that the newest moment and each backup can be restored, with their users. A listing does not show
+/// what is gone as a whole, such as a shard. Planning a restore does.
+pub(crate) fn check_restorable(catalog: &Catalog) -> Result<()> {
+    let (mut moments, mut newest_ms) = (Vec::from_iter(catalog.is_continuous().then_some(Moment::Newest)), 0);
+    for name in &catalog.restore_points {
+        let point = catalog.restore_point(name)?;
+        if let Some(backup) = &point.backup {
+            newest_ms = backup.timelines.iter().map(|it| it.1).fold(newest_ms.max(point.at_ms), u64::max);
+            moments.push(Moment::RestorePoint(point));
+        }
+    }
+    ensure!(!moments.is_empty(), "nothing of the cluster {} can be restored", catalog.cluster);
+    let mut later = catalog.timelines.iter().filter(|it| it.id.is_backup && it.id.number > newest_ms);
+    if let Some(timeline) = later.next().filter(|_| !catalog.is_continuous()) {
+        bail!(
+            "the newest backup, {}, has no restore point, so a restore would take an older one. It still runs, or has failed, or that object is lost. Make a new backup",
+            timeline.id.folder()
+        );
+    }
+    for moment in moments {
+        for cut in plan(catalog, &moment)?.iter().filter(|cut| !cut.is_gone) {
+            setup::at(&*catalog.objects, cut.timeline, None)?;
+        }
+    }
+    Ok(())
 }

@@ -6,7 +6,7 @@ use holdfast_archive::catalog::Catalog;
 use holdfast_server::platform::time::utc;
 use holdfast_storage::platform::clock::wall_clock_ms;
 
-use crate::archives::short;
+use crate::archives::{check_restorable, short};
 use crate::print::{counted, print_line};
 use crate::progress::new_bar;
 
@@ -47,5 +47,5 @@ pub(super) fn verify(catalog: &Catalog) -> Result<()> {
         counted(faults.len() as u64, "fault"),
         faults[..faults.len().min(FAULTS_SHOWN)].join("\n  ")
     );
-    Ok(())
+    check_restorable(catalog)
 }

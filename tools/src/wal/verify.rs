@@ -5,12 +5,10 @@ use std::io::Write;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use holdfast_archive::catalog::Catalog;
-use holdfast_archive::plan::{Moment, plan};
 use holdfast_archive::records::Records;
-use holdfast_archive::setup;
 use holdfast_ids::{Lsn, NEEDS_NEWER};
 use holdfast_net::wire::password_file;
+use holdfast_server::platform::time::utc;
 use holdfast_storage::checkpoint::{image_files, manifest};
 use holdfast_storage::data_dir::DataDir;
 use holdfast_storage::log::reader::{self, SequenceCheck};
@@ -21,7 +19,7 @@ use holdfast_storage::slots::writers::ChangeReader;
 
 use super::explain::explain;
 use super::read_log::log_directory;
-use crate::archives::Archive;
+use crate::archives::{Archive, check_restorable};
 use crate::print::counted;
 use crate::progress::WalkProgress;
 
@@ -88,6 +86,7 @@ fn verify_images(root: &Path) -> Result<(DataDir, ImageRows)> {
 fn verify_log(directory: &Path, out: &mut dyn Write) -> Result<Lsn> {
     let mut sequences = SequenceCheck::default();
     let (mut records, mut mutations, mut changes) = (0u64, 0u64, ChangeReader::default());
+    let mut last_write_ms = None;
     let segments = reader::open_segments(directory).map_err(|error| explain(directory, error))?;
     let mut progress = WalkProgress::through(&segments);
     let mut check = |record: &RecordView<'_>| -> Result<(), VisitError> {
@@ -96,6 +95,7 @@ fn verify_log(directory: &Path, out: &mut dyn Write) -> Result<Lsn> {
         if record.header.kind == RecordKind::Mutations {
             check_known(record.body, |_| ())?;
             mutations += changes.read(record)?.mutations.len() as u64;
+            last_write_ms = Some(record.header.wall_clock_ms);
         } else if record.header.kind == RecordKind::Metadata {
             holdfast_raft::offline::check_readable(record.body)?;
         }
@@ -113,6 +113,12 @@ fn verify_log(directory: &Path, out: &mut dyn Write) -> Result<Lsn> {
         counted(sequences.newest().len() as u64, "slot"),
         found.end_lsn,
     )?;
+    if let Some(at) = last_write_ms.map(utc) {
+        writeln!(
+            out,
+            "its last write is from {at}. A log cannot tell if it is an older copy: compare that time"
+        )?;
+    }
     if let Some(torn) = &found.torn {
         let behind = found.cut_end.since(found.end_lsn);
         writeln!(out, "after it: {torn}. This is a torn tail, no damage")?;
@@ -159,26 +165,10 @@ pub(super) fn verify_archive(archive: &Archive, out: &mut dyn Write) -> Result<(
             timeline.check_images(&timeline.read_index(&*catalog.objects, name)?)?;
         }
     }
-    archive.catalogs.iter().try_for_each(check_plans)?;
+    archive.catalogs.iter().try_for_each(check_restorable)?;
     let records = counted(count, "record");
     Ok(writeln!(
         out,
         "{records}: every CRC, LSN and slot sequence is right, and the newest moment and each backup have their objects. `holdfast restore --verify` reads the images, and checks older moments"
     )?)
-}
-
-/// A listing does not show what is gone as a whole, such as a shard. Planning a restore does.
-fn check_plans(catalog: &Catalog) -> Result<()> {
-    let mut moments = Vec::from_iter(catalog.is_continuous().then_some(Moment::Newest));
-    for name in &catalog.restore_points {
-        let point = catalog.restore_point(name)?;
-        moments.extend(point.backup.is_some().then_some(Moment::RestorePoint(point)));
-    }
-    ensure!(!moments.is_empty(), "nothing of the cluster {} can be restored", catalog.cluster);
-    for moment in moments {
-        for cut in plan(catalog, &moment)?.iter().filter(|cut| !cut.is_gone) {
-            setup::at(&*catalog.objects, cut.timeline, None)?;
-        }
-    }
-    Ok(())
 }
