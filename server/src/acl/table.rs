@@ -120,14 +120,25 @@ impl Sources {
     }
 
     /// Whether `own` has a say in which passwords are valid.
-    fn do_files_count(&self) -> bool {
-        !self.prefers_files && !self.is_requirepass_void()
+    fn do_files_count(&self, all: &Passwords) -> bool {
+        !self.prefers_files && !self.is_requirepass_void(all)
     }
 
     /// A line for `default` may have more passwords than `requirepass`, which does not end those.
-    fn is_requirepass_void(&self) -> bool {
-        let has_all = |line: &String| passwords_in(line).is_superset(&self.own[DEFAULT]);
-        self.has_stored_default() && self.files.get(DEFAULT).is_some_and(has_all)
+    fn is_requirepass_void(&self, all: &Passwords) -> bool {
+        let own = &self.own[DEFAULT];
+        let is_valid = |password| all.valid.get(DEFAULT).is_some_and(|valid| valid.contains(password));
+        let mut removed = all.configured.get(DEFAULT).into_iter().flat_map(|it| it.difference(own));
+        self.has_stored_default()
+            && self.files.get(DEFAULT).is_some_and(|line| passwords_in(line).is_superset(own))
+            && (!self.requirepass_previous.is_empty() || removed.any(is_valid))
+    }
+
+    /// Whether `requirepass` is being changed, or was, while a line for `default` keeps the old password.
+    fn is_change_void(&self, all: &Passwords) -> bool {
+        // Before `default` was stored, `configured` had the passwords of the line itself.
+        let is_new = all.configured.get(DEFAULT).is_none_or(|it| !it.is_superset(&self.own[DEFAULT]));
+        self.is_requirepass_void(all) && (is_new || !self.requirepass_previous.is_empty())
     }
 
     /// Brings a lone node's record up to date, by the rules of a cluster with one member.
@@ -139,7 +150,7 @@ impl Sources {
             users.adopt_stored();
         }
         let mut next = users.clone();
-        if self.do_files_count() {
+        if self.do_files_count(&users.passwords) {
             next.adopt_files(&self.own);
         }
         self.new_default = next.rules.get(DEFAULT).filter(|_| next.version != users.version).cloned();
@@ -296,7 +307,7 @@ impl Users {
         // The users of a lone node are stored first, or they would retire a new password of its file.
         let brings_users =
             registry.nodes.len() == 1 && registry.users.version == 0 && sources.stored.is_some();
-        (sources.do_files_count() && !brings_users).then(|| sources.own.clone())
+        (sources.do_files_count(&registry.users.passwords) && !brings_users).then(|| sources.own.clone())
     }
 
     /// Makes this the table of a lone node that has saved this record of its passwords.
@@ -347,7 +358,7 @@ impl Users {
         };
         FilePasswords {
             differ: is_overridden
-                || sources.is_requirepass_void() && !sources.requirepass_previous.is_empty()
+                || sources.is_change_void(all)
                 || sources.has_password_in_vain(all, is_on)
                 || !sources.has_stored_default()
                     && sources.own.iter().any(|(name, own)| all.would_open(name, own))
@@ -356,7 +367,12 @@ impl Users {
         }
     }
 
-    /// Whether a user that had a password was deleted, as far as the record of passwords goes back.
+    /// Each retired password's user and hash, oldest first.
+    pub fn retired(&self) -> Vec<(String, String)> {
+        self.sources.lock().passwords.as_ref().map(|all| all.retired.clone()).unwrap_or_default()
+    }
+
+    /// Whether a user was deleted, as far as the record of passwords goes back.
     pub fn has_deleted_users(&self) -> bool {
         let sources = self.sources.lock();
         sources.passwords.iter().any(|all| all.retired.iter().any(|(user, _)| !all.valid.contains_key(user)))

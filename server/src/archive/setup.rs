@@ -20,7 +20,8 @@ impl ArchivedSetup {
         self.0.take_if(|(version, of, _)| *version != users.version || !Arc::ptr_eq(of, &config));
         let (.., setup) = self.0.get_or_insert_with(|| {
             let (lines, databases) = (node.config().public_lines(), node.database_count());
-            let setup = Setup { users: text_of(&users.rules), config: lines, databases };
+            let retired = node.users().retired();
+            let setup = Setup { users: text_of(&users.rules), config: lines, databases, retired };
             (users.version, config.clone(), Arc::new(setup))
         });
         setup.clone()

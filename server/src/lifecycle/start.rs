@@ -115,7 +115,7 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     share_scan_order(&snapshot);
     let users = Users::from_files(&config)?;
     if only_checks {
-        return check(&snapshot);
+        return check(&snapshot, lacks_port);
     }
     logging::start(&snapshot)?;
     let limit = platform::memory_limit_bytes();
@@ -180,12 +180,12 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
 
 /// The rest of `--check`: what a start refuses because of the settings alone. It opens no port and no data,
 /// so it may run beside the node.
-fn check(config: &Config) -> Result<(), String> {
+fn check(config: &Config, lacks_port: bool) -> Result<(), String> {
     Tls::of(config)?;
-    if config.cluster_enabled {
-        config.bus_port()?;
-        bus_address::of_cluster_node(config)?;
-    }
+    ports::check_places(config).or_else(|error| match lacks_port {
+        true => ports::check_places(&Config { port: UNIT_PORT, ..config.clone() }),
+        false => Err(error),
+    })?;
     let said =
         "the settings are valid; ports, the log file, the data directory and the archive were not tried";
     writeln!(std::io::stdout(), "{said}").map_err(|error| error.to_string())
@@ -379,6 +379,7 @@ fn serve(
     let (checkpoint_wanted, checkpoints) = mpsc::unbounded_channel();
     let node = Node::new(store, config, cluster, standalone, parts, workers, checkpoint_wanted);
     settings.into_iter().for_each(|entries| node.keep_settings_of_cluster(entries));
+    block_on(without_cluster::resume_detaching(&node))?;
     let changing = tls.clone();
     node.ports.prepare_by(Box::new(move |old, new| {
         ports::check_change(old, new).and_then(|()| changing.configure(new))

@@ -16,6 +16,16 @@ use crate::node::Node;
 use crate::node::service_state::{ServiceRoute, ServiceTarget};
 use crate::platform::{self, Bound};
 
+/// Whether one address of `bind` is optional, and its host.
+pub(super) fn host_of(address: &str) -> (bool, &str) {
+    let host = match address.strip_prefix('-').unwrap_or(address) {
+        "*" => "0.0.0.0",
+        "::*" => "::",
+        host => host,
+    };
+    (address.starts_with('-'), host)
+}
+
 /// Binds a port on every address of `bind`. `option` is the name of the directive that the port comes from.
 ///
 /// # Errors
@@ -25,15 +35,7 @@ pub fn bind(addresses: &[String], port: u16, backlog: i32, option: &str) -> Resu
     let addresses_from = if option == "metrics-port" { "metrics-bind" } else { "bind" };
     let mut listeners = Vec::new();
     for address in addresses {
-        let (optional, host) = match address.strip_prefix('-') {
-            Some(host) => (true, host),
-            None => (false, address.as_str()),
-        };
-        let host = match host {
-            "*" => "0.0.0.0",
-            "::*" => "::",
-            host => host,
-        };
+        let (optional, host) = host_of(address);
         match platform::bind(host, port, backlog) {
             Ok(listener) => listeners.push(listener),
             Err(error) if optional => {

@@ -2,6 +2,7 @@
 //! `tls-port`. Connections that are open stay open.
 
 use std::future::pending;
+use std::net::IpAddr;
 
 use super::listener;
 use super::tls::Tls;
@@ -79,6 +80,45 @@ impl Place {
     pub fn open(&self) -> Result<Vec<Bound>, String> {
         if self.kind == Kind::Service { Ok(Vec::new()) } else { self.bind() }
     }
+}
+
+/// Checks, without opening a port, that each has IP addresses, and that no two would listen at one place.
+///
+/// # Errors
+/// What is wrong.
+pub fn check_places(config: &Config) -> Result<(), String> {
+    let mut ports = vec![
+        ("port", config.port, config.bind.clone()),
+        ("tls-port", config.tls_port, config.bind.clone()),
+        ("metrics-port", config.metrics_port, config.metrics_bind.clone()),
+    ];
+    if config.cluster_enabled {
+        ports.push(("cluster-port", config.bus_port()?, bus_address::of_cluster_node(config)?));
+    }
+    let mut taken = Vec::<(&str, u16, IpAddr)>::new();
+    for (name, port, addresses) in ports.iter().filter(|(name, port, _)| *port != 0 || *name == "port") {
+        let hosts = || addresses.iter().map(|address| listener::host_of(address));
+        let has_any = hosts().any(|(_, host)| host.parse::<IpAddr>().is_ok());
+        for (is_optional, host) in hosts() {
+            let ip = match host.parse::<IpAddr>() {
+                Ok(ip) if *port != 0 => ip,
+                Ok(_) => continue,
+                Err(_) if is_optional && has_any => continue,
+                Err(_) => return Err(format!("{name} cannot listen on {host}: that is not an IP address")),
+            };
+            let overlaps = |other: IpAddr| {
+                other == ip
+                    || other.is_ipv4() == ip.is_ipv4() && (other.is_unspecified() || ip.is_unspecified())
+            };
+            let other =
+                taken.iter().find(|it| it.1 == *port && overlaps(it.2) && (it.0 != *name || !is_optional));
+            if let Some((other, ..)) = other {
+                return Err(format!("{other} and {name} would both listen on {host}:{port}"));
+            }
+            taken.push((name, *port, ip));
+        }
+    }
+    Ok(())
 }
 
 /// Checks that the ports can be moved as CONFIG SET asks, and that the node would start like this.

@@ -110,6 +110,9 @@ pub(super) async fn store(node: &Node, edit: Edit) -> CommandResult<Changed<()>>
         let proposed = cluster.propose(Change::SetSettings { settings: edit }).await;
         return proposed.map(|_| Changed::in_registry(())).map_err(|why| CommandError::Text(why.into()));
     }
+    if !edit.is_empty() {
+        node.check_not_detaching()?;
+    }
     let edited = |notes: &Keyspace| {
         let of_cluster = node.shared_settings.lock().of_cluster.clone();
         let mut all = of_cluster.map_or_else(|| entries_in(notes), Arc::unwrap_or_clone);
@@ -187,6 +190,17 @@ impl Node {
     /// Whether this is a member's directory whose REPLICAOF NO ONE has not succeeded yet.
     pub fn is_attached(&self) -> bool {
         self.shared_settings.lock().is_attached
+    }
+
+    /// Whether REPLICAOF NO ONE has detached the directory, and has yet to store its users and settings.
+    pub(super) fn is_detaching(&self) -> bool {
+        self.is_attached() && !self.is_replica()
+    }
+
+    /// Refuses a change of users or settings that the rest of REPLICAOF NO ONE would take back.
+    pub(super) fn check_not_detaching(&self) -> CommandResult {
+        let refusal = || CommandError::Text("TRYAGAIN REPLICAOF NO ONE has not succeeded yet".into());
+        if self.is_detaching() { Err(refusal()) } else { Ok(()) }
     }
 
     /// The directives that have a stored value.

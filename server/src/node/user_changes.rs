@@ -64,6 +64,7 @@ pub async fn change<T>(
     let changed = match &node.cluster {
         Some(cluster) => in_registry(cluster, edited).await?,
         None => {
+            node.check_not_detaching()?;
             let text = |keys: &Keyspace| {
                 edited(Users::in_log(keys).as_ref()).map(|(rules, value)| (lines::text_of(&rules), value))
             };
@@ -246,7 +247,7 @@ impl FollowedUsers {
         let (slots, users) = (node.store.slots(), &node.users);
         let of_log = slots.system_version();
         // The log of a member's directory may have the users from before its cluster.
-        let is_alone = node.cluster.is_none() && !node.is_replica();
+        let is_alone = node.cluster.is_none() && !node.is_replica() && !node.is_attached();
         if std::mem::replace(&mut self.of_log, of_log) != of_log && is_alone {
             users.follow_log(slots);
         }

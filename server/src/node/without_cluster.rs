@@ -8,6 +8,7 @@ use holdfast_cluster::registry::passwords::Passwords;
 use holdfast_net::wire::password_file;
 use holdfast_replication::Standalone;
 use holdfast_storage::keyspace::Keyspace;
+use holdfast_storage::platform::files;
 use holdfast_storage::store::Store;
 
 use super::Node;
@@ -18,15 +19,21 @@ use crate::acl::Users;
 use crate::acl::lines::{self, STORED_KEY};
 use crate::platform;
 
+/// This empty file says that the log may lack the cluster's users and settings. They cannot be written before
+/// the directory is detached.
+const DETACHING: &str = "detaching";
+
 /// Gives a node without a cluster the record of passwords in its directory. A member's directory keeps the
 /// users of its cluster, because an old file may be the reason why it runs alone. Returns that
 /// cluster's stored settings.
 ///
 /// # Errors
-/// Why a lone node's record cannot be read.
+/// Why a lone node's record cannot be read, or the registry that an interrupted REPLICAOF NO ONE needs.
 pub fn load(users: &Users, store: &Store) -> Result<Option<Arc<Entries>>, String> {
     let saved = || password_file::load(store.directory().root());
-    if !Standalone::is_of_a_member(store) {
+    let (is_of_a_member, mark) =
+        (Standalone::is_of_a_member(store), store.directory().root().join(DETACHING));
+    if !is_of_a_member && !files::exists(&mark).map_err(|error| format!("{}: {error}", mark.display()))? {
         users.go_alone(saved()?);
         return Ok(None);
     }
@@ -38,6 +45,12 @@ pub fn load(users: &Users, store: &Store) -> Result<Option<Arc<Entries>>, String
         Ok(_) => "this directory has no registry yet".to_owned(),
         Err(error) => error,
     };
+    if !is_of_a_member {
+        return Err(format!(
+            "REPLICAOF NO ONE was interrupted, and the cluster's users and settings cannot be read: {error}. To start without them, delete {}",
+            mark.display()
+        ));
+    }
     // This is how the keys are rescued from a directory with damaged metadata.
     tracing::warn!(error, "the cluster's users and settings cannot be read, and do not apply");
     if let Some(record) = Some(saved()?).filter(|record| **record != Passwords::default()) {
@@ -56,9 +69,12 @@ pub async fn detach(node: Arc<Node>, standalone: Arc<Standalone>) -> Result<(), 
         return finish_detaching(&node).await;
     }
     let (record, store) = (node.users.record_to_go_alone(), node.store.clone());
-    let saved = record.clone();
+    let (saved, has_registry) = (record.clone(), node.is_attached());
     let detached = platform::spawn_blocking(move || {
         password_file::save(store.directory().root(), saved)?;
+        if has_registry {
+            files::replace(store.directory().root(), DETACHING, b"")?;
+        }
         standalone.detach().map_err(io::Error::other)
     });
     let detached = detached.await.map_err(io::Error::other).flatten();
@@ -66,6 +82,21 @@ pub async fn detach(node: Arc<Node>, standalone: Arc<Standalone>) -> Result<(), 
     let stored = finish_detaching(&node).await;
     node.users.go_alone(record);
     stored
+}
+
+/// At a start: finishes a REPLICAOF NO ONE that a crash has interrupted.
+///
+/// # Errors
+/// Why the record of the passwords cannot be read.
+pub async fn resume_detaching(node: &Node) -> Result<(), String> {
+    if node.is_detaching() {
+        // With a full disk the node still serves reads.
+        if let Err(error) = finish_detaching(node).await {
+            tracing::warn!(error, "REPLICAOF NO ONE was interrupted, and has to be sent again");
+        }
+        node.users.go_alone(password_file::load(node.store.directory().root())?);
+    }
+    Ok(())
 }
 
 /// Writes the cluster's users and settings into the log of a directory that has just been detached.
@@ -83,10 +114,17 @@ async fn finish_detaching(node: &Node) -> Result<(), String> {
         }
         shared_settings::store(node, Edit::new()).await.map_err(|error| error.to_string())?;
         let store = node.store.clone();
-        let synced = platform::spawn_blocking(move || write_and_sync(&store));
+        let synced = platform::spawn_blocking(move || {
+            write_and_sync(&store)?;
+            let root = store.directory().root();
+            if files::exists(&root.join(DETACHING))? {
+                files::remove_file(&root.join(DETACHING))?;
+            }
+            files::sync_directory(root)
+        });
         synced.await.map_err(io::Error::other).flatten().map_err(|error| error.to_string())
     };
     stored.await.inspect(|()| node.shared_settings.lock().is_attached = false).map_err(|why| {
-        format!("the directory takes writes, but a restart would lose its users and settings: {why}. Send the command again")
+        format!("the directory is detached, but its users and settings are not stored: {why}. Repair that, and try again")
     })
 }

@@ -20,6 +20,8 @@ pub struct Setup {
     pub config: Vec<String>,
     /// Number of databases.
     pub databases: u16,
+    /// Each retired password's user and hash, so that an old file cannot revive it after a restore.
+    pub retired: Vec<(String, String)>,
 }
 
 /// A setup in a listing.
@@ -105,7 +107,9 @@ mod tests {
 
     #[test]
     fn a_setup_has_the_bytes_of_the_sample() {
-        let setup = Setup { users: "user a on\n".into(), config: vec!["hz 5".into()], databases: 16 };
+        let retired = vec![("a".into(), "#ab".into())];
+        let setup =
+            Setup { users: "user a on\n".into(), config: vec!["hz 5".into()], databases: 16, retired };
         holdfast_test_support::samples::check(
             "archive-setup",
             &[("setup".to_owned(), contents::encode("s", &setup))],

@@ -54,7 +54,7 @@ fn wal_verify_fails_for_each_file_that_a_start_would_miss() {
         harm(copied.path());
         tool(&format!("wal verify {}", copied.path().display()))
     };
-    assert_has(&verify(|_| ()).unwrap(), &["the images of"]);
+    assert_has(&verify(|_| ()).unwrap(), &["the images of", "its last write is from"]);
     assert_has(&verify(|root| flip(&first(root, "images", ".img"), 200)).unwrap_err(), &[".img"]);
     assert_has(
         &verify(|root| fs::remove_file(first(root, "images", ".img")).unwrap()).unwrap_err(),
@@ -160,7 +160,15 @@ fn a_backup_that_lacks_its_users_fails_the_check_and_brings_no_older_ones() {
     for _ in ["cluster", "shard", "backup", "setup"] {
         setups = setups.iter().filter(|it| it.is_dir()).flat_map(|it| list(it)).collect();
     }
-    fs::remove_dir_all(setups.iter().filter(|it| it.ends_with("setup")).max().unwrap()).unwrap();
+    setups.retain(|it| it.ends_with("setup"));
+    setups.sort();
+    let newest_point = list(&setups[0].join("../../../restore-points")).max().unwrap();
+    for (lost, complaint) in [(&setups[0], "the users"), (&newest_point, "has no restore point")] {
+        fs::rename(lost, root.join("aside")).unwrap();
+        assert_has(&tool(&format!("restore --verify --archive {url}")).unwrap_err(), &[complaint]);
+        fs::rename(root.join("aside"), lost).unwrap();
+    }
+    fs::remove_dir_all(setups.last().unwrap()).unwrap();
     assert_has(&tool(&format!("wal verify {url}")).unwrap_err(), &["the users"]);
     let new = Node::temporary(SUITE.binary, &[]);
     let restore = tool(&format!("restore --archive {url} --into {}", new.address()));
@@ -243,6 +251,11 @@ fn the_shipped_file_of_a_replica_set_passes_its_check() {
     let check = "server --check ../configs/replica-set/holdfast.conf --cluster-secret a-long-secret";
     tool(check).unwrap();
     assert_has(&tool(&format!("{check} --port 6379")).unwrap_err(), &["both 6379"]);
+    let lone = |options| tool(&format!("server --check --port 7000 {options}"));
+    assert_has(&lone("--bind db.example --port 0").unwrap_err(), &["not an IP address"]);
+    tool("server --check --metrics-port 6379").unwrap();
+    assert_has(&lone("--bind 0.0.0.0 --metrics-port 7000").unwrap_err(), &["would both listen"]);
+    lone("--bind 127.0.0.2 --metrics-bind 127.0.0.1 --metrics-port 7000").unwrap();
 }
 
 #[test]

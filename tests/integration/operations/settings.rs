@@ -216,18 +216,63 @@ fn a_detached_directory_has_the_last_settings_of_its_set_and_not_those_from_befo
 }
 
 #[test]
+fn a_start_finishes_a_replicaof_no_one_that_has_not_stored_the_users() {
+    let mut node =
+        Node::temporary(SUITE.binary, &[&["--replica-set", "main"], SUITE.timers.options()].concat());
+    answers(&node, "CLUSTER ADDSLOTSRANGE 0 16383", "OK");
+    answers(&node, "ACL SETUSER shop on >pw", "OK");
+    tool(&format!("config set timeout 600 --node {}", node.address())).unwrap();
+    restart_with(&mut node, &["--replica-set", ""]);
+    let mark = node.directory().join("detaching");
+    std::fs::create_dir(&mark).unwrap();
+    assert_has(&node.say("REPLICAOF NO ONE"), &["still only read"]);
+    std::fs::remove_dir(&mark).unwrap();
+    // This leaves what a crash in the middle does: the mark, and a log without the user and the setting.
+    node.client().run_all(&["REPLICAOF NO ONE", "ACL DELUSER shop"]);
+    tool(&format!("config unset timeout --node {}", node.address())).unwrap();
+    node.kill();
+    assert!(!mark.exists());
+    std::fs::write(&mark, "").unwrap();
+    for _ in 0..2 {
+        node.start();
+        assert_eq!([node.say("AUTH shop pw"), node.say("CONFIG GET timeout")], ["OK", "timeout 600"]);
+        assert!(!mark.exists());
+        node.kill();
+    }
+}
+
+#[test]
 fn a_restore_from_another_cluster_brings_back_no_user_that_the_target_has_deleted() {
-    let [old, new] = [(); 2].map(|()| Node::temporary(SUITE.binary, &[]));
-    old.client().run_all(&["SET key 1", "ACL SETUSER shop on >leaked"]);
-    let url = format!("file://{}/saved", old.directory().display());
-    tool(&format!("backup {url} --node {}", old.address())).unwrap();
-    let restore = |more| tool(&format!("restore --archive {url} --into {}{more}", new.address())).unwrap();
-    restore("");
-    new.client().run_all(&["ACL DELUSER shop", "DEL key"]);
-    assert_has(&restore(""), &["left out", "shop"]);
-    assert_has(&new.say("AUTH shop leaked"), &["WRONGPASS"]);
-    restore(" --users");
-    assert_eq!(new.say("AUTH shop leaked"), "OK");
+    for password in [">leaked", "nopass"] {
+        let [old, new] = [(); 2].map(|()| Node::temporary(SUITE.binary, &[]));
+        old.client().run_all(&["SET key 1", &format!("ACL SETUSER shop on {password}")]);
+        let url = format!("file://{}/saved", old.directory().display());
+        tool(&format!("backup {url} --node {}", old.address())).unwrap();
+        let restore = |more| tool(&format!("restore --archive {url} --into {}{more}", new.address()));
+        restore("").unwrap();
+        new.client().run_all(&["ACL DELUSER shop", "DEL key"]);
+        assert_has(&restore("").unwrap_err(), &["the keys are restored", "left out: shop"]);
+        assert_has(&new.say("AUTH shop leaked"), &["WRONGPASS"]);
+        restore(" --users").unwrap();
+        assert_eq!(new.say("AUTH shop leaked"), "OK");
+    }
+}
+
+#[test]
+fn a_password_stays_retired_in_a_restored_directory() {
+    let mut node = Node::temporary(SUITE.binary, &["--requirepass", "old"]);
+    node.client().run_all(&["AUTH old", "SET key 1", "CONFIG SET requirepass new"]);
+    let saved = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", saved.path().display());
+    tool(&format!("backup {url} --node {} -a new", node.address())).unwrap();
+    node.kill();
+    std::fs::remove_dir_all(node.directory()).unwrap();
+    tool(&format!("restore --archive {url} --only key --dir {}", node.directory().display())).unwrap();
+    node.start();
+    assert_has(&node.say("AUTH old"), &["WRONGPASS"]);
+    assert_has(&node.say("GET key"), &["NOAUTH"]);
+    restart_with(&mut node, &["--requirepass", "new"]);
+    node.client().run_all(&["AUTH new", "GET key"]);
 }
 
 #[test]
@@ -237,6 +282,25 @@ fn a_line_for_default_that_makes_a_change_of_requirepass_void_is_a_problem() {
     std::fs::write(node.directory().join("users"), "user default on >old >new ~* &* +@all").unwrap();
     restart_with(&mut node, &["--requirepass", "new", "--requirepass-previous", "old", "--aclfile", "users"]);
     status_with(&node, " -a new", "overrides requirepass");
+    restart_with(&mut node, &["--requirepass-previous", ""]);
+    status_with(&node, " -a new", "overrides requirepass");
+    node.client().run_all(&["AUTH new", "ACL SETUSER default resetpass >new"]);
+    status_with(&node, " -a new", "OK ");
+
+    node.client().run_all(&["AUTH new", "ACL SETUSER default >newer"]);
+    std::fs::write(node.directory().join("users"), "user default on >new >newer ~* &* +@all").unwrap();
+    restart_with(&mut node, &[]);
+    status_with(&node, " -a new", "OK ");
+    restart_with(&mut node, &["--requirepass", "newer"]);
+    status_with(&node, " -a new", "overrides requirepass");
+}
+
+#[test]
+fn a_line_for_default_may_have_more_passwords_than_requirepass() {
+    let node =
+        Node::temporary(SUITE.binary, &["--requirepass", "a", "--user", "default on >a >b ~* &* +@all"]);
+    node.client().run_all(&["AUTH a", "ACL SETUSER shop on >pw"]);
+    status_with(&node, " -a b", "OK ");
 }
 
 #[test]

@@ -6,9 +6,11 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use holdfast_archive::setup::Setup;
+use holdfast_cluster::registry::passwords::Passwords;
 use holdfast_commands::locks::is_lock;
 use holdfast_commands::partitioned_set::Directory;
 use holdfast_ids::{DatabaseId, SlotId};
+use holdfast_net::wire::password_file;
 use holdfast_server::acl::lines::STORED_KEY;
 use holdfast_storage::data_dir::{DataDir, DataDirError};
 use holdfast_storage::platform::files::sync_directory;
@@ -109,9 +111,13 @@ fn write(reading: &Reading, root: &Path, raises_tokens: bool, setup: Option<&Set
     for (name, (slot, stored)) in &extras.libraries {
         directory.add(*slot, DatabaseId::SYSTEM, name, ValueRef::String(StringRef::Bytes(stored)), None)?;
     }
-    if let Some(Setup { users, .. }) = setup.filter(|setup| !setup.users.is_empty()) {
+    if let Some(Setup { users, .. }) = setup.filter(|setup| reading.is_all() && !setup.users.is_empty()) {
         let users = ValueRef::String(StringRef::Bytes(users.as_bytes()));
         directory.add(SlotId::default(), DatabaseId::SYSTEM, STORED_KEY, users, None)?;
+    }
+    if let Some(Setup { retired, .. }) = setup.filter(|setup| !setup.retired.is_empty()) {
+        let record = Passwords { retired: retired.clone(), ..Passwords::default() };
+        password_file::save(root, record.into()).context("cannot save the retired passwords")?;
     }
     print_locks(locks);
     if raises_tokens {

@@ -188,6 +188,7 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
         is_asked: arguments.users,
         is_dry: arguments.dry_run,
     };
+    let mut of_users = Ok(());
     match (&servers, &arguments.dir) {
         (Some(servers), _) if arguments.users => users.restore(setups.latest()?, servers)?,
         (Some(servers), _) => {
@@ -203,17 +204,17 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
             {
                 let users = Users { replaces: false, ..users };
                 let restored = newest.latest().and_then(|setup| users.restore(setup, servers));
-                restored.context(
-                    "the keys are restored, but the users are not; to try only the users again, add --users",
-                )?;
+                let are = if arguments.dry_run { "would be" } else { "are" };
+                of_users = restored.with_context(|| {
+                    format!("the keys {are} restored, but the users are not; to try only the users again, add --users")
+                });
                 print_line("The configuration is not restored; --show-config prints it");
             }
         }
         (None, Some(directory)) => {
-            let setup = newest.latest().ok().filter(|_| reading.is_all());
-            into_directory::restore(&reading, directory, arguments.raise_tokens, setup)?;
+            into_directory::restore(&reading, directory, arguments.raise_tokens, newest.latest().ok())?;
             if reading.is_all() {
-                newest.latest().context("the directory has the keys, but no users")?;
+                of_users = newest.latest().map(drop).context("the directory has the keys, but no users");
             }
         }
         (None, None) => {
@@ -232,6 +233,7 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
         !reading.is_partial_copy.get(),
         "these are NOT ALL KEYS: at that moment the cluster was a standby whose copy was not complete"
     );
+    of_users?;
     print_line(format!("It took {:.1} s", began.elapsed().as_secs_f64()));
     Ok(())
 }

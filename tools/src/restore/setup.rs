@@ -106,13 +106,12 @@ impl Users<'_> {
         if !self.is_asked
             && node.fields(&["INFO", "safety"])?.get("users_were_deleted").is_some_and(|it| it == "1")
         {
-            let absent = Vec::from_iter(old.extract_if(.., |it| !present.contains_key(&it.0)).map(|it| it.0));
-            if !absent.is_empty() {
-                print_line(format!(
-                    "warning: the target has deleted users, so these are left out: {}. --users brings them",
-                    absent.join(" ")
-                ));
-            }
+            let absent = Vec::from_iter(old.iter().map(|it| &*it.0).filter(|it| !present.contains_key(*it)));
+            ensure!(
+                absent.is_empty(),
+                "the target has deleted users, so these are left out: {}. With --users, --only NAME chooses among them",
+                absent.join(" ")
+            );
         }
         let (mut restored, mut kept) = (Vec::new(), Vec::new());
         for (name, rules) in old.iter().filter(|(name, rules)| present.get(name) != Some(rules)) {

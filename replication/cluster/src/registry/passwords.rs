@@ -14,6 +14,8 @@ use holdfast_ids::NodeId;
 pub(super) const DEFAULT: &str = "default";
 /// The rule of a user who needs no password.
 pub const NOPASS: &str = "nopass";
+/// Retired in place of a password when a user without one is deleted. No rule is equal to it.
+const DELETED: &str = "deleted";
 /// Retired passwords that are remembered. Half of them are the first ones, which old files may have for
 /// years.
 pub(super) const RETIRED_MAX: usize = 512;
@@ -115,10 +117,14 @@ impl Passwords {
             own.extend(self.valid.get(user).into_iter().flatten().cloned());
         }
         let has = |user: &str, password: &str| valid.get(user).is_some_and(|all| all.contains(password));
-        self.retired.retain(|(user, password)| !has(user, password));
+        let is_back = |user: &str, password: &str| password == DELETED && valid.contains_key(user);
+        self.retired.retain(|(user, password)| !has(user, password) && !is_back(user, password));
         for (user, before) in &self.valid {
             let gone = before.iter().filter(|it| *it != NOPASS && !has(user, it));
             self.retired.extend(gone.map(|password| (user.clone(), password.clone())));
+            if !valid.contains_key(user) && before.iter().all(|it| it == NOPASS) {
+                self.retired.push((user.clone(), DELETED.to_owned()));
+            }
         }
         if let Some(excess) = self.retired.len().checked_sub(RETIRED_MAX) {
             self.retired.drain(RETIRED_MAX / 2..RETIRED_MAX / 2 + excess);
