@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use arc_swap::ArcSwap;
 use holdfast_cluster::Registry;
 use holdfast_cluster::registry::passwords::{
-    Logins, NOPASS, Passwords, logins_of, passwords_in, with_passwords,
+    Logins, NOPASS, PasswordSet, Passwords, logins_of, passwords_in, with_passwords,
 };
 use holdfast_cluster::registry::stored_users::{StoredUsers, UserRules};
 use holdfast_ids::{DatabaseId, SlotId};
@@ -134,11 +134,12 @@ impl Sources {
             && (!self.requirepass_previous.is_empty() || removed.any(is_valid))
     }
 
-    /// Whether `requirepass` is being changed, or was, while a line for `default` keeps the old password.
-    fn is_change_void(&self, all: &Passwords) -> bool {
-        // Before `default` was stored, `configured` had the passwords of the line itself.
-        let is_new = all.configured.get(DEFAULT).is_none_or(|it| !it.is_superset(&self.own[DEFAULT]));
-        self.is_requirepass_void(all) && (is_new || !self.requirepass_previous.is_empty())
+    /// Whether a line for `default` has `requirepass` and another of the `working` passwords. An operator who
+    /// has changed `requirepass` would take the other one for retired.
+    fn has_line_with_more(&self, working: &PasswordSet) -> bool {
+        let own = format!("#{}", hash_of(self.requirepass.as_bytes()));
+        let line = self.files.get(DEFAULT).map(|line| passwords_in(line)).unwrap_or_default();
+        line.contains(&own) && line.intersection(working).any(|password| *password != own)
     }
 
     /// Brings a lone node's record up to date, by the rules of a cluster with one member.
@@ -358,7 +359,7 @@ impl Users {
         };
         FilePasswords {
             differ: is_overridden
-                || sources.is_change_void(all)
+                || is_on(DEFAULT) && sources.has_line_with_more(&passwords_in(&table.users[DEFAULT].text))
                 || sources.has_password_in_vain(all, is_on)
                 || !sources.has_stored_default()
                     && sources.own.iter().any(|(name, own)| all.would_open(name, own))
@@ -367,15 +368,15 @@ impl Users {
         }
     }
 
-    /// Each retired password's user and hash, oldest first.
-    pub fn retired(&self) -> Vec<(String, String)> {
-        self.sources.lock().passwords.as_ref().map(|all| all.retired.clone()).unwrap_or_default()
+    /// The record of the passwords, as far as this node knows it.
+    pub fn record(&self) -> Arc<Passwords> {
+        self.sources.lock().passwords.clone().unwrap_or_default()
     }
 
     /// Whether a user was deleted, as far as the record of passwords goes back.
     pub fn has_deleted_users(&self) -> bool {
-        let sources = self.sources.lock();
-        sources.passwords.iter().any(|all| all.retired.iter().any(|(user, _)| !all.valid.contains_key(user)))
+        let all = self.record();
+        all.retired.iter().any(|(user, _)| !all.valid.contains_key(user))
     }
 
     /// A digest of the permissions of the users from the files; empty if stored users apply.

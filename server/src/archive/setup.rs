@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use holdfast_archive::setup::Setup;
+use holdfast_cluster::registry::passwords::passwords_in;
 
 use super::host::Host;
+use crate::acl::DEFAULT;
 use crate::acl::lines::text_of;
 use crate::config::Config;
 
@@ -20,8 +22,12 @@ impl ArchivedSetup {
         self.0.take_if(|(version, of, _)| *version != users.version || !Arc::ptr_eq(of, &config));
         let (.., setup) = self.0.get_or_insert_with(|| {
             let (lines, databases) = (node.config().public_lines(), node.database_count());
-            let retired = node.users().retired();
-            let setup = Setup { users: text_of(&users.rules), config: lines, databases, retired };
+            let (record, rules) = (node.users().record(), users.rules.get(DEFAULT));
+            let mut configured = rules.map(|rules| passwords_in(rules)).unwrap_or_default();
+            configured
+                .retain(|password| record.configured.get(DEFAULT).is_some_and(|it| it.contains(password)));
+            let retired = record.retired.clone();
+            let setup = Setup { users: text_of(&users.rules), config: lines, databases, retired, configured };
             (users.version, config.clone(), Arc::new(setup))
         });
         setup.clone()

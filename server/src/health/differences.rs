@@ -63,7 +63,7 @@ pub fn of_node(node: &Node, nodes: &[Node]) -> Vec<(String, String)> {
     } else if own.passwords_differ {
         found.push((
             "requirepass or a user in its files does not have the valid password".to_owned(),
-            "compare the members' files, correct the wrong ones, and restart. A line `user default` overrides requirepass. If the files are right, send ACL SETUSER NAME resetpass >PASSWORD to one member (docs/operations/secret.md)".to_owned(),
+            "compare the members' files, correct the wrong ones, and restart. A line `user default` overrides requirepass: keep only one of the two. If the files are right, send ACL SETUSER NAME resetpass >PASSWORD to one member (docs/operations/secret.md)".to_owned(),
         ));
     } else if master
         .map(|it| &it.safety.permissions)

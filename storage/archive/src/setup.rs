@@ -3,6 +3,8 @@
 //!
 //! [`Setup`]: crate::setup::Setup
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::contents::{self, Complete};
@@ -22,6 +24,8 @@ pub struct Setup {
     pub databases: u16,
     /// Each retired password's user and hash, so that an old file cannot revive it after a restore.
     pub retired: Vec<(String, String)>,
+    /// Those passwords of `default` in `users` that the nodes' files had. A file without one retires it.
+    pub configured: BTreeSet<String>,
 }
 
 /// A setup in a listing.
@@ -107,9 +111,14 @@ mod tests {
 
     #[test]
     fn a_setup_has_the_bytes_of_the_sample() {
-        let retired = vec![("a".into(), "#ab".into())];
-        let setup =
-            Setup { users: "user a on\n".into(), config: vec!["hz 5".into()], databases: 16, retired };
+        let (retired, configured) = (vec![("a".into(), "#ab".into())], ["#cd".into()].into());
+        let setup = Setup {
+            users: "user a on\n".into(),
+            config: vec!["hz 5".into()],
+            databases: 16,
+            retired,
+            configured,
+        };
         holdfast_test_support::samples::check(
             "archive-setup",
             &[("setup".to_owned(), contents::encode("s", &setup))],

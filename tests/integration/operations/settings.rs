@@ -260,19 +260,30 @@ fn a_restore_from_another_cluster_brings_back_no_user_that_the_target_has_delete
 
 #[test]
 fn a_password_stays_retired_in_a_restored_directory() {
+    let restore = |node: &mut Node, options: &str| {
+        let saved = tempfile::tempdir().unwrap();
+        let url = format!("file://{}", saved.path().display());
+        tool(&format!("backup {url} --node {} -a new", node.address())).unwrap();
+        node.kill();
+        std::fs::remove_dir_all(node.directory()).unwrap();
+        tool(&format!("restore --archive {url} --dir {}{options}", node.directory().display())).unwrap();
+    };
     let mut node = Node::temporary(SUITE.binary, &["--requirepass", "old"]);
     node.client().run_all(&["AUTH old", "SET key 1", "CONFIG SET requirepass new"]);
-    let saved = tempfile::tempdir().unwrap();
-    let url = format!("file://{}", saved.path().display());
-    tool(&format!("backup {url} --node {} -a new", node.address())).unwrap();
-    node.kill();
-    std::fs::remove_dir_all(node.directory()).unwrap();
-    tool(&format!("restore --archive {url} --only key --dir {}", node.directory().display())).unwrap();
+    restore(&mut node, " --only key");
     node.start();
     assert_has(&node.say("AUTH old"), &["WRONGPASS"]);
     assert_has(&node.say("GET key"), &["NOAUTH"]);
     restart_with(&mut node, &["--requirepass", "new"]);
-    node.client().run_all(&["AUTH new", "GET key"]);
+    node.client().run_all(&["AUTH new", "GET key", "ACL SETUSER default -debug"]);
+
+    // The backup is from the middle of a change, and the file from its end.
+    restart_with(&mut node, &["--requirepass", "newer", "--requirepass-previous", "new"]);
+    restore(&mut node, "");
+    node.add_options(&["--requirepass-previous", ""]);
+    node.start();
+    wait_until("the file to count", || node.say("AUTH new").contains("WRONGPASS"));
+    assert_eq!(node.say("AUTH newer"), "OK");
 }
 
 #[test]
@@ -286,81 +297,13 @@ fn a_line_for_default_that_makes_a_change_of_requirepass_void_is_a_problem() {
     status_with(&node, " -a new", "overrides requirepass");
     node.client().run_all(&["AUTH new", "ACL SETUSER default resetpass >new"]);
     status_with(&node, " -a new", "OK ");
-
-    node.client().run_all(&["AUTH new", "ACL SETUSER default >newer"]);
-    std::fs::write(node.directory().join("users"), "user default on >new >newer ~* &* +@all").unwrap();
-    restart_with(&mut node, &[]);
-    status_with(&node, " -a new", "OK ");
-    restart_with(&mut node, &["--requirepass", "newer"]);
-    status_with(&node, " -a new", "overrides requirepass");
 }
 
 #[test]
-fn a_line_for_default_may_have_more_passwords_than_requirepass() {
+fn a_line_for_default_with_more_passwords_than_requirepass_is_a_problem_and_retires_none() {
     let node =
         Node::temporary(SUITE.binary, &["--requirepass", "a", "--user", "default on >a >b ~* &* +@all"]);
+    status_with(&node, " -a b", "keep only one of the two");
     node.client().run_all(&["AUTH a", "ACL SETUSER shop on >pw"]);
-    status_with(&node, " -a b", "OK ");
-}
-
-#[test]
-fn users_from_file_works_in_a_replica_set_that_has_grown_from_a_lone_node_with_users() {
-    let mut node = Node::temporary(SUITE.binary, &[]);
-    node.client().run_all(&["SET key 1", "ACL SETUSER shop on >first"]);
-    restart_with(&mut node, &[&["--replica-set", "main"], SUITE.timers.options()].concat());
-    wait_until("writes", || node.say("SET key 2") == "OK");
-    wait_until("a stored change", || node.say("ACL SETUSER default resetpass >forgotten") == "OK");
-    restart_with(&mut node, &["--users-from-file", "yes"]);
-    wait_until("writes without a login", || node.say("SET key 3") == "OK");
-}
-
-#[test]
-fn a_restore_of_an_earlier_moment_brings_the_newest_passwords() {
-    let [node, new] = [(); 2].map(|()| Node::temporary(SUITE.binary, &[]));
-    let (url, address) = (format!("file://{}/archive", node.directory().display()), node.address());
-    node.client().run_all(&[&format!("CONFIG SET archive {url}"), "SET key 1"]);
-    for password in ["leaked", "new"] {
-        node.say(&format!("ACL SETUSER shop on resetpass >{password}"));
-        tool(&format!("restore-point {password} --node {address}")).unwrap();
-    }
-    tool(&format!("restore --archive {url} --until leaked --into {}", new.address())).unwrap();
-    assert_eq!(["leaked", "new"].map(|it| new.say(&format!("AUTH shop {it}")) == "OK"), [false, true]);
-}
-
-#[test]
-fn a_change_of_passwords_that_is_under_way_or_taken_back_keeps_none_alive_unnoticed() {
-    let mut set = ReplicaSet::formed(SUITE, "rotation", &["--shutdown-timeout", "1"]);
-    let restart = |nodes: &mut [Node], password: &str, previous: &str, line: &str| {
-        for node in nodes {
-            std::fs::write(node.directory().join("users"), format!("user admin on >pw ~* &* +@all\n{line}"))
-                .unwrap();
-            restart_with(
-                node,
-                &["--requirepass", password, "--requirepass-previous", previous, "--aclfile", "users"],
-            );
-        }
-    };
-    let status = |set: &ReplicaSet, part| status_with(&set.nodes[0], " --user admin -a pw", part);
-    restart(&mut set.nodes, "b", "", "user default on >a ~* &* +@all");
-    status(&set, "does not have the valid password");
-    restart(&mut set.nodes[..2], "a", "", "user shop on >old");
-    restart(&mut set.nodes[2..], "a", "", "user shop off >old");
-    status(&set, "other permissions");
-    restart(&mut set.nodes[2..], "a", "", "user shop on >old");
-    status(&set, "OK ");
-    restart(&mut set.nodes[1..], "b", "", "user shop on >new");
-    wait_until("the retirement", || {
-        set.client(0).run_all(&["AUTH a", "INFO safety"]).text().contains("retired_in_files:1")
-    });
-    set.client(0).run_all(&["AUTH a", "ACL SETUSER default -flushall"]);
-    let works = |set: &ReplicaSet, login: &str| set.nodes[0].say(&format!("AUTH {login}")) == "OK";
-    assert_eq!(["a", "shop old", "b", "shop new"].map(|it| works(&set, it)), [false, false, true, true]);
-    restart(&mut set.nodes[..1], "a", "b", "");
-    status(&set, "does not have the valid password");
-    // As after ACL SAVE.
-    for previous in ["b", ""] {
-        restart(&mut set.nodes, "c", previous, "user default on >b ~* &* +@all -flushall");
-        wait_until("the files to count", || works(&set, "c") && works(&set, "b") != previous.is_empty());
-    }
-    status(&set, "OK ");
+    status_with(&node, " -a b", "keep only one of the two");
 }

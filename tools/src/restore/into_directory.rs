@@ -11,6 +11,7 @@ use holdfast_commands::locks::is_lock;
 use holdfast_commands::partitioned_set::Directory;
 use holdfast_ids::{DatabaseId, SlotId};
 use holdfast_net::wire::password_file;
+use holdfast_server::acl::DEFAULT;
 use holdfast_server::acl::lines::STORED_KEY;
 use holdfast_storage::data_dir::{DataDir, DataDirError};
 use holdfast_storage::platform::files::sync_directory;
@@ -115,9 +116,12 @@ fn write(reading: &Reading, root: &Path, raises_tokens: bool, setup: Option<&Set
         let users = ValueRef::String(StringRef::Bytes(users.as_bytes()));
         directory.add(SlotId::default(), DatabaseId::SYSTEM, STORED_KEY, users, None)?;
     }
-    if let Some(Setup { retired, .. }) = setup.filter(|setup| !setup.retired.is_empty()) {
-        let record = Passwords { retired: retired.clone(), ..Passwords::default() };
-        password_file::save(root, record.into()).context("cannot save the retired passwords")?;
+    if let Some(Setup { retired, configured, .. }) = setup {
+        let mut record = Passwords { retired: retired.clone(), ..Passwords::default() };
+        if reading.is_all() && !configured.is_empty() {
+            record.configured.insert(DEFAULT.to_owned(), configured.clone());
+        }
+        password_file::save(root, record.into()).context("cannot save the record of the passwords")?;
     }
     print_locks(locks);
     if raises_tokens {
