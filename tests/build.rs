@@ -9,7 +9,8 @@ use std::{env, fs};
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rustc-check-cfg=cfg(has_sanitizer)");
-    if env::var_os("CARGO_FEATURE_FULL").is_none() {
+    // `gcc` compiles only for this machine.
+    if env::var_os("CARGO_FEATURE_FULL").is_none() || env::var("TARGET")? != env::var("HOST")? {
         return Ok(());
     }
     // Without gcc or its libasan, the tests that need the sanitizer say so.
