@@ -1,10 +1,10 @@
-//! The report of all sections, as Markdown. It goes to standard output and into
-//! docs/reference/performance.md, between two markers, with its plots beside it.
+//! The report of all sections, as Markdown. It goes to standard output, and with its plots into a folder.
+//! docs/reference/performance.md quotes one such report.
 
 use std::fmt::Write as _;
 use std::path::Path;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
 
 use crate::findings::{self, Finding, Findings, Verdict};
 use crate::machine::{self, Cores};
@@ -13,12 +13,8 @@ use crate::programs::Kind;
 use crate::sections::Section;
 use crate::servers;
 
-/// `holdfast-bench --all` replaces the text between these markers and leaves the rest of the document as it
-/// is.
-const BEGIN: &str = "<!-- holdfast-bench --all writes from here -->";
-const END: &str = "<!-- to here -->";
-/// File name of the document; [`PLOTS`] is the directory of its plots.
-const DOCUMENT: &str = "performance.md";
+/// File name of the report; [`PLOTS`] is the directory of its plots.
+const DOCUMENT: &str = "report.md";
 const PLOTS: &str = "performance";
 
 /// A section that was run.
@@ -98,8 +94,7 @@ fn conditions(options: &Options, cores: &Cores, versions: &str) -> String {
 /// Writes the report and its plots into this directory.
 ///
 /// # Errors
-/// When a file cannot be read or written, or when the document has only one of the two markers or has them in
-/// the wrong order. The plots are written first and stay.
+/// When a file cannot be written.
 pub fn write(directory: &Path, report: &str, chapters: &[Chapter]) -> Result<()> {
     let plots = directory.join(PLOTS);
     std::fs::create_dir_all(&plots).with_context(|| format!("cannot make {}", plots.display()))?;
@@ -112,39 +107,5 @@ pub fn write(directory: &Path, report: &str, chapters: &[Chapter]) -> Result<()>
         std::fs::write(&path, &plot.svg).with_context(|| format!("cannot write {}", path.display()))?;
     }
     let path = directory.join(DOCUMENT);
-    let old = match std::fs::read_to_string(&path) {
-        Ok(old) => old,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => "# Speed\n".to_owned(),
-        Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
-    };
-    let new = replaced(&old, report).with_context(|| path.display().to_string())?;
-    std::fs::write(&path, new).with_context(|| format!("cannot write {}", path.display()))
-}
-
-/// The document with this report between its markers. A document without markers gets them at its end.
-fn replaced(document: &str, report: &str) -> Result<String> {
-    match (document.find(BEGIN), document.find(END)) {
-        (Some(begin), Some(end)) if begin < end => {
-            let (head, tail) = (&document[..begin + BEGIN.len()], &document[end..]);
-            Ok(format!("{head}\n\n{report}\n{tail}"))
-        }
-        (None, None) => Ok(format!("{}\n\n{BEGIN}\n\n{report}\n{END}\n", document.trim_end())),
-        _ => bail!("the document must contain {BEGIN:?} and after it {END:?}, or neither of them"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_new_report_replaces_the_old_one_and_nothing_else() {
-        let first = replaced("# Speed\n\nby hand\n", "one\n").unwrap();
-        assert_eq!(first, format!("# Speed\n\nby hand\n\n{BEGIN}\n\none\n\n{END}\n"));
-        let with_tail = format!("{first}\nmore by hand\n");
-        let second = replaced(&with_tail, "two\n").unwrap();
-        assert_eq!(second, with_tail.replace("one", "two"));
-        assert!(replaced(&format!("{END} {BEGIN}"), "x").is_err());
-        assert!(replaced(BEGIN, "x").is_err());
-    }
+    std::fs::write(&path, report).with_context(|| format!("cannot write {}", path.display()))
 }

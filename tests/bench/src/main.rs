@@ -1,9 +1,8 @@
 //! `holdfast-bench`: puts the same load on holdfast and its peers, in turn and with the same options, and
 //! reports the ratios. The peers are Valkey and the newest Redis, or those of `--peer`.
 //!
-//! * `cargo run --release -p holdfast-bench --features full --
-//!   --all`: measures every row of the table in docs/reference/performance.md against its goal, in about 25
-//!   minutes, and writes that document. `--section NAME` measures only one section of it.
+//! * `cargo run --release -p holdfast-bench --features full -- --all`: measures all sections, in about an
+//!   hour, and writes a report with plots. `--section NAME` measures only one.
 //! * Without these options: only redis-benchmark's tests, by default all of its default list.
 //!
 //! All servers run all the time. Each round measures every test on one server after the other; the order
@@ -40,7 +39,7 @@ mod recording;
 mod plots;
 /// The sections of `--all`.
 mod sections;
-/// The report of all sections, and the document that it is written to.
+/// The report of all sections.
 mod document;
 
 use std::path::PathBuf;
@@ -122,7 +121,7 @@ fn run_standard_tests(options: &Options) -> Result<()> {
 fn run_sections(options: &Options) -> Result<()> {
     ensure!(options.scale > 0.0, "--scale {}: it must be above 0", options.scale);
     let sections = sections::chosen(if options.all { &[] } else { &options.section })?;
-    let docs = options.docs.clone().or_else(|| options.all.then(|| PathBuf::from("docs/reference")));
+    let docs = options.docs.clone().or_else(|| options.all.then(|| PathBuf::from("target/report")));
     let cores = Cores::choose();
     cores.pin_this_process(CoreChoice::LoadCore)?;
     let directory = tempfile::tempdir().context("cannot make a temporary directory")?;

@@ -45,8 +45,7 @@ pub struct Options {
     /// Seconds of the measurement that --moves makes before slots move
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..))]
     pub seconds: u64,
-    /// Measure every row of the table in docs/reference/performance.md, and write that document and its
-    /// plots; see --docs
+    /// Measure all sections, and write a report with plots; see --docs
     #[arg(long)]
     pub all: bool,
     /// Measure only these sections of --all, separated by commas, and print the report
@@ -55,8 +54,8 @@ pub struct Options {
     /// Measure only these rows of the section front, large or replica-set, separated by commas
     #[arg(long, value_delimiter = ',')]
     pub rows: Vec<String>,
-    /// Directory of performance.md; --all writes there (default: docs/reference), --section only if this is
-    /// given
+    /// Directory for report.md and its plots; --all writes there (default: target/report), --section only if
+    /// this is given
     #[arg(long)]
     pub docs: Option<PathBuf>,
     /// Factor for the amounts and durations of --all and --section; the goals apply to 1

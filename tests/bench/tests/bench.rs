@@ -80,7 +80,7 @@ fn sections_run(part: usize) {
     };
     let text = bench(&[&options[..], &["--peer", "redis"], rows].concat());
     assert!(text.contains(" rows: ") && !text.contains("not measured"), "{text}");
-    let document = std::fs::read_to_string(docs.join("performance.md")).unwrap();
+    let document = std::fs::read_to_string(docs.join("report.md")).unwrap();
     assert!(document.contains(text.trim_end()), "{document}");
     for plot in document.lines().filter_map(|line| line.strip_prefix("![")?.split_once("](")) {
         let svg = std::fs::read_to_string(docs.join(plot.1.trim_end_matches(')'))).unwrap();

@@ -39,7 +39,7 @@ mod replica_set;
 mod large;
 /// Shapes of work that once cost many times as much as on the peers.
 mod shapes;
-/// The table on README's front page.
+/// Sharded clusters and single nodes: losses, failover, size, moving slots.
 mod front;
 
 use anyhow::{Result, bail};
@@ -87,7 +87,7 @@ pub const SECTIONS: &[Section] = &[
     Section { name: "replica-set", title: "A replica set", run: replica_set::rows },
     Section { name: "large", title: "The day of the backlog", run: large::rows },
     Section { name: "shapes", title: "Shapes of work", run: shapes::table },
-    Section { name: "front", title: "README's table", run: front::table },
+    Section { name: "front", title: "Clusters and single nodes", run: front::table },
 ];
 
 /// The sections with these names, or all sections when there are no names. They come in the order of the

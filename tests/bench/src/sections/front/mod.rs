@@ -1,4 +1,4 @@
-//! Section that measures the table on README's front page, with a column for each server. Each line names its
+//! Section about sharded clusters and single nodes, with a column for each server. Each line names its
 //! workload, and is printed when it is measured. `--rows` chooses among them. Modules in layer order, lowest
 //! first.
 

@@ -1,14 +1,17 @@
-//! Rows about what a service port costs: processor time, latency, jobs a second, and memory.
+//! Rows about what a replica set and its service port cost: processor time, latency, jobs a second, and memory.
 
 use anyhow::{Context as _, Result, ensure};
+use holdfast_harness::process::Node;
 
 use super::setups::{Haproxy, peers, replica_set};
 use crate::findings::{Bound, Finding, Findings};
 use crate::job_queues::LIBRARIES;
 use crate::load_generator::{self, Class, Pace, Request, Template, Until};
 use crate::machine::{allow_open_files, cpu_seconds};
+use crate::plots::{self, Series};
 use crate::programs::Kind;
 use crate::sections::context::{CLIENTS, SectionContext, get_request, set_request};
+use crate::sections::lines::cell;
 use crate::sections::replication::shard_on_both_cores;
 use crate::statistics::{median, short};
 
@@ -55,6 +58,55 @@ impl Endpoint {
         let cpu_us = cpu()?.into_iter().zip(before).map(each).collect();
         Ok(Sample { cpu_us, rate: outcome.rate_of_all(), p50_us: outcome.latency_us(0, 0.5) })
     }
+}
+
+/// The README's costs: three members, beside the peer with two replicas, without and with `WAIT 1`.
+pub fn price_of_safety(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()> {
+    let (set, peers) = (replica_set(context, 3, None), peers(context, Kind::FIRST_PEER, 3, None));
+    let pids = |nodes: &[Node]| nodes.iter().map(Node::pid).collect();
+    let ours = |name, member| {
+        let port = set.service_address(member).port();
+        Endpoint { name, port, pids: pids(&set.nodes), waits: false }
+    };
+    let theirs = |name, waits| Endpoint { name, port: peers[0].port, pids: pids(&peers), waits };
+    let endpoints = [
+        ours("holdfast", 0),
+        ours("holdfast, through a replica", 1),
+        theirs(Kind::FIRST_PEER.name(), false),
+        theirs("… with WAIT 1", true),
+    ];
+    let (keys, mut lines) = (context.count(20_000), Vec::new());
+    for endpoint in &endpoints {
+        endpoint.load(&set_request(), false, CLIENTS, keys, Until::Requests(keys))?;
+    }
+    for (command, request) in [("SET", set_request()), ("GET", get_request())] {
+        let (crowds, mut series) =
+            ([1, 10, CLIENTS], endpoints.each_ref().map(|it| Series::bars(it.name, [])));
+        for (place, clients) in crowds.into_iter().enumerate() {
+            let samples = context.in_turn(&endpoints, |it| {
+                let until = Until::Elapsed(context.seconds(1.0));
+                it.load(&request, it.waits && command == "SET", clients, keys, until)
+            })?;
+            let mut add = |what: &str, figure: fn(&Sample) -> f64| {
+                let cells = samples.iter().map(|own| cell(own.iter().map(figure), ""));
+                lines.push(
+                    [format!("{command}, {clients} at a time: {what}")].into_iter().chain(cells).collect(),
+                );
+            };
+            add("requests/s", |it| it.rate);
+            add("p50 µs", |it| it.p50_us);
+            add("CPU µs of all three nodes", |it| it.cpu_us.iter().sum());
+            for (series, own) in series.iter_mut().zip(&samples) {
+                series.points.push((place as f64, median(own.iter().map(|it| it.rate))));
+            }
+        }
+        let title = format!("{command}s a second, a master with two replicas (higher is better)");
+        let labels = crowds.map(|clients| format!("{clients} at a time"));
+        let svg = plots::bars(&title, "requests/s", &labels, &series, &[])?;
+        findings.plot(&format!("replica-set-{}.svg", command.to_lowercase()), &title, svg);
+    }
+    findings.table(&[""].into_iter().chain(endpoints.iter().map(|it| it.name)).collect::<Vec<_>>(), lines);
+    Ok(())
 }
 
 /// SET and GET at the master's service port, and at its replica's.

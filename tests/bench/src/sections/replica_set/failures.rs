@@ -17,6 +17,7 @@ use crate::findings::{Finding, Findings, Verdict};
 use crate::machine::allow_open_files;
 use crate::programs::Kind;
 use crate::sections::context::SectionContext;
+use crate::sections::lines::cell;
 
 const WRITERS: usize = 10;
 /// After this time without a reply, a writer asks the Sentinels again.
@@ -39,29 +40,47 @@ const FAULTS: [(&str, Fault); 4] = [
     }),
 ];
 
-/// Acknowledged writes that are lost. Timers decide that, so both servers run at the same time.
+/// What one fault has cost.
+struct Outcome {
+    /// Acknowledged writes that the next master lacks.
+    lost: usize,
+    acknowledged: usize,
+    /// From the fault until the Sentinel names another master, and that takes a write.
+    failover: Duration,
+}
+
+/// Acknowledged writes that are lost, and the time of the failover. Timers decide both, so both servers run at
+/// the same time.
 pub fn loss(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()> {
     let (length, create) =
         (context.seconds(10.0), || Network::create().context("it needs root and iproute2"));
     for (name, fault) in FAULTS {
-        let (our_network, their_network) = (create()?, create()?);
-        let (mut set, mut peers) = (
-            replica_set(context, 3, Some(&our_network)),
-            peers(context, Kind::FIRST_PEER, 3, Some(&their_network)),
-        );
-        let sentinels = sentinels(&peers[0], &their_network)?;
-        let [ours, theirs] =
-            [[1, 2].map(|it| set.sentinel_address(it)), [1, 2].map(|it| sentinels[it].address())];
-        let (ours, theirs) = std::thread::scope(|scope| {
-            let theirs = scope.spawn(|| lost_by(fault, &mut peers[0], &their_network, theirs, length));
-            (lost_by(fault, &mut set.nodes[0], &our_network, ours, length), theirs.join())
-        });
-        let ([lost, all], theirs) = (ours?, theirs.map_err(|_| anyhow!("the peer has failed; see above"))??);
+        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+        for _ in 0..context.rounds() {
+            let (our_network, their_network) = (create()?, create()?);
+            let (mut set, mut peers) = (
+                replica_set(context, 3, Some(&our_network)),
+                peers(context, Kind::FIRST_PEER, 3, Some(&their_network)),
+            );
+            let sentinels = sentinels(&peers[0], &their_network)?;
+            let asked = [[1, 2].map(|it| set.sentinel_address(it)), [1, 2].map(|it| sentinels[it].address())];
+            let (own, other) = std::thread::scope(|scope| {
+                let other = scope.spawn(|| lost_by(fault, &mut peers[0], &their_network, asked[1], length));
+                (lost_by(fault, &mut set.nodes[0], &our_network, asked[0], length), other.join())
+            });
+            ours.push(own?);
+            theirs.push(other.map_err(|_| anyhow!("the peer has failed; see above"))??);
+        }
+        let summary = |rounds: &[Outcome]| {
+            let sum = |count: fn(&Outcome) -> usize| rounds.iter().map(count).sum::<usize>();
+            let seconds = cell(rounds.iter().map(|it| it.failover.as_secs_f64()), " s");
+            format!("{} of {}, failover {seconds}", sum(|it| it.lost), sum(|it| it.acknowledged))
+        };
         findings.rows.push(Finding {
             work: format!("acknowledged writes lost: {name}"),
-            measured: format!("{lost} of {all}; {}: {} of {}", Kind::FIRST_PEER.name(), theirs[0], theirs[1]),
+            measured: format!("{}; {}: {}", summary(&ours), Kind::FIRST_PEER.name(), summary(&theirs)),
             goal: "0".to_owned(),
-            verdict: Verdict::of(lost == 0),
+            verdict: Verdict::of(ours.iter().all(|it| it.lost == 0)),
         });
     }
     findings.paragraph(&format!(
@@ -72,32 +91,28 @@ pub fn loss(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()>
     Ok(())
 }
 
-/// A connection to the master that this Sentinel names, and its address.
-fn master_of(sentinel: SocketAddr) -> Result<(Client, SocketAddr)> {
+/// The master that this Sentinel names.
+fn master_of(sentinel: SocketAddr) -> Result<SocketAddr> {
     let named = Client::connect(sentinel)?.try_call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME])?;
-    let address = named.flat().replace(' ', ":").parse()?;
-    Ok((Client::connect_to(address, WRITER_TIMEOUT)?, address))
+    Ok(named.flat().replace(' ', ":").parse()?)
 }
 
-/// How many acknowledged writes the next master lacks, and how many there were.
+/// Causes the fault while clients write.
 fn lost_by(
     fault: Fault,
     master: &mut Node,
     network: &Network,
     sentinels: [SocketAddr; 2],
     length: Duration,
-) -> Result<[usize; 2]> {
+) -> Result<Outcome> {
     let (is_over, old_host, began) = (AtomicBool::new(false), master.address().ip(), Instant::now());
     let goes_on = || !is_over.load(Ordering::Relaxed) && began.elapsed() < length + TIMEOUT;
     let write = |writer: usize| {
         let (mut acknowledged, mut connection) = (Vec::new(), None);
         for element in (0_u64..).map(|number| format!("{writer}:{number}")).take_while(|_| goes_on()) {
             std::thread::sleep(Duration::from_millis(5));
-            let Some(mut client) =
-                connection.take().or_else(|| Some(master_of(sentinels[writer % 2]).ok()?.0))
-            else {
-                continue;
-            };
+            let connect = || Client::connect_to(master_of(sentinels[writer % 2]).ok()?, WRITER_TIMEOUT).ok();
+            let Some(mut client) = connection.take().or_else(connect) else { continue };
             client.set_timeout(WRITER_TIMEOUT);
             if let Ok(Reply::Integer(_)) = client.try_call(&["SADD", "all", &element]) {
                 acknowledged.push(element);
@@ -107,28 +122,31 @@ fn lost_by(
         acknowledged
     };
     let successor = || -> Result<Client> {
-        let (mut client, address) = master_of(sentinels[0])?;
-        ensure!(
-            address.ip() != old_host && client.try_call(&["SET", "k", "v"])?.is_ok(),
-            "{address} is named"
-        );
+        let address = master_of(sentinels[0])?;
+        ensure!(address.ip() != old_host, "{address} is still named");
+        let mut client = Client::connect_to(address, WRITER_TIMEOUT)?;
+        ensure!(client.try_call(&["SET", "k", "v"])?.is_ok(), "{address} takes no writes");
         Ok(client)
     };
-    let acknowledged = std::thread::scope(|scope| {
+    let (failover, acknowledged) = std::thread::scope(|scope| {
         let writers: Vec<_> = (0..WRITERS).map(|writer| scope.spawn(move || write(writer))).collect();
         std::thread::sleep(Duration::from_secs(1));
-        let caused = fault(master, network, sentinels[0]).inspect(|()| {
-            std::thread::sleep(length);
+        let caused_at = Instant::now();
+        let caused = fault(master, network, sentinels[0]).map(|()| {
             wait_for("another master", TIMEOUT, || successor().err().map(|error| error.to_string()));
+            let failover = caused_at.elapsed();
+            std::thread::sleep(length.saturating_sub(failover));
+            failover
         });
         is_over.store(true, Ordering::Relaxed);
         let all = writers.into_iter().flat_map(|writer| writer.join().expect("a writer does not panic"));
-        caused.map(|()| all.collect::<Vec<String>>())
+        caused.map(|failover| (failover, all.collect::<Vec<String>>()))
     })?;
     ensure!(!acknowledged.is_empty(), "no write was acknowledged");
     let kept: HashSet<_> =
         successor()?.try_call(&["SMEMBERS", "all"])?.array().iter().map(Reply::text).collect();
-    Ok([acknowledged.iter().filter(|element| !kept.contains(*element)).count(), acknowledged.len()])
+    let lost = acknowledged.iter().filter(|element| !kept.contains(*element)).count();
+    Ok(Outcome { lost, acknowledged: acknowledged.len(), failover })
 }
 
 /// Measures the time from `kill -9` of the master to the next write of a client that reconnects.

@@ -28,6 +28,7 @@ const ROWS: &[(&str, Measure)] = &[
     ("handover", failures::handover),
     ("sick-replica", sick_members::sick_replica),
     ("sick-master", sick_members::sick_master),
+    ("price", costs::price_of_safety),
     ("requests", costs::requests),
     ("jobs", costs::jobs),
     ("shapes", shapes::shapes),
