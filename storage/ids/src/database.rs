@@ -1,7 +1,8 @@
 //! Databases: separate keyspaces of one node, chosen by SELECT. A key's slot does not depend on its database.
 
-/// Number of databases that clients can use.
-pub const DATABASE_COUNT_MAX: usize = DatabaseId::UNFINISHED.0 as usize;
+/// Number of databases that clients can use. The others are hidden. Those that have no name below are kept for
+/// later versions, which could not take one away from clients.
+pub const DATABASE_COUNT_MAX: usize = 240;
 
 /// The number of a database.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
@@ -24,6 +25,6 @@ impl DatabaseId {
 
     /// Whether clients can select it.
     pub const fn is_selectable(self) -> bool {
-        self.0 < Self::UNFINISHED.0
+        (self.0 as usize) < DATABASE_COUNT_MAX
     }
 }
