@@ -1,6 +1,6 @@
 //! What the group's log keeps through restarts.
 
-use holdfast_ids::NodeId;
+use holdfast_ids::{FormatLevel, NEEDS_NEWER, NodeId};
 use holdfast_test_support::samples;
 use openraft::CommittedLeaderId;
 use openraft::storage::RaftLogStorageExt;
@@ -84,6 +84,25 @@ async fn votes_entries_and_truncations_survive_a_restart() {
     assert_eq!(store.read_committed().await.unwrap(), Some(log_id(1, 4)));
     let state = store.get_log_state().await.unwrap();
     assert_eq!((state.last_purged_log_id, state.last_log_id), (Some(log_id(1, 2)), Some(log_id(2, 6))));
+}
+
+#[tokio::test]
+async fn an_entry_of_a_later_version_stops_a_start_only_if_it_is_not_void() {
+    for (truncated_from, opens) in [(1, true), (2, false)] {
+        let temp = tempfile::tempdir().unwrap();
+        let mut store = open(temp.path());
+        store.begin(GROUP).await.unwrap();
+        let change = LoggedChange(Change::RaiseFormatLevel { level: FormatLevel::PLAYED });
+        let later = Entry { log_id: log_id(1, 1), payload: EntryPayload::Normal(change) };
+        store.blocking_append([entry(1, 0), later, entry(1, 2)]).await.unwrap();
+        store.truncate(log_id(1, truncated_from)).await.unwrap();
+        store.blocking_append([entry(2, truncated_from)]).await.unwrap();
+        drop(store);
+        match LogStore::open(temp.path(), BootId::default()) {
+            Ok(mut store) => assert!(opens && ids(&mut store).await == [(1, 0), (2, 1)]),
+            Err(error) => assert!(!opens && error.to_string().contains(NEEDS_NEWER), "{error}"),
+        }
+    }
 }
 
 #[tokio::test]
