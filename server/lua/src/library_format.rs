@@ -8,6 +8,7 @@
 //! dump       (length u32 | text)… | version u8 = 1 | crc32 u32 of everything before it      numbers are little-endian
 //! ```
 
+use holdfast_storage::message_pack;
 use serde::{Deserialize, Serialize};
 
 /// Version of a stored library. A library of another version is not read.
@@ -52,7 +53,7 @@ pub fn encode(functions: &[FunctionInfo], code: &[u8]) -> Vec<u8> {
 /// Reads the stored form: the functions and the text. `None`: this version does not know the format.
 pub fn decode(bytes: &[u8]) -> Option<(Vec<FunctionInfo>, Vec<u8>)> {
     let (&STORED_VERSION, contents) = bytes.split_first()? else { return None };
-    let (functions, code): (_, serde_bytes::ByteBuf) = rmp_serde::from_slice(contents).ok()?;
+    let (functions, code): (_, serde_bytes::ByteBuf) = message_pack::decode(contents).ok()?;
     Some((functions, code.into_vec()))
 }
 
@@ -108,6 +109,10 @@ mod tests {
         let (stored, dump) = (encode(&functions, codes[0]), encode_dump(codes));
         assert_eq!(decode(&stored), Some((functions.to_vec(), codes[0].to_vec())));
         assert_eq!(decode_dump(&dump), Some(codes.to_vec()));
+        samples::check_growth(&(functions.to_vec(), serde_bytes::ByteBuf::from(codes[0])), |grown| {
+            let (functions, code) = decode(&[&[STORED_VERSION], grown].concat()).ok_or("it is not read")?;
+            Ok::<_, &str>((functions, code.into()))
+        });
         samples::check("function-libraries", &[("stored".to_owned(), stored), ("dump".to_owned(), dump)]);
     }
 

@@ -1,6 +1,12 @@
-//! The digest by which a standby and its source compare a slot. It is a sum over the items of all values, so
-//! a large slot can be read in steps, as for a checkpoint. The system's database differs between clusters,
-//! and is left out.
+//! FORMAT: the digest by which a standby and its source compare a slot, also when their versions differ. It
+//! is a sum over the items of all values, so a large slot can be read in steps, as for a checkpoint. The
+//! system's database differs between clusters, and is left out.
+//!
+//! ```text
+//! key    = Mix(database) over the key, the expiry in ms or 0, and the type of value
+//! item   = key over the item's number (0 if their order does not count), and its bytes
+//! digest = the wrapping sum of all keys and items, u64
+//! ```
 
 use std::collections::BTreeMap;
 
@@ -90,9 +96,48 @@ impl BegunDigest {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_test_support::samples;
+
     use super::*;
     use crate::mutation::Mutation;
     use crate::slots::copy::tests::{any_mutation, filled};
+    use crate::types::list::ListEnd;
+    use crate::types::stream::StreamId;
+    use crate::types::{Hash, List, Set, SortedSet, Stream, Value};
+
+    #[test]
+    fn digests_have_the_bytes_of_the_samples() {
+        let (mut hash, mut expiring, mut list) = (Hash::default(), Hash::default(), List::default());
+        let (mut set, mut sorted, mut stream) = (Set::default(), SortedSet::default(), Stream::default());
+        stream.set_group(b"workers", StreamId::MIN, Some(0));
+        for (ms, name) in [(1, &b"one"[..]), (2, b"a name of more than eight bytes")] {
+            hash.set(name, b"value");
+            expiring.set(name, b"value");
+            expiring.set_expiry(name, Some(ms));
+            list.push(ListEnd::Right, name);
+            set.add(name);
+            sorted.add(name, -1.5);
+            assert!(stream.add(StreamId { ms, seq: 0 }, &[(name, &b"value"[..])]));
+        }
+        stream.deliver(b"workers", b"busy", StreamId { ms: 1, seq: 0 }, 77);
+        let values = [
+            ("empty string", Value::string(b"")),
+            ("string", Value::string(b"text")),
+            ("hash", Value::Hash(hash)),
+            ("expiring hash", Value::Hash(expiring)),
+            ("list", Value::List(list)),
+            ("set", Value::Set(set)),
+            ("sorted set", Value::SortedSet(sorted)),
+            ("stream", Value::Stream(stream.into())),
+        ];
+        let digest = |(name, value): (&str, Value)| {
+            let mut bytes = Vec::new();
+            value_format::encode(value.as_ref(), &mut bytes);
+            let digest = of_part(DatabaseId(9), b"key", Some(300), &bytes, &mut 0);
+            (name.to_owned(), digest.to_le_bytes().to_vec())
+        };
+        samples::check("standby-digests", &values.map(digest));
+    }
 
     #[test]
     fn a_large_slot_is_digested_in_steps_as_it_was_at_the_beginning() {

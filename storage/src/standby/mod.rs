@@ -4,7 +4,7 @@
 
 /// FORMAT: the notes of source and standby, and what they exchange with the service.
 pub mod format;
-/// The digest of a slot.
+/// FORMAT: the digest of a slot.
 pub mod digest;
 /// Reads and writes the notes, and applies steps.
 pub mod steps;
