@@ -5,6 +5,8 @@
 pub mod bus_settings;
 /// The addresses that the bus listens on.
 pub mod bus_address;
+/// Asks another node for its stats.
+pub mod member_stats;
 /// The migration states of slots: migrating or importing (CLUSTER SETSLOT).
 pub mod migration_states;
 /// Whether this node serves a slot, or which redirection the client gets.

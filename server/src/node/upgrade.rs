@@ -11,10 +11,15 @@ use holdfast_net::wire::frame::FrameKind;
 use holdfast_replication::Handle;
 
 use super::Node;
+use crate::cluster::member_stats;
 use crate::platform;
 
 /// Pause after a failure, ms.
 const AGAIN_MS: u64 = 1000;
+/// How long a member may take for its stats, ms.
+const STATS_MS_MAX: u64 = 10_000;
+/// The field of INFO that has [`unready_standby`]. Each master knows only the standbys that have read its shard.
+pub const UNREADY_STANDBY_FIELD: &str = "upgrade_waits_for_standby";
 
 /// Lets the whole cluster, or this lone node, write the newest formats.
 ///
@@ -29,7 +34,7 @@ pub async fn finish(node: Arc<Node>) -> Result<(), String> {
     if let Some(cluster) = &node.cluster {
         check_members(cluster, level).await.map_err(refused)?;
     }
-    check_standbys(&node, level).map_err(refused)?;
+    check_standbys(&node).map_err(refused)?;
     if let Some(cluster) = &node.cluster {
         cluster.propose(Change::RaiseFormatLevel { level }).await?;
     }
@@ -39,37 +44,53 @@ pub async fn finish(node: Arc<Node>) -> Result<(), String> {
 async fn check_members(cluster: &Handle, level: FormatLevel) -> Result<(), String> {
     for member in cluster.view().nodes.iter().filter(|member| !member.myself) {
         let address = format!("{}:{}", member.record.address.ip, member.record.address.port);
-        match cluster.dial_server(member.record.id, FrameKind::NodeStats).await {
-            Ok(connection) if connection.common_level >= level => {}
-            Ok(_) => return Err(format!("{address} runs an older holdfast: upgrade it first")),
-            Err(error) => {
-                return Err(format!(
-                    "{address} does not answer ({error}): start it, or remove it from the cluster"
-                ));
-            }
+        let silent =
+            |why| format!("{address} does not answer ({why}): start it, or remove it from the cluster");
+        let dialed = cluster.dial_server(member.record.id, FrameKind::NodeStats).await;
+        let mut connection = dialed.map_err(|error| silent(error.to_string()))?;
+        if connection.common_level < level {
+            return Err(format!("{address} runs an older holdfast: upgrade it first"));
+        }
+        let stats = platform::within_ms(STATS_MS_MAX, member_stats::ask(&mut connection)).await.flatten();
+        match stats.as_ref().and_then(|stats| stats.get(UNREADY_STANDBY_FIELD)) {
+            Some(standby) if standby.is_empty() => {}
+            Some(standby) => return Err(standby_is_not_ready(standby)),
+            None => return Err(silent("it is starting, or hangs".to_owned())),
         }
     }
     Ok(())
 }
 
-fn check_standbys(node: &Node, level: FormatLevel) -> Result<(), String> {
-    let has_notes = node.cluster.as_ref().map_or(!node.is_replica(), |cluster| {
+/// Whether this node has the newest notes about the standbys of a shard.
+fn has_notes(node: &Node) -> bool {
+    node.cluster.as_ref().map_or(!node.is_replica(), |cluster| {
         let is_own = |id| id == node.store.shard_id() && node.store.is_complete();
         cluster.view().shards.iter().any(|shard| is_own(shard.id) && !shard.slots.is_empty())
-    });
-    if !has_notes {
+    })
+}
+
+fn check_standbys(node: &Node) -> Result<(), String> {
+    if !has_notes(node) {
         return Err(
             "this node does not know whether there is a standby: name a master that has slots".to_owned()
         );
     }
-    let notes = node.standby_notes();
-    match notes.needs.iter().find(|(_, needs)| needs.format_level < level.0) {
-        Some((id, _)) if notes.role.standing.takes_writes() => Err(format!(
-            "the standby {0} is not ready: upgrade its nodes and its service, and finish the upgrade there first. If it is gone for good, send each master HF.STANDBY FORGET {0}",
-            ShardId(id.0)
-        )),
-        _ => Ok(()),
-    }
+    unready_standby(node).map_or(Ok(()), |standby| Err(standby_is_not_ready(&standby)))
+}
+
+/// The cluster id of a standby of this node's shard that could not read the newest formats.
+pub fn unready_standby(node: &Node) -> Option<String> {
+    let level = FormatLevel::newest();
+    let notes =
+        (node.store.slots().format_level() < level && has_notes(node)).then(|| node.standby_notes())?;
+    let (id, _) = notes.needs.iter().find(|(_, needs)| needs.format_level < level.0)?;
+    notes.role.standing.takes_writes().then(|| ShardId(id.0).to_string())
+}
+
+fn standby_is_not_ready(id: &str) -> String {
+    format!(
+        "the standby {id} is not ready: upgrade its nodes and its service, and finish the upgrade there first. If it is gone for good, send each master HF.STANDBY FORGET {id}"
+    )
 }
 
 async fn use_level(node: &Node, level: FormatLevel) -> Result<(), String> {

@@ -4,7 +4,7 @@
 
 use std::process::Command;
 
-use holdfast_harness::cluster::{Suite, text_of};
+use holdfast_harness::cluster::{ClusterUnderTest, Suite, text_of};
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_ids::NEEDS_NEWER;
@@ -122,7 +122,21 @@ fn an_upgrade_can_be_taken_back_until_it_is_finished_and_loses_nothing() {
     the_old_program_refuses(&mut standby);
 }
 
-/// This also shows that the test above depends on the gate.
+#[test]
+fn a_master_that_the_standby_has_never_read_does_not_finish_the_upgrade() {
+    let mut cluster = ClusterUnderTest::stopped_nodes(SUITE, "grown", 2, &[]);
+    cluster.restart_all();
+    answers(&cluster.nodes[0], "CLUSTER ADDSLOTSRANGE 0 16383", "OK");
+    answers(&cluster.nodes[0], "SET key 1", "OK");
+    let ((_standby, to), from) = (lone_node("of-grown", &[]), cluster.nodes[0].address().to_string());
+    Service::follow(&from, &to, &[]).wait_until_caught_up(&to);
+    cluster.nodes.iter_mut().for_each(|node| restart_as(node, true));
+    answers(&cluster.nodes[0], "GET key", "1");
+    tool(&format!("cluster add {} --node {from}", cluster.nodes[1].address())).unwrap();
+    finish_says(&cluster.nodes[1], "is not ready");
+}
+
+/// This also shows that the first test depends on the gate.
 #[test]
 fn without_the_gate_every_old_reader_stops_keeps_its_data_and_asks_for_the_newer_program() {
     let archive = tempfile::tempdir().unwrap();

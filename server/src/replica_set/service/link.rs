@@ -10,10 +10,10 @@ use bytes::Bytes;
 use holdfast_ids::NodeId;
 use holdfast_net::links::connect::{BusConnection, BusReader, BusWriter};
 use holdfast_net::wire::frame::FrameKind;
-use holdfast_protocol::node_line::parse_fields;
 
 use crate::client::forwarding::channel::{Channel, Last, Outbox};
 use crate::client::forwarding::messages::{Kind, Message};
+use crate::cluster::member_stats;
 use crate::node::Node;
 use crate::node::service_state::WorkerBeats;
 use crate::platform;
@@ -173,9 +173,7 @@ impl Link {
 /// Asks `member` whether one of its workers is busy. Its bus answers, so no command can delay the answer.
 async fn is_busy(node: &Node, member: NodeId) -> Option<bool> {
     let mut connection = node.replica_set()?.dial_server(member, FrameKind::NodeStats).await.ok()?;
-    connection.writer.send(b"?").await.ok()?;
-    let stats = connection.reader.next().await.ok()??;
-    Some(parse_fields(&String::from_utf8_lossy(&stats)).contains_key(WorkerBeats::BUSY_FIELD))
+    Some(member_stats::ask(&mut connection).await?.contains_key(WorkerBeats::BUSY_FIELD))
 }
 
 /// Returns when the member stops answering. First waits until it counts as answering, because a member that

@@ -1,0 +1,12 @@
+//! Asks another node for its stats, over the bus.
+
+use holdfast_net::links::connect::BusConnection;
+use holdfast_protocol::node_line::{Fields, parse_fields};
+
+/// The fields of INFO and CLUSTER INFO of the node at the other end of a connection of the kind `NodeStats`.
+/// `None`: the connection has failed. The caller bounds the time.
+pub async fn ask(connection: &mut BusConnection) -> Option<Fields> {
+    connection.writer.send(b"?").await.ok()?;
+    let text = connection.reader.next().await.ok()??;
+    Some(parse_fields(&String::from_utf8_lossy(&text)))
+}
