@@ -28,6 +28,8 @@ struct Entry {
     text: String,
     /// The table version in which this user was created.
     since: u64,
+    /// This version cannot read `text`, so `user` has no permissions.
+    is_unreadable: bool,
 }
 
 /// All users at one moment.
@@ -62,6 +64,11 @@ impl UserTable {
     fn ignores(&self, requirepass: &str) -> bool {
         let user = self.default_user();
         !requirepass.is_empty() && user.is_on() && !user.passwords.contains(&hash_of(requirepass.as_bytes()))
+    }
+
+    /// The users whose rules this version cannot read.
+    pub fn unreadable(&self) -> Vec<&str> {
+        self.users.iter().filter(|(_, entry)| entry.is_unreadable).map(|(name, _)| name.as_str()).collect()
     }
 
     /// The rules of all users, `default` included.
@@ -507,21 +514,25 @@ impl Users {
         let (version, mut changed) = (before.version + 1, Vec::new());
         let mut entry = |name: &String, text: String| {
             let known = before.users.get(name);
-            let user = known
-                .filter(|known| known.text == text)
-                .map(|known| known.user.clone())
-                .unwrap_or_else(|| {
-                    changed.push(name.clone());
-                    Arc::new(User::from_text(name, &text).unwrap_or_else(|why| {
-                        tracing::error!(
-                            user = name,
-                            why,
-                            "another version has stored this user, who has no permissions on this node"
-                        );
-                        User::new(name, false)
-                    }))
-                });
-            Entry { user, text, since: known.map_or(version, |known| known.since) }
+            let since = known.map_or(version, |known| known.since);
+            if let Some(known) = known.filter(|known| known.text == text) {
+                return Entry { user: known.user.clone(), text, since, is_unreadable: known.is_unreadable };
+            }
+            changed.push(name.clone());
+            let user = User::from_text(name, &text).inspect_err(|why| {
+                tracing::error!(
+                    user = name,
+                    why,
+                    "another version has stored this user, who has no permissions on this node"
+                );
+            });
+            let is_unreadable = user.is_err();
+            Entry {
+                user: Arc::new(user.unwrap_or_else(|_| User::new(name, false))),
+                text,
+                since,
+                is_unreadable,
+            }
         };
         let users: BTreeMap<String, Entry> =
             texts.into_iter().map(|(name, text)| (name.clone(), entry(&name, text))).collect();

@@ -17,8 +17,10 @@ use crate::client::pause::PauseMode;
 use crate::client::pubsub::SubscriptionKind;
 use crate::config::AppendFsync;
 use crate::health::memory_limit;
+use crate::health::report::{BEFORE_REMEDY, PROBLEM_PREFIX};
 use crate::node::Node;
 use crate::node::service_state::ServiceTarget;
+use crate::node::upgrade;
 use crate::platform;
 use crate::stats::counters::{DurationBucket, Rate};
 
@@ -424,6 +426,17 @@ fn safety(node: &Node, text: &mut String) {
         "needs_newer_program": u8::from(node.cluster.as_ref().is_some_and(|it| it.needs_newer_program())),
         "missing_file": node.missing_file.lock().clone(),
     );
+    let standby = upgrade::unready_standby(node).unwrap_or_default();
+    line(text, format_args!("{}:{standby}", upgrade::UNREADY_STANDBY_FIELD));
+    let unusable = [
+        ("users", node.users.table().unreadable().join(" "), "ACL SETUSER NAME reset RULE …"),
+        ("settings", node.refused_settings().join(" "), "holdfast config set NAME VALUE"),
+    ];
+    for (kind, names, command) in unusable.iter().filter(|(_, names, _)| !names.is_empty()) {
+        let what = format!("it cannot use these stored {kind}: {names}");
+        let remedy = format!("its log says why. Install the version that has stored them, or: {command}");
+        line(text, format_args!("{PROBLEM_PREFIX}stored_{kind}:{what}{BEFORE_REMEDY}{remedy}"));
+    }
     for name in crate::health::differences::COMPARED {
         line(text, format_args!("setting_{name}:{}", node.config.value(name).unwrap_or_default()));
     }

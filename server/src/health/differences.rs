@@ -32,7 +32,8 @@ pub const COMPARED: [&str; 20] = [
 
 /// What is wrong with this node, and what to do.
 pub fn of_node(node: &Node, nodes: &[Node]) -> Vec<(String, String)> {
-    let (Some(stats), mut found) = (&node.stats, Vec::new()) else { return Vec::new() };
+    let Some(stats) = &node.stats else { return Vec::new() };
+    let mut found = stats.safety.problems.clone();
     let master =
         nodes.iter().find(|it| Some(&it.id) == node.master.as_ref()).and_then(|it| it.stats.as_ref());
     let (own, theirs) = (&stats.safety, master.map(|it| &it.safety.settings));

@@ -26,6 +26,11 @@ pub const ANOTHER_NODE: &str = "GONE: another node has its address";
 pub const HANGS: &str = "HANGS: probably its disk";
 /// The field that a hanging node returns in place of its INFO.
 pub const HANGS_FIELD: &str = "info_hangs";
+/// A node may name a problem itself, in a field of INFO: `problem_NAME:WHAT | REMEDY`. So a tool also reports
+/// the problems that only a later version knows.
+pub const PROBLEM_PREFIX: &str = "problem_";
+/// Separates the two parts of such a field.
+pub const BEFORE_REMEDY: &str = " | ";
 
 /// One node.
 #[derive(Serialize, Default, Debug)]
@@ -193,6 +198,9 @@ pub struct Safety {
     pub newest_format_level: u64,
     /// It has stopped following, because a later version has written its master's log.
     pub needs_newer_program: bool,
+    /// The problems that it names itself ([`PROBLEM_PREFIX`]), each with its remedy.
+    #[serde(skip)]
+    pub problems: Vec<(String, String)>,
 }
 
 /// A node's part in a pair of a source and its standby.

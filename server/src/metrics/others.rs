@@ -7,11 +7,12 @@ use std::sync::Arc;
 use holdfast_ids::NodeId;
 use holdfast_net::links::connect::BusConnection;
 use holdfast_net::wire::frame::FrameKind;
-use holdfast_protocol::node_line::{Fields, parse_fields};
+use holdfast_protocol::node_line::Fields;
 use holdfast_replication::Handle;
 use holdfast_storage::platform::locks::Mutex;
 use tokio::task::JoinSet;
 
+use crate::cluster::member_stats;
 use crate::platform;
 
 /// A node that takes longer to answer counts as silent. Together with the polling interval, this keeps the
@@ -83,7 +84,5 @@ impl Others {
 }
 
 async fn ask(mut connection: BusConnection) -> Option<(Fields, BusConnection)> {
-    connection.writer.send(b"?").await.ok()?;
-    let text = connection.reader.next().await.ok()??;
-    Some((parse_fields(&String::from_utf8_lossy(&text)), connection))
+    Some((member_stats::ask(&mut connection).await?, connection))
 }

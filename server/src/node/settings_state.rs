@@ -17,6 +17,8 @@ pub struct SettingsState {
     pub is_attached: bool,
     /// The entries that it has applied last.
     pub applied: Arc<Entries>,
+    /// The last value of each setting that it could not apply.
+    pub refused: Entries,
     /// The settings that it is storing, once for each command.
     pub storing: Vec<&'static str>,
     /// The directives for which its file had an unknown value at the start.

@@ -143,7 +143,9 @@ impl Storing {
     /// Why it was not stored. After CLUSTERDOWN it may still be.
     pub async fn end(self, edit: Edit, before: Vec<(&'static str, String)>) -> CommandResult<Changed<()>> {
         let stored = store(&self.0, edit).await.inspect(|_| self.0.follow_shared_settings());
-        before.iter().filter(|_| stored.is_err()).for_each(|(name, value)| self.0.set_setting(name, value));
+        for (name, value) in before.iter().filter(|_| stored.is_err()) {
+            self.0.set_setting(name, value);
+        }
         stored
     }
 }
@@ -232,11 +234,23 @@ impl Node {
         edit
     }
 
-    fn set_setting(&self, name: &str, value: &str) {
-        match self.config.set(&[(name.as_bytes(), value.as_bytes())], Caller::ADMINISTRATOR) {
-            Ok(changed) => self.apply_config(&changed),
-            Err(error) => tracing::error!(name, value, %error, "a setting of the cluster cannot be applied"),
-        }
+    /// Returns whether the value is in effect.
+    fn set_setting(&self, name: &str, value: &str) -> bool {
+        (self.config.set(&[(name.as_bytes(), value.as_bytes())], Caller::ADMINISTRATOR))
+            .inspect(|changed| self.apply_config(changed))
+            .inspect_err(
+                |error| tracing::error!(name, value, %error, "a setting of the cluster cannot be applied"),
+            )
+            .is_ok()
+    }
+
+    /// The directives whose stored value this node could not apply, and does not have.
+    pub fn refused_settings(&self) -> Vec<String> {
+        let (stored, mut refused) = (self.stored_settings(), self.shared_settings.lock().refused.clone());
+        refused.retain(|name, value| {
+            stored.get(name) == Some(value) && self.config.value(name).as_ref() != Some(value)
+        });
+        refused.into_keys().collect()
     }
 
     /// Applies the stored settings that have changed since the last call.
@@ -249,8 +263,9 @@ impl Node {
         for &Directive { name, .. } in storable().filter(|it| !state.storing.contains(&it.name)) {
             if stored.get(name) != state.applied.get(name)
                 && let Some(value) = stored.get(name).cloned().or_else(|| self.config.value_at_start(name))
+                && !self.set_setting(name, &value)
             {
-                self.set_setting(name, &value);
+                state.refused.insert(name.to_owned(), value);
             }
         }
         state.applied = stored;
@@ -383,7 +398,7 @@ pub async fn follow(node: Arc<Node>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::testing::TestNode;
+    use crate::node::testing::{TestNode, block_on};
 
     #[test]
     fn all_that_a_standby_gets_can_be_stored() {
@@ -401,6 +416,30 @@ mod tests {
         }
         assert!(has_mark(&stored, EARLIER, "name", "0") && has_mark(&stored, EARLIER, "name", "190"));
         assert_eq!(marks(&stored, EARLIER, "name").len(), MARKS_MAX);
+    }
+
+    #[test]
+    fn a_setting_and_a_user_of_a_later_version_are_problems_until_they_are_replaced() {
+        let test = TestNode::standalone();
+        let (node, mut client) = (&test.node, test.client());
+        assert!(!client.call("INFO safety").contains("problem_"));
+        let setting =
+            |value: &str| Edit::from([("notify-keyspace-events".to_owned(), Some(value.to_owned()))]);
+        block_on(store(node, setting("KE?"))).unwrap();
+        node.follow_shared_settings();
+        block_on(in_log(node, b"#users", |_| Ok(("user app on +@later\n".to_owned(), ())))).unwrap();
+        node.users.follow_log(node.store.slots());
+        assert_eq!(client.call("ACL SETUSER other on"), "OK");
+        let info = client.call("INFO safety");
+        assert!(
+            info.contains("stored users: app | ") && info.contains("settings: notify-keyspace-events | "),
+            "{info}"
+        );
+
+        assert_eq!(client.call("ACL SETUSER app reset on +@read"), "OK");
+        block_on(store(node, setting("KE"))).unwrap();
+        node.follow_shared_settings();
+        assert!(!client.call("INFO safety").contains("problem_"));
     }
 
     #[test]

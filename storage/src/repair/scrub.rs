@@ -185,7 +185,7 @@ impl Scrub {
     pub fn note_images_copied(&mut self) {
         self.stats.repaired += 1;
         self.stats.unrepaired = self.stats.unrepaired.saturating_sub(1);
-        tracing::warn!("damaged slot images were replaced by another member's data");
+        tracing::warn!("damaged or outdated slot images were replaced by another member's data");
     }
 
     /// Verifies a whole segment at once and repairs it, because a reader found damage in it, or suspects it.

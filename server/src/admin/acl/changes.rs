@@ -48,6 +48,10 @@ pub fn set_user(context: &NodeContext<'_, '_, '_>, name: &[u8], rules: Arguments
     let edit = move |all: &mut UserRules| {
         let has_all_channels = config.new_users_have_all_channels();
         let user = match all.get(&name) {
+            // The stored rules may be of a later version.
+            Some(_) if rules.first().is_some_and(|rule| rule.eq_ignore_ascii_case(b"reset")) => {
+                User::new(&name, has_all_channels)
+            }
             Some(text) => User::from_text(&name, text).map_err(error)?,
             // Stored rules would either end the old password at once, or keep it for ever.
             None if name == DEFAULT

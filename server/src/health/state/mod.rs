@@ -9,9 +9,9 @@ use holdfast_protocol::node_line::{Fields, NodeLine, address_text, parse_parts};
 use serde::Serialize;
 
 use super::report::{
-    ANOTHER_NODE, AfterPowerCut, Archive, CUT_OFF, FILES_DELETED, HANGS, HANGS_FIELD, LACKS_WRITES,
-    NOT_PROMOTED, Node, NodeStats, OTHER_PASSWORD, Problem, ReplicaSet, Safety, Shard, Standby,
-    TOO_FEW_REPLICAS,
+    ANOTHER_NODE, AfterPowerCut, Archive, BEFORE_REMEDY, CUT_OFF, FILES_DELETED, HANGS, HANGS_FIELD,
+    LACKS_WRITES, NOT_PROMOTED, Node, NodeStats, OTHER_PASSWORD, PROBLEM_PREFIX, Problem, ReplicaSet, Safety,
+    Shard, Standby, TOO_FEW_REPLICAS,
 };
 use super::{safety, waits};
 use crate::platform;
@@ -326,8 +326,13 @@ pub fn stats(own: &Fields) -> NodeStats {
     let words = |name: &str| text(name).split_whitespace().map(str::to_owned).collect();
     let setting =
         |(name, value): (&String, &String)| Some((name.strip_prefix("setting_")?.to_owned(), value.clone()));
+    let problem = |(_, text): (_, &String)| {
+        let (what, remedy) = text.rsplit_once(BEFORE_REMEDY).unwrap_or((text, "its log says more"));
+        (what.to_owned(), remedy.to_owned())
+    };
     NodeStats {
         safety: Safety {
+            problems: own.iter().filter(|(name, _)| name.starts_with(PROBLEM_PREFIX)).map(problem).collect(),
             settings: own.iter().filter_map(setting).collect(),
             stored: words("settings_stored"),
             edited_in_vain: words("settings_edited_in_vain"),

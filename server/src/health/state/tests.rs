@@ -48,6 +48,7 @@ fn a_node_that_refuses_writes_or_cannot_vote_or_lead_is_never_well() {
         "setting_maxmemory-policy:noeviction",
         "settings_edited_in_vain:maxmemory",
         "passwords_differ:1",
+        "problem_of_a_later_version:text",
         "users_from_file:1",
         "related:fenced@a:1",
         "recovered_at:a:1",
