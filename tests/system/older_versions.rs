@@ -2,9 +2,8 @@
 //! nodes one by one while clients write.
 //!
 //! The directories are kept in `tests/formats/clusters`. The second part needs an older program, which
-//! `HOLDFAST_OLD_BINARY` names: `holdfast-server`, or `holdfast server`, with its path
-//! (`tests/formats/build-older COMMIT` builds one). Without it today's program stands in, which tries only
-//! the procedure.
+//! `HOLDFAST_OLD_BINARY` names: `holdfast-server`, or `holdfast server`, with its path. `.ci/stress older`
+//! builds one. Without it today's program stands in, which tries only the procedure.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
