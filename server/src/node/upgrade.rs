@@ -18,7 +18,7 @@ use crate::platform;
 const AGAIN_MS: u64 = 1000;
 /// How long a member may take for its stats, ms.
 const STATS_MS_MAX: u64 = 10_000;
-/// The field of INFO that has [`unready_standby`]. Each master knows only the standbys that have read its shard.
+/// The field of INFO that has [`unready_standby`]. Each master knows only the standbys of its own shard.
 pub const UNREADY_STANDBY_FIELD: &str = "upgrade_waits_for_standby";
 
 /// Lets the whole cluster, or this lone node, write the newest formats.

@@ -1,7 +1,7 @@
 //! Databases: separate keyspaces of one node, chosen by SELECT. A key's slot does not depend on its database.
 
-/// Number of databases that clients can use. The others are hidden. Those that have no name below are kept for
-/// later versions, which could not take one away from clients.
+/// Number of databases that clients can use. The others are hidden. Those that have no name below are kept
+/// for later versions, which could not take one away from clients.
 pub const DATABASE_COUNT_MAX: usize = 240;
 
 /// The number of a database.

@@ -16,9 +16,7 @@
 //! | State | all of the above as of now; snapshot, entries and the synced registry follow in the same group of records. Everything before it may be released |
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::io;
-use std::ops::{Bound, RangeBounds};
 use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
@@ -34,11 +32,7 @@ use holdfast_storage::log::{
     encode_record, reader,
 };
 use holdfast_storage::platform::locks::Mutex;
-use openraft::storage::{LogFlushed, RaftLogStorage};
-use openraft::{
-    AnyError, EntryPayload, LogId, LogState, OptionalSend, RaftLogReader, SnapshotMeta, StorageError,
-    StorageIOError, StoredMembership, Vote,
-};
+use openraft::{EntryPayload, LogId, SnapshotMeta, StoredMembership, Vote};
 use serde::{Deserialize, Serialize};
 
 use super::disk_time::DiskTime;
@@ -53,8 +47,6 @@ const SEGMENT_BYTES: u64 = 1 << 20;
 const NO_SPACE_PAUSE_MS: u64 = 200;
 /// After this many deltas a synced registry is written whole again, and the log before it is released.
 const SYNCED_STEPS_MAX: usize = 1000;
-/// At most this many entries are read at once.
-const ENTRIES_AT_ONCE: u64 = 64;
 
 /// The registry after an entry, as Raft sends it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -614,111 +606,7 @@ impl LogStore {
     }
 }
 
-fn read_error(error: impl std::error::Error + 'static) -> StorageError<u64> {
-    StorageIOError::read_logs(AnyError::new(&error)).into()
-}
-
-fn write_error(error: io::Error) -> StorageError<u64> {
-    StorageIOError::write_logs(AnyError::new(&error)).into()
-}
-
-impl RaftLogReader<TypeConfig> for LogStore {
-    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
-        &mut self,
-        range: RB,
-    ) -> Result<Vec<Entry>, StorageError<u64>> {
-        let is_empty = match (range.start_bound(), range.end_bound()) {
-            (Bound::Included(start), Bound::Excluded(end)) => start >= end,
-            (Bound::Included(start), Bound::Included(end)) => start > end,
-            _ => false,
-        };
-        if is_empty {
-            return Ok(Vec::new());
-        }
-        let state = self.inner.state.lock();
-        Ok(state.entries.range(range).map(|(_, entry)| entry.clone()).collect())
-    }
-
-    async fn limited_get_log_entries(
-        &mut self,
-        start: u64,
-        end: u64,
-    ) -> Result<Vec<Entry>, StorageError<u64>> {
-        self.try_get_log_entries(start..end.min(start + ENTRIES_AT_ONCE)).await
-    }
-}
-
-impl RaftLogStorage<TypeConfig> for LogStore {
-    type LogReader = Self;
-
-    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError<u64>> {
-        let state = self.inner.state.lock();
-        if let Some(hole) = state.first_hole() {
-            return Err(read_error(io::Error::other(format!("entry {hole} is missing"))));
-        }
-        Ok(LogState { last_purged_log_id: state.purged, last_log_id: state.last_log_id() })
-    }
-
-    async fn get_log_reader(&mut self) -> Self {
-        self.clone()
-    }
-
-    async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError<u64>> {
-        // Sync only a new vote. A lost `committed` flag is restored by the leader's next request.
-        let is_new = self.vote().is_none_or(|stored| stored.leader_id != vote.leader_id);
-        self.write(vec![Record::Vote(*vote)], is_new).await.map_err(write_error)
-    }
-
-    async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, StorageError<u64>> {
-        Ok(self.inner.state.lock().vote)
-    }
-
-    async fn save_committed(&mut self, committed: Option<LogId<u64>>) -> Result<(), StorageError<u64>> {
-        if committed.is_some_and(|committed| committed.index < self.inner.state.lock().skips_until) {
-            return Ok(());
-        }
-        if self.inner.disk.is_slow() {
-            // Store the hint with the next entry. Written now, it would be synced and delay that entry.
-            self.inner.state.lock().apply(Record::Committed(committed));
-            return Ok(());
-        }
-        self.write(vec![Record::Committed(committed)], false).await.map_err(write_error)
-    }
-
-    async fn read_committed(&mut self) -> Result<Option<LogId<u64>>, StorageError<u64>> {
-        let state = self.inner.state.lock();
-        // After a truncation the hint may point beyond the entries. It is ignored then.
-        Ok(state.committed.filter(|committed| state.last_log_id().is_some_and(|last| *committed <= last)))
-    }
-
-    async fn append<I>(
-        &mut self,
-        entries: I,
-        callback: LogFlushed<TypeConfig>,
-    ) -> Result<(), StorageError<u64>>
-    where
-        I: IntoIterator<Item = Entry> + OptionalSend,
-        I::IntoIter: OptionalSend,
-    {
-        let hint = self.inner.disk.is_slow().then(|| Record::Committed(self.inner.state.lock().committed));
-        let records = hint.into_iter().chain(entries.into_iter().map(Record::Entry)).collect();
-        let result = self.write(records, true).await;
-        let flushed = result.as_ref().copied().map_err(|error| io::Error::other(error.to_string()));
-        callback.log_io_completed(flushed);
-        result.map_err(write_error)
-    }
-
-    async fn truncate(&mut self, from: LogId<u64>) -> Result<(), StorageError<u64>> {
-        self.write(vec![Record::Truncate(from.index)], true).await.map_err(write_error)
-    }
-
-    async fn purge(&mut self, upto: LogId<u64>) -> Result<(), StorageError<u64>> {
-        self.wait_for_snapshot(upto).await.map_err(write_error)?;
-        self.write(vec![Record::Purge(upto)], false).await.map_err(write_error)?;
-        self.rewrite().await.map_err(write_error)
-    }
-}
-
 mod comparisons;
+mod raft_storage;
 #[cfg(test)]
 mod tests;

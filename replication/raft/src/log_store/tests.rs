@@ -2,8 +2,8 @@
 
 use holdfast_ids::{FormatLevel, NEEDS_NEWER, NodeId};
 use holdfast_test_support::samples;
-use openraft::CommittedLeaderId;
-use openraft::storage::RaftLogStorageExt;
+use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
+use openraft::{CommittedLeaderId, RaftLogReader};
 
 use super::*;
 use crate::messages::LoggedChange;

@@ -1,4 +1,4 @@
-//! Rows about what a replica set and its service port cost: processor time, latency, jobs a second, and memory.
+//! Rows about what a replica set and its service port cost: processor time, latency, jobs and memory.
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_harness::process::Node;

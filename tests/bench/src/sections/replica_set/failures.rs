@@ -49,8 +49,8 @@ struct Outcome {
     failover: Duration,
 }
 
-/// Acknowledged writes that are lost, and the time of the failover. Timers decide both, so both servers run at
-/// the same time.
+/// Acknowledged writes that are lost, and the time of the failover. Timers decide both, so both servers run
+/// at the same time.
 pub fn loss(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()> {
     let (length, create) =
         (context.seconds(10.0), || Network::create().context("it needs root and iproute2"));
