@@ -54,28 +54,27 @@ async fn check_members(cluster: &Handle, level: FormatLevel) -> Result<(), Strin
         let stats = platform::within_ms(STATS_MS_MAX, member_stats::ask(&mut connection)).await.flatten();
         match stats.as_ref().and_then(|stats| stats.get(UNREADY_STANDBY_FIELD)) {
             Some(standby) if standby.is_empty() => {}
-            Some(standby) => return Err(standby_is_not_ready(standby)),
+            Some(standby) => return Err(standby_is_not_ready(standby, &address)),
             None => return Err(silent("it is starting, or hangs".to_owned())),
         }
     }
     Ok(())
 }
 
-/// Whether this node has the newest notes about the standbys of a shard.
+/// Whether this node has the newest notes about the standbys of a shard. That includes a shard without slots:
+/// a standby that has not read since they moved is known only there.
 fn has_notes(node: &Node) -> bool {
     node.cluster.as_ref().map_or(!node.is_replica(), |cluster| {
-        let is_own = |id| id == node.store.shard_id() && node.store.is_complete();
-        cluster.view().shards.iter().any(|shard| is_own(shard.id) && !shard.slots.is_empty())
+        let shard = node.store.shard_id();
+        node.store.is_complete() && cluster.view().shards.iter().any(|it| it.id == shard)
     })
 }
 
 fn check_standbys(node: &Node) -> Result<(), String> {
     if !has_notes(node) {
-        return Err(
-            "this node does not know whether there is a standby: name a master that has slots".to_owned()
-        );
+        return Err("this node does not know whether there is a standby: name a master".to_owned());
     }
-    unready_standby(node).map_or(Ok(()), |standby| Err(standby_is_not_ready(&standby)))
+    unready_standby(node).map_or(Ok(()), |standby| Err(standby_is_not_ready(&standby, "this node")))
 }
 
 /// The cluster id of a standby of this node's shard that could not read the newest formats.
@@ -87,9 +86,9 @@ pub fn unready_standby(node: &Node) -> Option<String> {
     notes.role.standing.takes_writes().then(|| ShardId(id.0).to_string())
 }
 
-fn standby_is_not_ready(id: &str) -> String {
+fn standby_is_not_ready(id: &str, known_by: &str) -> String {
     format!(
-        "the standby {id} is not ready: upgrade its nodes and its service, and finish the upgrade there first. If it is gone for good, send each master HF.STANDBY FORGET {id}"
+        "the standby {id} is not ready, as far as {known_by} knows: upgrade its nodes and its service, and finish the upgrade there first. If it is gone for good, or that node has no slots any more, send each master HF.STANDBY FORGET {id}"
     )
 }
 

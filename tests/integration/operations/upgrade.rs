@@ -134,6 +134,12 @@ fn a_master_that_the_standby_has_never_read_does_not_finish_the_upgrade() {
     answers(&cluster.nodes[0], "GET key", "1");
     tool(&format!("cluster add {} --node {from}", cluster.nodes[1].address())).unwrap();
     finish_says(&cluster.nodes[1], "is not ready");
+    // Now only a master without slots knows the standby.
+    tool(&format!("cluster drain {from} --node {from}")).unwrap();
+    let refusal = tool(&format!("upgrade finish --yes --node {}", cluster.nodes[1].address())).unwrap_err();
+    let forget = refusal.split_once("HF.STANDBY FORGET ").and_then(|(_, rest)| rest.split('.').next());
+    answers(&cluster.nodes[0], &format!("HF.STANDBY FORGET {}", forget.expect(&refusal)), "1");
+    finish_says(&cluster.nodes[1], "The upgrade is finished");
 }
 
 /// This also shows that the first test depends on the gate.
