@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::sync::atomic::Ordering::Relaxed;
 
 use holdfast_commands::context::CommandResult;
-use holdfast_ids::DatabaseId;
+use holdfast_ids::{DATABASE_COUNT_MAX, DatabaseId};
 use holdfast_protocol::command_table::RowNumber;
 use holdfast_storage::log::LogHealth;
 use holdfast_storage::slots::{ExpiryEstimate, WatcherSurvey};
@@ -436,6 +436,13 @@ fn safety(node: &Node, text: &mut String) {
         let what = format!("it cannot use these stored {kind}: {names}");
         let remedy = format!("its log says why. Install the version that has stored them, or: {command}");
         line(text, format_args!("{PROBLEM_PREFIX}stored_{kind}:{what}{BEFORE_REMEDY}{remedy}"));
+    }
+    let has_keys = |number: &u16| node.store.slots().counts_of(DatabaseId(*number as u8)).0 > 0;
+    if let Some(highest) = (node.databases.count..DATABASE_COUNT_MAX as u16).rfind(has_keys) {
+        let directive = if node.databases.in_cluster { "cluster-databases" } else { "databases" };
+        let what = format!("it has keys in database {highest}, which its clients cannot select");
+        let remedy = format!("restart it with {directive} {}", highest + 1);
+        line(text, format_args!("{PROBLEM_PREFIX}hidden_keys:{what}{BEFORE_REMEDY}{remedy}"));
     }
     for name in crate::health::differences::COMPARED {
         line(text, format_args!("setting_{name}:{}", node.config.value(name).unwrap_or_default()));
