@@ -407,7 +407,13 @@ impl Users {
     }
 
     /// These users as the lines of a file.
-    pub fn lines_to_save(&self, mut rules: UserRules) -> String {
+    ///
+    /// # Errors
+    /// When this version cannot read one of them. The node would not start with that file.
+    pub fn lines_to_save(&self, mut rules: UserRules) -> Result<String, String> {
+        if let Some(name) = self.table().unreadable().first() {
+            return Err(format!("This version cannot read the user {name}: see holdfast status"));
+        }
         let sources = self.sources.lock();
         // Its line would keep the previous password valid when that directive is removed.
         if !sources.requirepass_previous.is_empty()
@@ -415,7 +421,7 @@ impl Users {
         {
             rules.remove(DEFAULT);
         }
-        lines::text_of(&rules)
+        Ok(lines::text_of(&rules))
     }
 
     /// Notes that `aclfile` has no users but the stored ones any more, after ACL LOAD or ACL SAVE.

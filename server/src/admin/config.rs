@@ -44,12 +44,12 @@ pub fn config(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         (b"get", patterns) => get(node, patterns, caller, reply),
         (b"set", pairs) => return change(context, pairs, context.session.info.is_of_service_port),
         (b"rewrite", []) => {
-            node.config.rewrite(&node.users.lines_to_save((*node.users.table().rules).clone())).map_err(
-                |error| match node.config.file() {
-                    None => CommandError::Text(format!("ERR {error}").into()),
-                    Some(_) => CommandError::Text(format!("ERR Rewriting config file: {error}").into()),
-                },
-            )?;
+            let users = node.users.lines_to_save((*node.users.table().rules).clone());
+            let users = users.map_err(|why| CommandError::Text(format!("ERR {why}").into()))?;
+            node.config.rewrite(&users).map_err(|error| match node.config.file() {
+                None => CommandError::Text(format!("ERR {error}").into()),
+                Some(_) => CommandError::Text(format!("ERR Rewriting config file: {error}").into()),
+            })?;
             reply.ok();
         }
         (b"resetstat", []) => {

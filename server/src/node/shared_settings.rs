@@ -435,6 +435,7 @@ mod tests {
             info.contains("stored users: app | ") && info.contains("settings: notify-keyspace-events | "),
             "{info}"
         );
+        assert!(client.call("CONFIG REWRITE").contains("cannot read the user app"));
 
         assert_eq!(client.call("ACL SETUSER app reset on +@read"), "OK");
         block_on(store(node, setting("KE"))).unwrap();

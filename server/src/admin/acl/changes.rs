@@ -137,10 +137,8 @@ pub fn save(context: &NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         // Two clients must not write the same temporary file.
         static SAVING: Mutex<()> = Mutex::new(());
         let _saving = SAVING.lock();
-        let written = platform::replace_secret_file(
-            &path,
-            node.users.lines_to_save(node.users.table().all_rules()).as_bytes(),
-        );
+        let users = node.users.lines_to_save(node.users.table().all_rules()).map_err(error)?;
+        let written = platform::replace_secret_file(&path, users.as_bytes());
         written.map(|()| node.users.note_file_is_stored()).map_err(|why| {
             error(format!("There was an error trying to save the ACLs to {}: {why}", path.display()))
         })
