@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """Times a cluster of six nodes whose bus has a long round trip: it forms, fails over, moves a third of its
-slots, and adds a node. docs/reference/performance.md has the results. Needs redis-cli.
+slots, and adds a node. Needs redis-cli.
 
 Every connection of the bus passes a relay in this process. The relay delays each direction by half of the
 round trip, and a new connection by a whole one, as TCP's handshake would. It loses nothing and has no limit
