@@ -2,8 +2,7 @@
 //! other than tables.
 //!
 //! mlua's safe interface makes new closures for each script, and copies each value through a second stack:
-//! EVAL of a lock's release took 7.6 µs of processor time that way, where redis-server takes 3.0
-//! (docs/reference/performance.md has the current measurements).
+//! EVAL of a lock's release took 7.6 µs of processor time that way, where redis-server takes 3.0.
 //!
 //! What the unsafe code relies on:
 //! * Lua raises errors by `longjmp`, which skips destructors. So no value that needs dropping is alive across

@@ -34,7 +34,10 @@ struct Socket {
 }
 
 /// Tells the current runtime to report events of this kind, and of no other.
-#[expect(unsafe_code, reason = "tokio's own sockets always report input; see docs/reference/performance.md")]
+#[expect(
+    unsafe_code,
+    reason = "tokio's own sockets always report input, which costs a write one more wake-up"
+)]
 fn register(stream: &Arc<TcpStream>, interest: Interest) -> io::Result<AsyncFd<Arc<TcpStream>>> {
     // SAFETY: the result owns a reference to the stream, which neither closes nor replaces its descriptor.
     Ok(unsafe { AsyncFd::register_with_interest(stream.clone(), interest) }?)

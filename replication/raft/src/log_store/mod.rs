@@ -233,7 +233,7 @@ impl State {
 
 /// Whether `record` is an entry that a later record makes void. A later version leaves such an entry when the
 /// end of its upgrade is not committed, and then this version must still start.
-fn is_truncated_later(directory: &Path, record: &RecordView<'_>) -> bool {
+fn is_truncated_later(directory: &Path, record: &RecordView<'_>) -> Result<bool, OpenError> {
     #[derive(Deserialize)]
     struct EntryHead {
         log_id: LogId<u64>,
@@ -243,14 +243,15 @@ fn is_truncated_later(directory: &Path, record: &RecordView<'_>) -> bool {
         Entry(EntryHead),
         Truncate(u64),
     }
-    let Ok(Head::Entry(EntryHead { log_id })) = body::decode(record.body) else { return false };
+    let Ok(Head::Entry(EntryHead { log_id })) = body::decode(record.body) else { return Ok(false) };
     let mut is_void = false;
     let mut visit = |later: &RecordView<'_>| {
         is_void |= later.header.kind == RecordKind::Metadata
             && matches!(body::decode(later.body), Ok(Head::Truncate(from)) if from <= log_id.index);
         Ok(())
     };
-    reader::read(directory, record.lsn, &mut visit).is_ok() && is_void
+    reader::read(directory, record.lsn, &mut visit)?;
+    Ok(is_void)
 }
 
 /// Advice for the operator, if `error` has none of its own. This log is not repaired, because the other nodes
@@ -335,7 +336,7 @@ impl LogStore {
             if record.header.kind == RecordKind::Metadata {
                 let written_ms = record.header.wall_clock_ms;
                 let record = match body::decode(record.body) {
-                    Err(_) if is_truncated_later(directory, record) => return Ok(()),
+                    Err(_) if is_truncated_later(directory, record)? => return Ok(()),
                     decoded => decoded?,
                 };
                 if matches!(record, Record::Entry(_) | Record::Snapshot(_) | Record::Synced(_)) {

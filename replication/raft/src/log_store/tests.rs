@@ -106,6 +106,27 @@ async fn an_entry_of_a_later_version_stops_a_start_only_if_it_is_not_void() {
 }
 
 #[tokio::test]
+async fn damage_that_hides_whether_a_later_versions_entry_is_void_is_named() {
+    let temp = tempfile::tempdir().unwrap();
+    let mut store = open(temp.path());
+    store.begin(GROUP).await.unwrap();
+    let change = LoggedChange(Change::RaiseFormatLevel { level: FormatLevel::PLAYED });
+    let later = Entry { log_id: log_id(1, 1), payload: EntryPayload::Normal(change) };
+    store.blocking_append([entry(1, 0), later, entry(1, 2)]).await.unwrap();
+    store.truncate(log_id(1, 1)).await.unwrap();
+    store.blocking_append([entry(2, 1)]).await.unwrap();
+    drop(store);
+    let found = reader::read(temp.path(), Lsn::ZERO, &mut |_: &RecordView<'_>| Ok(())).unwrap();
+    let path = &found.segments[0].path;
+    let mut bytes = std::fs::read(path).unwrap();
+    let node_of_last_void = bytes.windows(20).position(|id| id == [2; 20]).unwrap();
+    bytes[node_of_last_void] = 3;
+    std::fs::write(path, bytes).unwrap();
+    let error = LogStore::open(temp.path(), BootId::default()).err().unwrap().to_string();
+    assert!(error.contains("damage at offset") && !error.contains(NEEDS_NEWER), "{error}");
+}
+
+#[tokio::test]
 async fn the_log_lacks_a_change_only_if_it_has_all_entries_that_could_hold_it() {
     let temp = tempfile::tempdir().unwrap();
     let mut store = open(temp.path());
