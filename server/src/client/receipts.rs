@@ -125,7 +125,7 @@ impl Receipts {
         self.take_from(state, count)
     }
 
-    /// Takes the tickets that the passing of time confirms. `confirm_ms` is `at-least-once-confirm-time`.
+    /// Takes the tickets that the passing of time confirms. With a `confirm_ms` of 0 it confirms none.
     pub(super) fn take_timed_out(&self, socket: &SocketObserver, confirm_ms: u64) -> Vec<Ticket> {
         let (state, now_ms) = (&mut *self.state.lock(), platform::monotonic_ms());
         let mut due = 0;

@@ -233,7 +233,7 @@ const NOTES: &[(&str, &str)] = &[
         "at-least-once-keys",
         "holdfast's own. It holds for all nodes: see [job queues](../applications/job-queues.md).",
     ),
-    ("at-least-once-confirm-time", "holdfast's own. It holds for all nodes."),
+    ("at-least-once-confirm-time", "holdfast's own. It holds for all nodes. A replica set adds 750 ms."),
     ("tracking-table-max-keys", "A key counts once more for each KB of its name."),
     (
         "latency-tracking",

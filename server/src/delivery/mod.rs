@@ -11,6 +11,8 @@
 
 /// Changes the data.
 mod apply;
+/// Decides whether time and closes confirm a receipt.
+mod doubts;
 /// Sends the fate of tickets to other masters.
 mod outboxes;
 /// Finds the elements in flight that no holder speaks for.
@@ -26,6 +28,7 @@ use holdfast_storage::slots::Scratch;
 
 use self::apply::SlotWork;
 pub use self::apply::undo_now;
+use self::doubts::Confirmations;
 use self::outboxes::Outboxes;
 use self::sweep::Sweeper;
 use crate::client::delivery::Fate;
@@ -55,11 +58,12 @@ pub async fn run(node: Arc<Node>) {
         }
         // A slot's next master has to hear of the tickets at once: their issuer may be about to stop.
         let renews = std::mem::replace(&mut known_version, version) != version || is_due;
-        node.deliveries.check_clients(node.config.snapshot().at_least_once_confirm_time, renews);
+        let confirmations = Confirmations::of(&node);
+        node.deliveries.check_clients(confirmations.after_ms, renews);
         let has_elements = node.store.slots().counts_of(DatabaseId::IN_FLIGHT).0 > 0;
         let sweeps = sweeper.begin_round(&node, has_elements, is_due);
         node.deliveries.under_way.fetch_add(1, SeqCst);
-        for (slot, work) in sort_pending(&node, sweeps, &mut outboxes, &mut sweeper) {
+        for (slot, work) in sort_pending(&node, sweeps, confirmations.by_close, &mut outboxes, &mut sweeper) {
             turn.during(|| work.apply(&node, slot, &mut scratch));
         }
         node.deliveries.under_way.fetch_sub(1, SeqCst);
@@ -89,6 +93,7 @@ pub async fn run(node: Arc<Node>) {
 fn sort_pending(
     node: &Arc<Node>,
     all: bool,
+    does_close_confirm: bool,
     outboxes: &mut Outboxes,
     sweeper: &mut Sweeper,
 ) -> BTreeMap<SlotId, SlotWork> {
@@ -118,10 +123,8 @@ fn sort_pending(
             (Some(Owner::Unassigned), _) => {}
             (_, Fate::Held) => sweeper.note_held(&ticket),
             (_, Fate::Received) => own.entry(slot).or_default().received.push(ticket),
-            (_, Fate::Closed) if node.deliveries.does_close_confirm() => {
-                own.entry(slot).or_default().received.push(ticket)
-            }
-            (_, Fate::Reset) if node.deliveries.does_close_confirm() => {
+            (_, Fate::Closed) if does_close_confirm => own.entry(slot).or_default().received.push(ticket),
+            (_, Fate::Reset) if does_close_confirm => {
                 let work = own.entry(slot).or_default();
                 for (part, is_confirmed) in
                     node.deliveries.pending.lock().resets.on_reset(&ticket, platform::monotonic_ns())

@@ -264,6 +264,29 @@ fn a_client_that_only_reads_has_at_most_1024_pops_in_flight() {
     });
 }
 
+/// The worker stands for Celery, which waits for the silent member on another connection.
+#[test]
+fn timed_while_a_member_is_silent_neither_time_nor_a_close_confirms_a_job() {
+    let options = ["--at-least-once-keys", "jobs", "--slow-replica-wait", "50"];
+    let set = ReplicaSet::formed(SUITE.with_medium_timers(), "silent-member", &options);
+    let (mut other, mut workers) = (set.service_client(0), [0, 1].map(|member| set.service_client(member)));
+    other.say("RPUSH jobs a b");
+    for worker in &mut workers {
+        worker.say("LPOP jobs");
+    }
+    set.pause(2);
+    // The length of the fault: longer than the confirm time, and shorter than the timeout of a link.
+    std::thread::sleep(std::time::Duration::from_millis(2500));
+    assert_eq!(say(&mut other, "HF.INFLIGHT jobs"), "a b");
+    drop(workers);
+    await_reply(&mut other, "LLEN jobs", "2");
+    set.resume(2);
+    let mut worker = set.service_client(1);
+    worker.say("LPOP jobs");
+    await_reply(&mut other, "HF.INFLIGHT jobs", "");
+    assert_eq!(say(&mut other, "LLEN jobs"), "1");
+}
+
 #[test]
 fn timed_elements_in_flight_stay_so_through_a_handover_and_return_when_a_member_dies() {
     let mut set = ReplicaSet::formed(SUITE.with_medium_timers(), "in-flight", &GUARDED);

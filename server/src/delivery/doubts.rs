@@ -1,0 +1,51 @@
+//! When a client's silence or close says nothing about its last job.
+//!
+//! A Celery worker takes a task on one connection, and notes it on another, which may lead to another member
+//! of a replica set. If that member is silent, the worker hangs until the load balancer ends that connection.
+//! Then it closes the first one, and drops the task.
+
+use holdfast_cluster::gossip::view::{Health, View};
+
+use crate::node::Node;
+
+/// A member that falls silent is overdue in the view within this time, ms.
+const NOTICE_MS: u64 = 750;
+/// A member's silence delays the confirmation by time for at most this long, ms. Balancers and clients give
+/// up earlier.
+const SILENCE_MS_MAX: u64 = 15_000;
+/// No client gives up a connection that is silent for less than this, ms. A busy member must not cause
+/// repeated jobs.
+const SILENCE_MS_MIN: u64 = 1000;
+
+/// What confirms a receipt now, besides a request.
+pub struct Confirmations {
+    /// How long a client has to stay connected, ms; 0 if no time is enough.
+    pub after_ms: u64,
+    /// Whether a close does.
+    pub by_close: bool,
+}
+
+impl Confirmations {
+    /// By the settings of `node`, and by what it knows of the other members.
+    pub fn of(node: &Node) -> Self {
+        let config = node.config.snapshot();
+        let (after_ms, by_close) = (config.at_least_once_confirm_time, node.deliveries.does_close_confirm());
+        let Some(cluster) = node.cluster.as_ref().filter(|_| config.is_replica_set()) else {
+            return Self { after_ms, by_close };
+        };
+        let view = cluster.view();
+        let waits = after_ms == 0 || silences(&view).any(|(_, silent_ms)| silent_ms < SILENCE_MS_MAX);
+        // A suspected member has stopped in order, or `Deliveries::note_failure` has been called for it.
+        let hangs = |(health, silent_ms)| health == Health::Fine && silent_ms >= SILENCE_MS_MIN;
+        Self {
+            after_ms: if waits { 0 } else { after_ms.saturating_add(NOTICE_MS) },
+            by_close: by_close && !silences(&view).any(hangs),
+        }
+    }
+}
+
+/// The health of each overdue member, and for how long it has not answered, ms.
+fn silences(view: &View) -> impl Iterator<Item = (Health, u64)> + '_ {
+    let overdue = view.nodes.iter().map(|member| &member.liveness).filter(|it| it.is_overdue(view.taken_ms));
+    overdue.map(|it| (it.health, view.taken_ms - it.ping_sent_ms))
+}
