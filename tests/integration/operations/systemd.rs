@@ -79,6 +79,14 @@ fn systemd_analyze_rates_the_units_exposure_as_ok() {
     ["holdfast@.service", "holdfast-standby.service"].into_iter().for_each(assert_little_exposed);
 }
 
+/// When the installed package's script fails, dpkg asks that of the incoming package instead.
+#[test]
+fn the_package_does_not_override_a_later_versions_refusal_to_be_replaced() {
+    let goes_on =
+        |step| Command::new("sh").args(["../configs/debian/prerm", step, "1.1.0"]).status().unwrap();
+    assert!(goes_on("upgrade").success() && !goes_on("failed-upgrade").success());
+}
+
 fn assert_little_exposed(name: &str) {
     let unit = Path::new(env!("CARGO_MANIFEST_DIR")).join("../configs/systemd").join(name);
     // An instance of the template needs a file of its own name.
