@@ -280,11 +280,12 @@ fn timed_while_a_member_is_silent_neither_time_nor_a_close_confirms_a_job() {
     assert_eq!(say(&mut other, "HF.INFLIGHT jobs"), "a b");
     drop(workers);
     await_reply(&mut other, "LLEN jobs", "2");
-    set.resume(2);
+    // A member that stays away does not suspend the confirm time for ever.
     let mut worker = set.service_client(1);
     worker.say("LPOP jobs");
     await_reply(&mut other, "HF.INFLIGHT jobs", "");
     assert_eq!(say(&mut other, "LLEN jobs"), "1");
+    set.resume(2);
 }
 
 #[test]
