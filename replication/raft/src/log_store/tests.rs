@@ -86,18 +86,23 @@ async fn votes_entries_and_truncations_survive_a_restart() {
     assert_eq!((state.last_purged_log_id, state.last_log_id), (Some(log_id(1, 2)), Some(log_id(2, 6))));
 }
 
+/// A log whose entry 1 is of a later version. A new leader has replaced the entries from `truncated_from` on.
+async fn log_with_later_entry(truncated_from: u64) -> tempfile::TempDir {
+    let temp = tempfile::tempdir().unwrap();
+    let mut store = open(temp.path());
+    store.begin(GROUP).await.unwrap();
+    let change = LoggedChange(Change::RaiseFormatLevel { level: FormatLevel::PLAYED });
+    let later = Entry { log_id: log_id(1, 1), payload: EntryPayload::Normal(change) };
+    store.blocking_append([entry(1, 0), later, entry(1, 2)]).await.unwrap();
+    store.truncate(log_id(1, truncated_from)).await.unwrap();
+    store.blocking_append([entry(2, truncated_from)]).await.unwrap();
+    temp
+}
+
 #[tokio::test]
 async fn an_entry_of_a_later_version_stops_a_start_only_if_it_is_not_void() {
     for (truncated_from, opens) in [(1, true), (2, false)] {
-        let temp = tempfile::tempdir().unwrap();
-        let mut store = open(temp.path());
-        store.begin(GROUP).await.unwrap();
-        let change = LoggedChange(Change::RaiseFormatLevel { level: FormatLevel::PLAYED });
-        let later = Entry { log_id: log_id(1, 1), payload: EntryPayload::Normal(change) };
-        store.blocking_append([entry(1, 0), later, entry(1, 2)]).await.unwrap();
-        store.truncate(log_id(1, truncated_from)).await.unwrap();
-        store.blocking_append([entry(2, truncated_from)]).await.unwrap();
-        drop(store);
+        let temp = log_with_later_entry(truncated_from).await;
         match LogStore::open(temp.path(), BootId::default()) {
             Ok(mut store) => assert!(opens && ids(&mut store).await == [(1, 0), (2, 1)]),
             Err(error) => assert!(!opens && error.to_string().contains(NEEDS_NEWER), "{error}"),
@@ -107,20 +112,17 @@ async fn an_entry_of_a_later_version_stops_a_start_only_if_it_is_not_void() {
 
 #[tokio::test]
 async fn damage_that_hides_whether_a_later_versions_entry_is_void_is_named() {
-    let temp = tempfile::tempdir().unwrap();
+    let temp = log_with_later_entry(1).await;
+    // Damage in the later entry's own batch would be found before that entry is read.
     let mut store = open(temp.path());
-    store.begin(GROUP).await.unwrap();
-    let change = LoggedChange(Change::RaiseFormatLevel { level: FormatLevel::PLAYED });
-    let later = Entry { log_id: log_id(1, 1), payload: EntryPayload::Normal(change) };
-    store.blocking_append([entry(1, 0), later, entry(1, 2)]).await.unwrap();
-    store.truncate(log_id(1, 1)).await.unwrap();
-    store.blocking_append([entry(2, 1)]).await.unwrap();
+    store.blocking_append([entry(2, 2)]).await.unwrap();
+    store.blocking_append([entry(2, 3)]).await.unwrap();
     drop(store);
     let found = reader::read(temp.path(), Lsn::ZERO, &mut |_: &RecordView<'_>| Ok(())).unwrap();
     let path = &found.segments[0].path;
     let mut bytes = std::fs::read(path).unwrap();
-    let node_of_last_void = bytes.windows(20).position(|id| id == [2; 20]).unwrap();
-    bytes[node_of_last_void] = 3;
+    let node_of_entry_2 = bytes.windows(20).rposition(|id| id == [2; 20]).unwrap();
+    bytes[node_of_entry_2] = 3;
     std::fs::write(path, bytes).unwrap();
     let error = LogStore::open(temp.path(), BootId::default()).err().unwrap().to_string();
     assert!(error.contains("damage at offset") && !error.contains(NEEDS_NEWER), "{error}");
