@@ -186,6 +186,11 @@ impl Lease {
         self.carried_until_ms = self.until_ms(detector, table);
     }
 
+    /// Whether this node's registry has been as new as the voters' since a majority of them answers.
+    pub fn is_caught_up(&self) -> bool {
+        self.caught_up
+    }
+
     /// Restarts the timer for the time without a lease. Called while this node cannot get a lease yet.
     pub fn wait_anew(&mut self) {
         self.needed_since_ms = None;

@@ -129,8 +129,8 @@ pub struct Cluster {
     is_copy: bool,
     /// Since when the registry has had this node's current incarnation.
     recorded_ms: Option<u64>,
-    /// Since when this node has delayed recording its start.
-    unrecorded_ms: Option<u64>,
+    /// Since when this node has delayed recording its start, and its shard's fence at that time.
+    unrecorded: Option<(u64, Epoch)>,
     reported_role: Option<(ShardId, Epoch, Role)>,
     reported_fence: Option<(ShardId, Epoch)>,
     reported_down: Option<Option<DownReason>>,
@@ -210,7 +210,7 @@ impl Cluster {
             welcoming: BTreeMap::new(),
             is_copy: false,
             recorded_ms: None,
-            unrecorded_ms: None,
+            unrecorded: None,
             reported_role: None,
             reported_fence: None,
             reported_down: None,
@@ -288,7 +288,7 @@ impl Cluster {
             Input::OwnRecord(myself) => {
                 if myself.incarnation != self.myself.incarnation {
                     // The state of the previous incarnation does not apply to this one.
-                    (self.recorded_ms, self.unrecorded_ms, self.reported_role) = (None, None, None);
+                    (self.recorded_ms, self.unrecorded, self.reported_role) = (None, None, None);
                 }
                 self.myself = myself;
             }
@@ -496,7 +496,8 @@ impl Cluster {
         {
             return;
         }
-        if record.incarnation != incarnation && self.delays_own_start(now_ms, out) {
+        if record.incarnation != incarnation && self.delays_own_start(now_ms, record.address != address, out)
+        {
             return;
         }
         let follows = self.myself.follows.clone();
@@ -656,12 +657,7 @@ impl Cluster {
             out.events.push(Event::LeaseExpired);
         }
         self.report_serving(now_ms, down, out);
-        // FAILOVER chooses among the replicas by the view.
-        let replicas = registry.shard_of(self.me).map(|(_, own)| &own.replicas).filter(|all| all.len() > 1);
-        let is_current = replicas.into_iter().flatten().filter(|id| **id != self.me).all(|id| {
-            let shown = self.view.node(*id).is_some_and(|node| node.liveness.is_overdue(self.view.taken_ms));
-            shown == detector.liveness(&self.table, *id).is_overdue(now_ms)
-        });
+        let is_current = self.view_shows_overdue_members(now_ms);
         if is_current && !self.routes_are_stale && now_ms.saturating_sub(self.view.taken_ms) < VIEW_MS_MAX {
             return;
         }

@@ -59,25 +59,32 @@ impl Cluster {
         lacks && self.settings.compares_logs && is_in_sync()
     }
 
-    /// Whether this master should delay recording its new incarnation. If its directory is outdated, an
-    /// election has to begin first. The election saves the previous incarnation, so that the newer directory
-    /// is still accepted if it is put back (`ShardConfig::last_acknowledging_start`). The delay is bounded:
-    /// safety does not depend on it, and other nodes might be unable to reach this node until its incarnation
-    /// is recorded.
-    pub(super) fn delays_own_start(&mut self, now_ms: u64, out: &mut Outputs) -> bool {
+    /// Whether this node should delay recording its new incarnation. If it is a master and its directory is
+    /// outdated, an election has to begin first. The election saves the previous incarnation, so that the
+    /// newer directory is still accepted if it is put back (`ShardConfig::last_acknowledging_start`). The
+    /// delay is bounded: safety does not depend on it, and other nodes might be unable to reach this node
+    /// until its incarnation is recorded.
+    ///
+    /// The registry may be as old as the directory. It may show an election that has ended, or show this node
+    /// as a replica although it has been promoted since.
+    pub(super) fn delays_own_start(&mut self, now_ms: u64, has_moved: bool, out: &mut Outputs) -> bool {
         let registry = self.registry.clone();
         let (Some((shard, shard_config)), Some(mine)) =
             (registry.shard_of(self.me), self.my_positions(now_ms))
         else {
             return false;
         };
-        if shard_config.master != self.me || shard_config.is_electing() || !registry.serves_slots(self.me) {
-            return false;
+        let (since_ms, first_fence) = *self.unrecorded.get_or_insert((now_ms, shard_config.fence()));
+        let waited_ms = now_ms.saturating_sub(since_ms);
+        let leads = shard_config.master == self.me && registry.serves_slots(self.me);
+        if !(leads && mine.outdated) {
+            let is_in_doubt = !detector(&registry, self, now_ms).has_majority(&self.table)
+                || self.had_synced.is_some() && !self.lease.is_caught_up();
+            // No voter's answer reaches a new address, so a replica that has moved would always wait in vain.
+            return is_in_doubt && waited_ms < COMPARE_LOGS_MS && (leads || !has_moved);
         }
-        let waited_ms = now_ms.saturating_sub(*self.unrecorded_ms.get_or_insert(now_ms));
-        if !mine.outdated {
-            return waited_ms < COMPARE_LOGS_MS
-                && !detector(&registry, self, now_ms).has_majority(&self.table);
+        if shard_config.is_electing() && shard_config.fence() > first_fence {
+            return false;
         }
         self.propose(
             now_ms,

@@ -21,6 +21,18 @@ use crate::registry::change::{Change, Refusal};
 use crate::registry::shard_config::Pending;
 
 impl Cluster {
+    /// Whether the view still says rightly which members are overdue. FAILOVER chooses among the replicas by
+    /// that, and a replica set confirms no job by time while one is.
+    pub(super) fn view_shows_overdue_members(&self, now_ms: u64) -> bool {
+        let (registry, view) = (&self.registry, &self.view);
+        let replicas = registry.shard_of(self.me).map(|(_, own)| &own.replicas).filter(|all| all.len() > 1);
+        let members = self.myself.address.replica_set.iter().flat_map(|_| registry.nodes.keys());
+        replicas.into_iter().flatten().chain(members).filter(|id| **id != self.me).all(|id| {
+            let shown = view.node(*id).is_some_and(|node| node.liveness.is_overdue(view.taken_ms));
+            shown == detector(registry, self, now_ms).liveness(&self.table, *id).is_overdue(now_ms)
+        })
+    }
+
     pub(super) fn on_positions(&mut self, now_ms: u64, positions: LogReport, out: &mut Outputs) {
         let before = self.positions.replace(positions).filter(|before| before.shard == positions.shard);
         self.was_member |= self.is_in_shard_of_its_data();

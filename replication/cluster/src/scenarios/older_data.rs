@@ -1,8 +1,12 @@
 //! A node's log goes back in time: an older copy of its directory was put in its place.
 
+use std::sync::Arc;
+use std::vec;
+
 use holdfast_ids::LogPoint;
 
 use super::*;
+use crate::testing::apply_ok;
 
 /// Three shards of two with `write-ack in-sync`, all in sync.
 fn in_sync_pairs(seed: u64) -> World {
@@ -101,6 +105,44 @@ fn an_older_directory_of_a_master_without_replicas_leads_only_when_an_operator_a
         assert!(leads.is_some(), "{:?} {:?}", w.answers, w.events);
         w.run(2 * TIMEOUT_MS);
         assert!(w.write(master));
+    }
+}
+
+/// A snapshot of a directory holds the registry of its moment, or an earlier one.
+#[test]
+fn an_older_directory_is_fenced_before_its_start_is_recorded_whatever_registry_it_holds() {
+    let shard = shard_id(2);
+    for (is_from_replica, all_start_again) in [(false, false), (false, true), (true, false)] {
+        let mut w = World::with(cluster(3, 1), 1);
+        let master = if is_from_replica { 5 } else { 2 };
+        w.run(500);
+        w.kill_process(7 - master);
+        let mut stored = w.nodes[&node_id(master)].applied.clone();
+        let expected = w.registry(1).shards[&shard].expected();
+        let election = Change::BeginElection { shard, expected, candidate: None };
+        w.propose(1, election.clone());
+        if !is_from_replica {
+            apply_ok(Arc::make_mut(&mut stored), election);
+        }
+        assert!(w.run_until(4 * TIMEOUT_MS, |w| w.serving(slots(6000, 6000)) == [master]).is_some());
+        w.run(500);
+        (0..5).for_each(|_| assert!(w.write(master)));
+        w.run(500);
+        let newer = w.registry(1).nodes[&node_id(master)].incarnation;
+        let stopped = if all_start_again { vec![1, 2, 3, 4, 6] } else { vec![master] };
+        for n in &stopped {
+            w.kill_process(*n);
+            w.nodes.get_mut(&node_id(*n)).unwrap().applied = stored.clone();
+            w.without_registries.insert(node_id(*n));
+        }
+        w.truncate_log(master, 300);
+        stopped.iter().for_each(|n| w.start(*n));
+        w.run(500);
+        w.without_registries.clear();
+        w.run(2 * TIMEOUT_MS);
+        assert_ne!(w.registry(1).nodes[&node_id(master)].incarnation, newer);
+        let last = w.registry(1).shards[&shard].last_acknowledging_start(node_id(master));
+        assert_eq!(last, Some(newer), "from a replica: {is_from_replica}, all start: {all_start_again}");
     }
 }
 

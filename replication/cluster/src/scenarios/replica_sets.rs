@@ -189,3 +189,20 @@ fn with_the_vote_of_a_witness_the_replica_takes_over_and_nothing_is_balanced_tow
         assert!(w.run_until(3 * TIMEOUT_MS, |w| w.serving(slot_of_master_1()) == [2]).is_some(), "{seed}");
     }
 }
+
+/// The server confirms no job by time while the view shows an overdue member, and allows 750 ms for this.
+#[test]
+fn the_view_soon_shows_any_member_that_has_fallen_silent() {
+    for (silent, observer) in [(1, 2), (2, 1), (3, 1)] {
+        for after_ms in (1000..2000).step_by(100) {
+            let mut w = World::with_timeout(with_witness(), 1, |_| THREE_MACHINES_TIMEOUT_MS);
+            w.run(after_ms);
+            w.freeze(silent, true);
+            let is_shown = |w: &World| {
+                let view = w.view(observer);
+                view.node(node_id(silent)).unwrap().liveness.is_overdue(view.taken_ms)
+            };
+            assert!(w.run_until(750, is_shown).is_some(), "node {silent}, after {after_ms} ms");
+        }
+    }
+}

@@ -34,7 +34,7 @@ pub struct Node {
     core: Option<Cluster>,
     group: ClusterId,
     /// The registry as of the node's own metadata log. A restarted core begins with it.
-    applied: Arc<Registry>,
+    pub applied: Arc<Registry>,
     incarnation: u64,
     /// What its driver has stored for the next start.
     remembered: BTreeMap<NodeId, SyncedLog>,
