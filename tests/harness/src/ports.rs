@@ -64,6 +64,35 @@ pub fn reserve(name: &str) -> UnixDatagram {
     held.expect("it was waited for")
 }
 
+/// Counts of the IPv4 connections to a server's port.
+pub struct Connections {
+    /// Those that the server has not closed.
+    pub open: usize,
+    /// Those that neither side has closed.
+    pub established: usize,
+}
+
+/// Counts the connections to `port` in the kernel's table.
+///
+/// # Panics
+/// When `/proc/net/tcp` cannot be read.
+pub fn connections_to(port: u16) -> Connections {
+    const ESTABLISHED: &str = "01";
+    const LISTEN: &str = "0A";
+    let table = std::fs::read_to_string("/proc/net/tcp").expect("Linux lists its sockets");
+    let (port, mut counts) = (format!(":{port:04X}"), Connections { open: 0, established: 0 });
+    for line in table.lines() {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let (address, state, inode) = (fields[1], fields[3], fields[9]);
+        if address.ends_with(&port) {
+            // A socket that its process has closed stays in the table for a while, with inode 0.
+            counts.open += usize::from(state != LISTEN && inode != "0");
+            counts.established += usize::from(state == ESTABLISHED);
+        }
+    }
+    counts
+}
+
 fn lock(name: &str) -> std::io::Result<UnixDatagram> {
     UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(format!("holdfast-tests/{name}"))?)
 }

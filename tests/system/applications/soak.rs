@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use holdfast_harness::client::{Client, Reply};
+use holdfast_harness::ports::connections_to;
 use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_test_support::long_run::setting;
 
@@ -88,14 +89,6 @@ impl Data {
 const RESOURCES: [(&str, u64); 3] =
     [("KiB of memory", 64 << 10), ("descriptors", 16), ("KiB of disk", 1 << 20)];
 
-/// The connections to `port` that their clients have not closed.
-fn established_to(port: u16) -> usize {
-    const ESTABLISHED: &str = "01";
-    let (table, port) = (std::fs::read_to_string("/proc/net/tcp").expect("Linux"), format!(":{port:04X}"));
-    let rows = table.lines().map(|line| Vec::from_iter(line.split_whitespace()));
-    rows.filter(|row| row[1].ends_with(&port) && row[3] == ESTABLISHED).count()
-}
-
 fn usage(set: &ReplicaSet) -> [u64; RESOURCES.len()] {
     // The node deletes files meanwhile.
     fn bytes(path: &Path) -> u64 {
@@ -107,7 +100,8 @@ fn usage(set: &ReplicaSet) -> [u64; RESOURCES.len()] {
     let node = &set.nodes[WATCHED];
     let descriptors = std::fs::read_dir(format!("/proc/{}/fd", node.pid())).expect("it runs").count();
     // Celery's worker opens new connections to Sentinel after each fault, and never closes the old ones.
-    let descriptors = descriptors.saturating_sub(established_to(set.sentinel_address(WATCHED).port()));
+    let kept_open = connections_to(set.sentinel_address(WATCHED).port()).established;
+    let descriptors = descriptors.saturating_sub(kept_open);
     [node.resident_kib(), descriptors as u64, bytes(node.directory()) >> 10]
 }
 

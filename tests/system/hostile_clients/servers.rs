@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use holdfast_harness::client::{Client, encode};
-use holdfast_harness::ports::free_port;
+use holdfast_harness::ports::{connections_to, free_port};
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::NAME;
 use holdfast_test_support::wait::wait_for;
@@ -146,22 +146,10 @@ impl Server {
         });
         if self.kind == Kind::Forwarded {
             wait_for(&format!("the replica to close its sockets after {after}"), TIMEOUT, || {
-                Some(self.open_sockets()).filter(|count| *count != 1).map(|count| format!("it has {count}"))
+                let count = connections_to(self.address.port()).open;
+                (count != 1).then(|| format!("it has {count}"))
             });
         }
-    }
-
-    /// Number of connections to the server's port that the server has not closed. Linux lists closed ones
-    /// with inode 0.
-    fn open_sockets(&self) -> usize {
-        const LISTENS: &str = "0A";
-        let (table, port) =
-            (std::fs::read_to_string("/proc/net/tcp"), format!(":{:04X}", self.address.port()));
-        let is_open = |line: &&str| {
-            let fields: Vec<&str> = line.split_whitespace().collect();
-            fields[1].ends_with(&port) && fields[3] != LISTENS && fields[9] != "0"
-        };
-        table.expect("Linux lists its sockets").lines().filter(is_open).count()
     }
 }
 
