@@ -11,12 +11,15 @@ use holdfast_storage::types::key_hash::hash_of;
 /// The bytes of a result that one mutation carries.
 pub const PIECE_BYTES: usize = 256 << 10;
 
+/// A growing result is compared with the size of the process each time it has grown by this much.
+const STEP_BYTES: usize = 8 << 20;
+
 /// Checks that the command may allocate this many bytes.
 ///
 /// # Errors
 /// OOM when they would take the node above its margin.
 pub fn check_memory(data: &LockedSlots<'_>, bytes: usize) -> CommandResult {
-    if data.has_memory_for(bytes) { Ok(()) } else { Err(CommandError::Oom) }
+    if data.has_memory_for(bytes) && data.may_grow_by(bytes) { Ok(()) } else { Err(CommandError::Oom) }
 }
 
 /// Checks that a string of `length` bytes may grow to `end`.
@@ -53,7 +56,7 @@ impl Share {
     pub fn all(data: &LockedSlots<'_>, members: usize) -> impl Iterator<Item = Self> + use<> {
         /// A member takes up to 128 bytes in a table that grows. The result needs most of the free memory.
         const MEMBER_BYTES: usize = 4 * 128;
-        let fits = |count: &u64| data.has_memory_for(members / *count as usize * MEMBER_BYTES);
+        let fits = |count: &u64| check_memory(data, members / *count as usize * MEMBER_BYTES).is_ok();
         Self::each_of([1, 2, 4, 8, 16].into_iter().find(fits).unwrap_or(32))
     }
 
@@ -84,6 +87,10 @@ pub struct Gathered {
     pieces: Vec<Vec<u8>>,
     count: usize,
     bytes: usize,
+    /// By how much the allocator will round up the members' blocks, bytes.
+    rounding_bytes: usize,
+    /// The process may grow until `bytes` reaches this.
+    granted_bytes: usize,
 }
 
 fn elements_of(mut piece: &[u8]) -> impl Iterator<Item = &[u8]> {
@@ -98,7 +105,14 @@ fn elements_of(mut piece: &[u8]) -> impl Iterator<Item = &[u8]> {
 impl Gathered {
     /// An empty result.
     pub fn new(collection: Collection) -> Self {
-        Self { collection, pieces: Vec::new(), count: 0, bytes: 0 }
+        Self {
+            collection,
+            pieces: Vec::new(),
+            count: 0,
+            bytes: 0,
+            rounding_bytes: 0,
+            granted_bytes: STEP_BYTES,
+        }
     }
 
     /// Gathers a list or a set.
@@ -120,8 +134,11 @@ impl Gathered {
         let length: usize = parts.iter().map(|part| part.len()).sum();
         let bytes = size_of::<u32>() + length;
         (self.count, self.bytes) = (self.count + 1, self.bytes + bytes);
+        if self.pieces.len() > 1 && !matches!(self.collection, Collection::List) {
+            self.rounding_bytes += heap::block_bytes(bytes) - bytes;
+        }
         if self.pieces.last().is_none_or(|last| last.len() + bytes > PIECE_BYTES) {
-            check_memory(data, self.stored_bytes())?;
+            self.check_memory(data, bytes)?;
             // Most results are small, and long elements would leave much of a piece empty.
             let is_filled = !self.pieces.is_empty() && bytes < PIECE_BYTES / 16;
             self.pieces.push(Vec::with_capacity(if is_filled { PIECE_BYTES } else { bytes }));
@@ -130,6 +147,18 @@ impl Gathered {
         piece.extend_from_slice(&(length as u32).to_le_bytes());
         parts.iter().for_each(|part| piece.extend_from_slice(part));
         Ok(())
+    }
+
+    /// Checks that the result fits with its last element, whose `new_bytes` are not allocated yet.
+    fn check_memory(&mut self, data: &LockedSlots<'_>, new_bytes: usize) -> CommandResult {
+        let mut fits = data.has_memory_for(self.stored_bytes());
+        if fits && self.bytes > self.granted_bytes {
+            self.granted_bytes = self.bytes + STEP_BYTES;
+            // The pieces are in memory already, and are freed as the collection grows.
+            let as_collection = self.stored_bytes() - self.bytes + self.rounding_bytes;
+            fits = data.may_grow_by(new_bytes + STEP_BYTES + as_collection);
+        }
+        if fits { Ok(()) } else { Err(CommandError::Oom) }
     }
 
     /// About how much memory the result takes, now or as a collection.

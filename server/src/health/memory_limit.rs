@@ -1,15 +1,14 @@
 //! Whether `maxmemory` leaves enough room below the memory limit of the process. The kernel ends a process at
 //! its limit, and all members of a shard have the same data, so it ends all of them.
 
-use super::report::human_bytes;
+use holdfast_storage::types::limits::FIXED_MARGIN_BYTES;
 
-/// What a node needs whatever its data, bytes. docs/operations/sizing.md has the measurements.
-const FIXED_BYTES: u64 = 128 << 20;
+use super::report::human_bytes;
 
 /// The largest `maxmemory` for this limit. When the sizes of values change, the allocator's half-empty
 /// pages take as much again.
 fn maxmemory_for(limit_bytes: u64) -> u64 {
-    limit_bytes.saturating_sub(FIXED_BYTES) / 2
+    limit_bytes.saturating_sub(FIXED_MARGIN_BYTES as u64) / 2
 }
 
 /// What to tell the operator; `None` if there is no limit (0), or `maxmemory` fits it.

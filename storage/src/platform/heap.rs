@@ -9,6 +9,7 @@ use libmimalloc_sys as _;
 
 unsafe extern "C" {
     safe fn mi_collect(force: bool);
+    safe fn mi_good_size(bytes: usize) -> usize;
     safe fn mi_option_set_default(option: c_int, value: c_long);
     fn mi_stats_print_out(out: unsafe extern "C" fn(*const c_char, *mut c_void), argument: *mut c_void);
 }
@@ -30,6 +31,11 @@ pub fn shorten_purge_delay() {
     /// `mi_option_purge_delay` in mimalloc.h, ms.
     const PURGE_DELAY: c_int = 15;
     mi_option_set_default(PURGE_DELAY, 50);
+}
+
+/// The memory that a block of this size takes: the next of the allocator's size classes, bytes.
+pub fn block_bytes(bytes: usize) -> usize {
+    mi_good_size(bytes)
 }
 
 /// Returns free memory to the system now instead of after the allocator's delay. Free blocks in pages that

@@ -12,13 +12,19 @@ const GROUPS: &str = "/sys/fs/cgroup";
 /// Memory that the machine, or a control group of this process, has left, bytes; `u64::MAX` if the system
 /// does not tell.
 pub fn available_memory_bytes() -> u64 {
-    let of_machine = field(&read("/proc/meminfo".as_ref()), "MemAvailable:").map(|kib| kib << 10);
     let groups = own_groups(GROUPS.as_ref(), &read("/proc/self/cgroup".as_ref()), "");
-    of_machine
-        .into_iter()
-        .chain(groups.iter().filter_map(|group| left_in_group(group)))
-        .min()
-        .unwrap_or(u64::MAX)
+    groups.iter().filter_map(|group| left_in_group(group)).fold(left_on_machine(), u64::min)
+}
+
+/// The size to which this process, which has `bytes` now, can grow before the kernel kills it. Its cached
+/// files do not count, because the kernel drops them first.
+pub(crate) fn size_max(bytes: u64) -> u64 {
+    let of_machine = left_on_machine().saturating_add(bytes);
+    Some(memory_limit_bytes()).filter(|limit| *limit > 0).map_or(of_machine, |limit| limit.min(of_machine))
+}
+
+fn left_on_machine() -> u64 {
+    field(&read("/proc/meminfo".as_ref()), "MemAvailable:").map_or(u64::MAX, |kib| kib << 10)
 }
 
 /// The lowest memory limit of this process's control groups, bytes; 0 if none is below the machine's memory.

@@ -4,6 +4,7 @@
 
 mod calls;
 mod bench;
+mod fragmented;
 mod tools;
 
 use holdfast_test_support::long_run::setting;

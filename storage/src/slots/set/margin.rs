@@ -1,12 +1,16 @@
 //! Checks that a command's result fits into the memory margin: twice `maxmemory` and 128 MiB.
+//!
+//! The node counts its data, but not the allocator's half-empty pages, which can take as much again. So a
+//! client's command is also checked against the real size of the process.
 
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use super::LockedSlots;
-use crate::platform::threads;
+use crate::platform::{clock, heap, memory, threads};
 use crate::slots::copy;
 use crate::types::deferred_free::backlog_bytes;
-use crate::types::limits::MAXMEMORY;
+use crate::types::limits::{FIXED_MARGIN_BYTES, MAXMEMORY};
 
 /// The part of the 128 MiB that data may take. The program and its buffers need the rest.
 const SPARE_BYTES: usize = 32 << 20;
@@ -14,24 +18,76 @@ const SPARE_BYTES: usize = 32 << 20;
 const UNCHECKED_BYTES: usize = 4 << 20;
 
 impl LockedSlots<'_> {
-    /// How many bytes the command may allocate, once all garbage is freed.
+    /// How many bytes a client's command may allocate, once all garbage is freed.
     pub fn memory_left(&self) -> usize {
+        self.counted_left().min(recent_growth_left().saturating_add(backlog_bytes())).max(UNCHECKED_BYTES)
+    }
+
+    /// What the counted data leave of the margin, bytes.
+    fn counted_left(&self) -> usize {
         let maxmemory @ 1.. = MAXMEMORY.get() else { return usize::MAX };
         let used = (self.slots.memory_bytes() + self.slots.unfinished_bytes()) as usize + copy::kept_bytes();
         maxmemory.saturating_mul(2).saturating_add(SPARE_BYTES).saturating_sub(used).max(UNCHECKED_BYTES)
     }
 
-    /// Whether the command may allocate this many bytes. Call it before the first change. If only garbage is
-    /// in the way, it waits until that is freed.
+    /// Whether the counted data leave room for this many bytes. Call it before the first change. If only
+    /// garbage is in the way, it waits until that is freed.
     pub fn has_memory_for(&self, bytes: usize) -> bool {
         if bytes <= UNCHECKED_BYTES || MAXMEMORY.get() == 0 {
             return true;
         }
-        let Some(left) = self.memory_left().checked_sub(bytes) else { return false };
-        // The threads that free take no lock, so this ends.
-        while threads::are_real() && backlog_bytes() > left + UNCHECKED_BYTES {
-            threads::sleep(Duration::from_millis(1));
-        }
+        let Some(left) = self.counted_left().checked_sub(bytes) else { return false };
+        wait_until_garbage_is_below(left + UNCHECKED_BYTES);
         true
     }
+
+    /// Whether the process may grow by this many bytes from its present size. Above 4 MiB that reads files of
+    /// the kernel, and waits for garbage that is in the way.
+    pub fn may_grow_by(&self, bytes: usize) -> bool {
+        if bytes <= UNCHECKED_BYTES || bytes <= growth_left() {
+            return true;
+        }
+        wait_until_garbage_is_below(UNCHECKED_BYTES);
+        heap::purge();
+        bytes <= growth_left()
+    }
+}
+
+fn wait_until_garbage_is_below(bytes: usize) {
+    // The threads that free take no lock, so this ends.
+    while threads::are_real() && backlog_bytes() > bytes {
+        threads::sleep(Duration::from_millis(1));
+    }
+}
+
+/// By how many bytes the process may grow: up to the margin, and further as far as its machine and its
+/// control groups have memory.
+fn growth_left() -> usize {
+    /// For the program's code, and for the log's buffers while a result is stored.
+    const RESERVED_BYTES: usize = 48 << 20;
+    let maxmemory = MAXMEMORY.get();
+    if maxmemory == 0 || !threads::are_real() {
+        return usize::MAX;
+    }
+    let size = memory::resident_memory().anonymous_bytes as usize;
+    let margin = maxmemory.saturating_mul(2).saturating_add(FIXED_MARGIN_BYTES);
+    let most = margin.max(memory::size_max(size as u64) as usize);
+    // Page tables and partly used huge pages grow with the process.
+    most.saturating_sub(size + RESERVED_BYTES + most / 64)
+}
+
+/// [`growth_left`] as of a moment ago, for each script. Asking the kernel takes longer than a short script.
+fn recent_growth_left() -> usize {
+    const KEPT_MS: u64 = 20;
+    static BYTES: AtomicUsize = AtomicUsize::new(usize::MAX);
+    static READ_AT_MS: AtomicU64 = AtomicU64::new(0);
+    if MAXMEMORY.get() == 0 || !threads::are_real() {
+        return usize::MAX;
+    }
+    let now_ms = clock::monotonic_ms();
+    if now_ms.abs_diff(READ_AT_MS.load(Relaxed)) > KEPT_MS {
+        BYTES.store(growth_left(), Relaxed);
+        READ_AT_MS.store(now_ms, Relaxed);
+    }
+    BYTES.load(Relaxed)
 }
