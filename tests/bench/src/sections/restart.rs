@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use anyhow::Result;
-use holdfast_harness::client::{Client, Reply};
+use holdfast_harness::client::{Client, Reply, field};
 
 use super::context::{CLIENTS, KEY_SIZE, SectionContext, VALUE_SIZE, of_server, random, ratios, set_request};
 use crate::findings::{Bound, Finding, Findings, Verdict};
@@ -128,6 +128,9 @@ pub fn restart(context: &SectionContext<'_>, kind: Kind, keys: u64, updates: u64
     // Give `appendfsync everysec` the time to sync, and wait for a running rewrite or checkpoint.
     std::thread::sleep(context.seconds(1.0));
     server.wait_until_settled()?;
+    // During a slow sync, the peer keeps acknowledged writes in its own memory, and the kill would lose them.
+    let is_written = |info: &Reply| field(&info.flat(), "aof_buffer_length").is_none_or(|bytes| bytes == "0");
+    server.wait_until_answers(is_written, &["INFO", "persistence"])?;
     let written = written_bytes(server.pid()).ok().map(|bytes| bytes as f64);
     let began = Instant::now();
     server.kill_and_spawn(context.cores)?;
