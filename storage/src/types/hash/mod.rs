@@ -267,6 +267,19 @@ impl Hash {
         pairs.filter(|(field, value)| self.set(field, value)).count()
     }
 
+    /// A hash with the same fields, values and expiry times.
+    pub(crate) fn copy(&self) -> Self {
+        let (mut copy, mut pairs) = (Self::default(), self.iter());
+        // One more than a small hash takes.
+        let first = Vec::from_iter(pairs.by_ref().take(HASH_MAX_LISTPACK_ENTRIES.get().saturating_add(1)));
+        copy.set_all(first.iter().copied());
+        pairs.for_each(|(field, value)| _ = copy.set(field, value));
+        if self.volatile_len() > 0 {
+            self.iter().for_each(|(field, _)| _ = copy.set_expiry(field, self.expiry_ms(field)));
+        }
+        copy
+    }
+
     fn make_large(&mut self) {
         let mut fields = Fields::default();
         for (name, value) in self.iter() {

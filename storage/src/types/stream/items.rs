@@ -197,6 +197,17 @@ impl Stream {
         }
     }
 
+    /// A stream with the same entries, counters, groups and remembered messages.
+    pub(crate) fn copy(&self) -> Self {
+        let mut copy = Self::default();
+        self.items_without_entries(|item| assert!(copy.add_item(item), "the item was just encoded"));
+        for entry in self.range(StreamId::MIN, StreamId::MAX) {
+            let pairs = Vec::from_iter(entry.pairs());
+            copy.entries.add(entry.id, &Vec::from_iter(pairs.iter().map(|(name, value)| (*name, &**value))));
+        }
+        copy
+    }
+
     /// Calls `each` with all items, in an order in which [`Self::add_item`] accepts them.
     pub(crate) fn items(&self, mut each: impl FnMut(&[u8])) {
         self.items_without_entries(&mut each);

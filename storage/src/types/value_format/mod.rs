@@ -225,20 +225,26 @@ pub fn encode_in_parts(value: ValueRef<'_>, part_bytes: usize, each: &mut dyn Fn
     part.take().inspect(|bytes| each(bytes));
 }
 
-/// A copy of a value. It needs hardly any memory besides its own.
+/// A copy of a value. It needs hardly any memory besides its own: no element is encoded on the way, because
+/// one may be huge.
 pub fn copy(value: ValueRef<'_>) -> Value {
-    const PART_BYTES: usize = 256 << 10;
     match value {
-        ValueRef::String(text) => return Value::string(text.bytes(&mut itoa::Buffer::new())),
-        ValueRef::List(list) => return Value::List(list.copy()),
-        ValueRef::Hash(_) | ValueRef::Set(_) | ValueRef::SortedSet(_) | ValueRef::Stream(_) => {}
+        ValueRef::String(text) => Value::string(text.bytes(&mut itoa::Buffer::new())),
+        ValueRef::List(list) => Value::List(list.copy()),
+        ValueRef::Hash(hash) => Value::Hash(hash.copy()),
+        ValueRef::Set(set) => {
+            let mut copy = Set::default();
+            set.iter().for_each(|member| _ = copy.add(&member));
+            Value::Set(copy)
+        }
+        ValueRef::SortedSet(set) => {
+            let mut copy = SortedSet::default();
+            copy.expect(set.len());
+            set.iter_from(0).for_each(|(member, score)| _ = copy.add(member, score));
+            Value::SortedSet(copy)
+        }
+        ValueRef::Stream(stream) => Value::Stream(Box::new(stream.copy())),
     }
-    let mut copy = None;
-    encode_in_parts(value, PART_BYTES, &mut |part| {
-        let longer = copy.take().map_or_else(|| decode(part), |begun| append_part(begun, part));
-        copy = Some(longer.expect("the part was just encoded"));
-    });
-    copy.expect("a value has at least one part")
 }
 
 /// Splits a large value into several, each with some of its items. [`append_part`] puts them together again.

@@ -63,6 +63,7 @@ fn a_value_is_the_same_after_encoding_and_decoding() {
         let bytes = bytes_of(&value);
         assert_eq!(encoded_len(value.as_ref()), bytes.len() as u64);
         assert_same(&value, &decode(&bytes).unwrap());
+        assert_same(&value, &copy(value.as_ref()));
     }
 }
 
