@@ -86,12 +86,21 @@ impl LockedSlots<'_> {
     pub fn copy_value(&mut self, from: &[u8], database: DatabaseId, to: &[u8]) {
         if database == self.database && self.position_of_key(from) == self.position_of_key(to) {
             self.mutate(&Mutation::Copy { from: from.into(), to: to.into() });
-        } else if let Some(value) = self.keyspace(from).peek(from, self.now_ms).map(value_format::copy) {
-            let expiry = self.expiry_of(from);
-            let here = std::mem::replace(&mut self.database, database);
-            self.put_value(to, value, expiry);
-            self.database = here;
+            return;
         }
+        let Some(value) = self.keyspace(from).peek(from, self.now_ms) else { return };
+        let (bytes, expiry) = (value_format::encoded_len(value) as usize, self.expiry_of(from));
+        let (source, target) = (self.position_of_key(from), self.position_of_key(to));
+        let here = std::mem::replace(&mut self.database, database);
+        if self.admits(to.len() + bytes)
+            && let Some(value) = self.held[source].slot.keyspace(here).peek(from, self.now_ms)
+        {
+            // Recording holds each element once more. That memory is free again when the copy is made.
+            self.scratch.record_value(self.log, (target, database), to, value, expiry);
+            let copy = value_format::copy(value);
+            self.put_recorded(to, expiry, |keys| keys.put_value(to, copy, expiry));
+        }
+        self.database = here;
     }
 
     fn expiry_of(&self, key: &[u8]) -> Expiry {
