@@ -22,6 +22,9 @@ use crate::platform;
 const FRAME_BYTES: usize = 256 << 10;
 /// A connection is closed when it has had nothing to send for this long, ms.
 const IDLE_MS: u64 = 10_000;
+/// The pause after a failure, ms. A dead master's host refuses at once, and what is given back comes here
+/// again until another master is known.
+const RETRY_MS: u64 = 20;
 
 type Batch = Vec<(Fate, Ticket)>;
 
@@ -83,6 +86,7 @@ async fn send_to(node: Arc<Node>, master: NodeId, mut batches: UnboundedReceiver
                 if !std::mem::replace(&mut is_failing, true) {
                     tracing::info!(%master, %error, "receipts of popped elements cannot be sent to their master; this node tries again");
                 }
+                platform::sleep_ms(RETRY_MS).await;
                 give_back(&node, batch);
                 while let Ok(batch) = batches.try_recv() {
                     give_back(&node, batch);
