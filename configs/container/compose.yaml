@@ -1,7 +1,7 @@
 # Six nodes on one machine, to try holdfast and to develop against it. They survive the loss of containers, not of the machine.
 # docs/start/containers.md has the commands. Clients must be in this network, because nodes send them to each other's addresses.
 x-node: &node
-  image: ${HOLDFAST_IMAGE:-localhost/holdfast:1.0.0}
+  image: ${HOLDFAST_IMAGE:-localhost/holdfast:1.1.0}
   restart: unless-stopped
   # A master hands over and takes a checkpoint before it stops.
   stop_grace_period: 5m
@@ -39,7 +39,7 @@ services:
     volumes: ["c2:/data"]
   # Makes the cluster at the first start. Later it changes nothing.
   create:
-    image: ${HOLDFAST_IMAGE:-localhost/holdfast:1.0.0}
+    image: ${HOLDFAST_IMAGE:-localhost/holdfast:1.1.0}
     command: cluster create --wait 120 a1:7000 b1:7000 c1:7000 a2:7000 b2:7000 c2:7000
     environment:
       HOLDFAST_PASSWORD: ${HOLDFAST_PASSWORD:?choose a password}

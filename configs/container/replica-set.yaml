@@ -1,7 +1,7 @@
 # A replica set on one machine, to try holdfast and to develop against it. It survives the loss of a container, not of the machine.
 # docs/start/containers.md has the commands. In this network a:6379, b:6379 and c:6379 all lead to the master.
 x-member: &member
-  image: ${HOLDFAST_IMAGE:-localhost/holdfast:1.0.0}
+  image: ${HOLDFAST_IMAGE:-localhost/holdfast:1.1.0}
   restart: unless-stopped
   # A master hands over and takes a checkpoint before it stops.
   stop_grace_period: 5m
@@ -27,7 +27,7 @@ services:
     volumes: ["c:/data"]
   # Forms the replica set at the first start. Later it changes nothing.
   create:
-    image: ${HOLDFAST_IMAGE:-localhost/holdfast:1.0.0}
+    image: ${HOLDFAST_IMAGE:-localhost/holdfast:1.1.0}
     command: cluster create --wait 120 a:7000 b:7000 c:7000
     environment:
       HOLDFAST_PASSWORD: ${HOLDFAST_PASSWORD:?choose a password}

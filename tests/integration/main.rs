@@ -14,6 +14,7 @@ mod operations;
 mod partitioned;
 mod replica_set;
 mod scripts;
+mod search;
 mod security;
 mod slot_migration;
 mod standby;

@@ -25,6 +25,12 @@ fn the_tutorial_prints_what_it_shows() {
 }
 
 #[test]
+fn the_pages_about_documents_and_agents_print_what_they_show() {
+    follow(pages(&["applications/documents"]), 5);
+    follow(pages(&["applications/agents"]), 4);
+}
+
+#[test]
 fn the_commands_of_the_readme_print_what_it_shows() {
     let readme = include_str!("../../README.md").replace("target/debug/holdfast", "holdfast");
     follow(&readme.replace("cargo run --", "holdfast"), 5);

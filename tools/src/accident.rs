@@ -30,7 +30,9 @@ impl Kind {
     /// The kind of this mutation; `None` unless a client removes data with it.
     pub fn of(database: DatabaseId, mutation: &Mutation<'_>) -> Option<Self> {
         match mutation {
-            Mutation::FlushSlot if database.is_selectable() => Some(Self::Flush),
+            Mutation::FlushSlot if database.is_selectable() || database == DatabaseId::INDEXES => {
+                Some(Self::Flush)
+            }
             Mutation::Delete { reason: DeleteReason::Command, key } => match database {
                 DatabaseId::SYSTEM => (!is_note(key) && **key != *STORED_KEY).then_some(Self::Functions),
                 _ => database.is_selectable().then_some(Self::Deletions),

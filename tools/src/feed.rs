@@ -343,7 +343,8 @@ impl ShardReader {
                 && header.wall_clock_ms >= since_ms
                 && !WriterNumber::of(&header).is_migration();
             for (database, mutation) in changes.mutations.iter().filter(|(database, _)| {
-                is_wanted && ![DatabaseId::SYSTEM, DatabaseId::IN_FLIGHT].contains(database)
+                is_wanted
+                    && ![DatabaseId::SYSTEM, DatabaseId::IN_FLIGHT, DatabaseId::INDEXES].contains(database)
             }) {
                 let mut line = json::of(mutation);
                 line["shard"] = shard.to_string().into();

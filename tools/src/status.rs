@@ -221,6 +221,11 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
         text += "jobs     a crash can lose a job on its way to a worker. If jobs may run twice, configure:\n";
         text += &format!("         at-least-once-keys {}\n", patterns.join(" "));
     }
+    for (node, stats) in stats(&cluster.nodes) {
+        if let Some(percent) = stats.safety.index_built_percent {
+            text += &format!("search   {} builds an index ({percent} %); its searches wait\n", node.address);
+        }
+    }
     text += &versions(cluster, wide);
     let certificates = stats(&cluster.nodes).filter_map(|(_, stats)| stats.certificate_ends_at);
     text.extend(

@@ -17,7 +17,7 @@ pub mod indexes;
 /// Keys that a command names several times.
 mod distinct;
 /// Large results within the memory margin.
-mod results;
+pub mod results;
 /// Random choice of members.
 pub mod sampling;
 /// What the commands of the SCAN family share.
@@ -48,8 +48,8 @@ pub mod sort;
 pub mod streams;
 /// Locks with fencing tokens.
 pub mod locks;
-/// MODULE.
-pub mod module;
+/// JSON documents.
+pub mod json;
 /// COMMAND.
 pub mod command;
 /// Runs commands on real slots and a real log, for tests.

@@ -9,7 +9,7 @@ use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::key_hash::hash_of;
 
 /// The bytes of a result that one mutation carries.
-pub const PIECE_BYTES: usize = 256 << 10;
+pub(crate) const PIECE_BYTES: usize = 256 << 10;
 
 /// A growing result is compared with the size of the process each time it has grown by this much.
 const STEP_BYTES: usize = 8 << 20;
@@ -26,13 +26,13 @@ pub fn check_memory(data: &LockedSlots<'_>, bytes: usize) -> CommandResult {
 ///
 /// # Errors
 /// As [`check_memory`].
-pub fn check_growth(data: &LockedSlots<'_>, length: usize, end: u64) -> CommandResult {
+pub(crate) fn check_growth(data: &LockedSlots<'_>, length: usize, end: u64) -> CommandResult {
     check_memory(data, (end as usize).saturating_sub(length))
 }
 
 /// Hands out pieces that the caller frees, and gives their memory back to the system. The allocator would do
 /// that only after a delay, and does not use it for blocks of other sizes meanwhile.
-pub fn releasing<T>(pieces: Vec<T>) -> impl Iterator<Item = T> {
+pub(crate) fn releasing<T>(pieces: Vec<T>) -> impl Iterator<Item = T> {
     const PIECES_PER_PURGE: usize = 32;
     pieces.into_iter().zip(1..).map(|(piece, number)| {
         if usize::is_multiple_of(number, PIECES_PER_PURGE) {
@@ -45,7 +45,7 @@ pub fn releasing<T>(pieces: Vec<T>) -> impl Iterator<Item = T> {
 /// The members with certain hashes. Tables of all members can take more memory than their sets, so sets are
 /// combined share by share when memory is short.
 #[derive(Clone, Copy)]
-pub struct Share {
+pub(crate) struct Share {
     number: u64,
     /// A power of two.
     count: u64,
@@ -74,14 +74,14 @@ impl Share {
 
 /// The type of a result.
 #[derive(Clone, Copy)]
-pub enum Collection {
+pub(crate) enum Collection {
     List,
     Set,
     SortedSet,
 }
 
 /// The elements of a result, in order.
-pub struct Gathered {
+pub(crate) struct Gathered {
     collection: Collection,
     /// For each element a length as u32, and that many bytes. Those of a sorted set begin with the score.
     pieces: Vec<Vec<u8>>,

@@ -80,6 +80,14 @@ impl User {
         self.selectors.iter().any(|selector| selector.allows_command(subject.id, subject.spec, None))
     }
 
+    /// Whether one selector allows the command, and reading every key with this prefix, or also writing it.
+    pub fn allows_prefix(&self, subject: &Subject<'_>, prefix: &str, writes: bool) -> bool {
+        let allows = |it: &Selector| {
+            it.allows_prefix(prefix, Access { reads: true, writes }) && check(it, subject).is_ok()
+        };
+        self.selectors.iter().any(allows)
+    }
+
     /// Whether the user may be told that this key has changed. Client-side caches ignore databases, so the
     /// user must be able to read the key in all of them.
     pub fn may_read(&self, key: &[u8]) -> bool {

@@ -296,6 +296,20 @@ impl Selector {
         false
     }
 
+    /// Whether one pattern allows all keys that begin with `prefix`. It does if it matches the prefix and ends
+    /// with a star.
+    pub(super) fn allows_prefix(&self, prefix: &str, wanted: Access) -> bool {
+        let is_open = |text: &str| {
+            let Some(front) = text.strip_suffix('*') else { return false };
+            // The star must be neither escaped nor in brackets.
+            !front.ends_with('\\')
+                && (!front.contains('[') || !front.contains('\\') && front.rfind('[') < front.rfind(']'))
+        };
+        self.keys
+            .iter()
+            .any(|it| it.access.covers(wanted) && is_open(&it.text) && it.matches(prefix.as_bytes()))
+    }
+
     fn has_all_channels(&self) -> bool {
         self.channels.first().is_some_and(|pattern| pattern == "*")
     }

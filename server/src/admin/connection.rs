@@ -132,7 +132,7 @@ pub fn hello(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         node.is_replica() || node.is_member_out_of_service() || node.registered_master().is_some();
     reply.bulk(if is_replica { b"replica" } else { b"master" });
     reply.bulk(b"modules");
-    reply.array(0);
+    super::search::write_modules(node, reply);
     Ok(Next::Reply)
 }
 

@@ -11,8 +11,8 @@ use holdfast_storage::log::LogHealth;
 use holdfast_storage::slots::{ExpiryEstimate, WatcherSurvey};
 
 use super::context::{Next, NodeContext};
-use super::info_replication;
 use super::memory::MemoryStats;
+use super::{info_replication, search};
 use crate::client::pause::PauseMode;
 use crate::client::pubsub::SubscriptionKind;
 use crate::config::AppendFsync;
@@ -51,7 +51,7 @@ const SECTIONS: &[(&str, bool, Section)] = &[
     ("Stats", true, Section::Surveyed(stats)),
     ("Replication", true, Section::Plain(replication)),
     ("CPU", true, Section::Plain(cpu)),
-    ("Modules", true, Section::Plain(modules)),
+    ("Modules", true, Section::Plain(search::info_modules)),
     ("Commandstats", false, Section::Plain(commandstats)),
     ("Errorstats", true, Section::Plain(errorstats)),
     ("Latencystats", false, Section::Plain(latencystats)),
@@ -407,6 +407,7 @@ fn log(node: &Node, text: &mut String) {
 
 /// What `holdfast status` compares between the nodes, and what a restart or a failover would bring to light.
 fn safety(node: &Node, text: &mut String) {
+    search::info_problems(node, text);
     let (passwords, related) = (node.users.file_passwords(), node.relatives.met());
     fields!(text,
         "settings_stored": node.stored_directives().join(" "),
@@ -545,8 +546,6 @@ fn cpu(node: &Node, text: &mut String) {
         "used_cpu_user_main_thread": format_args!("{worker_user:.6}"),
     );
 }
-
-fn modules(_: &Node, _: &mut String) {}
 
 fn commandstats(node: &Node, text: &mut String) {
     for row in RowNumber::all() {

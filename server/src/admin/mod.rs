@@ -3,6 +3,8 @@
 
 /// The context of these commands.
 pub mod context;
+/// MODULE, FT.CURSOR, and the indexes in INFO.
+pub mod search;
 /// Commands about the connection itself.
 pub mod connection;
 /// Publish and subscribe.

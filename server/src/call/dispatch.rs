@@ -3,21 +3,22 @@
 use holdfast_commands::blocking::BlockingCommand;
 use holdfast_commands::context::DataHandler;
 use holdfast_commands::{
-    bits, command, echo, geo, hashes, hyperloglog, keys, lists, locks, module, sets, sort, sorted_sets,
+    bits, command, echo, geo, hashes, hyperloglog, json, keys, lists, locks, sets, sort, sorted_sets,
     streams, strings,
 };
 use holdfast_lua::scripts::ScriptCommand;
 use holdfast_protocol::command_table::{CommandId, Flag};
 use holdfast_protocol::resp::Arguments;
+use holdfast_search::SearchHandler;
 
 use crate::admin::context::NodeHandler;
 use crate::admin::{
     acl, archive, checkpoints, client, cluster, command_log, config, connection, debug, failover, hot_keys,
-    info, latency, memory, pubsub, replication, time, wait,
+    info, latency, memory, pubsub, replication, search, time, wait,
 };
 use Handler::{
     AllSlots, Blocking, Data, Durable, Fenced, Import, KeyOrNode, Migrate, Node, NodeSlotBySlot, Patterns,
-    Pieces, Plain, Script, SlotBySlot, Transaction,
+    Pieces, Plain, Script, Search, SlotBySlot, Transaction,
 };
 
 /// Whether the command may affect other nodes although it is not flagged as a write. One example is PFCOUNT,
@@ -54,6 +55,8 @@ pub enum Handler {
     /// As `SlotBySlot`, with access to the node and the client. In a transaction it runs under the locks of
     /// all slots.
     NodeSlotBySlot(NodeHandler),
+    /// As `SlotBySlot`, with the node's indexes. If it writes, it may lock any slot.
+    Search(SearchHandler),
     /// Uses no slot.
     Plain(DataHandler),
     /// As `Plain`, with access to the node and the client.
@@ -92,8 +95,14 @@ impl Handler {
             Self::Script(command) => command.runs(),
             Self::Patterns(_) => sort::may_read_other_keys(arguments),
             Self::AllSlots(_) => true,
+            Self::Search(_) => CommandId::lookup(arguments[0]).is_some_and(|id| id.spec().has(Flag::Write)),
             _ => false,
         }
+    }
+
+    /// Whether the command may look into any slot without holding it.
+    pub fn visits_slots(self) -> bool {
+        matches!(self, Self::SlotBySlot(_) | Self::Search(_))
     }
 
     /// Whether the command runs a script that may write.

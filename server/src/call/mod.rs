@@ -97,7 +97,7 @@ impl<'c> Call<'c> {
 
     /// Whether its answer depends on which keys a whole database has.
     pub fn surveys_keys(&self) -> bool {
-        matches!(self.handler, Handler::SlotBySlot(_)) || self.id == CommandId::Dbsize
+        self.handler.visits_slots() || self.id == CommandId::Dbsize
     }
 
     /// Runs the command while its slots are locked: deletes those of its keys that have expired, calls its
@@ -265,6 +265,7 @@ fn call_any_handler(
             true => call_any_handler(node, session, &Handler::Node(*without), context, within),
             false => with_key(context).map(|()| Next::Reply),
         },
+        Handler::Search(run) => node.search(session, context, *run).map(|()| Next::Reply),
         Handler::Pieces => pieces::restore(node, context).map(|()| Next::Reply),
         Handler::Fenced => fenced(node, context).map(|()| Next::Reply),
         Handler::Node(run) | Handler::NodeSlotBySlot(run) => {

@@ -194,7 +194,7 @@ const ONE_CERTIFICATE: &str = "a node shows tls-cert-file to other nodes, also w
 const CIPHERS: &str = "holdfast offers only safe ciphers";
 const NO_RESUMPTION: &str = "no session is resumed, so every connection's certificate is checked";
 const EVICTION: &str = "eviction samples five keys and needs no tuning";
-const MODULES: &str = "there are no modules";
+const MODULES: &str = "no module can be loaded; JSON and search are built in";
 const SYSTEMD: &str = "systemd places and restarts the process; it is notified when NOTIFY_SOCKET is set";
 const THREADS: &str = "systemd (CPUAffinity=) or taskset places the process";
 const TCP: &str = "clients connect by TCP";
@@ -422,6 +422,7 @@ pub static DIRECTIVES: &[Directive] = &[
     flag("key-memory-histograms", "no").not_needed("INFO has no histograms of keys"),
     flag("activerehashing", "yes").not_needed(OWN_LAYOUT),
     flag("activedefrag", "yes"),
+    flag("search-indexes", "yes").fixed(),
     memory("active-defrag-ignore-bytes", "104857600").not_needed(OWN_LAYOUT),
     integer("active-defrag-threshold-lower", 0, 1000, "10").not_needed(OWN_LAYOUT),
     integer("active-defrag-threshold-upper", 0, 1000, "100").not_needed(OWN_LAYOUT),

@@ -144,6 +144,10 @@ const NOTES: &[(&str, &str)] = &[
         "holdfast's own. Bytes per second of sealed log and slot images that are read back and verified in the background; 0: off. A pass begins at most as often as if it read 10 GB, or when the rate is changed. Damaged images are made again from memory; a damaged piece of the log is repaired with the same bytes from another member of the shard, verified, see INFO persistence.",
     ),
     (
+        "search-indexes",
+        "holdfast's own. With `no` the node builds no index and answers no search, but FT.DROPINDEX works. It is for a node that an index keeps from starting.",
+    ),
+    (
         "activedefrag",
         "A pass begins when resident memory exceeds 1.5 times `used_memory` by 32 MB, and takes up to a fifth of a core. It moves keys, strings and small collections. Redis: `no` by default.",
     ),

@@ -204,6 +204,8 @@ settings! {
     maxmemory_policy: MaxmemoryPolicy = "maxmemory-policy",
     /// Whether keys are moved in the background when the process takes much more memory than they do.
     activedefrag: bool = "activedefrag",
+    /// Whether this node builds the indexes that FT.CREATE has defined.
+    search_indexes: bool = "search-indexes",
     /// With an `lfu` policy: the greater, the more uses it takes until a key counts as used often.
     lfu_log_factor: i64 = "lfu-log-factor",
     /// With an `lfu` policy: minutes without a use after which a key counts as used less often; 0 for never.

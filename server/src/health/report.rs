@@ -188,6 +188,8 @@ pub struct Safety {
     pub recovered_at: String,
     /// A file that is missing or damaged; empty for none.
     pub damage: String,
+    /// How much it has read for the index that is least far, in percent, while it builds one.
+    pub index_built_percent: Option<u64>,
     /// The version of its program.
     pub version: String,
     /// The format level that it writes.

@@ -30,6 +30,8 @@ const EXPIRY_PERIOD_MS: u64 = 100;
 const EXPIRY_BUDGET_US: u64 = 25_000;
 /// The pause after a search that has left expired keys behind. Its thread serves no clients.
 const EXPIRY_BEHIND_REST_MS: u64 = 25;
+/// The pause while an index is being built. Searches wait for that.
+const BUILDING_REST_MS: u64 = 2;
 /// How often `scrub-rate` is checked while there is nothing to do.
 const SCRUB_PERIOD_MS: u64 = 1000;
 /// Least pause after a pass of the scrub through all log and images.
@@ -39,7 +41,7 @@ const SCRUB_PAUSE_MS: u64 = 10_000;
 const SCRUB_PASS_BYTES: u64 = 10 << 30;
 
 /// Deletes expired keys slot by slot, for a limited share of the time. Runs on a thread of its own,
-/// which also defragments memory, and polls for changes that other nodes have made to the ACL users.
+/// which also defragments memory, builds indexes, and polls for changes that other nodes have made to the ACL users.
 pub async fn expire_keys(node: Arc<Node>) {
     let mut scratch = Scratch::default();
     let mut last = SlotId::default();
@@ -50,6 +52,9 @@ pub async fn expire_keys(node: Arc<Node>) {
         platform::sleep_ms(std::mem::replace(&mut rest_ms, EXPIRY_PERIOD_MS)).await;
         followed.follow(&node).await;
         defrag.take_turn(&node, EXPIRY_BUDGET_US);
+        if node.tend_indexes(&mut scratch, EXPIRY_PERIOD_MS * 1000) {
+            rest_ms = BUILDING_REST_MS;
+        }
         if !node.active_expiry() {
             continue;
         }

@@ -22,7 +22,7 @@ impl Node {
     /// The memory that counts towards `maxmemory`, bytes.
     pub fn all_memory_bytes(&self) -> u64 {
         let slots = self.store.slots();
-        slots.own_bytes() + slots.memory_bytes() + self.client_memory.bytes()
+        slots.own_bytes() + slots.memory_bytes() + self.index_bytes() + self.client_memory.bytes()
     }
 
     /// Memory of slots, data and clients' buffers, bytes, as last measured.

@@ -39,6 +39,8 @@ pub(crate) mod service_state;
 pub(crate) mod shutdown;
 /// Checks that a client's user may run a command, or log in.
 pub(crate) mod permission;
+/// Runs searches, and builds indexes.
+mod search;
 /// Finds other clusters with the same data, and fences this one.
 pub(crate) mod relatives;
 /// Finishes an upgrade.
@@ -63,6 +65,7 @@ use holdfast_commands::databases::Databases;
 use holdfast_lua::function_libraries::Libraries;
 use holdfast_lua::scripts::Scripts;
 use holdfast_protocol::resp::Arguments;
+use holdfast_search::Indexes;
 
 use crate::acl::Users;
 use crate::acl::denials::Denials;
@@ -157,6 +160,8 @@ pub struct Node {
     pub scripts: Scripts,
     /// Libraries of functions.
     pub libraries: Libraries,
+    /// The indexes for FT.SEARCH. A node of a sharded cluster has none.
+    pub indexes: Arc<Indexes>,
     /// This node's psync replicas.
     pub psync_replicas: PsyncReplicas,
     /// The archive's progress and health.
@@ -253,6 +258,7 @@ impl Node {
             latency: Latency::default(),
             scripts: Scripts::default(),
             libraries: Libraries::default(),
+            indexes: Arc::new(Indexes::new(snapshot.search_indexes)),
             psync_replicas: PsyncReplicas::default(),
             archive: ArchiveState::default(),
             standby,
@@ -288,6 +294,9 @@ impl Node {
         node.archive.keep_log(&node.store, &snapshot);
         node.keep_log_for_standbys();
         node.store.slots().set_observer(node.tracking.clone());
+        if !is_sharded {
+            node.store.slots().set_indexer(node.indexes.clone());
+        }
         let node = Arc::new(node);
         node.configure_tracking();
         node.configure_costs();

@@ -57,6 +57,26 @@ pub fn check(node: &Node, session: &Session, subject: &Subject<'_>, place: Place
     Ok(())
 }
 
+/// Checks that the client may read all keys with a prefix, and with `writes` also change them. A search
+/// names no keys, so this takes their place.
+///
+/// # Errors
+/// NOPERM.
+pub fn check_prefix(
+    node: &Node,
+    session: &Session,
+    subject: &Subject<'_>,
+    prefix: &str,
+    writes: bool,
+) -> CommandResult {
+    if session.login.needs_no_check() || session.login.user.allows_prefix(subject, prefix, writes) {
+        return Ok(());
+    }
+    let pattern = format!("{prefix}*");
+    let args = [subject.args[0], pattern.as_bytes()];
+    Err(refuse(node, session, &Subject { args: &args, ..*subject }, Denial::Key(1), Place::Request))
+}
+
 /// Whether a request waits, instead of being refused because this node cannot rely on its users. A pause of
 /// almost the node timeout ends the lease on the users, and the voters' next pongs renew it. A node that has
 /// just started gets its first lease on them a moment after it says that it serves.

@@ -66,6 +66,7 @@ impl TestNode {
             let started = holdfast_replication::start(bus, store.clone(), callbacks);
             cluster = Some(started.expect("the bus starts"));
         } else {
+            store.use_format_level(holdfast_ids::FormatLevel::newest()).expect("the header is written");
             standalone = Some(Standalone::start(store.clone()).expect("the node leads"));
         }
         let (checkpoint_wanted, _) = mpsc::unbounded_channel();

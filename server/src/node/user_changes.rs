@@ -13,7 +13,7 @@ use holdfast_replication::Handle;
 use holdfast_storage::keyspace::Keyspace;
 use holdfast_storage::log::{LogHealth, ReplyPoint};
 use holdfast_storage::mutation::{Expiry, Mutation};
-use holdfast_storage::slots::Scratch;
+use holdfast_storage::slots::{Refusal, Scratch};
 use holdfast_storage::store::Store;
 
 use crate::acl::lines::{self, STORED_KEY};
@@ -58,6 +58,13 @@ pub async fn change<T>(
             return Err(CommandError::Text(
                 format!("ERR The rules of all users take at most {TEXT_BYTES_MAX} bytes").into(),
             ));
+        }
+        // The version before this one could not read the user.
+        let is_new =
+            |rule: &str| ["@json", "@search", "json.", "ft."].iter().any(|name| rule.starts_with(name));
+        let mut all = rules.values().flat_map(|text| text.split([' ', '(']));
+        if node.modules().is_empty() && all.any(|rule| rule.strip_prefix(['+', '-']).is_some_and(is_new)) {
+            return Err(CommandError::refused(Refusal::UpgradeUnfinished));
         }
         Ok((rules, value))
     };

@@ -13,6 +13,7 @@
 
 use holdfast_commands::partitioned_set::is_partitioned;
 use holdfast_ids::DatabaseId;
+use holdfast_json::{Place, Text};
 use holdfast_lua::library_format;
 use holdfast_protocol::resp::as_client::write_request;
 use holdfast_storage::log::{RecordView, view_checked_record};
@@ -92,6 +93,11 @@ pub struct Commands {
 
 fn digits(number: impl ToString) -> Vec<u8> {
     number.to_string().into_bytes()
+}
+
+/// The JSONPath that names only this place of a document.
+fn path_to(place: &[u8]) -> Result<Vec<u8>, NeedsFile> {
+    Ok(Place::parse(place).ok_or(UNREADABLE)?.to_path().into_bytes())
 }
 
 /// A delivery count for Redis. A saturated count becomes `i64::MAX`, where Redis's counts stop.
@@ -296,6 +302,22 @@ impl Commands {
             Mutation::ListTrim { key, start, length } => {
                 self.add(&[b"LTRIM", key, &digits(start), &digits(start + length - 1)]);
             }
+            Mutation::JsonPut { key, place, value } => self.add(&[b"JSON.SET", key, &path_to(place)?, value]),
+            Mutation::JsonRemove { key, place } => self.add(&[b"JSON.DEL", key, &path_to(place)?]),
+            Mutation::JsonAppend { key, place, text } => {
+                self.add(&[b"JSON.STRAPPEND", key, &path_to(place)?, text])
+            }
+            Mutation::JsonSplice { key, place, start, removed, values } => {
+                let (path, values) = (path_to(place)?, Text::parse_stored(values).map_err(|_| UNREADABLE)?);
+                if *removed > 0 {
+                    let slice = format!("[{start}:{}]", start.saturating_add(*removed));
+                    self.add(&[b"JSON.DEL", key, &[&path, slice.as_bytes()].concat()]);
+                }
+                let values = Vec::from_iter(values.root().items().map(|(_, value)| value.to_string()));
+                if !values.is_empty() {
+                    self.add_with(&[b"JSON.ARRINSERT", key, &path, &digits(start)], &values);
+                }
+            }
             Mutation::SetAdd { key, members } => self.add_with(&[b"SADD", key], members),
             Mutation::SetRemove { key, members } => self.add_with(&[b"SREM", key], members),
             Mutation::SortedSetAdd { key, entries } => {
@@ -412,7 +434,7 @@ pub fn translate(
                 DatabaseId::SYSTEM => commands.change_system(&mutation, &mut libraries),
                 DatabaseId::PARTS => Err(PARTITIONED),
                 DatabaseId::UNFINISHED if matches!(mutation, Mutation::Move { .. }) => Err(IN_PIECES),
-                DatabaseId::IN_FLIGHT | DatabaseId::UNFINISHED => Ok(()),
+                DatabaseId::IN_FLIGHT | DatabaseId::UNFINISHED | DatabaseId::INDEXES => Ok(()),
                 _ => commands.change(&mutation, &record),
             });
         });

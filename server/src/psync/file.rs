@@ -7,6 +7,7 @@ use std::io::{self, Write};
 use holdfast_commands::partitioned_set::is_partitioned;
 use holdfast_ids::DatabaseId;
 use holdfast_lua::library_format;
+use holdfast_search::definitions::Definitions;
 use holdfast_storage::is_note;
 use holdfast_storage::log::ReplyPoint;
 use holdfast_storage::rdb::Dialect;
@@ -83,6 +84,7 @@ pub fn make_file(
     let (point, mut returning) = (snapshot.point, std::mem::take(&mut snapshot.returning));
     // A replica's lists must be the master's. It gets an element in flight if that returns.
     returning.retain(|_, _| wishes.is_file_only && !wishes.is_functions_only);
+    let mut has_documents = false;
     snapshot.read(|database, key, value, expires_at_ms| {
         match (database, value.whole()) {
             (DatabaseId::SYSTEM, Some(ValueRef::String(stored))) if !is_note(key) && key != STORED_KEY => {
@@ -94,11 +96,24 @@ pub fn make_file(
             }
             (DatabaseId::SYSTEM | DatabaseId::IN_FLIGHT | DatabaseId::UNFINISHED, _) => {}
             _ if wishes.is_functions_only => {}
+            (DatabaseId::INDEXES, whole) => {
+                for command in Definitions::of_value(whole).commands() {
+                    tracing::warn!(
+                        ?command,
+                        "a file for Redis cannot hold an index or an alias: run this command there"
+                    );
+                }
+            }
             _ if is_partitioned(value.whole()) => {
                 return Err(format!("{PARTITIONED}: \"{}\"", key.escape_ascii()).into());
             }
             (DatabaseId::PARTS, _) => return Err(PARTITIONED.into()),
-            _ => {
+            (_, whole) => {
+                if matches!(whole, Some(ValueRef::Json(_))) && !std::mem::replace(&mut has_documents, true) {
+                    tracing::warn!(
+                        "this file for Redis has JSON documents: a server without the JSON module refuses it"
+                    );
+                }
                 let ends =
                     (!returning.is_empty()).then(|| returning.remove(&(database, key.to_vec()))).flatten();
                 let parts = |each: &mut dyn FnMut(ValueRef<'_>) -> io::Result<()>| {

@@ -39,10 +39,13 @@ const LEFT_OUT: [(&str, &str); 11] = [
 ];
 
 /// Arguments that the documentation does not give in a usable form. `K` is a key.
-const WRITTEN_OUT: [(&str, &str); 12] = [
+const WRITTEN_OUT: [(&str, &str); 15] = [
     ("bitfield", "K INCRBY u8 0 1"),
     ("geosearch", "K FROMLONLAT 1 1 BYRADIUS 1 M"),
     ("geosearchstore", "destination K FROMLONLAT 1 1 BYRADIUS 1 M"),
+    ("json.arrtrim", "K $.array 1 -1"),
+    ("json.merge", "K $ {\"new\":1}"),
+    ("json.strappend", "K $.text \"more\""),
     ("pfadd", "K element"),
     ("pfdebug", "ENCODING K"),
     ("sort", "K ALPHA"),
@@ -123,6 +126,8 @@ impl CallMaker {
             ("key", name) => return self.add_key(name),
             (_, "numkeys") if self.spec.documentation.group == "scripting" => "0".into(),
             (_, "numkeys" | "numfields" | "numids") => self.repeats.to_string(),
+            (_, "path") if command.starts_with("json.arr") => "$.array".into(),
+            (_, "path") => "$.number".into(),
             (_, "script") => "return 1".into(),
             (_, "operation") => "OR".into(),
             (_, "cursor" | "min-idle-time") => "0".into(),
@@ -150,7 +155,7 @@ fn type_for(spec: &CommandSpec) -> &'static str {
         "string" if spec.name.starts_with("incr") || spec.name.starts_with("decr") => "counter",
         "generic" if spec.name.starts_with("hf.") => "lock",
         "string" | "bitmap" => "string",
-        group @ ("hash" | "list" | "set" | "stream" | "geo" | "hyperloglog") => group,
+        group @ ("hash" | "list" | "set" | "stream" | "geo" | "hyperloglog" | "json") => group,
         _ => "sorted-set",
     }
 }
@@ -203,6 +208,10 @@ impl Bench {
                 "lock" => format!("HSET {key} owner me token 1\nEXPIRE {key} 1000000"),
                 "string" => format!("SET {key} {}", each(&|number| format!("{number:04}")).replace(' ', "")),
                 "hash" => format!("HSET {key} {}", each(&|number| format!("m{number} 1"))),
+                "json" => {
+                    let array = each(&|number| number.to_string()).replace(' ', ",");
+                    format!(r#"JSON.SET {key} $ {{"number":1,"text":"","array":[{array}]}}"#)
+                }
                 "list" => format!("RPUSH {key} {}", each(&|number| format!("m{number}"))),
                 "set" => format!("SADD {key} {}", each(&|number| format!("m{number}"))),
                 "hyperloglog" => format!("PFADD {key} {}", each(&|number| format!("m{number}"))),

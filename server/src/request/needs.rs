@@ -179,7 +179,7 @@ impl Needs {
         }
         self.locks_more |= scripting::changes_libraries(call);
         self.writes |= spec.has(Flag::Write) || handler.runs_writing_script() && !node.is_replica();
-        self.visits_slots |= matches!(handler, Handler::SlotBySlot(_)) || call.id == CommandId::Clusterscan;
+        self.visits_slots |= handler.visits_slots() || call.id == CommandId::Clusterscan;
         self.locks_more |= handler.may_lock_more_slots(args)
             && (!node.is_sharded()
                 || matches!(handler, Handler::Script(_)) && node.scripts.may_use_several_slots(args));

@@ -49,7 +49,7 @@ pub(super) fn delay(node: &Node, stop: Stop, session: &mut Session, config: &Con
                     (waited_ms / 20).clamp(TRY_AGAIN_MS.0, TRY_AGAIN_MS.1),
                 )));
             }
-            let text = "TRYAGAIN The request has waited too long for a slot or for this node's role, and has not run";
+            let text = "TRYAGAIN The request has waited too long for a slot, an index or this node's role, and has not run";
             Err(CommandError::Text(text.into()))
         }
     }

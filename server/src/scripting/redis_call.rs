@@ -172,6 +172,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         let Err(error) = running.run_command(|| self.run(args)) else { return true };
         let (stats, text) = (&self.node.stats, error.to_string());
         if error == CommandError::SlotClosed {
+            running.begin_again();
             return self.refuse(&text);
         }
         if error.aborts_group() {
@@ -376,13 +377,13 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         };
         match check() {
             Ok(()) => {}
-            Err(CommandError::SlotClosed) => return self.begin_again(),
+            Err(CommandError::SlotClosed) => return Err(CommandError::SlotClosed),
             Err(CommandError::ClusterDown | CommandError::ClusterDownReadOnly) => {
                 let text = "ERR Script attempted to execute a command while the cluster is down";
                 return Err(CommandError::OwnLimit(text.into()));
             }
             // This node was still the master when the script began, so retry the request.
-            Err(_) if node.is_replica() && self.data.has_changes() => return self.begin_again(),
+            Err(_) if node.is_replica() && self.data.has_changes() => return Err(CommandError::SlotClosed),
             Err(_) => return Err(not_here()),
         }
         if !self.may.use_several_slots && self.data.ids().next().is_some() {
@@ -397,11 +398,6 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             // On its next run, the script takes the multi-slot lock at its start.
             Err(NotHeld::Busy) => node.scripts.note_slots(self.name, true),
         }
-        self.begin_again()
-    }
-
-    fn begin_again(&self) -> CommandResult {
-        self.running.begin_again();
         Err(CommandError::SlotClosed)
     }
 }

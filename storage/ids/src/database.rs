@@ -22,6 +22,9 @@ impl DatabaseId {
     pub const IN_FLIGHT: Self = Self(253);
     /// Holds the values of which HF.RESTORE has brought only some pieces. They move with their slots, too.
     pub const UNFINISHED: Self = Self(252);
+    /// Holds the definitions of search indexes. They are clients' data, so a standby and the archive have
+    /// them, and they go with a flush of database 0.
+    pub const INDEXES: Self = Self(251);
 
     /// Whether clients can select it.
     pub const fn is_selectable(self) -> bool {

@@ -18,7 +18,9 @@ static IS_LATER_PLAYED: AtomicBool = AtomicBool::new(false);
 impl FormatLevel {
     /// The formats of version 1.0.
     pub const FIRST: Self = Self(1);
-    const NEWEST: Self = Self::FIRST;
+    /// Version 1.1: JSON documents, and with them the definitions of indexes.
+    pub const DOCUMENTS: Self = Self(2);
+    const NEWEST: Self = Self::DOCUMENTS;
     /// The level of the later version that tests play.
     pub const PLAYED: Self = Self(Self::NEWEST.0 + 1);
 

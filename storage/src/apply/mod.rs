@@ -12,6 +12,8 @@
 
 /// The result of applying a mutation.
 mod outcome;
+/// Mutations of JSON documents.
+pub(crate) mod json;
 /// Mutations of streams.
 mod stream;
 
@@ -104,6 +106,7 @@ pub fn apply(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Result<Applied, Ap
             Ok(Applied::ONE)
         }
         mutations_of!(Stream) => stream::apply(keys, mutation),
+        mutations_of!(Json) => json::apply(keys, mutation),
         // The slot applies these: they concern more than the keys of one database.
         Mutation::Database { .. } | Mutation::SwapDatabases { .. } | Mutation::Move { .. } => {
             Ok(Applied::NOTHING)
@@ -123,7 +126,9 @@ pub(crate) fn check_replacement(keys: &Keyspace, mutation: &Mutation<'_>) -> Res
         }
         Mutation::Restore { value, .. } => Ok(value_format::decode(value).map(drop)?),
         Mutation::SetInteger { .. } | Mutation::Delete { .. } => Ok(()),
-        mutations_of!(Expiry, MoreItems, Databases, String, Hash, List, Set, SortedSet, Stream) => Ok(()),
+        mutations_of!(Expiry, MoreItems, Databases, String, Hash, List, Set, SortedSet, Stream, Json) => {
+            Ok(())
+        }
     }
 }
 
@@ -192,7 +197,7 @@ fn fits(mutation: &Mutation<'_>, length: u64) -> bool {
         }
         Mutation::ListPush { .. } | Mutation::ListRemoveEqual { .. } => true,
         mutations_of!(
-            Replacing, Expiry, TwoKeys, MoreItems, Databases, String, Hash, Set, SortedSet, Stream
+            Replacing, Expiry, TwoKeys, MoreItems, Databases, String, Hash, Set, SortedSet, Stream, Json
         ) => false,
     }
 }
@@ -229,7 +234,7 @@ fn change_list(list: &mut List, mutation: &Mutation<'_>) -> Applied {
             tail + *start as usize
         }
         mutations_of!(
-            Replacing, Expiry, TwoKeys, MoreItems, Databases, String, Hash, Set, SortedSet, Stream
+            Replacing, Expiry, TwoKeys, MoreItems, Databases, String, Hash, Set, SortedSet, Stream, Json
         ) => unreachable!("only list mutations come here"),
     };
     Applied { changed, added: 0 }

@@ -40,6 +40,9 @@ pub enum ApplyError {
     /// A score is NaN.
     #[error("{0} has a score that is not a number")]
     Score(&'static str),
+    /// A text is not JSON, or the document has no such place.
+    #[error("{0} does not fit its document")]
+    Document(&'static str),
     /// The value cannot be read.
     #[error("Restore has a value that cannot be read: {0}")]
     Value(#[from] ValueFault),

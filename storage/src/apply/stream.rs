@@ -85,7 +85,7 @@ pub(super) fn apply(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Result<Appl
             })
         }
         mutations_of!(
-            Replacing, Expiry, TwoKeys, MoreItems, Databases, String, Hash, List, Set, SortedSet
+            Replacing, Expiry, TwoKeys, MoreItems, Databases, String, Hash, List, Set, SortedSet, Json
         ) => unreachable!("only mutations of streams come here"),
     }
 }

@@ -25,6 +25,7 @@ macro_rules! mutations_of {
             ConsumerSet ConsumerDelete Deliver Claim Acknowledge AcknowledgeBefore Release
             IdempotencySet IdempotencyAdd IdempotencyExpired)
     };
+    (Json) => { $crate::mutations_of!(@ JsonPut JsonRemove JsonSplice JsonAppend) };
     (@ $($name:ident)+) => { $($crate::mutation::Mutation::$name { .. })|+ };
     ($first:ident, $($more:ident),+) => { $crate::mutations_of!($first) $(| $crate::mutations_of!($more))+ };
 }

@@ -5,6 +5,7 @@ use holdfast_ids::FormatLevel;
 use super::Mutation;
 use super::body::{DecodeError, decode_body};
 use super::fragments::Fragment;
+use crate::mutations_of;
 use crate::types::value_format;
 
 impl Mutation<'_> {
@@ -15,6 +16,8 @@ impl Mutation<'_> {
             Self::SetInteger { key, .. } if FormatLevel::is_later_played() && key.starts_with(b"later:") => {
                 FormatLevel::PLAYED
             }
+            mutations_of!(Json) => FormatLevel::DOCUMENTS,
+            Self::Restore { value, .. } => value_format::format_level(value),
             _ => FormatLevel::FIRST,
         }
     }

@@ -8,6 +8,7 @@
 //! field    = bin (bytes) | uint/int (numbers) | float64 (scores) | array (lists of fields)
 //! expiry   = int: 0 clear, -1 keep, else the time in ms; end = uint: 0 left, 1 right; reason = uint: 0, 1, 2 as declared
 //! stream's ID = two uints: ms, number; a list of IDs, or of IDs with a count = one flat array of uints
+//! JSON value = bin: its compact text; place in a document = bin: a JSON array of names and indexes
 //! ```
 //!
 //! A mutation records the effect of a command, not its arguments: the absolute expiry time, the random
@@ -135,7 +136,7 @@ macro_rules! mutations {
 
 mutations! {
     /// One deterministic change to one slot. A collection that becomes empty is removed with its key, except
-    /// a stream.
+    /// a stream and a JSON document.
     #[derive(Clone, PartialEq, Debug)]
     #[allow(missing_docs, reason = "each variant's sentence names its fields")]
     pub enum Mutation<'a> {
@@ -243,6 +244,14 @@ mutations! {
         ListRemoveEqual { key: Bin<'a>, end: ListEnd, count: u64, value: Bin<'a> } = 45,
         /// Removes all entries with a lower ID than `first` from the group's pending ones.
         AcknowledgeBefore { key: Bin<'a>, group: Bin<'a>, first: StreamId } = 46,
+        /// Gives this place of a JSON document this value. At the root it creates a missing key.
+        JsonPut { key: Bin<'a>, place: Bin<'a>, value: Bin<'a> } = 47,
+        /// Removes the member or element at this place of a JSON document.
+        JsonRemove { key: Bin<'a>, place: Bin<'a> } = 48,
+        /// Replaces `removed` elements from `start` on, in the array at this place, by those of `values`.
+        JsonSplice { key: Bin<'a>, place: Bin<'a>, start: u64, removed: u64, values: Bin<'a> } = 49,
+        /// Appends the string `text` to the string at this place of a JSON document.
+        JsonAppend { key: Bin<'a>, place: Bin<'a>, text: Bin<'a> } = 50,
     }
 }
 

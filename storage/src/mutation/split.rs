@@ -138,7 +138,7 @@ pub(crate) fn split_mutation(mutation: &Mutation<'_>, bytes_max: usize, each: Ea
         | Mutation::IdempotencySet { .. }
         | Mutation::IdempotencyAdd { .. }
         | Mutation::IdempotencyExpired { .. }
-        | mutations_of!(Databases) => each(mutation),
+        | mutations_of!(Databases, Json) => each(mutation),
     }
 }
 

@@ -96,7 +96,17 @@ fn one_of_each() -> Vec<Mutation<'static>> {
         Mutation::Move { key: key.clone(), to_database: DatabaseId(7) },
         Mutation::SortedSetRemoveRange { key: key.clone(), start: 1, count: 3 },
         Mutation::ListRemoveEqual { key: key.clone(), end: ListEnd::Right, count: 3, value: bin("v") },
-        Mutation::AcknowledgeBefore { key, group: bin("g"), first: ID },
+        Mutation::AcknowledgeBefore { key: key.clone(), group: bin("g"), first: ID },
+        Mutation::JsonPut { key: key.clone(), place: bin("[]"), value: bin(r#"{"a":[1,"s"]}"#) },
+        Mutation::JsonRemove { key: key.clone(), place: bin(r#"["a",0]"#) },
+        Mutation::JsonSplice {
+            key: key.clone(),
+            place: bin(r#"["a"]"#),
+            start: 1,
+            removed: 0,
+            values: bin("[2.5]"),
+        },
+        Mutation::JsonAppend { key, place: bin(r#"["a",0]"#), text: bin(r#""t""#) },
     ]
 }
 

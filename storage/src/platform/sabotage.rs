@@ -155,6 +155,12 @@ pub enum Switch {
     PromotedBeforeApply,
     /// A newer program logs its new mutations before the upgrade is finished.
     UpgradeNotAwaited,
+    /// A search is answered before the changes that its index has are committed.
+    SearchesNotGated,
+    /// A search returns the present contents of documents that have changed since it found them.
+    ChangedDocumentsReturned,
+    /// A search uses an index that is still being built.
+    UnbuiltIndexSearched,
 }
 
 /// Whether the rule is broken on this thread.

@@ -19,7 +19,8 @@ use std::io::{self, BufWriter, Read, Write};
 use super::bytes::{Reader, Writer};
 use super::checksum::{crc64_after, seal};
 use super::kinds::{
-    ARRAY, MODULE_VALUE, VERSION, VERSION_7_0, VERSION_MAX, VERSION_OF_VALKEY, first_version,
+    ARRAY, JSON_MODULE, MODULE_END, MODULE_STRING, MODULE_VALUE, VERSION, VERSION_7_0, VERSION_MAX,
+    VERSION_OF_VALKEY, first_version,
 };
 use super::read;
 use super::write::{Dialect, Head};
@@ -224,7 +225,7 @@ impl<R: Read> FileReader<R> {
             FACT => Item::Fact(reader.string()?.into_owned(), reader.string()?.into_owned()),
             LIBRARY => Item::Library(reader.string()?.into_owned()),
             MODULE_DATA => Item::ModuleData(skip_module(reader)?),
-            MODULE_VALUE => {
+            MODULE_VALUE if !is_json(Reader::from_file(&bytes[1..])) => {
                 let name = reader.string()?.into_owned();
                 Item::ForeignKey(skip_module(reader)?, name)
             }
@@ -251,17 +252,23 @@ impl<R: Read> FileReader<R> {
     }
 }
 
+/// Whether the key and the module that follow are those of a JSON document. If the bytes end before that is
+/// known, they end for [`skip_module`], too.
+fn is_json(mut reader: Reader<'_>) -> bool {
+    reader.string().is_some() && reader.number() == Some(JSON_MODULE)
+}
+
 /// Skips a module's data, and returns the name stored with them.
 fn skip_module(reader: &mut Reader<'_>) -> Option<String> {
     const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     let id = reader.number()?;
     loop {
         match reader.number()? {
-            0 => break,
+            MODULE_END => break,
             1 | 2 => drop(reader.number()?),
             3 => drop(reader.take(4)?),
             4 => drop(reader.take(8)?),
-            5 => drop(reader.string()?),
+            MODULE_STRING => drop(reader.string()?),
             _ => return None,
         }
     }

@@ -25,6 +25,12 @@ pub(super) const STREAM_8_6: u8 = 26;
 pub(super) const STREAM_8_8: u8 = 27;
 pub(super) const ARRAY: u8 = 28;
 
+/// Follows [`MODULE_VALUE`] for a JSON document: the name `ReJSON-RL`, and the version 3.
+pub(super) const JSON_MODULE: u64 = 0x45e2_5238_df91_2c03;
+/// Among a module's items: the one before a string, and the last one.
+pub(super) const MODULE_STRING: u64 = 5;
+pub(super) const MODULE_END: u64 = 0;
+
 /// Only in Valkey's payloads. From this number on, Valkey's kinds differ from Redis's.
 pub(super) const VALKEY_EXPIRING_HASH: u8 = 22;
 

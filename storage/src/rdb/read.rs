@@ -3,20 +3,22 @@
 
 use std::borrow::Cow;
 
+use holdfast_json::Text;
+
 use super::bytes::Reader;
 use super::compact_lists::CompactReader;
 use super::kinds::{
-    EXPIRING_HASH, EXPIRING_HASH_LISTPACK, HASH, HASH_LISTPACK, HASH_ZIPLIST, LIST, LIST_LISTPACKS,
-    LIST_ZIPLIST, LIST_ZIPLISTS, SET, SET_INTSET, SET_LISTPACK, SORTED_SET, SORTED_SET_DIGITS,
-    SORTED_SET_LISTPACK, SORTED_SET_ZIPLIST, STREAM, STREAM_7_0, STREAM_7_2, STREAM_8_6, STREAM_8_8, STRING,
-    VALKEY_EXPIRING_HASH,
+    EXPIRING_HASH, EXPIRING_HASH_LISTPACK, HASH, HASH_LISTPACK, HASH_ZIPLIST, JSON_MODULE, LIST,
+    LIST_LISTPACKS, LIST_ZIPLIST, LIST_ZIPLISTS, MODULE_END, MODULE_STRING, MODULE_VALUE, SET, SET_INTSET,
+    SET_LISTPACK, SORTED_SET, SORTED_SET_DIGITS, SORTED_SET_LISTPACK, SORTED_SET_ZIPLIST, STREAM, STREAM_7_0,
+    STREAM_7_2, STREAM_8_6, STREAM_8_8, STRING, VALKEY_EXPIRING_HASH,
 };
 use super::stream;
 use crate::log::ELEMENT_BYTES_MAX;
 use crate::number::parse_f64_lossy;
 use crate::types::list::ListEnd;
 use crate::types::sorted_set::Added;
-use crate::types::{Hash, List, Set, SortedSet, StringRef, Value};
+use crate::types::{Hash, Json, List, Set, SortedSet, StringRef, Value};
 
 /// Redis's exclusive upper limit for a field's expiry time, in ms since 1970. A greater number means damage.
 const EXPIRY_MS_MAX: u64 = 1 << 48;
@@ -58,6 +60,13 @@ pub fn contents(kind: u8, reader: &mut Reader<'_>, is_valkeys: bool) -> Option<V
         }
         kind @ (STREAM | STREAM_7_0 | STREAM_7_2 | STREAM_8_6 | STREAM_8_8) => {
             stream::read(kind, reader).map(Value::Stream)
+        }
+        MODULE_VALUE if reader.number()? == JSON_MODULE && reader.number()? == MODULE_STRING => {
+            let text = reader.string()?;
+            // The compact text, and then the document.
+            reader.check_room(2 * text.len())?;
+            (reader.number()? == MODULE_END).then_some(())?;
+            Some(Value::Json(Json::of(&Text::parse(&text).ok()?)))
         }
         _ => None,
     }

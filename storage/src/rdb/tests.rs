@@ -12,7 +12,7 @@ const COMPRESSIBLE: &str = "\
 
 /// Types and contents as files of Redis 2.6 to 6.2 have them (`tests/assets` of its sources), with what they
 /// hold.
-const OLD: [(&str, &str); 14] = [
+const OLD: [(&str, &str); 15] = [
     ("000b48656c6c6f20576f726c64", "Hello World"),
     ("00c00a", "10"),
     ("00c309408901 6161e07c0001 6161", COMPRESSIBLE),
@@ -33,6 +33,8 @@ const OLD: [(&str, &str); 14] = [
     ("0d20200000001b000000060000016103c0010004016203c0020004016303c00300ff", "a:1 b:2 c:3"),
     ("0e010d0d0000000a000000010000f8ff", "7"),
     ("0401016103 312e30", "a:1.0"),
+    // The JSON module's type, in its version 3.
+    ("07 8145e25238df912c03 0505 5b312c325d 00", "[1,2]"),
 ];
 
 fn bytes(digits: &str) -> Vec<u8> {
@@ -45,6 +47,7 @@ fn to_text(value: &Value) -> String {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let words: Vec<String> = match value.as_ref() {
         ValueRef::String(string) => vec![text(string.bytes(&mut itoa::Buffer::new()))],
+        ValueRef::Json(json) => vec![json.root().to_string()],
         ValueRef::List(list) => list.iter().map(text).collect(),
         ValueRef::Set(set) => {
             let mut members: Vec<String> = set.iter().map(|member| text(&member)).collect();

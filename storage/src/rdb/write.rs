@@ -2,7 +2,8 @@
 
 use super::bytes::Writer;
 use super::kinds::{
-    EXPIRING_HASH, HASH, LIST, SET, SORTED_SET, STREAM, STREAM_7_0, STRING, VALKEY_EXPIRING_HASH,
+    EXPIRING_HASH, HASH, JSON_MODULE, LIST, MODULE_END, MODULE_STRING, MODULE_VALUE, SET, SORTED_SET, STREAM,
+    STREAM_7_0, STRING, VALKEY_EXPIRING_HASH,
 };
 use super::stream;
 use crate::types::ValueRef;
@@ -46,6 +47,7 @@ impl Head {
             ValueRef::SortedSet(set) => (SORTED_SET, set.len()),
             ValueRef::Stream(stream) if is_oldest || stream.are_counters_evident() => (STREAM, 0),
             ValueRef::Stream(_) => (STREAM_7_0, 0),
+            ValueRef::Json(json) => (MODULE_VALUE, json.text_bytes()),
             ValueRef::Hash(hash) => {
                 let Some(live) = hash.at(self.now_ms) else { return };
                 if hash.volatile_len() > 0 && !is_oldest {
@@ -65,6 +67,10 @@ impl Head {
         if let (Some(EXPIRING_HASH), Some(first_ms)) = (self.kind, self.first_ms) {
             writer.word(first_ms);
         }
+        if self.kind == Some(MODULE_VALUE) {
+            writer.number(JSON_MODULE);
+            writer.number(MODULE_STRING);
+        }
         if !matches!(self.kind, Some(STREAM | STREAM_7_0)) {
             writer.number(self.count);
         }
@@ -83,6 +89,10 @@ impl Head {
                 }
             }
             ValueRef::Stream(entries) => stream::write(entries, self.kind == Some(STREAM_7_0), writer),
+            ValueRef::Json(json) => {
+                json.write(&mut |piece| writer.raw(piece.as_bytes()));
+                writer.number(MODULE_END);
+            }
             ValueRef::Hash(hash) => {
                 let Some(live) = hash.at(self.now_ms) else { return };
                 for (field, value) in live.iter() {

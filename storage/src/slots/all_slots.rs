@@ -8,10 +8,12 @@ use holdfast_ids::{DatabaseId, FormatLevel, Lsn, SLOT_COUNT, SlotId, SlotSequenc
 
 use super::counts::{DatabaseCounts, Totals};
 use super::expiry::NextExpiries;
+use super::indexer::{self, Indexer};
+use super::migration_phase::MigrationPhase;
 use super::notes::IMPORT_NOTE;
 use super::observer::ChangeObserver;
 use super::replay_error::ReplayError;
-use super::slot::{MigrationPhase, Slot};
+use super::slot::Slot;
 use super::stripes::Stripes;
 use super::watch::WatchFlag;
 use crate::log::{RecordKind, RecordView};
@@ -58,6 +60,7 @@ pub struct Slots {
     /// The subscriber to all changes. It is notified from [`Self::observe`] on.
     observer: OnceLock<Arc<dyn ChangeObserver>>,
     is_observed: AtomicBool,
+    indexer: OnceLock<Arc<dyn Indexer>>,
     /// Held by commands that lock several slots; see [`super::set`].
     pub(super) multi_slot_lock: RwLock<()>,
     pub(super) stripes: Box<Stripes>,
@@ -75,7 +78,7 @@ impl Default for Slots {
             memory_bytes: AtomicI64::new(0),
             expired_fields: AtomicU64::new(0),
             closed: AtomicBool::new(false),
-            format_level: AtomicU16::new(FormatLevel::FIRST.0),
+            format_level: AtomicU16::new(FormatLevel::newest().0),
             reloads: AtomicU64::new(0),
             import_source: Mutex::default(),
             fence: Mutex::default(),
@@ -83,6 +86,7 @@ impl Default for Slots {
             undecided: AtomicUsize::new(0),
             observer: OnceLock::new(),
             is_observed: AtomicBool::new(false),
+            indexer: OnceLock::new(),
             multi_slot_lock: locks::of_slots(),
             stripes: Box::default(),
         }
@@ -171,6 +175,21 @@ impl Slots {
     /// Sets the observer. It is notified from [`Self::observe`] on.
     pub fn set_observer(&self, observer: Arc<dyn ChangeObserver>) {
         assert!(self.observer.set(observer).is_ok(), "the observer is set only once");
+    }
+
+    /// Sets the indexer, and gives it the definitions of the indexes.
+    pub fn set_indexer(&self, indexer: Arc<dyn Indexer>) {
+        assert!(self.indexer.set(indexer).is_ok(), "the indexer is set only once");
+        self.with(SlotId::default(), |slot| slot.touched.get_or_insert_default().has_definitions = true);
+    }
+
+    pub(super) fn indexer(&self) -> Option<&dyn Indexer> {
+        self.indexer.get().map(|indexer| &**indexer)
+    }
+
+    /// Bytes of memory of the indexes. They are not in [`Self::memory_bytes`].
+    pub fn index_bytes(&self) -> u64 {
+        self.indexer().map_or(0, Indexer::memory_bytes)
     }
 
     /// Begins to notify the observer of every change.
@@ -455,6 +474,10 @@ impl Slots {
     /// Updates the totals after a change of a slot, before its lock is released. The change's record must be
     /// in the log, because other commands read the totals without the lock.
     pub(super) fn update_totals(&self, id: SlotId, slot: &mut Slot) {
+        if slot.touched.is_some() {
+            let lsn = slot.newest_lsn;
+            indexer::publish(self.indexer(), std::iter::once(&mut *slot), Some(lsn));
+        }
         slot.recount_keys(id, &self.totals);
         self.update_memory(slot);
         let next_ms = slot.next_due_ms();

@@ -6,7 +6,8 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use holdfast_ids::{DatabaseId, SlotId};
 
-use super::slot::{MigrationPhase, Slot};
+use super::migration_phase::MigrationPhase;
+use super::slot::Slot;
 use crate::keyspace::Keyspace;
 use crate::platform::locks::Mutex;
 

@@ -25,8 +25,14 @@ pub(crate) mod notes;
 mod recent_changes;
 /// Why a record cannot be applied.
 mod replay_error;
+/// How far a slot's migration has come.
+mod migration_phase;
+/// The changes of a slot that indexes have yet to follow.
+mod touched;
 /// One slot.
 mod slot;
+/// How indexes follow the slots.
+mod indexer;
 /// Moves the entries of keys.
 mod entries;
 /// FORMAT: the marks of a value that moves to another slot.
@@ -63,12 +69,14 @@ use crate::types::ValueRef;
 pub use all_slots::Slots;
 pub use counts::{DatabaseCounts, SlotCounts};
 pub use defrag::DefragPass;
+pub use indexer::{Indexer, SlotChanges};
 pub use lookups::Lookups;
+pub use migration_phase::MigrationPhase;
 pub use observer::{ChangeObserver, KeyEventListener};
 pub use pops::{ListMoment, Pop};
 pub use replay_error::ReplayError;
 pub use set::{LockedSlots, NotHeld, Refusal, Scratch, SlotSize, held_slots_walked, pieces};
-pub use slot::{MigrationPhase, Slot};
+pub use slot::Slot;
 pub use survey::{DatabaseSurvey, ExpiryEstimate, WatcherSurvey};
 pub use waiting_clients::DatabaseKey;
 pub use watch::{QueuedClientRef, WatchFlag};

@@ -6,10 +6,12 @@ use holdfast_ids::{DatabaseId, Lsn, SlotId, SlotSequence, TokenBase};
 
 use super::copy::{CopyNumber, EmitOfSlot, SlotCopies, Stepped};
 use super::counts::{KeyCounts, Totals};
+use super::migration_phase::MigrationPhase;
 use super::notes::{self, MigrationNote};
 use super::observer::ChangeObserver;
 use super::recent_changes::RecentChanges;
 use super::replay_error::ReplayError;
+use super::touched::Touched;
 use super::watch::{WatchFlag, Watchers};
 use super::watched_changes::apply_watched;
 use crate::apply::{Applied, ApplyError, apply};
@@ -21,40 +23,6 @@ use crate::types::ValueRef;
 
 /// See [`Slot::remove_in_pieces`].
 const RANKS_PER_PIECE: u64 = 256;
-
-/// A slot's migration phase. Only the masters know it, in memory. State that replicas need, or that must
-/// survive a master, is kept as a note among the slot's data ([`crate::slots::notes`]).
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub enum MigrationPhase {
-    /// The slot is not migrating.
-    #[default]
-    None,
-    /// The slot's data are coming in from another shard. Clients do not see them, and they are neither
-    /// expired nor evicted.
-    Arriving,
-    /// All of the slot's data are here. The change of owner is not decided yet; commands for the slot wait.
-    ArrivedUndecided,
-    /// All of the slot's data are at another shard, or on their way there. The slot's owner is being decided;
-    /// commands for it wait.
-    Leaving,
-}
-
-impl MigrationPhase {
-    /// Whether the keys are hidden from clients, because they still belong to another shard.
-    pub(super) fn is_hidden(self) -> bool {
-        matches!(self, Self::Arriving | Self::ArrivedUndecided)
-    }
-
-    /// Whether a command on the slot has to wait; `is_alone` means that it holds no other slot. A multi-slot
-    /// command does not wait for an `Arriving` slot, but treats it as empty.
-    pub(super) fn makes_commands_wait(self, is_alone: bool) -> bool {
-        match self {
-            Self::None => false,
-            Self::Arriving => is_alone,
-            Self::ArrivedUndecided | Self::Leaving => true,
-        }
-    }
-}
 
 /// The state of one slot.
 #[derive(Default)]
@@ -95,6 +63,9 @@ pub struct Slot {
     pub(crate) joiner: Joiner,
     /// Bytes of memory that the totals count for this slot.
     counted_bytes: usize,
+    /// An index has read the slot, so changes of its keys are noted in `touched`.
+    pub(super) is_indexed: bool,
+    pub(super) touched: Option<Box<Touched>>,
 }
 
 /// A slot's part of one database.
@@ -339,6 +310,7 @@ impl Slot {
     /// Replaces the slot's state by an image as of `sequence`. All keys are removed; the image's keys follow
     /// by [`Self::load_entry`].
     pub fn begin_load(&mut self, sequence: SlotSequence, newest_lsn: Lsn) {
+        self.note_replaced(!self.keyspace(DatabaseId::INDEXES).is_empty());
         self.lone_note_bytes = 0;
         self.has_system_change |= !self.keyspace(DatabaseId::SYSTEM).is_empty();
         self.databases_mut().for_each(|database| database.keys = Keyspace::default());
@@ -376,6 +348,7 @@ impl Slot {
         is_more: bool,
     ) -> Result<(), ApplyError> {
         let expires_at_ms = expires_at_ms.map(expiry_as_logged);
+        self.note_replaced(database == DatabaseId::INDEXES);
         // Reserves memory in the first database that gets a key: nearly always all keys are in one database.
         let expected_keys = std::mem::take(&mut self.expected_keys);
         let keys = &mut self.database(database).keys;
@@ -384,6 +357,15 @@ impl Slot {
         }
         keys.load(key, value, expires_at_ms, is_more)?;
         Ok(())
+    }
+
+    /// Keys change without mutations, and maybe the definitions of indexes, too.
+    fn note_replaced(&mut self, has_definitions: bool) {
+        if self.is_indexed || has_definitions {
+            let touched = self.touched.get_or_insert_default();
+            touched.is_replaced |= self.is_indexed;
+            touched.has_definitions |= has_definitions;
+        }
     }
 
     /// Announces that about `count` keys will be loaded.
@@ -511,10 +493,14 @@ impl Slot {
             }
         };
         self.copies.save_before(database, &mut place.keys, mutation)?;
-        match &mut place.watchers {
+        let applied = match &mut place.watchers {
             None => change(&mut place.keys),
             Some(watchers) => apply_watched(&mut place.keys, watchers, mutation, change),
+        };
+        if self.is_indexed || database == DatabaseId::INDEXES {
+            Touched::note(&mut self.touched, database, mutation, &applied);
         }
+        applied
     }
 
     #[cold]
@@ -524,6 +510,9 @@ impl Slot {
             return Applied::NOTHING;
         }
         self.copies.swap(one, other);
+        if one.min(other) == DatabaseId::ZERO {
+            self.note_replaced(false);
+        }
         let of_one = std::mem::take(&mut self.database(one).keys);
         let of_other = std::mem::replace(&mut self.database(other).keys, of_one);
         self.database(one).keys = of_other;

@@ -65,6 +65,12 @@ pub fn of_value(value: ValueRef<'_>) -> u64 {
             (4, set.len(), each.fold(0, u64::wrapping_add))
         }
         ValueRef::Stream(stream) => (6, stream.len(), of_stream(stream)),
+        ValueRef::Json(json) => {
+            // Byte by byte, because equal documents may be divided differently.
+            let mut mix = Mix(7);
+            json.write(&mut |piece| mix = piece.bytes().map(u64::from).fold(mix, Mix::word));
+            (7, json.text_bytes(), mix.finish())
+        }
     };
     Mix(kind).word(length as u64).word(contents).finish()
 }

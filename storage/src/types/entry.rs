@@ -14,7 +14,7 @@ use std::ops::Range;
 use super::heap_block::{HEAP_BLOCK_MAX, HeapBlock, Kind, ShortBlockWord, SmallOrLarge, Word};
 use super::packed::{Integer, Length, take_length};
 use super::table::Keyed;
-use super::{Hash, List, Set, SortedSet, Stream, StringRef, Value, ValueRef, long_string};
+use super::{Hash, Json, List, Set, SortedSet, Stream, StringRef, Value, ValueRef, long_string};
 
 /// Longest string, in bytes, that is stored in the bytes of its key's block. A longer one has a vector of its
 /// own, which can grow without being moved each time.
@@ -44,6 +44,7 @@ pub(crate) enum HeaderValue {
     Set(Set),
     SortedSet(SortedSet),
     Stream(Box<Stream>),
+    Json(Json),
 }
 
 const _: () = assert!(size_of::<HeaderValue>() == 16 && size_of::<Entry>() == 8);
@@ -59,6 +60,7 @@ impl HeaderValue {
             Value::Set(set) => Self::Set(set),
             Value::SortedSet(set) => Self::SortedSet(set),
             Value::Stream(stream) => Self::Stream(stream),
+            Value::Json(json) => Self::Json(json),
         }
     }
 
@@ -71,6 +73,7 @@ impl HeaderValue {
             Self::Set(_) => Self::Set(Set::default()),
             Self::SortedSet(_) => Self::SortedSet(SortedSet::default()),
             Self::Stream(_) => Self::Stream(Box::default()),
+            Self::Json(_) => Self::Json(Json::default()),
         }
     }
 
@@ -83,6 +86,7 @@ impl HeaderValue {
             Self::Set(set) => ValueRef::Set(set),
             Self::SortedSet(set) => ValueRef::SortedSet(set),
             Self::Stream(stream) => ValueRef::Stream(stream),
+            Self::Json(json) => ValueRef::Json(json),
         }
     }
 
@@ -95,6 +99,7 @@ impl HeaderValue {
             Self::Set(set) => set.memory_bytes(),
             Self::SortedSet(set) => set.memory_bytes(),
             Self::Stream(stream) => stream.memory_bytes(),
+            Self::Json(json) => json.memory_bytes(),
         }
     }
 }
@@ -254,6 +259,7 @@ impl Entry {
                 HeaderValue::Set(set) => Value::Set(set),
                 HeaderValue::SortedSet(set) => Value::SortedSet(set),
                 HeaderValue::Stream(stream) => Value::Stream(stream),
+                HeaderValue::Json(json) => Value::Json(json),
             },
             Kind::Small(_) => unreachable!("only strings are in their key's block"),
         }
@@ -448,7 +454,7 @@ impl Entry {
             HeaderValue::List(list) => list.relocate(),
             HeaderValue::Set(set) => set.relocate(),
             HeaderValue::SortedSet(set) => set.relocate(),
-            HeaderValue::Text(_) | HeaderValue::Stream(_) => {}
+            HeaderValue::Text(_) | HeaderValue::Stream(_) | HeaderValue::Json(_) => {}
         }
     }
 

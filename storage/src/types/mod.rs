@@ -5,7 +5,7 @@
 /// Directives that data types and data commands read, such as the sizes of small collections.
 pub mod limits;
 /// Frees the memory of huge collections on threads of their own.
-pub(crate) mod deferred_free;
+pub mod deferred_free;
 /// When a key was last used, and how often.
 pub mod last_use;
 /// Prefetch hints for the processor.
@@ -52,8 +52,9 @@ pub mod digest;
 pub mod value_format;
 
 pub use hash::{Hash, LiveHash};
+pub use holdfast_json::Json;
 pub use list::List;
 pub use set::Set;
 pub use sorted_set::{LexBound, ScoreBound, SortedSet};
 pub use stream::Stream;
-pub use value::{StringRef, Value, ValueRef};
+pub use value::{StringRef, Type, Value, ValueRef};

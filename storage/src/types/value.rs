@@ -1,6 +1,6 @@
 //! A value of any type: [`Value`] owns one, [`ValueRef`] borrows one.
 
-use super::{Hash, List, Set, SortedSet, Stream};
+use super::{Hash, Json, List, Set, SortedSet, Stream};
 use crate::number::parse_i64;
 
 /// Longest string, in bytes, that OBJECT ENCODING reports as `embstr`, as in Redis.
@@ -22,6 +22,8 @@ pub enum Value {
     SortedSet(SortedSet),
     /// A stream.
     Stream(Box<Stream>),
+    /// A JSON document.
+    Json(Json),
 }
 
 /// A borrowed string, in the form in which it is stored. It has no `==`, because digits can be stored in
@@ -89,6 +91,8 @@ pub enum ValueRef<'a> {
     SortedSet(&'a SortedSet),
     /// A stream.
     Stream(&'a Stream),
+    /// A JSON document.
+    Json(&'a Json),
 }
 
 impl Value {
@@ -110,21 +114,59 @@ impl Value {
             Self::Set(set) => ValueRef::Set(set),
             Self::SortedSet(set) => ValueRef::SortedSet(set),
             Self::Stream(stream) => ValueRef::Stream(stream),
+            Self::Json(json) => ValueRef::Json(json),
         }
+    }
+}
+
+/// The type of a value. Code that gets a type's name from a server matches on this, so that the compiler asks
+/// about each new type.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[allow(missing_docs, reason = "they are the variants of `ValueRef`")]
+pub enum Type {
+    String,
+    Hash,
+    List,
+    Set,
+    SortedSet,
+    Stream,
+    Json,
+}
+
+impl Type {
+    /// Its name, as the command TYPE returns it.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::String => "string",
+            Self::Hash => "hash",
+            Self::List => "list",
+            Self::Set => "set",
+            Self::SortedSet => "zset",
+            Self::Stream => "stream",
+            Self::Json => "ReJSON-RL",
+        }
+    }
+
+    /// The type with this [name](Self::name); `None` for one that holdfast does not have.
+    pub fn named(name: &str) -> Option<Self> {
+        let all =
+            [Self::String, Self::Hash, Self::List, Self::Set, Self::SortedSet, Self::Stream, Self::Json];
+        all.into_iter().find(|it| it.name() == name)
     }
 }
 
 impl ValueRef<'_> {
     /// The name of the type, as the command TYPE returns it.
     pub fn type_name(self) -> &'static str {
-        match self {
-            Self::String(_) => "string",
-            Self::Hash(_) => "hash",
-            Self::List(_) => "list",
-            Self::Set(_) => "set",
-            Self::SortedSet(_) => "zset",
-            Self::Stream(_) => "stream",
-        }
+        Type::name(match self {
+            Self::String(_) => Type::String,
+            Self::Hash(_) => Type::Hash,
+            Self::List(_) => Type::List,
+            Self::Set(_) => Type::Set,
+            Self::SortedSet(_) => Type::SortedSet,
+            Self::Stream(_) => Type::Stream,
+            Self::Json(_) => Type::Json,
+        })
     }
 
     /// The encoding that OBJECT ENCODING reports; the names are Redis's.
@@ -132,7 +174,7 @@ impl ValueRef<'_> {
         match self {
             Self::String(StringRef::Int(_)) => "int",
             Self::String(StringRef::Bytes(bytes)) if bytes.len() <= EMBSTR_MAX => "embstr",
-            Self::String(_) => "raw",
+            Self::String(_) | Self::Json(_) => "raw",
             Self::Hash(hash) => hash.encoding(),
             Self::List(list) => list.encoding(),
             Self::Set(set) => set.encoding(),

@@ -34,10 +34,10 @@ fn snapshots_and_append_only_files_bring_all_that_their_server_had() {
 #[test]
 fn a_file_that_is_damaged_or_has_keys_of_modules_leaves_the_target_empty_and_open() {
     let target = lone_node("bad-files");
-    let (key, json) =
-        (&b"\x00\x01k\x01v"[..], &b"\x07\x01j\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x02{}\x00"[..]);
+    let (key, of_module) =
+        (&b"\x00\x01k\x01v"[..], &b"\x07\x01j\x81\x45\xe2\x52\x38\xdf\x91\x30\x03\x05\x02{}\x00"[..]);
     let many = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n".repeat(20_000);
-    let with_module = [b"REDIS0011", key, json, b"\xff", &[0; 8]].concat();
+    let with_module = [b"REDIS0011", key, of_module, b"\xff", &[0; 8]].concat();
     let path = target.directory().join("file");
     let run = |bytes: &[u8], options: &[&str]| {
         std::fs::write(&path, bytes).unwrap();
@@ -45,12 +45,12 @@ fn a_file_that_is_damaged_or_has_keys_of_modules_leaves_the_target_empty_and_ope
         (output.status.success(), text_of(&output))
     };
     for (bytes, complaint) in [
-        (with_module.clone(), "1 of type ReJSON-RL, such as \"j\" (--without ReJSON-RL"),
+        (with_module.clone(), "1 of type ReJSON-RM, such as \"j\" (--without ReJSON-RM"),
         ([b"REDIS0011", key].concat(), "cut short"),
         ([b"REDIS0011", key, b"\xff", &[1; 8]].concat(), "checksum is wrong"),
         (b"REDIS0099".to_vec(), "not an RDB file of Redis up to"),
         (b"port 6379\n".to_vec(), "neither an RDB file"),
-        ([&many, &b"*2\r\n$8\r\nJSON.DEL\r\n$1\r\nj\r\n"[..]].concat(), "--without JSON.DEL"),
+        ([&many, &b"*2\r\n$8\r\nCF.COUNT\r\n$1\r\nj\r\n"[..]].concat(), "--without CF.COUNT"),
         (
             [&many, &b"*3\r\n$4\r\nSADD\r\n$1\r\nk\r\n$1\r\nv\r\n"[..]].concat(),
             "'sadd' has failed for the key \"k\"",
@@ -78,7 +78,7 @@ fn a_file_that_is_damaged_or_has_keys_of_modules_leaves_the_target_empty_and_ope
     assert!(!succeeds && text.contains("an earlier source has the key \"k\""), "{text}");
     let (succeeds, text) = run(&with_module, &["--without", "rejson*"]);
     assert!(
-        succeeds && text.contains("left out: keys of type ReJSON-RL: 1") && target.say("GET k") == "v",
+        succeeds && text.contains("left out: keys of type ReJSON-RM: 1") && target.say("GET k") == "v",
         "{text}"
     );
 }

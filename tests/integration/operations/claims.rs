@@ -271,14 +271,14 @@ fn keys_in_a_database_that_is_no_longer_configured_are_a_problem() {
 }
 
 #[test]
-fn an_import_from_a_source_with_a_search_index_fails() {
+fn an_import_fails_if_it_cannot_copy_a_search_index() {
     // Any command that answers with a list of texts can stand in for the module's.
     let (directory, target) = (tempfile::tempdir().unwrap(), Node::temporary(SUITE.binary, &[]));
     let options = ["--rename-command", "TIME", "FT._LIST"];
     let mut source = Node::from_program(&["redis-server"], directory.path(), &options);
     source.start();
     let import = format!("import --from {} --to {}", source.address(), target.address());
-    assert_has(&tool(&import).unwrap_err(), &["search indexes"]);
+    assert_has(&tool(&import).unwrap_err(), &["cannot hold the search index"]);
     tool(&format!("{import} --without FT.*")).unwrap();
 }
 

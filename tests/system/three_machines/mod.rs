@@ -57,7 +57,7 @@ struct Scenario {
 #[test]
 fn timed_no_acknowledged_write_is_lost_on_three_machines_under_systemd() {
     let (_turn, started) = (MACHINES.lock(), Instant::now());
-    let mut scenario = Scenario::boot(&["1.0.0", "1.0.1"]);
+    let mut scenario = Scenario::boot(&["1.1.0", "1.1.1"]);
     println!("three machines booted after {:?}", started.elapsed());
     scenario.install_and_form();
     println!("installed and formed after {:?}", started.elapsed());
@@ -82,7 +82,7 @@ fn timed_no_acknowledged_write_is_lost_on_three_machines_under_systemd() {
 fn timed_from_the_package_to_tls_users_and_alerts_and_the_data_outlast_the_package() {
     require_programs(&["prometheus"]);
     let _turn = MACHINES.lock();
-    let mut scenario = Scenario::boot(&["1.0.0"]);
+    let mut scenario = Scenario::boot(&["1.1.0"]);
     let stopwatch = Instant::now();
     scenario.install_and_form();
     let Scenario { testbed, .. } = &scenario;
@@ -119,7 +119,7 @@ fn timed_from_the_package_to_tls_users_and_alerts_and_the_data_outlast_the_packa
     let left = "ls /etc/systemd/system/*.wants; systemctl list-units --plain --state=active";
     let left = testbed.on(A, left).expect("they are listed");
     assert!(!left.contains("holdfast@") && !left.contains("holdfast-standby"), "{left}");
-    let again = "apt install --yes ./holdfast_1.0.0_amd64.deb && systemctl start holdfast@7000 holdfast@7001";
+    let again = "apt install --yes ./holdfast_1.1.0_amd64.deb && systemctl start holdfast@7000 holdfast@7001";
     testbed.on(A, again).expect("it is back, with its data and its secret");
     testbed.wait_until_whole().expect("the same nodes are members again");
 }
@@ -372,8 +372,8 @@ END
                 testbed.on(A, "systemctl restart holdfast@7001").expect("restarted");
             };
             // One node tries the next version, and goes back as releases.md says.
-            install("1.0.1");
-            install("1.0.0");
+            install("1.1.1");
+            install("1.1.0");
             for machine in 0..3 {
                 testbed.run_documented_commands("Upgrade, one machine", machine).expect("upgraded");
             }
@@ -381,7 +381,7 @@ END
         for node in Testbed::nodes() {
             // If a node still ran the old program, `readlink` would show it as deleted.
             let runs = "readlink /proc/$(systemctl show --value --property=MainPID %)/exe; dpkg-query --show holdfast";
-            assert_eq!(self.testbed.on(node, runs).expect("it runs"), "/usr/bin/holdfast\nholdfast\t1.0.1");
+            assert_eq!(self.testbed.on(node, runs).expect("it runs"), "/usr/bin/holdfast\nholdfast\t1.1.1");
         }
         self.assert_shards_are_spread();
     }

@@ -23,3 +23,5 @@ pub(crate) mod pieces;
 pub(crate) mod libraries;
 /// Reads and writes partitioned sorted sets, part by part.
 pub(crate) mod partitioned;
+/// Makes search indexes.
+pub mod indexes;

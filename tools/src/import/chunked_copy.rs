@@ -44,7 +44,7 @@ impl std::error::Error for Unfit {}
 
 /// Whether keys of this type can be copied in chunks.
 pub(super) fn is_known(kind: &str) -> bool {
-    matches!(kind, "string" | "list" | "hash" | "set" | "zset")
+    matches!(kind, "string" | "list" | "hash" | "set" | "zset" | "ReJSON-RL")
 }
 
 /// Copies a key. With `replace` it takes the place of the target's
@@ -93,6 +93,10 @@ fn collect(source: &mut Source, chunks: &mut ChunkedCopy<'_, '_>, name: &[u8], k
             "string" => {
                 let (value,): (Option<Vec<u8>>,) = source.ask(&[command("GET", name)])?;
                 return value.map_or(Ok(()), |value| chunks.add_string(&value));
+            }
+            "ReJSON-RL" => {
+                let (text,): (Option<Vec<u8>>,) = source.ask(&[command("JSON.GET", name)])?;
+                ("JSON.SET", text.map_or(Vec::new(), |text| vec![b"$".to_vec(), text]), true)
             }
             "list" => {
                 let (part,): (Vec<Vec<u8>>,) =

@@ -13,7 +13,7 @@ use holdfast_protocol::resp::as_client::write_request;
 use holdfast_storage::platform::clock::wall_clock_ms;
 use holdfast_storage::rdb;
 use holdfast_storage::types::stream::StreamId;
-use holdfast_storage::types::{ValueRef, digest};
+use holdfast_storage::types::{Type, ValueRef, digest};
 use redis::Value;
 
 use super::target::Target;
@@ -88,7 +88,9 @@ fn print_of(value: ValueRef<'_>, gone_ms: u64) -> Option<u64> {
             });
             entries.chain(groups).fold(hashed(stream.counters().last_id), u64::wrapping_add)
         }
-        ValueRef::List(_) | ValueRef::Set(_) | ValueRef::SortedSet(_) => digest::of_value(value),
+        ValueRef::List(_) | ValueRef::Set(_) | ValueRef::SortedSet(_) | ValueRef::Json(_) => {
+            digest::of_value(value)
+        }
     })
 }
 
@@ -101,7 +103,7 @@ fn ask(node: &mut NodeClient, database: u64, commands: &[Vec<&[u8]>]) -> Result<
     let mut replies = (0..=commands.len()).map(|_| node.receive()).collect::<Result<Vec<_>>>()?;
     for reply in &replies {
         match reply {
-            Value::ServerError(error) if error.code() != "WRONGTYPE" => {
+            Value::ServerError(error) if !["WRONGTYPE", "Existing"].contains(&error.code()) => {
                 bail!("{}: {}", node.address, text_of(error))
             }
             _ => {}
@@ -255,7 +257,7 @@ impl Comparison {
         }
     }
 
-    /// Fingerprints of these keys on both sides. Keys of modules count as equal.
+    /// Fingerprints of these keys on both sides. Keys of types that holdfast lacks count as equal.
     fn prints(&self, sides: &mut Sides, part: Part, keys: &[&[u8]], large_bytes: i64) -> Result<Vec<Prints>> {
         let source = &mut sides.sources[part.shard];
         let about: Vec<Vec<&[u8]>> =
@@ -263,15 +265,16 @@ impl Comparison {
         let mut questions: Vec<(usize, [Vec<&[u8]>; 2])> = Vec::new();
         for (index, about) in ask(source, part.database, &about)?.chunks_exact(2).enumerate() {
             let Value::SimpleString(kind) = &about[0] else { bail!("TYPE has given no name") };
-            let length: &[u8] = match kind.as_str() {
-                "string" | "none" => b"STRLEN",
-                "list" => b"LLEN",
-                "set" => b"SCARD",
-                "zset" => b"ZCARD",
-                "stream" => b"XLEN",
-                "hash" if self.has_expiring_fields => b"EXISTS",
-                "hash" => b"HLEN",
-                _ => continue,
+            let length: &[u8] = match Type::named(kind) {
+                None if kind != "none" => continue,
+                None | Some(Type::String) => b"STRLEN",
+                Some(Type::List) => b"LLEN",
+                Some(Type::Set) => b"SCARD",
+                Some(Type::SortedSet) => b"ZCARD",
+                Some(Type::Stream) => b"XLEN",
+                Some(Type::Hash) if self.has_expiring_fields => b"EXISTS",
+                Some(Type::Hash) => b"HLEN",
+                Some(Type::Json) => b"JSON.TYPE",
             };
             let contents: &[u8] =
                 if matches!(about[1], Value::Int(bytes) if bytes > large_bytes) { length } else { b"DUMP" };

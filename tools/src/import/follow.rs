@@ -84,7 +84,7 @@ impl Follow {
             "the source cannot be asked (its user is in the URL, its password in HOLDFAST_FROM_PASSWORD; rediss:// means TLS)",
         )?;
         let (about, is_old) = self.describe(&layout)?;
-        self.check_indexes(&layout)?;
+        self.indexes(&layout)?;
         let mut states = self.target.begin(&self.source.name)?;
         let masters = counted(states.len() as u64, "master");
         print_line(format!(
@@ -219,11 +219,18 @@ impl Follow {
         Ok((format!("{}: {}", self.source.name, parts.join(", ")), numbers < vec![7]))
     }
 
-    fn check_indexes(&self, layout: &Layout) -> Result<()> {
-        layout
-            .masters
-            .iter()
-            .try_for_each(|master| self.tally.check_indexes(&mut self.source.connect(master)?))
+    /// The commands that make the source's search indexes.
+    fn indexes(&self, layout: &Layout) -> Result<BTreeSet<Vec<String>>> {
+        let mut all = BTreeSet::new();
+        for master in &layout.masters {
+            all.extend(self.tally.indexes(&mut self.source.connect(master)?)?);
+        }
+        let is_sharded = || self.target.servers.connect(&self.target.layout.masters[0])?.is_in_cluster_mode();
+        ensure!(
+            all.is_empty() || !is_sharded()?,
+            "the source has search indexes, and a sharded cluster has no search (--without 'FT.*' leaves them out)"
+        );
+        Ok(all)
     }
 
     fn copy_users(&self, layout: &Layout, screen: &Screen) -> Result<()> {
@@ -375,8 +382,9 @@ impl Follow {
             if !(is_asked || is_own_attempt || typed.try_recv().is_ok()) {
                 continue;
             }
-            let has_indexes = || self.check_indexes(&live.layout).err().map(|error| format!("{error:#}"));
-            let outcome = match not_ready.or_else(has_indexes) {
+            let indexes = self.indexes(&live.layout);
+            let outcome = match not_ready.or_else(|| indexes.as_ref().err().map(|error| format!("{error:#}")))
+            {
                 Some(why) => Outcome::Undone(why),
                 None => {
                     self.copy_users(&live.layout, screen)?;
@@ -384,7 +392,11 @@ impl Follow {
                 }
             };
             match outcome {
-                Outcome::Switched(lines, afterwards) => {
+                Outcome::Switched(mut lines, afterwards) => {
+                    // The target takes definitions only once it is open.
+                    let made =
+                        super::indexes::create(&target.servers, indexes?).map(|line| lines.extend(line));
+                    let afterwards = afterwards.and(made);
                     lines.into_iter().chain(self.tally.left_out_line()).for_each(|line| screen.say(line));
                     if let (Err(error), true) = (&afterwards, is_asked) {
                         first.note(run, control::STREAM, TAKEN, &format!("{REFUSED}{error:#}"))?;

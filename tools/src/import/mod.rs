@@ -15,6 +15,8 @@ mod chunked_copy;
 mod copy;
 /// Copies users.
 mod users;
+/// Reads the definitions of search indexes.
+mod indexes;
 /// The masters of the import target.
 mod target;
 /// FORMAT: an import stream's commands for each master, and its position.
@@ -167,7 +169,14 @@ pub fn import(arguments: &ImportArguments) -> Result<()> {
     }
     let for_import = |to| -> Result<_> {
         let target = target::Target::new(to)?;
-        Ok((target, Arc::new(Tally { without: arguments.without.clone(), ..Tally::default() })))
+        Ok((
+            target,
+            Arc::new(Tally {
+                without: arguments.without.clone(),
+                reads_indexes: arguments.follow,
+                ..Tally::default()
+            }),
+        ))
     };
     let paths: Vec<&Path> = from.iter().map(Path::new).collect();
     if paths.len() > 1 || paths[0].exists() || !from[0].contains(':') {
@@ -227,7 +236,7 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
     );
     let (mut counts, mut parts) = (Counts::default(), Outcome::default());
     let mut target = Target::new(to_servers);
-    let (mut libraries, mut problems) = (BTreeMap::new(), Vec::new());
+    let (mut libraries, mut definitions, mut problems) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
     for (host, port) in sources {
         let mut node = NodeClient::connect(&host, port, from_login)?;
         let changes_before = writes_of(&mut node);
@@ -241,7 +250,10 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
         }
         if arguments.pattern == "*" {
             let tally = Tally { without: arguments.without.clone(), ..Tally::default() };
-            problems.extend(tally.check_indexes(&mut node).err().map(|error| format!("{error:#}")));
+            match tally.indexes(&mut node) {
+                Ok(found) => definitions.extend(found),
+                Err(error) => problems.push(format!("{error:#}")),
+            }
         }
         if let Some(count) =
             node.fields(&["INFO", "stats"])?.get("elements_in_flight").filter(|it| *it != "0")
@@ -285,6 +297,10 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
         let loaded: Result<()> =
             target.with_masters(|all| Vec::from_iter(all.into_iter().map(load)).into_iter().collect());
         problems.extend(loaded.err().map(|error| format!("functions were not copied: {error:#}")));
+    }
+    match indexes::create(to_servers, definitions) {
+        Ok(line) => line.iter().for_each(print_line),
+        Err(error) => problems.push(format!("{error:#}")),
     }
     if arguments.with_users {
         print_line(users::copy_users(&mut from_servers.connect(from)?, to_servers)?);

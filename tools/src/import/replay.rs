@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use super::batches::Batches;
 use super::spread::{rename_or_copy, spread};
 use super::target::StartOver;
-use crate::client::errors::Failure;
+use crate::client::indexes::Command;
 use crate::client::nodes::NodeClient;
 use crate::client::pieces::{is_large, large_value};
 use crate::client::servers::Layout;
@@ -35,6 +35,8 @@ const BUFFER_BYTES: usize = 512 << 10;
 pub(super) struct Tally {
     /// `--without`.
     pub without: Vec<String>,
+    /// The source is a server, which can be asked for its search indexes.
+    pub reads_indexes: bool,
     pub keys: AtomicU64,
     pub changes: AtomicU64,
     /// With several files: the file in which each key appeared, by the key's hash.
@@ -55,26 +57,15 @@ impl Tally {
         *self.left_out.lock().entry(what).or_default() += 1;
     }
 
-    /// Fails if this server has search indexes, unless `--without` covers them. An index is no key, so no
-    /// comparison would miss it.
-    pub fn check_indexes(&self, source: &mut NodeClient) -> Result<()> {
-        let may_leave_out = self.may_leave_out("FT.CREATE");
-        let names = match source.call::<Vec<String>>(&["FT._LIST"]) {
-            Err(error) if may_leave_out || Failure::of(&error).is_unknown_command() => return Ok(()),
-            names => {
-                names.context("it is not known whether the source has search indexes (--without 'FT.*')")?
-            }
-        };
-        ensure!(
-            names.is_empty() || may_leave_out,
-            "holdfast cannot hold the search indexes of {}: {} (--without 'FT.*' leaves them out)",
-            source.address,
-            names.join(" ")
-        );
-        self.left_out
-            .lock()
-            .extend((!names.is_empty()).then(|| ("search indexes".to_owned(), names.len() as u64)));
-        Ok(())
+    /// The commands that make this server's search indexes, unless `--without` covers them.
+    pub fn indexes(&self, source: &mut NodeClient) -> Result<Vec<Command>> {
+        if !self.may_leave_out("FT.CREATE") {
+            return super::indexes::read(source);
+        }
+        if let Ok(names @ [_, ..]) = source.call::<Vec<String>>(&["FT._LIST"]).as_deref() {
+            self.left_out.lock().insert("search indexes".to_owned(), names.len() as u64);
+        }
+        Ok(Vec::new())
     }
 
     /// What was left out, as a line; `None` if nothing was.
@@ -294,6 +285,7 @@ impl Replay {
     fn run(&mut self, args: &[&[u8]]) -> Result<()> {
         use CommandId as C;
         let is_shard = matches!(self.share, Share::Shard(..));
+        let is_of_search = args[0].get(..3).is_some_and(|start| is(start, "FT."));
         let (id, spec) = match resolve(args) {
             Ok((C::Cluster, _)) | Err(_)
                 if is_shard && ["CLUSTER", "TRIMSLOTS", "SFLUSH"].iter().any(|name| is(args[0], name)) =>
@@ -304,6 +296,9 @@ impl Replay {
             Ok((C::Ping | C::Replconf | C::Publish | C::Spublish | C::Script | C::Pfcount, _)) => {
                 return Ok(());
             }
+            // A live import reads the indexes from its source at the switch.
+            _ if is_of_search && self.tally.reads_indexes => return Ok(()),
+            _ if is_of_search => return self.leave_out(args),
             Ok(found) => found,
             Err(_) => return self.leave_out(args),
         };
@@ -361,7 +356,7 @@ impl Replay {
             (String::from_utf8_lossy(args[0]).to_uppercase(), args.get(1).copied().unwrap_or_default());
         ensure!(
             self.tally.may_leave_out(&name),
-            "the source has run {name} \"{}\", which holdfast does not have (--without {name} leaves it out)",
+            "the source has run {name} \"{}\", which holdfast cannot import (--without {name} leaves it out)",
             key.escape_ascii()
         );
         self.tally.count_left_out(format!("commands {name}"));

@@ -31,6 +31,9 @@ pub(super) fn spread(batches: &mut Batches, id: CommandId, args: &[&[u8]], keys:
                 );
             }
         }
+        C::JsonMset => {
+            keys.iter().for_each(|&key| at_key(&[b"JSON.SET", args[key], args[key + 1], args[key + 2]]))
+        }
         C::Smove => {
             at_key(&[b"SADD", args[2], args[3]]);
             at_key(&[b"SREM", args[1], args[3]]);

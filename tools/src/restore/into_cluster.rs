@@ -11,6 +11,7 @@ use holdfast_commands::locks::is_lock;
 use holdfast_commands::partitioned_set::Directory;
 use holdfast_ids::{ClusterId, DatabaseId, ShardId};
 use holdfast_lua::library_format;
+use holdfast_search::definitions::Definitions;
 use holdfast_server::partitioned::place::score_to_bytes;
 use holdfast_storage::platform::clock::wall_clock_ms;
 use holdfast_storage::rdb::{Dialect, Payload};
@@ -22,6 +23,7 @@ use super::reading::{Extras, Key, Source};
 use crate::archives::Position;
 use crate::client::connections::{Target, command, text_of};
 use crate::client::errors::Failure;
+use crate::client::indexes;
 use crate::client::libraries::load_libraries;
 use crate::client::login::Login;
 use crate::client::nodes::{NodeClient, writable_node};
@@ -79,6 +81,8 @@ struct Sender<'s> {
     /// Keys that are not sent yet, and their bytes, by database.
     batches: BTreeMap<i64, (Vec<Entry>, usize)>,
     sets: Vec<Set>,
+    /// They make the search indexes, once the keys are there.
+    definitions: Vec<indexes::Command>,
     missing: u64,
     existing: u64,
     expired: u64,
@@ -162,6 +166,7 @@ pub(super) fn restore(
         terms,
         batches: BTreeMap::new(),
         sets: Vec::new(),
+        definitions: Vec::new(),
         missing: 0,
         existing: 0,
         expired: 0,
@@ -191,8 +196,21 @@ pub(super) fn restore(
     };
     sender.kept.iter_mut().try_for_each(BufWriter::flush).context("cannot write the file of --list-kept")?;
     sender.report()?;
-    let has_any =
-        sender.missing + sender.existing + sender.expired + sender.ended_again + sender.locks + libraries > 0;
+    match &sender.definitions[..] {
+        [] => {}
+        all if terms.is_dry => {
+            all.iter().for_each(|it| print_line(format!("unless it exists: {}", it.join(" "))))
+        }
+        all => print_line(indexes::create(servers, all)?),
+    }
+    let has_any = sender.definitions.len() as u64
+        + sender.missing
+        + sender.existing
+        + sender.expired
+        + sender.ended_again
+        + sender.locks
+        + libraries
+        > 0;
     ensure!(
         has_any || reading.is_all() || !sender.unmerged.is_empty(),
         "no such key existed then. --only takes a whole name, --pattern one with *; `holdfast wal history KEY` shows when a key existed"
@@ -211,6 +229,9 @@ pub(super) fn restore(
 impl Sender<'_> {
     fn take(&mut self, key: &Key<'_>) -> Result<()> {
         let (database, name, now_ms) = (i64::from(key.database.0), key.name.to_vec(), wall_clock_ms());
+        if key.database == DatabaseId::INDEXES {
+            self.definitions = Definitions::of_value(Some(key.value)).commands();
+        }
         if !key.database.is_selectable() {
             return Ok(());
         }

@@ -57,6 +57,9 @@ impl Known {
                 Self::Additions
             }
             SetString { .. } | Restore { .. } | Delete { .. } => Self::Whole,
+            JsonPut { place, .. } if **place == *holdfast_json::Place::ROOT.as_str().as_bytes() => {
+                Self::Whole
+            }
             HashSet { .. }
             | ListPush { .. }
             | SetAdd { .. }

@@ -14,7 +14,9 @@ const SCORE_STEPS: u32 = 26;
 /// A position on the earth, in degrees.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub struct GeoPosition {
+    /// East of Greenwich.
     pub longitude: f64,
+    /// North of the equator.
     pub latitude: f64,
 }
 

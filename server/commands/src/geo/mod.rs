@@ -8,5 +8,9 @@ pub mod members;
 mod query;
 pub mod search;
 
+pub use arguments::{position, unit_m};
+pub use cell::GeoPosition;
+pub use shape::distance_m;
+
 #[cfg(test)]
 mod tests;

@@ -22,7 +22,7 @@ use holdfast_commands::blocking::BlockingCommand;
 use holdfast_commands::context::{CommandResult, DataContext, DataHandler};
 use holdfast_commands::databases::Databases;
 use holdfast_commands::{
-    bits, command, echo, geo, hashes, hyperloglog, keys, lists, locks, module, sets, sort, sorted_sets,
+    bits, command, echo, geo, hashes, hyperloglog, json, keys, lists, locks, sets, sort, sorted_sets,
     streams, strings,
 };
 

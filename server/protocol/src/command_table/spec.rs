@@ -45,7 +45,7 @@ named! {
         Keyspace "@keyspace", Read "@read", Write "@write", Set "@set", SortedSet "@sortedset", List "@list",
         Hash "@hash", String "@string", Bitmap "@bitmap", Hyperloglog "@hyperloglog", Geo "@geo", Stream "@stream",
         Pubsub "@pubsub", Admin "@admin", Fast "@fast", Slow "@slow", Blocking "@blocking", Dangerous "@dangerous",
-        Connection "@connection", Transaction "@transaction", Scripting "@scripting",
+        Connection "@connection", Transaction "@transaction", Scripting "@scripting", Json "@json", Search "@search",
     }
 }
 

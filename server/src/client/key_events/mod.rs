@@ -12,6 +12,7 @@ use holdfast_protocol::command_table::{CommandId, keys};
 use holdfast_protocol::resp::Arguments;
 use holdfast_replication::Published;
 use holdfast_storage::mutation::{DeleteReason, Expiry, ListEnd, Mutation};
+use holdfast_storage::mutations_of;
 use holdfast_storage::slots::KeyEventListener;
 
 use self::misses::Misses;
@@ -223,6 +224,7 @@ impl Recorder {
                 // These commands are logged as a deletion when they remove a whole collection.
                 Some(CommandId::Ltrim) => ('l', "ltrim"),
                 Some(CommandId::Spop) => ('s', "spop"),
+                Some(CommandId::JsonDel | CommandId::JsonForget) => ('d', "json.del"),
                 Some(id) if id.spec().name.starts_with('z') && !stores => ('z', sorted_set_event),
                 Some(id) if id.spec().name.starts_with("bz") => ('z', sorted_set_event),
                 Some(id) if deletes_by_past_time(id) => ('x', "expired"),
@@ -279,6 +281,10 @@ impl Recorder {
             Mutation::SortedSetAdd { .. }
             | Mutation::SortedSetRemove { .. }
             | Mutation::SortedSetRemoveRange { .. } => ('z', sorted_set_event),
+            mutations_of!(Json) => match command {
+                Some(CommandId::JsonForget) => ('d', "json.del"),
+                _ => ('d', name),
+            },
             Mutation::StreamAdd { .. } => ('t', "xadd"),
             // With ACKED, trimming leaves some entries between those that it removes.
             Mutation::StreamDelete { .. } if matches!(command, Some(CommandId::Xadd | CommandId::Xtrim)) => {
@@ -309,6 +315,7 @@ impl Recorder {
         };
         let is_noted = |last: &Event| last.name == event && *last.key == *key;
         let is_piece = stores
+            || class == 'd'
             || matches!(
                 mutation,
                 Mutation::SpliceString { .. } | Mutation::StreamDelete { .. } | Mutation::SetRemove { .. }

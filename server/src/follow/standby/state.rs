@@ -144,7 +144,7 @@ pub fn state(node: &Node, slots: SlotList, notes: Notes) -> State {
         shard: Id(node.store.shard_id().0),
         slots,
         databases: node.databases.count,
-        highest_database: (0..DatabaseId::UNFINISHED.0).rfind(has_keys).unwrap_or(0),
+        highest_database: (0..holdfast_ids::DATABASE_COUNT_MAX as u8).rfind(has_keys).unwrap_or(0),
         first: position_at(&history, log.first_lsn()),
         safe: position_at(&history, safe_lsn(node).max(log.first_lsn())),
         end: position_at(&history, log.end().lsn),

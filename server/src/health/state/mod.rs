@@ -341,6 +341,7 @@ pub fn stats(own: &Fields) -> NodeStats {
             has_previous_password: text("passwords_being_changed") == "1",
             permissions: text("users_in_files_digest"),
             prefers_files: text("users_from_file") == "1",
+            index_built_percent: number("index_built_percent"),
             version: text("holdfast_version"),
             format_level: number("format_level").unwrap_or_default(),
             directory_format_level: number("format_level_of_directory").unwrap_or_default(),

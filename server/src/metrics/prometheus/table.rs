@@ -20,6 +20,8 @@ const ROWS: &[(&str, &str, &str)] = &[
     ("used_memory_dataset", "redis_memory_used_dataset_bytes", "Memory of keys and values"),
     ("used_memory_overhead", "redis_memory_used_overhead_bytes", "Other memory"),
     ("used_memory_lua", "redis_memory_used_lua_bytes", "Memory of Lua"),
+    ("search_used_memory_indexes", "redis_search_used_memory_indexes_bytes", "Memory of search indexes"),
+    ("search_indexes_building", "holdfast_search_indexes_building", "Indexes whose searches wait"),
     ("maxmemory", "redis_memory_max_bytes", "maxmemory; 0 for no limit"),
     ("maxmemory", "redis_config_maxmemory", "maxmemory; 0 for no limit"),
     ("total_system_memory", "redis_total_system_memory_bytes", "Memory of the machine"),

@@ -11,7 +11,7 @@ use crate::mutation::{Bin, Mutation};
 use crate::types::entry::{Entry, HeaderValue};
 use crate::types::table::Keyed;
 use crate::types::value_format::PartWriter;
-use crate::types::{Hash, Set, SortedSet, ValueRef};
+use crate::types::{Hash, Json, Set, SortedSet, ValueRef};
 
 /// Receives the copied data of a keyspace: key, expiry, value in the value format, and whether that is a
 /// further part of the key's value. A part is handed over, because it may have a huge element.
@@ -40,6 +40,11 @@ enum Walk {
     Members(MembersWalk),
     List(ListWalk),
     Stream(StreamWalk),
+    /// A clone shares the document's memory until that `has_changed`.
+    Json {
+        clone: Json,
+        has_changed: bool,
+    },
 }
 
 impl LargeValueCopy {
@@ -54,6 +59,7 @@ impl LargeValueCopy {
             }
             ValueRef::List(list) => Walk::List(ListWalk::of(list)),
             ValueRef::Stream(stream) => Walk::Stream(StreamWalk::of(stream)),
+            ValueRef::Json(json) => Walk::Json { clone: json.clone(), has_changed: false },
         };
         Self {
             key: entry.key().into(),
@@ -72,6 +78,7 @@ impl LargeValueCopy {
             Walk::Members(walk) => walk.kept_bytes(),
             Walk::List(walk) => walk.kept_bytes(),
             Walk::Stream(walk) => walk.kept_bytes(),
+            Walk::Json { clone, has_changed } => usize::from(*has_changed) * clone.memory_bytes(),
         };
         let ValueLocation::Taken(Some(value)) = &self.location else { return of_walk };
         of_walk + value.memory_bytes()
@@ -112,6 +119,10 @@ impl LargeValueCopy {
                 let stream = if let Some(ValueRef::Stream(stream)) = value { Some(stream) } else { None };
                 walk.step(stream, budget, part)
             }
+            Walk::Json { clone, .. } => {
+                part.json(clone);
+                true
+            }
         }
     }
 
@@ -132,6 +143,7 @@ impl LargeValueCopy {
                 let ValueRef::Stream(stream) = value else { return };
                 walk.save_before(stream, mutation);
             }
+            Walk::Json { has_changed, .. } => *has_changed = true,
         }
     }
 }

@@ -63,7 +63,9 @@ impl ListWalk {
             Mutation::ListRemoveEqual { .. } => (list.len(), false),
             // These mutations change only a node at an end.
             Mutation::ListPush { .. } | Mutation::RestoreMore { .. } => return,
-            mutations_of!(Replacing, Expiry, TwoKeys, Databases, String, Hash, Set, SortedSet, Stream) => {
+            mutations_of!(
+                Replacing, Expiry, TwoKeys, Databases, String, Hash, Set, SortedSet, Stream, Json
+            ) => {
                 return;
             }
         };

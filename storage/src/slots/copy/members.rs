@@ -55,7 +55,7 @@ fn contains(value: ValueRef<'_>, member: &[u8]) -> bool {
         ValueRef::Hash(hash) => hash.contains(member),
         ValueRef::Set(set) => set.contains(member),
         ValueRef::SortedSet(set) => set.score(member).is_some(),
-        ValueRef::String(_) | ValueRef::List(_) | ValueRef::Stream(_) => false,
+        ValueRef::String(_) | ValueRef::List(_) | ValueRef::Stream(_) | ValueRef::Json(_) => false,
     }
 }
 
@@ -139,7 +139,7 @@ impl Cursor {
                     }
                     0
                 }
-                ValueRef::String(_) | ValueRef::List(_) | ValueRef::Stream(_) => 0,
+                ValueRef::String(_) | ValueRef::List(_) | ValueRef::Stream(_) | ValueRef::Json(_) => 0,
             };
             self.is_done = self.position == 0;
         }
@@ -256,7 +256,7 @@ impl MembersWalk {
             }
             // A large value arrives in parts, and the copy began between two of them.
             Mutation::RestoreMore { value: more, .. } => value_format::each_name(more, save),
-            mutations_of!(Replacing, Expiry, TwoKeys, Databases, String, List, Stream) => {}
+            mutations_of!(Replacing, Expiry, TwoKeys, Databases, String, List, Stream, Json) => {}
         }
     }
 

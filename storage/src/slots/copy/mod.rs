@@ -157,8 +157,8 @@ impl SlotCopies {
     /// not give way take the value, and the key gets a duplicate.
     pub(crate) fn release(&mut self, database: DatabaseId, keys: &mut Keyspace, key: &[u8]) {
         let Some((entry, bytes)) = keys.entry_and_size(key) else { return };
-        // The duplicate of a list shares its memory.
-        if !matches!(entry.value(), ValueRef::List(_)) {
+        // The duplicate of a list or a document shares its memory.
+        if !matches!(entry.value(), ValueRef::List(_) | ValueRef::Json(_)) {
             self.give_way(database, keys, key, bytes);
         }
         let copies = &mut self.of_database(database);
@@ -295,7 +295,7 @@ fn save_before(
         Mutation::Database { .. } | Mutation::SwapDatabases { .. } | Mutation::Move { .. } => {
             return Ok(false);
         }
-        mutations_of!(Expiry, MoreItems, String, Hash, List, Set, SortedSet, Stream) => {
+        mutations_of!(Expiry, MoreItems, String, Hash, List, Set, SortedSet, Stream, Json) => {
             let Some(key) = mutation.key() else { return Ok(false) };
             for copy in copies {
                 if copy.save(keys, key) {

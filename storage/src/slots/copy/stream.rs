@@ -127,7 +127,9 @@ impl StreamWalk {
             | Mutation::IdempotencySet { .. }
             | Mutation::IdempotencyAdd { .. }
             | Mutation::IdempotencyExpired { .. } => {}
-            mutations_of!(Replacing, Expiry, TwoKeys, Databases, String, Hash, List, Set, SortedSet) => {}
+            mutations_of!(
+                Replacing, Expiry, TwoKeys, Databases, String, Hash, List, Set, SortedSet, Json
+            ) => {}
         }
     }
 }

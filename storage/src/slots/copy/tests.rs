@@ -130,6 +130,13 @@ pub(crate) fn any_mutation(keys: &Keyspace, rng: &mut fastrand::Rng, is_mild: bo
             // A mutation that fits the type that the key has now.
             let key = any(rng);
             match keys.entry_and_size(&key).map(|(entry, _)| entry.value()) {
+                None if LARGE.iter().any(|large| large.as_bytes() == &*key) && rng.bool() => {
+                    Mutation::JsonPut {
+                        key,
+                        place: bytes("[]"),
+                        value: bytes(format!("[{}0]", "1000000,".repeat(20_000))),
+                    }
+                }
                 None => Mutation::SetAdd { key, members: SmallList::of(vec![member(rng)]) },
                 Some(ValueRef::Hash(_)) if rng.u32(..3) == 0 => {
                     let fields = SmallList::of(vec![member(rng), member(rng)]);
@@ -165,6 +172,10 @@ pub(crate) fn any_mutation(keys: &Keyspace, rng: &mut fastrand::Rng, is_mild: bo
                 Some(ValueRef::String(text)) => {
                     let offset = rng.u64(..text.len() as u64 + 100);
                     Mutation::SpliceString { key, offset, bytes: bytes("#".repeat(rng.usize(1..3_000))) }
+                }
+                Some(ValueRef::Json(json)) => {
+                    let start = rng.u64(..=json.root().count() as u64);
+                    Mutation::JsonSplice { key, place: bytes("[]"), start, removed: 0, values: bytes("[1]") }
                 }
                 Some(ValueRef::List(list)) => any_of_list(key, list.len() as u64, rng),
                 Some(ValueRef::Stream(stream)) => any_of_stream(key, stream, rng),

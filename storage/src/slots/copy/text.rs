@@ -43,7 +43,9 @@ impl TextWalk {
             Mutation::SpliceString { offset, bytes, .. } => self.save(text, *offset as usize, bytes.len()),
             // This mutation appends after the end of the copy.
             Mutation::RestoreMore { .. } => {}
-            mutations_of!(Replacing, Expiry, TwoKeys, Databases, Hash, List, Set, SortedSet, Stream) => {}
+            mutations_of!(
+                Replacing, Expiry, TwoKeys, Databases, Hash, List, Set, SortedSet, Stream, Json
+            ) => {}
         }
     }
 

@@ -6,15 +6,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use holdfast_ids::{DatabaseId, FormatLevel, Lsn, SlotId};
+use holdfast_json::{Edit, Place};
 use smallvec::SmallVec;
 
 use super::{FIRST_SLOTS, HeldSlots, KEPT_BYTES_OF_REST, LockedSlots, Refusal, Uncommitted};
-use crate::apply::{Applied, ApplyError, apply};
+use crate::apply::{Applied, ApplyError, apply, json};
 use crate::keyspace::Keyspace;
 use crate::log::long_group::LongGroup;
 use crate::log::{AppendError, Log, LogHealth};
 use crate::mutation::Mutation;
 use crate::platform::sabotage::{self, Switch};
+use crate::slots::indexer;
 use crate::slots::notes::TokenNote;
 use crate::slots::observer::KeyEventListener;
 use crate::slots::records::{SlotRecords, Stamp};
@@ -40,6 +42,18 @@ impl LockedSlots<'_> {
     pub fn mutate_in(&mut self, id: SlotId, mutation: &Mutation<'_>) -> Applied {
         let position = self.position(id).expect("a command touches only the slots it holds");
         self.mutate_at(position, mutation)
+    }
+
+    /// As [`Self::mutate`], for changes of the JSON document at `key`. It makes all of them, or none if the
+    /// log's disk has no space for all.
+    pub fn edit_json(&mut self, key: &[u8], edits: &[(Place, Edit<'_>)]) {
+        let mutations = edits.iter().map(|(place, edit)| json::mutation_of(key, place, edit));
+        if self.has_room_for(mutations.clone().map(|mutation| mutation.bytes_max()).sum()) {
+            let position = self.position_of_key(key);
+            for (mutation, (place, edit)) in mutations.zip(edits) {
+                self.mutate_by(position, &mutation, |keys| json::apply_edit(keys, key, place, edit));
+            }
+        }
     }
 
     /// Deletes fields of a hash because they have expired, and counts them.
@@ -92,16 +106,15 @@ impl LockedSlots<'_> {
         mutation: &Mutation<'_>,
     ) -> Result<Applied, ApplyError> {
         let position = self.position(id).expect("a command touches only the slots it holds");
-        if self.awaits_upgrade(mutation) {
+        if self.awaits_upgrade(mutation.format_level()) {
             return Err(ApplyError::UpgradeUnfinished(mutation.name()));
         }
         self.try_mutate_by::<true>(position, mutation, |keys| apply(keys, mutation))
     }
 
-    /// Whether the mutation must not be logged yet, because the version before this one could not read it.
+    /// Whether nothing of this level may be logged yet, because the version before this one could not read it.
     #[inline(always)]
-    fn awaits_upgrade(&self, mutation: &Mutation<'_>) -> bool {
-        let needed = mutation.format_level();
+    pub fn awaits_upgrade(&self, needed: FormatLevel) -> bool {
         needed > FormatLevel::FIRST
             && needed > self.slots.format_level()
             && !sabotage::is_on(Switch::UpgradeNotAwaited)
@@ -127,7 +140,7 @@ impl LockedSlots<'_> {
         change: impl FnOnce(&mut Keyspace) -> Result<Applied, ApplyError>,
     ) -> Result<Applied, ApplyError> {
         let bytes = mutation.bytes_max();
-        if RECORDS && self.awaits_upgrade(mutation) {
+        if RECORDS && self.awaits_upgrade(mutation.format_level()) {
             self.refused = Some(Refusal::UpgradeUnfinished);
         }
         if RECORDS && !self.admits(bytes) {
@@ -279,8 +292,15 @@ impl LockedSlots<'_> {
         let held = self.held.iter_mut().zip(&self.scratch.records).filter(|(_, records)| !records.is_empty());
         let mut changed: BTreeMap<_, _> = held.map(|(held, _)| (held.id, &mut *held.slot)).collect();
         let places: Vec<_> = changed.values().map(|slot| (slot.newest_lsn, slot.unimaged_from())).collect();
-        restore(&mut changed)?;
-        for ((id, slot), (newest_lsn, unimaged_from)) in changed.into_iter().zip(places) {
+        // Loading marks a slot as replaced, but a rollback must not make the indexes begin anew.
+        let touched: Vec<_> = changed.values_mut().map(|slot| slot.touched.take()).collect();
+        let restored = restore(&mut changed);
+        changed.values_mut().zip(touched).for_each(|(slot, touched)| slot.touched = touched);
+        restored?;
+        let ids = Vec::from_iter(changed.into_keys());
+        self.roll_back_indexes();
+        for (id, (newest_lsn, unimaged_from)) in ids.into_iter().zip(places) {
+            let (slots, slot) = (self.slots, self.slot_mut(id));
             // Restore the saved value: the replay set `newest_lsn` to the end of the slot's last record, not
             // to the end of that record's group.
             slot.newest_lsn = newest_lsn;
@@ -288,7 +308,7 @@ impl LockedSlots<'_> {
                 slot.mark_imaged(slot.sequence, lsn);
                 slot.note_record_from(lsn);
             }
-            self.slots.update_totals(id, slot);
+            slots.update_totals(id, slot);
         }
         self.scratch.records.fill_with(SlotRecords::default);
         (self.has_changes, self.scratch.uncommitted) = (false, Uncommitted::default());
@@ -340,6 +360,14 @@ impl LockedSlots<'_> {
         // for an LSN that is never reached.
         let (first_lsn, newest_lsn) =
             appended.as_ref().map_or((Lsn::ZERO, Lsn(u64::MAX)), |added| (added.start, added.end));
+        if held.len() > 1 && held.iter().any(|held| held.slot.touched.is_some()) {
+            // With one slot, `update_totals` does this.
+            indexer::publish(
+                self.slots.indexer(),
+                held.iter_mut().map(|held| &mut *held.slot),
+                Some(newest_lsn),
+            );
+        }
         let together = self.slots.totals.change_together(held.len());
         for (held, records) in held.iter_mut().zip(records).filter(|(_, records)| !records.is_empty()) {
             held.slot.newest_lsn = newest_lsn;

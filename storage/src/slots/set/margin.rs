@@ -26,7 +26,9 @@ impl LockedSlots<'_> {
     /// What the counted data leave of the margin, bytes.
     fn counted_left(&self) -> usize {
         let maxmemory @ 1.. = MAXMEMORY.get() else { return usize::MAX };
-        let used = (self.slots.memory_bytes() + self.slots.unfinished_bytes()) as usize + copy::kept_bytes();
+        let used = (self.slots.memory_bytes() + self.slots.unfinished_bytes() + self.slots.index_bytes())
+            as usize
+            + copy::kept_bytes();
         maxmemory.saturating_mul(2).saturating_add(SPARE_BYTES).saturating_sub(used).max(UNCHECKED_BYTES)
     }
 

@@ -10,6 +10,8 @@ mod room;
 mod margin;
 /// Adds mutations to a command's records.
 mod recording;
+/// What a search needs of the slots.
+mod indexing;
 /// How a command changes its slots.
 mod changes;
 /// Pops whose elements may come back.
@@ -32,12 +34,13 @@ use holdfast_ids::{DatabaseId, Lsn, SLOT_COUNT, SlotId};
 use super::all_slots::Slots;
 use super::copy::CopyNumber;
 use super::lookups::Lookups;
+use super::migration_phase::MigrationPhase;
 use super::notes;
 use super::observer::KeyEventListener;
 use super::pops::Pop;
 use super::recent_changes::RecentChanges;
 use super::records::SlotRecords;
-use super::slot::{MigrationPhase, Slot};
+use super::slot::Slot;
 use super::stripes::Stripe;
 pub use super::uncommitted::Refusal;
 use super::uncommitted::{AddedKeys, Uncommitted};

@@ -331,7 +331,7 @@ impl LockedSlots<'_> {
             }
             Mutation::SortedSetRemove { .. }
             | Mutation::SortedSetRemoveRange { .. }
-            | mutations_of!(MoreItems, Databases, String, Hash, Set, Stream) => {}
+            | mutations_of!(MoreItems, Databases, String, Hash, Set, Stream, Json) => {}
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::log::{MORE_FOLLOWS, RECORD_HEADER_SIZE, RecordKind, RecordView};
 use crate::platform::sabotage::{self, Switch};
 use crate::slots::moved_values::{MARKED_BYTES_MIN, Mark, MovedValues};
 use crate::slots::stripes::Stripe;
-use crate::slots::{ReplayError, Slots};
+use crate::slots::{ReplayError, Slots, indexer};
 
 /// The records of the group with which `bytes` begin, at `lsn`.
 fn group_at(bytes: &[u8], lsn: Lsn) -> impl Iterator<Item = RecordView<'_>> {
@@ -122,6 +122,10 @@ impl Slots {
         };
         let Some((_shared, mut held)) = locked else { return Ok(false) };
         let applied = apply(&mut held);
+        if held.len() > 1 && held.iter().any(|held| held.slot.touched.is_some()) {
+            let lsn = held.iter().map(|held| held.slot.newest_lsn).max();
+            indexer::publish(self.indexer(), held.iter_mut().map(|held| &mut *held.slot), lsn);
+        }
         let together = self.totals.change_together(held.len());
         held.iter_mut().for_each(|held| self.update_totals(held.id, &mut held.slot));
         drop(together);

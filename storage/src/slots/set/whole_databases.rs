@@ -8,14 +8,21 @@ use super::{LockedSlots, Refusal};
 use crate::apply::Applied;
 use crate::mutation::Mutation;
 use crate::platform::sabotage::{self, Switch};
-use crate::slots::slot::MigrationPhase;
+use crate::slots::migration_phase::MigrationPhase;
 
 impl LockedSlots<'_> {
-    /// Removes all keys of the selected database. Like [`Self::flush_all`] and [`Self::swap`], it needs a
-    /// command that holds all slots, or [may hold any](Self::may_hold_any).
+    /// Removes all keys of the selected database, and with those of database 0 its indexes. Like
+    /// [`Self::flush_all`] and [`Self::swap`], it needs a command that holds all slots, or
+    /// [may hold any](Self::may_hold_any).
     pub fn flush(&mut self) {
-        for id in self.hold_to_replace(&[self.database]) {
+        let selected = self.database;
+        let indexes = if selected == DatabaseId::ZERO { DatabaseId::INDEXES } else { selected };
+        let flushed = [selected, indexes];
+        for id in self.hold_to_replace(&flushed[..1 + usize::from(indexes != selected)]) {
             self.flush_slot(id);
+            if indexes != selected && id == SlotId::default() {
+                self.flush_databases(id, |database| database == indexes);
+            }
         }
     }
 

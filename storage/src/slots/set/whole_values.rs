@@ -2,7 +2,7 @@
 
 use holdfast_ids::DatabaseId;
 
-use super::LockedSlots;
+use super::{LockedSlots, Refusal};
 use crate::apply::Applied;
 use crate::keyspace::Keyspace;
 use crate::mutation::{Expiry, Mutation};
@@ -62,6 +62,9 @@ impl LockedSlots<'_> {
     /// Gives `key` this value, whatever it held before. That has the effect of [`Mutation::Restore`], but the
     /// value is logged in parts and is not copied. A collection other than a stream must not be empty.
     pub fn put_value(&mut self, key: &[u8], value: Value, expiry: Expiry) {
+        if self.awaits_upgrade(value_format::format_level_of(value.as_ref())) {
+            self.refused = Some(Refusal::UpgradeUnfinished);
+        }
         if self.admits(key.len() + value_format::encoded_len(value.as_ref()) as usize) {
             let place = (self.position_of_key(key), self.database);
             self.scratch.record_value(self.log, place, key, value.as_ref(), expiry);

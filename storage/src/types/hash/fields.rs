@@ -172,6 +172,14 @@ impl Fields {
         }
     }
 
+    /// The latest expiry of a field, in ms since 1970.
+    pub(super) fn last_expiry_ms(&self) -> Option<u64> {
+        match &self.expiries {
+            Some(expiries) => expiries.get(expiries.len().checked_sub(1)?).map(|(at_ms, _)| at_ms),
+            None => self.unindexed().map(|(at_ms, _)| at_ms).max(),
+        }
+    }
+
     pub(super) fn volatile_len(&self) -> usize {
         self.volatile
     }

@@ -187,6 +187,14 @@ impl Hash {
         }
     }
 
+    /// When its last field expires, in ms since 1970; `None` if a field stays.
+    pub fn end_ms(&self) -> Option<u64> {
+        match self.0.view() {
+            Kind::Large(fields) if self.volatile_len() == self.len() => fields.header().last_expiry_ms(),
+            _ => None,
+        }
+    }
+
     /// Number of fields that expire.
     pub fn volatile_len(&self) -> usize {
         match self.0.view() {

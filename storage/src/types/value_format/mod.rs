@@ -11,17 +11,21 @@
 //! zset   = 4: count u64 | (score f64, member)…   ascending
 //! stream = 5: count u64 | item…                  as bytes; see `stream/items.rs`
 //! hash   = 6: count u64 | (field, expiry u64, value)…   when fields expire; expiry in ms since 1970, or 0: it does not expire
+//! JSON   = 7: count u64, always 1 | the compact text
 //! ```
 //!
-//! Streams and hashes with fields that expire came with version 2. All other types are still written as
-//! version 1. A collection is never empty, except a stream, which keeps its counters when it has no entries.
+//! Streams and hashes with fields that expire came with version 2, and JSON with version 3. All other types
+//! are still written as version 1.
+//!
+//! A collection is never empty, except a stream, which keeps its counters when it has no entries.
 //! No field or member occurs twice, and no score is NaN.
 //!
 //! [`VALUE_FORMAT_VERSION`]: crate::types::value_format::VALUE_FORMAT_VERSION
 
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
-use holdfast_ids::NEEDS_NEWER;
+use holdfast_ids::{FormatLevel, NEEDS_NEWER};
+use holdfast_json::Text;
 
 use super::entry::STRING_MAX;
 use smallvec::SmallVec;
@@ -31,10 +35,10 @@ use super::list::ListEnd;
 use super::sorted_set::Added;
 use super::stream::items::{put_entry_item, replicated_part};
 use super::stream::{StreamEntry, StreamId};
-use super::{Hash, List, Set, SortedSet, Value, ValueRef};
+use super::{Hash, Json, List, Set, SortedSet, Value, ValueRef};
 
 /// Newest version of the format. A value with a higher one is refused.
-pub const VALUE_FORMAT_VERSION: u8 = 2;
+pub const VALUE_FORMAT_VERSION: u8 = 3;
 
 /// Defines [`Kind`], so that every type that is written can be read.
 macro_rules! kinds {
@@ -65,6 +69,7 @@ kinds! {
         SortedSet = 4,
         Stream = 5,
         ExpiringHash = 6,
+        Json = 7,
     }
 }
 
@@ -99,7 +104,19 @@ fn version_of(kind: Kind) -> u8 {
     match kind {
         Kind::String | Kind::Hash | Kind::List | Kind::Set | Kind::SortedSet => 1,
         Kind::Stream | Kind::ExpiringHash => 2,
+        Kind::Json => 3,
     }
+}
+
+/// The first format level that has the value with these bytes.
+#[inline]
+pub fn format_level(value: &[u8]) -> FormatLevel {
+    if let [(3..), ..] = value { FormatLevel::DOCUMENTS } else { FormatLevel::FIRST }
+}
+
+/// As [`format_level`], for a value in memory.
+pub fn format_level_of(value: ValueRef<'_>) -> FormatLevel {
+    format_level(&header_of(kind_of(value)))
 }
 
 fn known_kind(version: u8, kind: u8) -> Option<Kind> {
@@ -124,6 +141,7 @@ fn kind_of(value: ValueRef<'_>) -> Kind {
         ValueRef::Set(_) => Kind::Set,
         ValueRef::SortedSet(_) => Kind::SortedSet,
         ValueRef::Stream(_) => Kind::Stream,
+        ValueRef::Json(_) => Kind::Json,
     }
 }
 
@@ -143,6 +161,12 @@ impl Writer<'_> {
     fn item(&mut self, item: &[u8]) {
         self.put(&(item.len() as u32).to_le_bytes());
         self.put(item);
+    }
+
+    fn json(&mut self, json: &Json) {
+        self.0.reserve(LENGTH_SIZE + json.text_bytes());
+        self.put(&(json.text_bytes() as u32).to_le_bytes());
+        json.write(&mut |piece| self.put(piece.as_bytes()));
     }
 
     fn value(&mut self, value: ValueRef<'_>) {
@@ -180,6 +204,10 @@ impl Writer<'_> {
             ValueRef::Stream(stream) => {
                 self.begin(Kind::Stream, stream.item_count());
                 stream.items(|item| self.item(item));
+            }
+            ValueRef::Json(json) => {
+                self.begin(Kind::Json, 1);
+                self.json(json);
             }
         }
     }
@@ -221,6 +249,7 @@ pub fn encode_in_parts(value: ValueRef<'_>, part_bytes: usize, each: &mut dyn Fn
                 .range(StreamId::MIN, StreamId::MAX)
                 .for_each(|entry| add(&|part| part.stream_entry(&entry)));
         }
+        ValueRef::Json(json) => add(&|part| part.json(json)),
     }
     part.take().inspect(|bytes| each(bytes));
 }
@@ -244,6 +273,7 @@ pub fn copy(value: ValueRef<'_>) -> Value {
             Value::SortedSet(copy)
         }
         ValueRef::Stream(stream) => Value::Stream(Box::new(stream.copy())),
+        ValueRef::Json(json) => Value::Json(json.clone()),
     }
 }
 
@@ -301,6 +331,12 @@ impl PartWriter {
         self.bytes[start - LENGTH_SIZE..start].copy_from_slice(&length.to_le_bytes());
     }
 
+    /// Adds a whole JSON document.
+    pub(crate) fn json(&mut self, json: &Json) {
+        self.count += 1;
+        Writer(&mut self.bytes).json(json);
+    }
+
     /// Adds bytes of a string.
     pub(crate) fn text(&mut self, bytes: &[u8]) {
         self.count += 1;
@@ -350,6 +386,7 @@ pub fn append_part(value: Value, part: &[u8]) -> Result<Value, ValueFault> {
     match value {
         Value::Int(number) => return append_text(itoa::Buffer::new().format(number).as_bytes().to_vec()),
         Value::Bytes(text) => return append_text(text),
+        Value::Json(_) => return Err(ValueFault::Contents(HEADER_SIZE)),
         Value::Hash(_) | Value::List(_) | Value::Set(_) | Value::SortedSet(_) | Value::Stream(_) => {}
     }
     read_items(Begun { kind, value, left }, Reader { bytes: &part[reader.at..], at: 0 })
@@ -389,7 +426,9 @@ pub(crate) fn each_item(value: &[u8], mut each: impl FnMut(&[u8], bool)) {
     match value.get(1).copied().and_then(Kind::from_byte) {
         None => {}
         Some(Kind::String) => value[HEADER_SIZE..].chunks(4096).for_each(|block| each(block, true)),
-        Some(Kind::List) => std::iter::from_fn(|| reader.item()).for_each(|element| each(element, true)),
+        Some(Kind::List | Kind::Json) => {
+            std::iter::from_fn(|| reader.item()).for_each(|element| each(element, true))
+        }
         Some(Kind::Stream) => {
             std::iter::from_fn(|| reader.item()).for_each(|item| each(replicated_part(item), true))
         }
@@ -410,7 +449,7 @@ fn next_name<'a>(kind: Kind, reader: &mut Reader<'a>) -> Option<&'a [u8]> {
         }
         Kind::Set => reader.item(),
         Kind::SortedSet => reader.take(SCORE_SIZE).and_then(|_| reader.item()),
-        Kind::String | Kind::List | Kind::Stream => None,
+        Kind::String | Kind::List | Kind::Stream | Kind::Json => None,
     }
 }
 
@@ -433,6 +472,7 @@ pub fn encoded_len(value: ValueRef<'_>) -> u64 {
             stream.items(|item| bytes += LENGTH_SIZE + item.len());
             bytes
         }
+        ValueRef::Json(json) => LENGTH_SIZE + json.text_bytes(),
     };
     (HEADER_SIZE + COUNT_SIZE + items) as u64
 }
@@ -494,7 +534,8 @@ fn read_items(
         | Value::Hash(_)
         | Value::List(_)
         | Value::Set(_)
-        | Value::Stream(_) => {}
+        | Value::Stream(_)
+        | Value::Json(_) => {}
     }
     for _ in 0..left {
         let start = reader.at;
@@ -519,9 +560,12 @@ fn begin(reader: &mut Reader<'_>) -> Result<Option<Begun>, ValueFault> {
         Kind::Set => Value::Set(Set::default()),
         Kind::SortedSet => Value::SortedSet(SortedSet::default()),
         Kind::Stream => Value::Stream(Box::default()),
+        Kind::Json => Value::Json(Json::default()),
     };
     match reader.array().map(u64::from_le_bytes) {
-        Some(0) => Err(ValueFault::Contents(HEADER_SIZE + COUNT_SIZE)),
+        Some(count) if count == 0 || count > 1 && kind == Kind::Json => {
+            Err(ValueFault::Contents(HEADER_SIZE + COUNT_SIZE))
+        }
         Some(left) => Ok(Some(Begun { kind, value, left })),
         None => Ok(None),
     }
@@ -546,6 +590,7 @@ fn item(kind: Kind, value: &mut Value, reader: &mut Reader<'_>) -> Option<bool> 
             !score.is_nan() && set.add(member, score) == Added::New
         }
         Value::Stream(stream) => stream.add_item(reader.item()?),
+        Value::Json(json) => Text::parse_stored(reader.item()?).map(|text| *json = Json::of(&text)).is_ok(),
         Value::Int(_) | Value::Bytes(_) => unreachable!("strings have no items"),
     })
 }

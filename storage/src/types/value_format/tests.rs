@@ -48,6 +48,7 @@ fn samples() -> Vec<Value> {
         Value::Set(set),
         Value::Set(integers),
         Value::SortedSet(sorted),
+        Value::Json(holdfast_json::Json::of(&holdfast_json::Text::parse(br#"{"a":[1,2.5,"s"]}"#).unwrap())),
     ]
 }
 

@@ -170,7 +170,7 @@ pub(super) fn touches(mutation: &Mutation<'_>, slot: SlotId, key: &[u8]) -> bool
         Mutation::FlushSlot | Mutation::SwapDatabases { .. } => slot == SlotId::from_key(key),
         Mutation::Move { key: moved, .. } => **moved == *key,
         Mutation::Database { .. } => false,
-        mutations_of!(Replacing, Expiry, MoreItems, String, Hash, List, Set, SortedSet, Stream) => {
+        mutations_of!(Replacing, Expiry, MoreItems, String, Hash, List, Set, SortedSet, Stream, Json) => {
             mutation.key() == Some(key)
         }
     }
@@ -187,6 +187,9 @@ pub(super) fn describe(mutation: &Mutation<'_>, full: bool) -> String {
         }
     };
     let bins = |list: &[Bin<'_>]| list.iter().map(|item| bin(item)).collect::<Vec<_>>().join(" ");
+    let path = |place: &[u8]| {
+        holdfast_json::Place::parse(place).map_or_else(|| bin(place), |it| bin(it.to_path().as_bytes()))
+    };
     let ids = |ids: &[StreamId]| ids.iter().map(StreamId::to_string).collect::<Vec<_>>().join(" ");
     let expiry = |expiry: &Expiry| match expiry {
         Expiry::Clear => String::new(),
@@ -198,6 +201,13 @@ pub(super) fn describe(mutation: &Mutation<'_>, full: bool) -> String {
             format!("{} {}{}", bin(key), bin(value), expiry(at))
         }
         Mutation::SetInteger { key, value } => format!("{} {value}", bin(key)),
+        Mutation::JsonPut { key, place, value } | Mutation::JsonAppend { key, place, text: value } => {
+            format!("{} at {} {}", bin(key), path(place), bin(value))
+        }
+        Mutation::JsonRemove { key, place } => format!("{} at {}", bin(key), path(place)),
+        Mutation::JsonSplice { key, place, start, removed, values } => {
+            format!("{} at {} from {start} removes {removed} inserts {}", bin(key), path(place), bin(values))
+        }
         Mutation::SpliceString { key, offset, bytes } => format!("{} at {offset} {}", bin(key), bin(bytes)),
         Mutation::Delete { key, reason } => match reason {
             DeleteReason::Command => bin(key),

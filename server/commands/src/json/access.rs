@@ -1,0 +1,121 @@
+//! Finds a command's document and the values that its path names, and writes the answers about them.
+
+use std::fmt::Display;
+
+use holdfast_json::{Budget, JsonRef, Path, Text};
+use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_protocol::resp::ReplyWriter;
+use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::types::ValueRef;
+
+use crate::context::{CommandResult, DataContext};
+
+/// Clients of the JSON module look for its own words, and others for the code.
+const WRONG_TYPE: &str = "WRONGTYPE Existing key has wrong Redis type";
+/// What a path stands for if it is left out.
+pub(super) const ROOT: &[u8] = b".";
+
+pub(super) fn refused(why: impl Display) -> CommandError {
+    CommandError::Text(format!("ERR {why}").into())
+}
+
+pub(super) fn no_key() -> CommandError {
+    refused("could not perform this operation on a key that doesn't exist")
+}
+
+/// The error for a path in the older form that names no value, or none that is `wanted`.
+pub(super) fn no_value(path: &[u8], wanted: &str) -> CommandError {
+    let path = String::from_utf8_lossy(&path[..path.len().min(128)]);
+    let or = if wanted.is_empty() { "" } else { " or " };
+    refused(format_args!("Path '{path}' does not exist{or}{wanted}"))
+}
+
+pub(super) fn path(text: &[u8]) -> CommandResult<Path> {
+    Path::parse(text).map_err(refused)
+}
+
+/// The path among the arguments of a command whose last argument it may be.
+pub(super) fn last_path<'a>(arguments: &[&'a [u8]]) -> CommandResult<&'a [u8]> {
+    match arguments {
+        [_, _] => Ok(ROOT),
+        [_, _, path] => Ok(path),
+        _ => Err(CommandError::wrong_arity(arguments)),
+    }
+}
+
+pub(super) fn text(bytes: &[u8]) -> CommandResult<Text> {
+    Text::parse(bytes).map_err(refused)
+}
+
+/// The document at `key`, if any.
+pub(super) fn document<'d>(data: &'d LockedSlots<'_>, key: &[u8]) -> CommandResult<Option<JsonRef<'d>>> {
+    match data.get(key) {
+        None => Ok(None),
+        Some(ValueRef::Json(json)) => Ok(Some(json.root())),
+        Some(_) => Err(CommandError::Text(WRONG_TYPE.into())),
+    }
+}
+
+/// What a command may spend on paths into this document.
+pub(super) fn budget_for(root: JsonRef<'_>) -> Budget {
+    let mut budget = Budget::default();
+    budget.grant(root);
+    budget
+}
+
+pub(super) fn values<'d>(path: &'d Path, root: JsonRef<'d>) -> CommandResult<Vec<JsonRef<'d>>> {
+    path.values(root, &mut budget_for(root)).map_err(refused)
+}
+
+/// Writes an answer for each value, and a null where there is none.
+pub(super) fn write_each<R>(
+    reply: &mut ReplyWriter<'_>,
+    answers: impl ExactSizeIterator<Item = Option<R>>,
+    write: impl Fn(&mut ReplyWriter<'_>, R),
+) {
+    reply.array(answers.len());
+    for answer in answers {
+        match answer {
+            Some(answer) => write(reply, answer),
+            None => reply.null(),
+        }
+    }
+}
+
+/// How a command reads the values of one type.
+pub(super) struct Reading<'a> {
+    pub path: &'a [u8],
+    /// Ends the error for another type.
+    pub wanted: &'static str,
+    /// A path in the older form that names nothing gives a null instead of an error.
+    pub may_be_missing: bool,
+}
+
+impl Reading<'_> {
+    /// Answers about the document at the command's key. `write` gets only values that are `wanted`.
+    pub fn reply(
+        self,
+        context: &mut DataContext<'_, '_>,
+        is_wanted: impl Fn(JsonRef<'_>) -> bool,
+        write: impl Fn(&mut ReplyWriter<'_>, JsonRef<'_>),
+    ) -> CommandResult {
+        let DataContext { arguments, data, reply, .. } = context;
+        let path = path(self.path)?;
+        let Some(root) = document(data, arguments[1])? else {
+            return path.is_legacy.then(|| reply.null()).ok_or_else(no_key);
+        };
+        let values = values(&path, root)?;
+        if !path.is_legacy {
+            // A path can name one large value many times.
+            budget_for(root).spend_on(&values).map_err(refused)?;
+            write_each(reply, values.into_iter().map(|value| is_wanted(value).then_some(value)), write);
+            return Ok(());
+        }
+        match values.first() {
+            Some(value) if is_wanted(*value) => write(reply, *value),
+            None if self.may_be_missing => reply.null(),
+            _ => return Err(no_value(self.path, self.wanted)),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,159 @@
+//! Gathers a command's changes of one document, and checks all limits before the first change is made. A
+//! mutation that does not fit its document would end the process.
+
+use holdfast_json::{BYTES_MAX, DEPTH_MAX, Edit, Json, JsonRef, Match, Path, Place, Step};
+use holdfast_protocol::resp::ReplyWriter;
+use holdfast_storage::slots::LockedSlots;
+
+use super::access::{budget_for, document, no_key, no_value, path, refused, write_each};
+use crate::context::{CommandResult, DataContext};
+use crate::results::check_memory;
+
+/// Changes of one document, in the order in which they are made.
+#[derive(Default)]
+pub(super) struct Changes<'t> {
+    edits: Vec<(Place, Edit<'t>)>,
+    /// At most how long the document's text becomes.
+    text_bytes: usize,
+    /// Bytes of the new texts.
+    added_bytes: usize,
+    /// Bytes of the places. Each repeats the names of the containers around it.
+    place_bytes: usize,
+}
+
+impl<'t> Changes<'t> {
+    pub fn of(root: Option<JsonRef<'_>>) -> Self {
+        Self { text_bytes: root.map_or(0, JsonRef::text_bytes), ..Self::default() }
+    }
+
+    /// Adds a change of the value `old`, or a new member. Values that are replaced or removed must not be
+    /// within each other.
+    pub fn add(&mut self, steps: &[Step<'_>], old: Option<JsonRef<'_>>, edit: Edit<'t>) -> CommandResult {
+        if !edit.fits_at_depth(steps.len()) {
+            return Err(refused(format_args!("a document is nested at most {DEPTH_MAX} deep")));
+        }
+        let name_bytes = match (old, steps.last()) {
+            (None, Some(Step::Name(name))) => name.len() + ",:".len(),
+            _ => 0,
+        };
+        let old_bytes = old.map_or(0, JsonRef::text_bytes);
+        let (added, removed) = match &edit {
+            Edit::Put(text) => (name_bytes + text.as_str().len(), old_bytes),
+            Edit::Remove => (0, old_bytes),
+            // Without the brackets or quotes.
+            Edit::Splice { values: text, .. } | Edit::Append(text) => (text.as_str().len() - 2, 0),
+        };
+        let comma = usize::from(added > 0 && matches!(edit, Edit::Splice { .. }));
+        self.text_bytes = (self.text_bytes + added + comma).saturating_sub(removed);
+        self.added_bytes += added;
+        let place = Place::of(steps);
+        self.place_bytes += place.as_str().len() + size_of::<(Place, Edit<'_>)>();
+        self.edits.push((place, edit));
+        match self.added_bytes > 2 * BYTES_MAX || self.place_bytes > 2 * BYTES_MAX {
+            true => Err(refused(format_args!("the changes take more than {} bytes", 2 * BYTES_MAX))),
+            false => Ok(()),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.edits.is_empty()
+    }
+
+    /// Checks the document's new size. Returns how many bytes of memory the changes need.
+    pub fn check_size(&self) -> CommandResult<usize> {
+        match self.added_bytes > 0 && self.text_bytes > BYTES_MAX {
+            true => Err(refused(format_args!("a document takes at most {BYTES_MAX} bytes"))),
+            false => Ok(self.added_bytes),
+        }
+    }
+
+    /// Makes the changes in a copy of the document.
+    pub fn rehearse(&self, json: &mut Json) {
+        for (place, edit) in &self.edits {
+            json.edit(place, edit).expect("the changes were made for this document");
+        }
+    }
+
+    /// Makes the changes without a check.
+    pub fn make(&self, data: &mut LockedSlots<'_>, key: &[u8]) {
+        if !self.is_empty() {
+            data.edit_json(key, &self.edits);
+        }
+    }
+
+    pub fn check_and_make(&self, data: &mut LockedSlots<'_>, key: &[u8]) -> CommandResult {
+        check_memory(data, self.check_size()?)?;
+        self.make(data, key);
+        Ok(())
+    }
+}
+
+pub(super) fn matches<'d>(path: &'d Path, root: JsonRef<'d>) -> CommandResult<Vec<Match<'d>>> {
+    path.matches(root, &mut budget_for(root)).map_err(refused)
+}
+
+/// Each place once, without those that are within another one. The last comes first, so that a removal moves
+/// none of the others.
+pub(super) fn outermost(mut matches: Vec<Match<'_>>) -> Vec<Match<'_>> {
+    matches.sort_unstable_by(|one, other| one.steps.cmp(&other.steps));
+    matches.dedup_by(|later, earlier| later.steps.starts_with(&earlier.steps));
+    matches.reverse();
+    matches
+}
+
+/// A command's answers for the values that its path names. A value of another type has none.
+pub(super) struct Answers<'a, R> {
+    pub each: Vec<Option<R>>,
+    pub is_legacy: bool,
+    path: &'a [u8],
+}
+
+/// Changes the values at `text`, a path, in the document at the command's key. For a value of the right type,
+/// `change` gives the answer and the edits. Those must not replace a container.
+pub(super) fn change_each<'a, 't, R>(
+    context: &mut DataContext<'_, '_>,
+    text: &'a [u8],
+    mut change: impl FnMut(JsonRef<'_>) -> CommandResult<Option<(R, Vec<Edit<'t>>)>>,
+) -> CommandResult<Answers<'a, R>> {
+    let (key, path) = (context.arguments[1], path(text)?);
+    let root = document(context.data, key)?.ok_or_else(no_key)?;
+    let (found, mut each, mut edits) = (matches(&path, root)?, Vec::new(), Vec::new());
+    if found.len() > 1 {
+        budget_for(root).spend_on(&Vec::from_iter(found.iter().map(|it| it.value))).map_err(refused)?;
+    }
+    for found in found {
+        let (answer, own) = change(found.value)?.unzip();
+        each.push(answer);
+        edits.extend(own.map(|own| (found, own)));
+    }
+    // What is within an array changes before the array's elements move.
+    edits.sort_by(|(one, _), (other, _)| other.steps.cmp(&one.steps));
+    edits.dedup_by(|(one, _), (other, _)| one.steps == other.steps);
+    let mut changes = Changes::of(Some(root));
+    for (Match { steps, value }, own) in edits {
+        own.into_iter().try_for_each(|edit| changes.add(&steps, Some(value), edit))?;
+    }
+    changes.check_and_make(context.data, key)?;
+    Ok(Answers { each, is_legacy: path.is_legacy, path: text })
+}
+
+impl<R> Answers<'_, R> {
+    /// The answer for a path in the older form. `wanted` ends the error if there is none.
+    pub fn last(self, wanted: &str) -> CommandResult<R> {
+        self.each.into_iter().flatten().next_back().ok_or_else(|| no_value(self.path, wanted))
+    }
+
+    /// Writes them as the form of the path demands.
+    pub fn write(
+        self,
+        reply: &mut ReplyWriter<'_>,
+        wanted: &str,
+        write: impl Fn(&mut ReplyWriter<'_>, R),
+    ) -> CommandResult {
+        match self.is_legacy {
+            true => write(reply, self.last(wanted)?),
+            false => write_each(reply, self.each.into_iter(), write),
+        }
+        Ok(())
+    }
+}

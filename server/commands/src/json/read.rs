@@ -1,0 +1,193 @@
+//! Reads documents, and tells about their values.
+
+use holdfast_json::{Budget, JsonRef, Kind, Layout, Path, Step, Text, unquoted};
+use holdfast_protocol::command_table::arguments::OptionReader;
+use holdfast_protocol::resp::ReplyWriter;
+use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::types::ValueRef;
+
+use super::access::{Reading, budget_for, document, last_path, no_value, path, refused, values};
+use crate::context::{CommandResult, DataContext};
+use crate::results::check_memory;
+
+/// Most bytes of one text in a reply. A path can name a value many times.
+const TEXT_BYTES_MAX: usize = 512 << 20;
+
+/// A text for a reply, in pieces.
+#[derive(Default)]
+struct Pieces<'d>(Vec<Piece<'d>>);
+
+enum Piece<'d> {
+    Mark(&'static str),
+    Name(Text),
+    Value(JsonRef<'d>),
+}
+
+impl<'d> Pieces<'d> {
+    /// Adds the first value, or an array of all. `false` if the first is missing.
+    fn add(&mut self, values: Vec<JsonRef<'d>>, only_first: bool) -> bool {
+        if only_first {
+            self.0.extend(values.first().copied().map(Piece::Value));
+            return !values.is_empty();
+        }
+        self.0.push(Piece::Mark("["));
+        for (number, value) in values.into_iter().enumerate() {
+            self.0.extend((number > 0).then_some(Piece::Mark(",")));
+            self.0.push(Piece::Value(value));
+        }
+        self.0.push(Piece::Mark("]"));
+        true
+    }
+
+    fn append_to(&self, out: &mut Vec<u8>) {
+        let mut append = |text: &str| out.extend_from_slice(text.as_bytes());
+        for piece in &self.0 {
+            match piece {
+                Piece::Mark(mark) => append(mark),
+                Piece::Name(name) => append(name.as_str()),
+                Piece::Value(value) => value.write(&mut append),
+            }
+        }
+    }
+
+    fn write(
+        &self,
+        data: &LockedSlots<'_>,
+        reply: &mut ReplyWriter<'_>,
+        layout: Layout<'_>,
+    ) -> CommandResult {
+        let too_long = || refused(format_args!("the text would take more than {TEXT_BYTES_MAX} bytes"));
+        let bytes = self.0.iter().map(|piece| match piece {
+            Piece::Mark(mark) => mark.len(),
+            Piece::Name(name) => name.as_str().len(),
+            Piece::Value(value) => value.text_bytes(),
+        });
+        let bytes = Some(bytes.sum()).filter(|bytes| *bytes <= TEXT_BYTES_MAX).ok_or_else(too_long)?;
+        if [layout.indent, layout.newline, layout.space].iter().all(|space| space.is_empty()) {
+            reply.bulk_in_place(bytes, |out| self.append_to(out));
+            return Ok(());
+        }
+        check_memory(data, 2 * bytes)?;
+        let mut compact = Vec::with_capacity(bytes);
+        self.append_to(&mut compact);
+        let bytes_max = TEXT_BYTES_MAX.min(data.memory_left() / 2);
+        let text = layout.apply(&compact, bytes_max);
+        reply.bulk(
+            &text.ok_or_else(|| refused(format_args!("the text would take more than {bytes_max} bytes")))?,
+        );
+        Ok(())
+    }
+}
+
+/// JSON.GET key [INDENT text] [NEWLINE text] [SPACE text] [path …]
+pub fn get(context: &mut DataContext<'_, '_>) -> CommandResult {
+    let DataContext { arguments, data, reply, .. } = context;
+    let (mut options, mut layout) = (OptionReader::after(arguments, 2), Layout::default());
+    let mut paths: Vec<(&[u8], Path)> = Vec::new();
+    while let Some(word) = options.next_word() {
+        match () {
+            () if options.is("INDENT") => layout.indent = options.value()?,
+            () if options.is("NEWLINE") => layout.newline = options.value()?,
+            () if options.is("SPACE") => layout.space = options.value()?,
+            // Older versions of the module escaped more.
+            () if options.is("NOESCAPE") => {}
+            () => paths.push((word, path(word)?)),
+        }
+    }
+    let Some(root) = document(data, arguments[1])? else {
+        reply.null();
+        return Ok(());
+    };
+    let (is_object, only_first) = (paths.len() > 1, paths.iter().all(|(_, path)| path.is_legacy));
+    let (mut pieces, mut budget, mut named) =
+        (Pieces::default(), budget_for(root), foldhash::HashSet::default());
+    pieces.0.extend(paths.is_empty().then_some(Piece::Value(root)));
+    for (text, path) in paths.iter().filter(|(text, _)| !is_object || named.insert(*text)) {
+        if is_object {
+            let before = Piece::Mark(if pieces.0.is_empty() { "{" } else { "," });
+            pieces.0.extend([
+                before,
+                Piece::Name(Text::string(&String::from_utf8_lossy(text))),
+                Piece::Mark(":"),
+            ]);
+        }
+        if !pieces.add(path.values(root, &mut budget).map_err(refused)?, only_first) {
+            return Err(no_value(text, ""));
+        }
+    }
+    pieces.0.extend(is_object.then_some(Piece::Mark("}")));
+    pieces.write(data, reply, layout)
+}
+
+/// JSON.MGET key [key …] path
+pub fn mget(context: &mut DataContext<'_, '_>) -> CommandResult {
+    let DataContext { arguments, data, reply, .. } = context;
+    let (text, keys) = arguments[1..].split_last().expect("the arity was checked");
+    let (path, mut budget, mut granted) = (path(text)?, Budget::default(), foldhash::HashSet::default());
+    reply.array(keys.len());
+    for key in keys {
+        let Some(ValueRef::Json(json)) = data.get(key) else {
+            reply.null();
+            continue;
+        };
+        if granted.insert(key) {
+            budget.grant(json.root());
+        }
+        let mut pieces = Pieces::default();
+        match pieces.add(path.values(json.root(), &mut budget).map_err(refused)?, path.is_legacy) {
+            true => pieces.write(data, reply, Layout::default())?,
+            false => reply.null(),
+        }
+    }
+    Ok(())
+}
+
+/// JSON.TYPE key \[path\]
+pub fn type_of(context: &mut DataContext<'_, '_>) -> CommandResult {
+    let DataContext { arguments, data, reply, .. } = context;
+    let path = path(last_path(arguments)?)?;
+    let values = document(data, arguments[1])?.map(|root| values(&path, root)).transpose()?;
+    if reply.is_resp3() {
+        reply.array(1);
+    }
+    match values {
+        Some(values) if !path.is_legacy => {
+            reply.array(values.len());
+            values.iter().for_each(|value| reply.bulk(value.type_name().as_bytes()));
+        }
+        values => {
+            reply.bulk_or_null(values.iter().flatten().next().map(|value| value.type_name().as_bytes()))
+        }
+    }
+    Ok(())
+}
+
+/// JSON.STRLEN key \[path\]
+pub fn strlen(context: &mut DataContext<'_, '_>) -> CommandResult {
+    let reading =
+        Reading { path: last_path(context.arguments)?, wanted: "not a string", may_be_missing: false };
+    let write =
+        |reply: &mut ReplyWriter<'_>, value: JsonRef<'_>| reply.count(value.string_bytes().unwrap_or(0));
+    reading.reply(context, |value| value.kind() == Kind::String, write)
+}
+
+/// JSON.OBJLEN key \[path\]
+pub fn objlen(context: &mut DataContext<'_, '_>) -> CommandResult {
+    let reading =
+        Reading { path: last_path(context.arguments)?, wanted: "not an object", may_be_missing: true };
+    reading.reply(context, |value| value.kind() == Kind::Object, |reply, value| reply.count(value.count()))
+}
+
+/// JSON.OBJKEYS key \[path\]
+pub fn objkeys(context: &mut DataContext<'_, '_>) -> CommandResult {
+    let reading =
+        Reading { path: last_path(context.arguments)?, wanted: "not an object", may_be_missing: true };
+    let write = |reply: &mut ReplyWriter<'_>, value: JsonRef<'_>| {
+        reply.array(value.count());
+        for (step, _) in value.items() {
+            let Step::Name(name) = step else { unreachable!("it is an object") };
+            reply.bulk(unquoted(name).as_bytes());
+        }
+    };
+    reading.reply(context, |value| value.kind() == Kind::Object, write)
+}

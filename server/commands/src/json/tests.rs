@@ -1,0 +1,93 @@
+//! Tests of the JSON commands. The libraries' own suites check the replies of the JSON module in more detail.
+
+use holdfast_protocol::resp::Protocol;
+
+use crate::testing::CommandTester;
+
+/// Runs the dialogue, and checks that the log alone gives the same document at the key `d`.
+fn check(dialogue: &str) -> CommandTester {
+    let mut tester = CommandTester::new(Protocol::Resp2);
+    tester.run_dialogue(dialogue);
+    let before = tester.run("JSON.GET d");
+    let mut tester = tester.restarted();
+    assert_eq!(tester.run("JSON.GET d"), before);
+    tester
+}
+
+#[test]
+fn a_path_names_values_to_read_replace_and_add() {
+    check(
+        r#"
+        JSON.SET d $.a 1 => ERR new objects must be created at the root
+        JSON.SET d $ {"b":1e3,"a":{"b":18446744073709551615}} => OK
+        JSON.GET d $..b => [1000.0,18446744073709551615]
+        JSON.GET d .b a.b => {".b":1000.0,"a.b":18446744073709551615}
+        JSON.GET d .c => ERR Path '.c' does not exist
+        JSON.SET d $.c [] NX => OK
+        JSON.SET d $..b {"b":2} => OK
+        JSON.SET d $..b 3 => OK
+        JSON.GET d => {"b":3,"a":{"b":3},"c":[]}
+        JSON.MERGE d $ {"a":{"b":null,"x":{"y":null}},"b":null,"e":1} => OK
+        JSON.GET d => {"a":{"x":{}},"c":[],"e":1}
+        JSON.MSET d $.f {} d $.f.g 1 other $ 2 => OK
+        JSON.DEL d $..* => 4
+        JSON.GET d => {}
+        TYPE d => ReJSON-RL
+        "#,
+    );
+}
+
+#[test]
+fn values_within_each_other_and_repeated_ones_change_once_each() {
+    check(
+        r#"
+        JSON.SET d $ {"a":[0,[1,2],"s",true]} => OK
+        JSON.NUMINCRBY d $.a[0,0,2] 2 => [2,2,null]
+        JSON.STRAPPEND d .a[2] "\n" => 2
+        JSON.TOGGLE d .a[3] => false
+        JSON.ARRINSERT d ..* 0 9 => 3
+        JSON.GET d .a => [9,2,[9,1,2],"s\n",false]
+        JSON.ARRTRIM d ..* 1 2 => 2
+        JSON.GET d .a => [2,[1,2]]
+        JSON.ARRINDEX d .a [1,2] => 1
+        JSON.ARRPOP d .a 0 => 2
+        JSON.CLEAR d $..* => 1
+        JSON.GET d => {"a":[]}
+        "#,
+    );
+}
+
+#[test]
+fn a_command_that_fails_for_one_value_changes_none() {
+    let mut tester = check(r#"JSON.SET d $ {"n":[1,18446744073709551615],"a":[[0],[]],"o":{"o":{}}} => OK"#);
+    tester.run("SET text 1");
+    let (deep, end) = (format!("JSON.SET d $.o.o {}{}", "[".repeat(126), "]".repeat(126)), tester.log_end());
+    let large = format!("JSON.SET d $..* \"{}\"", "x".repeat(22 << 20));
+    for (command, error) in [
+        ("JSON.NUMINCRBY d $.n[*] 1", "overflow"),
+        ("JSON.ARRINSERT d $.a[*] 1 0", "out of bounds"),
+        ("JSON.MSET d $.x 1 text $ 1", "WRONGTYPE"),
+        ("JSON.MSET d $.x 1 d $.y.z 1", "does not exist"),
+        ("JSON.MERGE d $..o {\"o\":null}", "within"),
+        ("JSON.SET d $ {", "EOF"),
+        ("JSON.SET d $[ 1", "offset"),
+        (&deep, "deep"),
+        (&large, "at most"),
+    ] {
+        let reply = tester.run(command).to_short_text();
+        assert!(reply.contains(error) && tester.log_end() == end, "{command:.40}: {reply:.200}");
+    }
+}
+
+#[test]
+fn a_change_of_one_field_logs_only_that_field() {
+    let members = Vec::from_iter((0..20_000).map(|number| format!("\"field{number}\":[{number}]")));
+    let mut tester = check(&format!("JSON.SET d $ {{{}}} => OK", members.join(",")));
+    for command in
+        ["JSON.SET d $.field7 1", "JSON.ARRAPPEND d $.field8 1", "JSON.MERGE d $ {\"field9\":null}"]
+    {
+        let before = tester.log_end();
+        tester.run(command);
+        assert!((1..150).contains(&(tester.log_end().0 - before.0)), "{command}");
+    }
+}

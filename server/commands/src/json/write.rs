@@ -1,0 +1,231 @@
+//! Replaces, merges and removes values of any type.
+
+use std::borrow::Cow;
+
+use foldhash::HashMap;
+use holdfast_json::{Edit, Json, JsonRef, Kind, Match, Number, Path, Step, Text};
+use holdfast_protocol::command_table::arguments::is;
+use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_storage::mutation::{DeleteReason, Mutation};
+use holdfast_storage::types::ValueRef;
+
+use super::access::{budget_for, document, last_path, no_key, no_value, path, refused, text};
+use super::changes::{Changes, matches, outermost};
+use crate::context::{CommandResult, DataContext};
+use crate::results::check_memory;
+
+/// Which values JSON.SET may write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Only {
+    Any,
+    New,
+    Existing,
+}
+
+/// The changes that put `value` at `path`. There are none if `only` forbids it, or the parent is missing.
+fn putting<'t>(
+    root: Option<JsonRef<'_>>,
+    path: &Path,
+    value: Cow<'t, Text>,
+    only: Only,
+) -> CommandResult<Changes<'t>> {
+    let mut changes = Changes::of(root);
+    let found = root.map(|root| matches(path, root)).transpose()?.unwrap_or_default();
+    match root {
+        _ if only == if found.is_empty() { Only::Existing } else { Only::New } => {}
+        None if path.is_root() => changes.add(&[], None, Edit::Put(value))?,
+        None => return Err(refused("new objects must be created at the root")),
+        Some(root) if found.is_empty() => {
+            let (parent, name) = path.split_last_name().filter(|_| path.is_singular()).ok_or_else(|| {
+                refused(if path.is_singular() { "array index out of range" } else { "wrong static path" })
+            })?;
+            if let Some(Match { mut steps, value: object }) = matches(&parent, root)?.pop()
+                && object.kind() == Kind::Object
+            {
+                steps.push(name);
+                changes.add(&steps, None, Edit::Put(value))?;
+            }
+        }
+        Some(_) => {
+            for Match { steps, value: old } in outermost(found) {
+                changes.add(&steps, Some(old), Edit::Put(value.clone()))?;
+            }
+        }
+    }
+    Ok(changes)
+}
+
+/// JSON.SET key path value [NX | XX]
+pub fn set(context: &mut DataContext<'_, '_>) -> CommandResult {
+    let DataContext { arguments, data, reply, .. } = context;
+    let only = match arguments[4..] {
+        [] => Only::Any,
+        [word] if is(word, "NX") => Only::New,
+        [word] if is(word, "XX") => Only::Existing,
+        _ => return Err(CommandError::Syntax),
+    };
+    let (key, path, value) = (arguments[1], path(arguments[2])?, text(arguments[3])?);
+    let changes = putting(document(data, key)?, &path, Cow::Borrowed(&value), only)?;
+    changes.check_and_make(data, key)?;
+    if changes.is_empty() {
+        reply.null()
+    } else {
+        reply.ok()
+    }
+    Ok(())
+}
+
+/// JSON.MSET key path value [key path value …]
+pub fn mset(context: &mut DataContext<'_, '_>) -> CommandResult {
+    let DataContext { arguments, data, reply, .. } = context;
+    let (triples, []) = arguments[1..].as_chunks::<3>() else {
+        return Err(CommandError::wrong_arity(arguments));
+    };
+    let values: Vec<Text> = triples.iter().map(|[.., value]| text(value)).collect::<Result<_, _>>()?;
+    let last_uses = HashMap::from_iter(triples.iter().enumerate().map(|(number, [key, ..])| (*key, number)));
+    // A later path into the same document sees the earlier changes.
+    let (mut drafts, mut all, mut bytes) = (HashMap::<&[u8], Json>::default(), Vec::new(), 0);
+    for (number, (&[key, text, _], value)) in triples.iter().zip(&values).enumerate() {
+        let root = drafts.get(key).map(Json::root).or(document(data, key)?);
+        let changes = putting(root, &path(text)?, Cow::Borrowed(value), Only::Any)?;
+        if changes.is_empty() {
+            return Err(no_value(text, ""));
+        }
+        bytes += changes.check_size()?;
+        check_memory(data, 2 * bytes)?;
+        if last_uses[key] > number {
+            changes.rehearse(drafts.entry(key).or_insert_with(|| {
+                match data.keyspace(key).peek(key, data.now_ms()) {
+                    Some(ValueRef::Json(json)) => json.clone(),
+                    _ => Json::default(),
+                }
+            }));
+        }
+        all.push((key, changes));
+    }
+    drop(drafts);
+    all.iter().for_each(|(key, changes)| changes.make(data, key));
+    reply.ok();
+    Ok(())
+}
+
+/// What a patch makes of a value that is no object (RFC 7396).
+fn without_nulls(patch: JsonRef<'_>) -> Cow<'static, Text> {
+    fn write(patch: JsonRef<'_>, out: &mut String) {
+        if patch.kind() != Kind::Object {
+            return patch.write(&mut |piece| out.push_str(piece));
+        }
+        out.push('{');
+        for (number, (step, value)) in patch.items().filter(|(_, it)| it.kind() != Kind::Null).enumerate() {
+            let Step::Name(name) = step else { unreachable!("it is an object") };
+            out.extend([if number > 0 { "," } else { "" }, name, ":"]);
+            write(value, out);
+        }
+        out.push('}');
+    }
+    let mut out = String::new();
+    write(patch, &mut out);
+    Cow::Owned(Text::parse_stored(out.as_bytes()).expect("the patch was checked"))
+}
+
+/// Adds the changes by which `patch` is merged into `old`, the value at `steps`.
+fn add_merge<'d>(
+    changes: &mut Changes<'_>,
+    steps: &mut Vec<Step<'d>>,
+    old: Option<JsonRef<'_>>,
+    patch: JsonRef<'d>,
+) -> CommandResult {
+    match old {
+        Some(old) if old.kind() == Kind::Object && patch.kind() == Kind::Object => {
+            for (step, patch) in patch.items() {
+                steps.push(step);
+                add_merge(changes, steps, old.get(step), patch)?;
+                steps.pop();
+            }
+            Ok(())
+        }
+        _ if patch.kind() != Kind::Null || !matches!(steps.last(), Some(Step::Name(_))) => {
+            changes.add(steps, old, Edit::Put(without_nulls(patch)))
+        }
+        Some(_) => changes.add(steps, old, Edit::Remove),
+        None => Ok(()),
+    }
+}
+
+/// JSON.MERGE key path patch
+pub fn merge(context: &mut DataContext<'_, '_>) -> CommandResult {
+    let DataContext { arguments, data, reply, .. } = context;
+    let (key, path, patch) = (arguments[1], path(arguments[2])?, text(arguments[3])?);
+    let root = document(data, key)?;
+    let mut found = root.map(|root| matches(&path, root)).transpose()?.unwrap_or_default();
+    let Some(root) = root.filter(|_| !found.is_empty()) else {
+        if root.is_some() && patch.root().kind() == Kind::Null {
+            reply.ok();
+            return Ok(());
+        }
+        let changes = putting(root, &path, without_nulls(patch.root()), Only::Any)?;
+        changes.check_and_make(data, key)?;
+        if changes.is_empty() {
+            reply.null()
+        } else {
+            reply.ok()
+        }
+        return Ok(());
+    };
+    found.sort_unstable_by(|one, other| other.steps.cmp(&one.steps));
+    found.dedup_by(|one, other| one.steps == other.steps);
+    let is_nested = |pair: &[Match<'_>]| pair[0].steps.starts_with(&pair[1].steps);
+    if patch.root().kind() == Kind::Object && found.windows(2).any(is_nested) {
+        return Err(refused("an object cannot be merged into both a value and one within it"));
+    }
+    let (mut changes, mut budget) = (Changes::of(Some(root)), budget_for(root));
+    budget.grant(patch.root());
+    for Match { mut steps, value } in outermost(found) {
+        budget.spend_on(&[patch.root()]).map_err(refused)?;
+        add_merge(&mut changes, &mut steps, Some(value), patch.root())?;
+    }
+    changes.check_and_make(data, key)?;
+    reply.ok();
+    Ok(())
+}
+
+/// JSON.DEL key \[path\], and JSON.FORGET
+pub fn del(context: &mut DataContext<'_, '_>) -> CommandResult {
+    let DataContext { arguments, data, reply, .. } = context;
+    let (key, path) = (arguments[1], path(last_path(arguments)?)?);
+    let Some(root) = document(data, key)? else {
+        reply.count(0);
+        return Ok(());
+    };
+    if path.is_root() {
+        data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
+        reply.count(1);
+        return Ok(());
+    }
+    let (mut changes, found) = (Changes::of(Some(root)), outermost(matches(&path, root)?));
+    reply.count(found.len());
+    found.into_iter().try_for_each(|it| changes.add(&it.steps, Some(it.value), Edit::Remove))?;
+    changes.check_and_make(data, key)
+}
+
+/// JSON.CLEAR key \[path\]
+pub fn clear(context: &mut DataContext<'_, '_>) -> CommandResult {
+    let DataContext { arguments, data, reply, .. } = context;
+    let (key, path) = (arguments[1], path(last_path(arguments)?)?);
+    let root = document(data, key)?.ok_or_else(no_key)?;
+    let [object, array, zero] =
+        ["{}", "[]", "0"].map(|empty| Text::parse(empty.as_bytes()).expect("it is JSON"));
+    let (mut changes, mut count) = (Changes::of(Some(root)), 0);
+    for Match { steps, value } in outermost(matches(&path, root)?) {
+        let empty = match value.kind() {
+            Kind::Object if value.text_bytes() > 2 => &object,
+            Kind::Array if value.text_bytes() > 2 => &array,
+            Kind::Number if value.as_number() != Some(Number::Integer(0)) => &zero,
+            _ => continue,
+        };
+        changes.add(&steps, Some(value), Edit::Put(Cow::Borrowed(empty)))?;
+        count += 1;
+    }
+    reply.count(count);
+    changes.check_and_make(data, key)
+}

@@ -1,0 +1,175 @@
+//! Commands that change the definitions. The indexes follow when the change is committed.
+
+use std::sync::Arc;
+
+use holdfast_commands::context::{CommandResult, DataContext};
+use holdfast_ids::SlotId;
+use holdfast_json::Text;
+use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_storage::mutation::{DeleteReason, Mutation};
+
+use crate::context::SearchContext;
+use crate::definitions::{Definitions, Part};
+use crate::document::Document;
+use crate::index::Index;
+use crate::options::{Options, refused, refused_in_known_words, unsupported, utf8};
+use crate::query::{Condition, Query};
+use crate::schema::Schema;
+
+/// The tests of redis-om alone make more than 256.
+const INDEXES_MAX: usize = 4096;
+/// Most bytes of all definitions and aliases.
+const BYTES_MAX: usize = 16 << 20;
+
+fn unknown_index() -> CommandError {
+    refused_in_known_words("Unknown Index name")
+}
+
+fn check_size(definitions: &Definitions, arguments: &[&[u8]]) -> CommandResult {
+    match definitions.bytes() + arguments.iter().map(|word| word.len() + 3).sum::<usize>() > BYTES_MAX {
+        true => Err(refused(format_args!("all definitions and aliases take at most {BYTES_MAX} bytes"))),
+        false => Ok(()),
+    }
+}
+
+/// FT.CREATE index [options] SCHEMA field type [options] …
+pub fn create(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
+    context.check_database().and_then(|()| context.check_on())?;
+    let (arguments, definitions) = (context.call.arguments, Definitions::hold(context.call.data));
+    let name = utf8(arguments[1])?;
+    if [Part::Indexes, Part::Aliases].iter().any(|part| definitions.get(*part, name).is_some()) {
+        return Err(refused_in_known_words("Index already exists"));
+    }
+    if definitions.entries(Part::Indexes).count() >= INDEXES_MAX {
+        return Err(refused(format_args!("there are at most {INDEXES_MAX} indexes")));
+    }
+    check_size(&definitions, arguments)?;
+    let schema = Schema::parse(name, &arguments[2..])?;
+    context.check_access(&schema, false)?;
+    if context.free_bytes < u64::MAX {
+        let (needed, free) = (estimated_bytes(context.call, &schema), context.free_bytes);
+        if needed > free {
+            let text =
+                format!("OOM the index would take about {needed} bytes, and {free} are left of 'maxmemory'");
+            return Err(CommandError::OwnLimit(text.into()));
+        }
+    }
+    let words: CommandResult<Vec<_>> =
+        arguments[2..].iter().map(|word| utf8(word).map(Text::string)).collect();
+    definitions.put(context.call.data, Part::Indexes, name, Text::array(&words?));
+    context.call.reply.ok();
+    Ok(())
+}
+
+/// The memory of a new index, from a sample of the keys.
+fn estimated_bytes(DataContext { data, rng, .. }: &mut DataContext<'_, '_>, schema: &Schema) -> u64 {
+    const SAMPLES: u64 = 256;
+    /// Some keys have megabytes of text.
+    const SAMPLED_BYTES_MAX: usize = 16 << 20;
+    let (mut sample, keys, mut drawn) = (Index::default(), data.key_count(), 0);
+    while drawn < SAMPLES
+        && sample.memory_bytes() < SAMPLED_BYTES_MAX
+        && let Some(id) = data.slot_of_random_key(rng)
+    {
+        drawn += 1;
+        data.visit(id, |keys| {
+            let key = keys.random_key(rng, data.now_ms()).filter(|key| schema.covers(key))?;
+            let mut document = Document::read(schema, key, keys.peek(key, 0)?, None)?.ok()?;
+            // A key that is drawn twice counts twice.
+            document.key = [key, &drawn.to_le_bytes()].concat().into();
+            sample.put(schema, &document.key.clone(), Some(document));
+            Some(())
+        });
+    }
+    // The terms are left out: most of them repeat in a larger index.
+    let [documents, _] = sample.memory_parts();
+    (documents + 4 * sample.terms_and_entries().1) as u64 * keys / drawn.max(1)
+}
+
+/// The definitions, and the name of the index that `name` stands for, if the client may read its keys.
+fn find(context: &mut SearchContext<'_, '_, '_>, name: &[u8]) -> CommandResult<(Definitions, String)> {
+    context.check_database()?;
+    let definitions = Definitions::hold(context.call.data);
+    let name = definitions.resolve(str::from_utf8(name).map_err(|_| unknown_index())?).into_owned();
+    match definitions.schema(&name).ok_or_else(unknown_index)? {
+        Ok(schema) => context.check_access(&schema, false)?,
+        Err(_) => (context.check_prefix)("", false)?,
+    }
+    Ok((definitions, name))
+}
+
+/// FT.DROPINDEX index \[DD\]
+pub fn dropindex(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
+    /// At most what a deletion takes in the log besides its key.
+    const DELETION_BYTES: usize = 64;
+    let arguments = context.call.arguments;
+    let mut options = Options(&arguments[2..]);
+    let deletes_keys = options.takes("DD");
+    // Some libraries send an empty word in the place of DD.
+    if let Some(word) = options.0.iter().find(|word| !word.is_empty()) {
+        return Err(unsupported(word, "in FT.DROPINDEX"));
+    }
+    let (definitions, name) = find(context, arguments[1])?;
+    let keys = if deletes_keys { keys_of(context, &name)? } else { Vec::new() };
+    let data = &mut *context.call.data;
+    assert!(keys.iter().all(|key| data.hold(SlotId::from_key(key))), "this command may lock any slot");
+    let deletions =
+        keys.iter().map(|key| Mutation::Delete { key: key[..].into(), reason: DeleteReason::Command });
+    if data.has_room_for(keys.iter().map(|key| key.len() + DELETION_BYTES).sum()) {
+        definitions.remove(data, Part::Indexes, &name);
+        deletions.for_each(|deletion| _ = data.mutate(&deletion));
+    }
+    context.call.reply.ok();
+    Ok(())
+}
+
+/// The keys in an index. No other command runs from here on.
+fn keys_of(context: &mut SearchContext<'_, '_, '_>, name: &str) -> CommandResult<Vec<Arc<[u8]>>> {
+    let schema = context.schema(name.as_bytes())?.ok_or_else(unknown_index)?;
+    context.check_access(&schema, true)?;
+    context.call.data.exclude_others();
+    let all = Query { condition: Condition::EVERYTHING, nearest: None, distances: Vec::new() };
+    context
+        .at_one_moment(&schema, &all, |moment, _| Ok(moment.matches().1.map(|it| it.key.clone()).collect()))
+}
+
+/// FT.ALIASADD alias index
+pub fn aliasadd(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
+    put_alias(context, false)
+}
+
+/// FT.ALIASUPDATE alias index
+pub fn aliasupdate(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
+    put_alias(context, true)
+}
+
+fn put_alias(context: &mut SearchContext<'_, '_, '_>, may_exist: bool) -> CommandResult {
+    let arguments = context.call.arguments;
+    let ((definitions, name), alias) = (find(context, arguments[2])?, utf8(arguments[1])?);
+    if definitions.get(Part::Indexes, alias).is_some() {
+        return Err(refused("the alias is the name of an index"));
+    }
+    if definitions.get(Part::Aliases, alias).is_some() {
+        if !may_exist {
+            return Err(refused_in_known_words("Alias already exists"));
+        }
+        // Otherwise a client could lead the readers of another index to its own keys.
+        find(context, arguments[1])?;
+    }
+    check_size(&definitions, &[arguments[1], name.as_bytes()])?;
+    definitions.put(context.call.data, Part::Aliases, alias, Text::string(&name));
+    context.call.reply.ok();
+    Ok(())
+}
+
+/// FT.ALIASDEL alias
+pub fn aliasdel(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
+    let alias = utf8(context.call.arguments[1])?;
+    if Definitions::hold(context.call.data).get(Part::Aliases, alias).is_none() {
+        return Err(refused_in_known_words("Alias does not exist"));
+    }
+    let (definitions, _) = find(context, alias.as_bytes())?;
+    definitions.remove(context.call.data, Part::Aliases, alias);
+    context.call.reply.ok();
+    Ok(())
+}

@@ -1,0 +1,156 @@
+//! The expressions of APPLY and FILTER: numbers, strings, fields, arithmetic, comparisons and logic. An
+//! expression with a missing value has no value, and is not true.
+
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
+use holdfast_storage::number::parse_f64;
+use winnow::ascii::multispace0;
+use winnow::combinator::{alt, delimited, opt, preceded, repeat};
+use winnow::error::EmptyError;
+use winnow::prelude::*;
+use winnow::token::{any, none_of, one_of, take_while};
+
+use crate::cell::Cell;
+use crate::options::{refused, shown};
+use crate::query::Settings;
+use crate::words::is_in_word;
+
+/// Most values, signs and parentheses in one expression. That bounds its depth, too.
+const PARTS_MAX: usize = 128;
+/// From those that bind least to those that bind most.
+const OPERATORS: [&[&str]; 6] =
+    [&["||"], &["&&"], &["==", "!=", "<=", ">=", "<", ">"], &["+", "-"], &["*", "/", "%"], &["^"]];
+
+pub(super) enum Expression {
+    Constant(Cell),
+    Column(usize),
+    Not(Box<Expression>),
+    Binary(&'static str, Box<[Expression; 2]>),
+}
+
+struct Reader<'r, 'a> {
+    text: &'a [u8],
+    rest: &'a [u8],
+    parts: usize,
+    settings: &'r Settings<'r>,
+    /// Gives the number of the column with a name.
+    column: &'r mut dyn FnMut(&[u8]) -> CommandResult<usize>,
+}
+
+impl Expression {
+    pub fn parse(
+        text: &[u8],
+        settings: &Settings<'_>,
+        column: &mut dyn FnMut(&[u8]) -> CommandResult<usize>,
+    ) -> CommandResult<Self> {
+        let mut reader = Reader { text, rest: text, parts: 0, settings, column };
+        let expression = reader.binary(0)?;
+        if reader.rest.trim_ascii().is_empty() { Ok(expression) } else { Err(reader.syntax()) }
+    }
+
+    pub fn is_true(&self, cells: &[Cell]) -> CommandResult<bool> {
+        Ok(match self.value(cells)? {
+            Cell::Number(number) => number != 0.0,
+            Cell::Text(text) => !text.is_empty(),
+            Cell::Missing => false,
+        })
+    }
+
+    pub fn value(&self, cells: &[Cell]) -> CommandResult<Cell> {
+        let (sign, [left, right]) = match self {
+            Self::Constant(cell) => return Ok(cell.clone()),
+            Self::Column(number) => return Ok(cells[*number].clone()),
+            Self::Not(inner) => return Ok(Cell::of_truth(!inner.is_true(cells)?)),
+            Self::Binary(sign, sides) => (*sign, &**sides),
+        };
+        let (left, right) = match sign {
+            "||" => return Ok(Cell::of_truth(left.is_true(cells)? || right.is_true(cells)?)),
+            "&&" => return Ok(Cell::of_truth(left.is_true(cells)? && right.is_true(cells)?)),
+            _ => (left.value(cells)?, right.value(cells)?),
+        };
+        let numbers = left.number().zip(right.number());
+        let order = match (&left, &right, numbers) {
+            (Cell::Missing, ..) | (_, Cell::Missing, _) => return Ok(Cell::Missing),
+            (Cell::Text(one), Cell::Text(other), _) => Some(one.cmp(other)),
+            (.., numbers) => numbers.and_then(|(one, other)| one.partial_cmp(&other)),
+        };
+        let compute = |compute: fn(f64, f64) -> f64| {
+            let (one, other) = numbers
+                .ok_or_else(|| refused(format_args!("'{sign}' has got a value that is not a number")))?;
+            Ok(Cell::Number(compute(one, other)))
+        };
+        let compare = |holds: fn(std::cmp::Ordering) -> bool| Ok(Cell::of_truth(order.is_some_and(holds)));
+        match sign {
+            "+" => compute(|one, other| one + other),
+            "-" => compute(|one, other| one - other),
+            "*" => compute(|one, other| one * other),
+            "/" => compute(|one, other| one / other),
+            "%" => compute(|one, other| one % other),
+            "^" => compute(f64::powf),
+            "==" => compare(|order| order.is_eq()),
+            "<" => compare(|order| order.is_lt()),
+            "<=" => compare(|order| order.is_le()),
+            ">" => compare(|order| order.is_gt()),
+            ">=" => compare(|order| order.is_ge()),
+            _ => Ok(Cell::of_truth(!order.is_some_and(|order| order.is_eq()))),
+        }
+    }
+}
+
+impl<'a> Reader<'_, 'a> {
+    fn syntax(&self) -> CommandError {
+        let (offset, near) = (self.text.len() - self.rest.len(), shown(self.rest));
+        refused(format_args!(
+            "Syntax error at offset {offset} near '{near}'. Functions are not supported in expressions"
+        ))
+    }
+
+    fn read<T>(&mut self, parser: impl Parser<&'a [u8], T, EmptyError>) -> Option<T> {
+        opt(preceded(multispace0, parser)).parse_next(&mut self.rest).ok().flatten()
+    }
+
+    fn binary(&mut self, level: usize) -> CommandResult<Expression> {
+        let Some(signs) = OPERATORS.get(level) else { return self.operand() };
+        let mut left = self.binary(level + 1)?;
+        while let Some(sign) = signs.iter().find(|sign| self.read(sign.as_bytes()).is_some()) {
+            // A power groups from the right.
+            left =
+                Expression::Binary(sign, Box::new([left, self.binary(level + usize::from(*sign != "^"))?]));
+        }
+        Ok(left)
+    }
+
+    fn operand(&mut self) -> CommandResult<Expression> {
+        self.parts += 1;
+        if self.parts > PARTS_MAX {
+            return Err(refused(format_args!("an expression has at most {PARTS_MAX} parts")));
+        }
+        let name = |mark: u8| preceded(mark, take_while(1.., is_in_word));
+        let string =
+            |quote: u8| delimited(quote, repeat(0.., alt((preceded(b'\\', any), none_of(quote)))), quote);
+        let exponent = (one_of(b"eE"), opt(one_of(b"+-")), take_while(1.., b'0'..=b'9'));
+        let digits = alt(((take_while(1.., (b'0'..=b'9', b'.')), opt(exponent)).take(), &b"inf"[..]));
+        if let Some(name) = self.read(name(b'@')) {
+            (self.column)(name).map(Expression::Column)
+        } else if let Some(name) = self.read(name(b'$')) {
+            let value = self.settings.parameter(name)?;
+            Ok(Expression::Constant(parse_f64(value).map_or_else(|| Cell::text(value), Cell::Number)))
+        } else if let Some(text) = self.read::<Vec<u8>>(alt((string(b'"'), string(b'\'')))) {
+            Ok(Expression::Constant(Cell::text(&text)))
+        } else if let Some(number) = self.read(digits.verify_map(parse_f64)) {
+            Ok(Expression::Constant(Cell::Number(number)))
+        } else {
+            match self.read(one_of(b"(!-+")) {
+                Some(b'(') => self
+                    .binary(0)
+                    .and_then(|inner| self.read(b')').map(|_| inner).ok_or_else(|| self.syntax())),
+                Some(b'!') => Ok(Expression::Not(self.operand()?.into())),
+                Some(b'-') => Ok(Expression::Binary(
+                    "-",
+                    Box::new([Expression::Constant(Cell::Number(0.0)), self.operand()?]),
+                )),
+                Some(_) => self.operand(),
+                None => Err(self.syntax()),
+            }
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! FT.AGGREGATE turns the matches of one moment into rows, and works on those. FT.CURSOR reads them in pieces.
+
+/// The expressions of APPLY and FILTER.
+mod expression;
+/// What is done with the rows.
+mod steps;
+/// Reads the arguments.
+mod plan;
+
+use holdfast_commands::context::CommandResult;
+use holdfast_protocol::command_table::arguments::integer;
+use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::types::ValueRef;
+
+use crate::cell::Cell;
+use crate::context::{SearchContext, no_such_index};
+use crate::cursors::{Cursor, Row, Rows};
+use crate::document::Document;
+use crate::moment::{Moment, Stop};
+use crate::options::{Options, refused_in_known_words, unsupported};
+use crate::search::check_growth;
+use plan::Plan;
+use steps::Step;
+
+/// FT.AGGREGATE index query [steps and options]
+pub fn aggregate(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
+    let arguments = context.call.arguments;
+    let schema = context.schema(arguments[1])?.ok_or_else(|| no_such_index(arguments[1]))?;
+    let plan = Plan::parse(arguments[2], Options(&arguments[3..]), &schema)?;
+    let (mut total, mut rows) =
+        context.at_one_moment(&schema, &plan.query, |moment, call| load(&plan, moment, call.data))?;
+    for step in &plan.steps {
+        rows = step.run(rows, plan.width)?;
+        if matches!(step, Step::Filter(_) | Step::Group(..)) {
+            total = rows.len();
+        }
+    }
+    let bytes = rows.iter().map(Row::memory_bytes).sum();
+    let mut rows =
+        Rows { columns: plan.columns, rows: rows.into_iter(), total, shows_missing: plan.is_grouped };
+    let reply = &mut context.call.reply;
+    let Some((count, idle_ms)) = plan.cursor else {
+        rows.write(reply, usize::MAX);
+        return Ok(());
+    };
+    reply.array(2);
+    rows.write(reply, count);
+    if rows.rows.len() == 0 {
+        reply.integer(0);
+        return Ok(());
+    }
+    // Numbers that JavaScript keeps exact. They are random, so that a new master does not know an old cursor.
+    let (number, now_ms) = (context.call.rng.i64(1..1 << 53), context.call.data.now_ms());
+    let cursor = Cursor { schema: schema.clone(), rows, count, idle_ms: idle_ms as u64, bytes };
+    context.indexes.with_cursors(|cursors| cursors.open(number, cursor, now_ms))?;
+    reply.integer(number);
+    Ok(())
+}
+
+/// Number of matches, and the rows for those that a first LIMIT can keep.
+fn load(plan: &Plan<'_>, moment: &Moment<'_>, data: &LockedSlots<'_>) -> Result<(usize, Vec<Row>), Stop> {
+    let wanted = match plan.steps.first() {
+        Some(Step::Limit(skipped, kept)) => skipped.saturating_add(*kept),
+        _ => usize::MAX,
+    };
+    let needs_key = plan.loads_all || plan.loads.iter().any(|(_, property)| property.needs_key());
+    let ((total, matches), mut rows) = (moment.matches(), Vec::new());
+    let (mut bytes, mut checked_bytes) = (0, 0);
+    let mut grow = |more: usize| {
+        bytes += more;
+        check_growth(data, bytes, &mut checked_bytes)
+    };
+    let mut row_of = |document: &Document, stored: Option<ValueRef<'_>>| {
+        let mut row = Row { cells: vec![Cell::Missing; plan.width], others: Vec::new() };
+        grow(row.memory_bytes())?;
+        for (column, property) in &plan.loads {
+            row.cells[*column] = property.cell(moment, document, stored)?;
+            grow(row.cells[*column].bytes())?;
+        }
+        if let Some(ValueRef::Hash(hash)) = stored.filter(|_| plan.loads_all && !plan.is_grouped) {
+            let fields = hash.at(moment.evaluator.now_ms).into_iter().flat_map(|hash| hash.iter());
+            for (name, value) in fields.filter(|(name, _)| plan.columns.iter().all(|own| own != name)) {
+                grow(name.len() + value.len() + 4 * size_of::<Cell>())?;
+                row.others.push([name, value].map(Cell::text));
+            }
+        }
+        CommandResult::Ok(row)
+    };
+    for document in matches.take(wanted) {
+        rows.push(match needs_key {
+            true => moment.read(data, document, |value| row_of(document, Some(value)))??,
+            false => row_of(document, None)?,
+        });
+    }
+    Ok((total, rows))
+}
+
+/// FT.CURSOR READ index cursor [COUNT count], and FT.CURSOR DEL index cursor
+///
+/// It reads no slot, and must not be run twice: it takes the rows that it writes.
+pub fn cursor(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
+    let (arguments, now_ms) = (context.call.arguments, context.call.data.now_ms());
+    let (mut action, mut options) = (Options(&arguments[1..2]), Options(&arguments[4..]));
+    let (number, reads) = (integer(arguments[3])?, action.takes("READ"));
+    let count = (reads && options.takes("COUNT")).then(|| options.count("COUNT")).transpose()?;
+    if let Some(word) = options.next().or((!reads && !action.takes("DEL")).then_some(arguments[1])) {
+        return Err(unsupported(word, "in FT.CURSOR"));
+    }
+    let not_found = || refused_in_known_words(format_args!("Cursor not found, id: {number}"));
+    context.check_database()?;
+    let schema =
+        context.indexes.with_cursors(|cursors| cursors.schema(number, now_ms)).ok_or_else(not_found)?;
+    context.check_access(&schema, false)?;
+    let mut cursor = context.indexes.with_cursors(|cursors| cursors.take(number)).ok_or_else(not_found)?;
+    let reply = &mut context.call.reply;
+    if !reads {
+        reply.ok();
+        return Ok(());
+    }
+    cursor.count = count.filter(|count| *count > 0).unwrap_or(cursor.count);
+    reply.array(2);
+    cursor.rows.write(reply, cursor.count);
+    let has_more = cursor.rows.rows.len() > 0;
+    reply.integer(if has_more { number } else { 0 });
+    if has_more {
+        context.indexes.with_cursors(|cursors| cursors.put(number, cursor, now_ms));
+    }
+    Ok(())
+}

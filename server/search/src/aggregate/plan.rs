@@ -1,0 +1,223 @@
+//! Reads the arguments of FT.AGGREGATE: what is loaded of each match, and the steps that follow.
+
+use holdfast_protocol::command_table::errors::CommandResult;
+
+use super::expression::Expression;
+use super::steps::{Reducer, Step};
+use crate::cursors::IDLE_MS_MAX;
+use crate::options::{Options, refused, shown, unsupported};
+use crate::property::{PROPERTIES_MAX, Property};
+use crate::query::{Query, Settings};
+use crate::schema::{Kind, Schema};
+
+const STEPS_MAX: usize = 64;
+/// A sort without MAX, LIMIT or a cursor keeps this many rows, as in the search module.
+const SORTED_ROWS: usize = 10;
+
+/// A step as it is given. It can be understood only after the query and its parameters, which may come later.
+enum Given<'a> {
+    Load(Options<'a>),
+    Apply(&'a [u8], &'a [u8]),
+    Filter(&'a [u8]),
+    /// The fields, and for each reducer its function, its arguments and its name.
+    Group(Options<'a>, Vec<(&'a [u8], Options<'a>, Option<&'a str>)>),
+    Sort(Options<'a>, Option<usize>),
+    Limit(usize, usize),
+}
+
+pub(super) struct Plan<'a> {
+    schema: &'a Schema,
+    pub query: Query,
+    /// Each with its column.
+    pub loads: Vec<(usize, Property)>,
+    /// All fields of a hash are loaded, too.
+    pub loads_all: bool,
+    pub steps: Vec<Step>,
+    /// The names of the columns after the last step.
+    pub columns: Vec<Vec<u8>>,
+    /// The most columns at any step.
+    pub width: usize,
+    pub is_grouped: bool,
+    /// The rows in one reply, and for how many milliseconds the rest is kept.
+    pub cursor: Option<(usize, usize)>,
+}
+
+fn without_at(name: &[u8]) -> &[u8] {
+    name.strip_prefix(b"@").unwrap_or(name)
+}
+
+impl<'a> Plan<'a> {
+    pub fn parse(text: &'a [u8], mut options: Options<'a>, schema: &'a Schema) -> CommandResult<Self> {
+        let (mut settings, mut given, mut cursor) = (Settings::default(), Vec::new(), None);
+        let (mut loads_all, mut has_scores) = (false, false);
+        while let Some(word) = options.next() {
+            match (&word.to_ascii_uppercase()[..], &mut cursor) {
+                (b"LOAD", _) if options.takes("*") => loads_all = true,
+                (b"LOAD", _) => given.push(Given::Load(options.list("LOAD")?)),
+                (b"ADDSCORES", _) => has_scores = true,
+                (b"APPLY", _) => {
+                    let expression = options.value("APPLY")?;
+                    given.push(Given::Apply(expression, options.alias()?.map_or(expression, str::as_bytes)));
+                }
+                (b"FILTER", _) => given.push(Given::Filter(options.value("FILTER")?)),
+                (b"GROUPBY", _) => {
+                    let (fields, mut reducers) = (options.list("GROUPBY")?, Vec::new());
+                    while options.takes("REDUCE") {
+                        reducers.push((options.value("REDUCE")?, options.list("REDUCE")?, options.alias()?));
+                    }
+                    given.push(Given::Group(fields, reducers));
+                }
+                (b"SORTBY", _) => {
+                    let fields = options.list("SORTBY")?;
+                    given.push(Given::Sort(
+                        fields,
+                        options.takes("MAX").then(|| options.count("MAX")).transpose()?,
+                    ));
+                }
+                (b"LIMIT", _) => given.push(Given::Limit(options.count("LIMIT")?, options.count("LIMIT")?)),
+                (b"WITHCOUNT" | b"WITHOUTCOUNT", _) => {}
+                (b"WITHCURSOR", _) => cursor = Some((1000, IDLE_MS_MAX)),
+                (b"COUNT", Some((count, _))) => *count = options.count("COUNT")?.max(1),
+                (b"MAXIDLE", Some((_, idle_ms))) => {
+                    *idle_ms = options.count("MAXIDLE")?.clamp(1, IDLE_MS_MAX)
+                }
+                _ => settings.read(word, &mut options, "FT.AGGREGATE")?,
+            }
+        }
+        if given.len() > STEPS_MAX {
+            return Err(refused(format_args!("an aggregation has at most {STEPS_MAX} steps")));
+        }
+        let (query, (loads, steps, columns)) = (settings.parse(text, schema)?, Default::default());
+        let mut plan =
+            Self { schema, query, loads, loads_all, steps, columns, width: 0, is_grouped: false, cursor };
+        if has_scores {
+            settings.check_scorer()?;
+            plan.load(b"__score", Property::Score)?;
+        }
+        for (name, probe) in plan.query.distances.clone() {
+            plan.load(&name, Property::Distance(probe))?;
+        }
+        if loads_all && schema.is_of_json {
+            plan.load(b"$", Property::Whole)?;
+        }
+        let last_limit = given.iter().rposition(|step| matches!(step, Given::Limit(..)));
+        for (number, step) in given.into_iter().enumerate() {
+            let is_limited = plan.cursor.is_some() || last_limit > Some(number);
+            plan.add(step, &settings, is_limited)?;
+        }
+        Ok(plan)
+    }
+
+    /// The number of the column with this name, which is added if it is new.
+    fn column(&mut self, name: &[u8]) -> CommandResult<usize> {
+        let known = self.columns.iter().position(|own| own == name);
+        known.map_or_else(|| self.new_column(name), Ok)
+    }
+
+    fn new_column(&mut self, name: &[u8]) -> CommandResult<usize> {
+        self.columns.push(name.to_vec());
+        self.width = self.width.max(self.columns.len());
+        match self.width > PROPERTIES_MAX {
+            true => Err(refused(format_args!("a row has at most {PROPERTIES_MAX} fields"))),
+            false => Ok(self.columns.len() - 1),
+        }
+    }
+
+    fn load(&mut self, name: &[u8], property: Property) -> CommandResult<usize> {
+        let column = self.column(name)?;
+        self.loads.retain(|(own, _)| *own != column);
+        self.loads.push((column, property));
+        Ok(column)
+    }
+
+    /// A field as the key has it, but numbers as numbers.
+    fn property(&self, name: &[u8]) -> CommandResult<Property> {
+        match self.schema.field(name) {
+            _ if name == b"__key" => Ok(Property::Key),
+            Some(field) if matches!(self.schema.fields[field].kind, Kind::Numeric) => {
+                Ok(Property::Number(field))
+            }
+            _ => Property::stored(name, self.schema, &self.query),
+        }
+    }
+
+    /// The column that a step reads. A field of the index need not be loaded first.
+    fn input(&mut self, name: &[u8]) -> CommandResult<usize> {
+        let is_loadable = self.loads_all || name == b"__key" || self.schema.field(name).is_some();
+        match self.columns.iter().position(|own| own == name) {
+            Some(column) => Ok(column),
+            None if is_loadable && !self.is_grouped => self.load(name, self.property(name)?),
+            None => Err(refused(format_args!("Property `{}` not loaded nor in pipeline", shown(name)))),
+        }
+    }
+
+    /// `is_limited`: a LIMIT follows, or there is a cursor.
+    fn add(&mut self, given: Given<'_>, settings: &Settings<'_>, is_limited: bool) -> CommandResult {
+        let step = match given {
+            Given::Load(_) if self.is_grouped => return Err(refused("LOAD must come before GROUPBY")),
+            Given::Load(mut list) => {
+                while let Some(name) = list.next().map(without_at) {
+                    let shown = list.alias()?.map_or(name, str::as_bytes);
+                    if self.columns.iter().all(|own| own != shown) {
+                        self.load(shown, self.property(name)?)?;
+                    }
+                }
+                return Ok(());
+            }
+            Given::Apply(text, name) => {
+                Step::Apply(Expression::parse(text, settings, &mut |it| self.input(it))?, self.column(name)?)
+            }
+            Given::Filter(text) => Step::Filter(Expression::parse(text, settings, &mut |it| self.input(it))?),
+            Given::Limit(skipped, kept) => Step::Limit(skipped, kept),
+            Given::Sort(mut list, most) => {
+                let mut columns = Vec::new();
+                while let Some(name) = list.next() {
+                    let (column, is_descending) =
+                        (self.input(without_at(name))?, !list.takes("ASC") && list.takes("DESC"));
+                    if columns.iter().all(|(earlier, _)| *earlier != column) {
+                        columns.push((column, is_descending));
+                    }
+                }
+                self.steps.push(Step::Sort(columns));
+                let Some(most) = most.filter(|most| *most > 0).or((!is_limited).then_some(SORTED_ROWS))
+                else {
+                    return Ok(());
+                };
+                Step::Limit(0, most)
+            }
+            Given::Group(fields, given) => {
+                let mut names = Vec::from_iter(fields.0.iter().map(|name| without_at(name).to_vec()));
+                let columns = names.iter().map(|name| self.input(name)).collect::<Result<_, _>>()?;
+                let mut reducers = Vec::new();
+                for (function, Options(arguments), name) in given {
+                    let field = arguments.first().map(|name| without_at(name));
+                    let mut column = || self.input(field.unwrap_or_default());
+                    reducers.push(match (&function.to_ascii_uppercase()[..], arguments.len()) {
+                        (b"COUNT", 0) => Reducer::Count,
+                        (b"SUM", 1) => Reducer::Sum(column()?),
+                        (b"AVG", 1) => Reducer::Average(column()?),
+                        (b"MIN", 1) => Reducer::Least(column()?),
+                        (b"MAX", 1) => Reducer::Greatest(column()?),
+                        _ => {
+                            return Err(unsupported(
+                                function,
+                                "here: REDUCE takes COUNT 0, or SUM, AVG, MIN or MAX with 1 field",
+                            ));
+                        }
+                    });
+                    let generated = || {
+                        [b"__generated_alias", function, field.unwrap_or_default()]
+                            .concat()
+                            .to_ascii_lowercase()
+                    };
+                    names.push(name.map_or_else(generated, Vec::from));
+                }
+                (self.columns, self.is_grouped) = (Vec::new(), true);
+                names.iter().try_for_each(|name| self.new_column(name).map(drop))?;
+                Step::Group(columns, reducers)
+            }
+        };
+        self.steps.push(step);
+        Ok(())
+    }
+}

@@ -1,0 +1,87 @@
+//! The steps of an aggregation. Each turns rows into rows.
+
+use std::collections::BTreeMap;
+
+use holdfast_protocol::command_table::errors::CommandResult;
+
+use super::expression::Expression;
+use crate::cell::Cell;
+use crate::cursors::Row;
+
+/// Columns are given by their numbers.
+pub(super) enum Step {
+    Apply(Expression, usize),
+    Filter(Expression),
+    /// The new rows have the cells of these columns, then those of the reducers.
+    Group(Vec<usize>, Vec<Reducer>),
+    /// Each column with whether its greatest value comes first.
+    Sort(Vec<(usize, bool)>),
+    /// How many rows are skipped, and how many are kept.
+    Limit(usize, usize),
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Reducer {
+    Count,
+    Sum(usize),
+    Average(usize),
+    Least(usize),
+    Greatest(usize),
+}
+
+impl Reducer {
+    /// Values that are not numbers are left out.
+    fn reduce(self, rows: &[&Row]) -> Cell {
+        let numbers = |column: usize| rows.iter().filter_map(move |row| row.cells[column].number());
+        let number = match self {
+            Self::Count => Some(rows.len() as f64),
+            Self::Sum(column) => Some(numbers(column).sum()),
+            Self::Average(column) => numbers(column)
+                .reduce(|sum, number| sum + number)
+                .map(|sum| sum / numbers(column).count() as f64),
+            Self::Least(column) => numbers(column).reduce(f64::min),
+            Self::Greatest(column) => numbers(column).reduce(f64::max),
+        };
+        number.map_or(Cell::Missing, Cell::Number)
+    }
+}
+
+impl Step {
+    /// New rows get `width` cells.
+    pub fn run(&self, mut rows: Vec<Row>, width: usize) -> CommandResult<Vec<Row>> {
+        match self {
+            Self::Apply(expression, column) => {
+                for row in &mut rows {
+                    row.cells[*column] = expression.value(&row.cells)?;
+                }
+            }
+            Self::Filter(expression) => {
+                let kept = rows.into_iter().map(|row| Ok(expression.is_true(&row.cells)?.then_some(row)));
+                return kept.filter_map(Result::transpose).collect();
+            }
+            Self::Group(columns, reducers) => {
+                let mut groups = BTreeMap::<Vec<Cell>, Vec<&Row>>::new();
+                for row in &rows {
+                    groups
+                        .entry(columns.iter().map(|column| row.cells[*column].clone()).collect())
+                        .or_default()
+                        .push(row);
+                }
+                let row = |(mut cells, members): (Vec<Cell>, Vec<&Row>)| {
+                    cells.extend(reducers.iter().map(|reducer| reducer.reduce(&members)));
+                    cells.resize(width, Cell::Missing);
+                    Row { cells, others: Vec::new() }
+                };
+                return Ok(groups.into_iter().map(row).collect());
+            }
+            Self::Sort(columns) => rows.sort_by(|one, other| {
+                let mut orders = columns
+                    .iter()
+                    .map(|(at, is_descending)| one.cells[*at].order(&other.cells[*at], *is_descending));
+                orders.find(|order| order.is_ne()).unwrap_or(std::cmp::Ordering::Equal)
+            }),
+            Self::Limit(skipped, kept) => return Ok(rows.into_iter().skip(*skipped).take(*kept).collect()),
+        }
+        Ok(rows)
+    }
+}

@@ -1,0 +1,127 @@
+//! What a command of this crate works with, and how it gets at an index that is complete.
+
+use std::sync::Arc;
+
+use holdfast_commands::context::{CommandResult, DataContext};
+use holdfast_ids::DatabaseId;
+use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_storage::platform::sabotage::{self, Switch};
+
+use crate::definitions::FIRST_SLOT;
+use crate::indexes::{Entry, Indexes, Stage, State};
+use crate::options::{refused, refused_in_known_words, shown};
+use crate::schema::Schema;
+
+/// A command reads about this many keys into its index, before it waits for the builder to read the rest.
+const HELPED_KEYS: usize = 4096;
+
+/// The handler of an FT command. [`CommandError::SlotClosed`] means that the request has to be run again a
+/// little later: it waits for an index.
+pub type SearchHandler = fn(&mut SearchContext<'_, '_, '_>) -> CommandResult;
+
+/// Everything that an FT command works with.
+pub struct SearchContext<'a, 'c, 's> {
+    /// A command that writes, or is part of a transaction or script, must be allowed to lock any slot. Any
+    /// other holds none.
+    pub call: &'a mut DataContext<'c, 's>,
+    /// The node's indexes.
+    pub indexes: &'a Indexes,
+    /// Bytes of memory that all indexes together may take while one is built.
+    pub room_bytes: u64,
+    /// Bytes of memory that a new index may take.
+    pub free_bytes: u64,
+    /// Checks that the client may read all keys with a prefix, and also write them if the flag is set.
+    pub check_prefix: &'a dyn Fn(&str, bool) -> CommandResult,
+}
+
+/// The error of FT.SEARCH and FT.AGGREGATE.
+pub(crate) fn no_such_index(name: &[u8]) -> CommandError {
+    refused_in_known_words(format_args!("{}: no such index", shown(name)))
+}
+
+impl SearchContext<'_, '_, '_> {
+    pub(crate) fn check_database(&self) -> CommandResult {
+        match self.call.data.database() == DatabaseId::ZERO {
+            true => Ok(()),
+            false => Err(refused("Cannot create index on db != 0, nor use one there")),
+        }
+    }
+
+    pub(crate) fn check_on(&self) -> CommandResult {
+        if self.indexes.is_on {
+            Ok(())
+        } else {
+            Err(refused("This node was started with 'search-indexes no'"))
+        }
+    }
+
+    pub(crate) fn check_access(&self, schema: &Schema, writes: bool) -> CommandResult {
+        schema.prefixes.iter().try_for_each(|prefix| (self.check_prefix)(prefix, writes))
+    }
+
+    /// Reads the indexes as this command may see them: with its own changes, and without the uncommitted ones
+    /// of others.
+    pub(crate) fn with_state<R>(&mut self, read: impl FnOnce(&State) -> R) -> CommandResult<R> {
+        let data = &mut *self.call.data;
+        if data.has_changes() {
+            data.exclude_others();
+            data.show_changes_to_indexes();
+        }
+        let state = self.indexes.state.read();
+        if state.has_uncommitted && !data.has_changes() {
+            return Err(CommandError::SlotClosed);
+        }
+        let result = read(&state);
+        drop(state);
+        // The reply shows the definitions, so it waits for their slot.
+        data.visit(FIRST_SLOT, |_| ());
+        Ok(result)
+    }
+
+    /// The definition of the index with this name or alias, if the client may read its keys.
+    pub(crate) fn schema(&mut self, name: &[u8]) -> CommandResult<Option<Arc<Schema>>> {
+        self.check_database().and_then(|()| self.check_on())?;
+        let schema = self.with_state(|state| {
+            let name = state.definitions.resolve(str::from_utf8(name).ok()?);
+            state.entries.get(&*name).map(|entry| entry.schema.clone())
+        })?;
+        schema.as_ref().map_or(Ok(()), |schema| self.check_access(schema, false)).map(|()| schema)
+    }
+
+    /// Reads the index once it is complete. The reply then waits for all changes that the index has.
+    pub(crate) fn with_index<R>(
+        &mut self,
+        schema: &Arc<Schema>,
+        mut read: impl FnMut(&Entry) -> R,
+    ) -> CommandResult<R> {
+        let mut has_helped = false;
+        loop {
+            let found = self.with_state(|state| {
+                let entry =
+                    state.entries.get(&schema.name).filter(|entry| Arc::ptr_eq(&entry.schema, schema))?;
+                let is_ready = match entry.stage {
+                    Stage::Building(..) => sabotage::is_on(Switch::UnbuiltIndexSearched),
+                    Stage::Built => true,
+                    Stage::TooLarge(_) => has_helped,
+                };
+                Some(is_ready.then(|| (read(entry), entry.lsn)))
+            })?;
+            let data = &mut *self.call.data;
+            match found {
+                Some(Some((result, lsn))) => {
+                    if !sabotage::is_on(Switch::SearchesNotGated) {
+                        data.note_shown_lsn(lsn);
+                    }
+                    return Ok(result);
+                }
+                // The index may depend on this command's own changes, so waiting would not help.
+                Some(None) if data.has_changes() || !has_helped => {
+                    let keys_max = if data.has_changes() { usize::MAX } else { HELPED_KEYS };
+                    self.indexes.build(data, Some(&schema.name), keys_max, self.room_bytes);
+                    has_helped = true;
+                }
+                _ => return Err(CommandError::SlotClosed),
+            }
+        }
+    }
+}

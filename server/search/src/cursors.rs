@@ -1,0 +1,127 @@
+//! The finished rows of aggregations that clients read piece by piece. They are only in this node's memory,
+//! so after a failover a cursor is not found.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use holdfast_protocol::command_table::errors::CommandResult;
+use holdfast_protocol::resp::ReplyWriter;
+
+use crate::cell::{Cell, write_results};
+use crate::options::refused;
+use crate::schema::Schema;
+
+const CURSORS_MAX: usize = 4096;
+/// Most bytes of memory of all rows of a node's cursors, and of one aggregation's rows.
+pub(crate) const ROW_BYTES_MAX: usize = 1 << 30;
+pub(crate) const IDLE_MS_MAX: usize = 300_000;
+
+#[derive(Default)]
+pub(crate) struct Row {
+    /// By the numbers of the columns.
+    pub cells: Vec<Cell>,
+    /// The names and values that `LOAD *` has found in a hash.
+    pub others: Vec<[Cell; 2]>,
+}
+
+/// The result of an aggregation.
+pub(crate) struct Rows {
+    pub columns: Vec<Vec<u8>>,
+    pub rows: std::vec::IntoIter<Row>,
+    /// How many there were before any limit.
+    pub total: usize,
+    /// Missing values are written as nulls instead of being left out, as for the names of groups.
+    pub shows_missing: bool,
+}
+
+pub(crate) struct Cursor {
+    pub schema: Arc<Schema>,
+    pub rows: Rows,
+    /// Rows in one reply.
+    pub count: usize,
+    pub idle_ms: u64,
+    pub bytes: usize,
+}
+
+#[derive(Default)]
+pub(crate) struct Cursors {
+    /// Each with the time at which it is dropped.
+    open: BTreeMap<i64, (u64, Cursor)>,
+    pub bytes: usize,
+}
+
+impl Row {
+    pub fn memory_bytes(&self) -> usize {
+        let cells = self.cells.iter().chain(self.others.as_flattened());
+        size_of::<Self>() + cells.map(|cell| size_of::<Cell>() + cell.bytes()).sum::<usize>()
+    }
+}
+
+impl Rows {
+    /// Writes and removes up to `count` rows.
+    pub fn write(&mut self, reply: &mut ReplyWriter<'_>, count: usize) {
+        let count = count.min(self.rows.len());
+        let written = write_results(reply, [self.total, count, count], |reply| {
+            for row in self.rows.by_ref().take(count) {
+                let is_shown = |(_, cell): &(_, &Cell)| self.shows_missing || !cell.is_missing();
+                let cells = self.columns.iter().zip(&row.cells).filter(is_shown);
+                if reply.is_resp3() {
+                    reply.map(2);
+                    reply.simple("extra_attributes");
+                }
+                reply.map(cells.clone().count() + row.others.len());
+                for (name, cell) in cells {
+                    reply.bulk(name);
+                    cell.write(reply);
+                }
+                row.others.as_flattened().iter().for_each(|cell| cell.write(reply));
+                if reply.is_resp3() {
+                    reply.simple("values");
+                    reply.array(0);
+                }
+            }
+            Ok::<_, std::convert::Infallible>(())
+        });
+        let Ok(()) = written;
+    }
+}
+
+impl Cursors {
+    /// Keeps a new cursor, if there is room.
+    pub fn open(&mut self, number: i64, cursor: Cursor, now_ms: u64) -> CommandResult {
+        if self.open.len() >= CURSORS_MAX
+            || self.bytes + cursor.bytes > ROW_BYTES_MAX
+            || self.open.contains_key(&number)
+        {
+            return Err(refused(format_args!(
+                "a node keeps at most {CURSORS_MAX} cursors with {ROW_BYTES_MAX} bytes. FT.CURSOR DEL frees one"
+            )));
+        }
+        self.put(number, cursor, now_ms);
+        Ok(())
+    }
+
+    pub fn put(&mut self, number: i64, cursor: Cursor, now_ms: u64) {
+        self.bytes += cursor.bytes;
+        self.open.insert(number, (now_ms + cursor.idle_ms, cursor));
+    }
+
+    pub fn schema(&self, number: i64, now_ms: u64) -> Option<Arc<Schema>> {
+        self.open.get(&number).filter(|(end_ms, _)| *end_ms > now_ms).map(|(_, cursor)| cursor.schema.clone())
+    }
+
+    pub fn take(&mut self, number: i64) -> Option<Cursor> {
+        self.open.remove(&number).map(|(_, cursor)| cursor).inspect(|cursor| self.bytes -= cursor.bytes)
+    }
+
+    /// Returns the cursors that were not read in time, so that they are freed without the lock.
+    pub fn take_idle(&mut self, now_ms: u64) -> Vec<Cursor> {
+        let idle =
+            self.open.extract_if(.., |_, (end_ms, _)| *end_ms <= now_ms).map(|(_, (_, cursor))| cursor);
+        idle.inspect(|cursor| self.bytes -= cursor.bytes).collect()
+    }
+
+    pub fn count(&self) -> usize {
+        self.open.len()
+    }
+}

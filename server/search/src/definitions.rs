@@ -1,0 +1,155 @@
+//! FORMAT: the definitions of all indexes are one JSON document, in slot 0 of [`DatabaseId::INDEXES`]. So they
+//! are logged, copied and archived in order with the keys. Without an index there is no such key.
+//!
+//! ```text
+//! {"indexes": {name: [each argument of FT.CREATE after the name]}, "aliases": {alias: name}}
+//! ```
+
+use std::borrow::Cow;
+
+use holdfast_ids::{DatabaseId, SlotId};
+use holdfast_json::{Edit, Json, JsonRef, Place, Step, Text, unquoted};
+use holdfast_protocol::command_table::errors::CommandResult;
+use holdfast_storage::keyspace::Keyspace;
+use holdfast_storage::mutation::{DeleteReason, Mutation};
+use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::types::ValueRef;
+
+use crate::schema::Schema;
+
+/// Its hash tag puts it into slot 0.
+pub(crate) const KEY: &[u8] = b"{06S}indexes";
+pub(crate) const FIRST_SLOT: SlotId = SlotId::new(0).unwrap();
+const EMPTY: &str = r#"{"indexes":{},"aliases":{}}"#;
+
+/// One of the document's two objects.
+#[derive(Clone, Copy)]
+pub(crate) enum Part {
+    Indexes,
+    Aliases,
+}
+
+impl Part {
+    fn step(self) -> Step<'static> {
+        Step::Name(match self {
+            Self::Indexes => r#""indexes""#,
+            Self::Aliases => r#""aliases""#,
+        })
+    }
+}
+
+/// The definitions as of one moment.
+#[derive(Clone, Default)]
+pub struct Definitions(Option<Json>);
+
+impl Definitions {
+    /// Those among the keys that slot 0 has in [`DatabaseId::INDEXES`].
+    pub fn of(keys: &Keyspace) -> Self {
+        Self::of_value(keys.peek(KEY, 0))
+    }
+
+    /// Those in the value of that database's only key.
+    pub fn of_value(value: Option<ValueRef<'_>>) -> Self {
+        Self(match value {
+            Some(ValueRef::Json(json)) => Some(json.clone()),
+            _ => None,
+        })
+    }
+
+    /// Those of a command that may lock any slot. It holds slot 0 from then on.
+    pub(crate) fn hold(data: &mut LockedSlots<'_>) -> Self {
+        assert!(data.hold(FIRST_SLOT), "a command that changes definitions may lock any slot");
+        Self::of(data.slot(FIRST_SLOT).keyspace(DatabaseId::INDEXES))
+    }
+
+    /// The commands that make the same indexes and aliases elsewhere.
+    pub fn commands(&self) -> Vec<Vec<String>> {
+        let command = |verb: &str, name: Cow<'_, str>, rest: Vec<String>| {
+            [vec![verb.to_owned(), name.into()], rest].concat()
+        };
+        let indexes =
+            self.entries(Part::Indexes).map(|(name, words)| command("FT.CREATE", name, strings(words)));
+        let aliases = self.aliases().map(|(alias, name)| command("FT.ALIASADD", alias, vec![name.into()]));
+        indexes.chain(aliases).collect()
+    }
+
+    fn part(&self, part: Part) -> Option<JsonRef<'_>> {
+        self.0.as_ref()?.root().get(part.step())
+    }
+
+    pub(crate) fn entries(&self, part: Part) -> impl Iterator<Item = (Cow<'_, str>, JsonRef<'_>)> {
+        self.part(part).into_iter().flat_map(JsonRef::items).filter_map(|(step, value)| match step {
+            Step::Name(name) => Some((unquoted(name), value)),
+            Step::Index(_) => None,
+        })
+    }
+
+    /// Each alias, and the name of its index.
+    pub(crate) fn aliases(&self) -> impl Iterator<Item = (Cow<'_, str>, Cow<'_, str>)> {
+        self.entries(Part::Aliases).filter_map(|(alias, name)| Some((alias, name.as_str()?)))
+    }
+
+    pub(crate) fn get(&self, part: Part, name: &str) -> Option<JsonRef<'_>> {
+        self.part(part)?.get(Step::Name(Text::string(name).as_str()))
+    }
+
+    /// The name of the index that `name` stands for if it is an alias; else `name`.
+    pub(crate) fn resolve<'n>(&'n self, name: &'n str) -> Cow<'n, str> {
+        self.get(Part::Aliases, name).and_then(JsonRef::as_str).unwrap_or(name.into())
+    }
+
+    pub(crate) fn schema(&self, name: &str) -> Option<CommandResult<Schema>> {
+        let words = strings(self.get(Part::Indexes, name)?);
+        Some(Schema::parse(name, &Vec::from_iter(words.iter().map(String::as_bytes))))
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.as_ref().map_or(0, Json::text_bytes)
+    }
+
+    /// Stores an entry in the definitions that the command [holds](Self::hold).
+    pub(crate) fn put(self, data: &mut LockedSlots<'_>, part: Part, name: &str, value: Text) {
+        let empty = self.0.is_none().then(|| Text::parse(EMPTY.as_bytes()).expect("it is JSON"));
+        let edits = empty.map(|empty| (Place::ROOT, empty)).into_iter().chain([(place(part, name), value)]);
+        let edits = Vec::from_iter(edits.map(|(place, text)| (place, Edit::Put(Cow::Owned(text)))));
+        drop(self);
+        in_database(data, |data| data.edit_json(KEY, &edits));
+    }
+
+    /// Removes an entry that exists. An index takes its aliases along.
+    pub(crate) fn remove(self, data: &mut LockedSlots<'_>, part: Part, name: &str) {
+        let is_index = matches!(part, Part::Indexes);
+        if is_index && self.entries(part).count() == 1 {
+            let deletion = Mutation::Delete { key: KEY.into(), reason: DeleteReason::Command };
+            return in_database(data, |data| _ = data.mutate(&deletion));
+        }
+        let aliases = self.aliases().filter(|(_, index)| is_index && index == name);
+        let places = aliases.map(|(alias, _)| place(Part::Aliases, &alias)).chain([place(part, name)]);
+        let edits = Vec::from_iter(places.map(|place| (place, Edit::Remove)));
+        drop(self);
+        in_database(data, |data| data.edit_json(KEY, &edits));
+    }
+}
+
+/// Checks the words of an FT.CREATE.
+///
+/// # Errors
+/// What a node would answer.
+pub fn check_command(words: &[String]) -> CommandResult {
+    Schema::parse("", &Vec::from_iter(words.iter().skip(2).map(String::as_bytes))).map(drop)
+}
+
+fn strings(array: JsonRef<'_>) -> Vec<String> {
+    array.items().filter_map(|(_, word)| word.as_str().map(String::from)).collect()
+}
+
+fn place(part: Part, name: &str) -> Place {
+    Place::of(&[part.step(), Step::Name(Text::string(name).as_str())])
+}
+
+fn in_database(data: &mut LockedSlots<'_>, change: impl FnOnce(&mut LockedSlots<'_>)) {
+    let selected = data.database();
+    data.select(DatabaseId::INDEXES);
+    change(data);
+    data.select(selected);
+}

@@ -1,0 +1,273 @@
+//! What an index keeps of one key: the values of its fields, and when they expire. A query can be tested
+//! against that alone.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use holdfast_commands::geo::{GeoPosition, position};
+use holdfast_json::{Budget, JsonRef, Kind as JsonKind};
+use holdfast_storage::number::parse_f64;
+use holdfast_storage::types::ValueRef;
+use smallvec::SmallVec;
+
+use crate::schema::{Field, Flag, Kind, Schema};
+use crate::vector::Vector;
+use crate::words::{Analysed, lower_case};
+
+/// Most bytes in the indexed fields of one key. Every member divides them into words while it holds the slot.
+pub(crate) const SOURCE_BYTES_MAX: usize = 8 << 20;
+
+/// The values of one field. A path or an array can give several.
+#[derive(PartialEq)]
+pub(crate) enum Value {
+    Missing,
+    /// In lower case, unless the field is case-sensitive.
+    Tags(SmallVec<[Box<[u8]>; 1]>),
+    Numbers(SmallVec<[f64; 2]>),
+    Text(Analysed),
+    Places(SmallVec<[GeoPosition; 1]>),
+    Vectors(SmallVec<[Vector; 1]>),
+}
+
+/// One version of a key. Each change of the key makes a new one.
+pub(crate) struct Document {
+    pub key: Arc<[u8]>,
+    /// By the numbers of the fields.
+    pub values: Box<[Value]>,
+    /// For sortable tags and texts: the field's number, and its first string.
+    sort_keys: Box<[(usize, Box<[u8]>)]>,
+    /// When the key is gone, in milliseconds since 1970.
+    end_ms: u64,
+    /// The same for fields of a hash that expire.
+    field_ends_ms: Box<[(usize, u64)]>,
+    /// Number of words in all texts.
+    pub words: usize,
+    /// Its fields exceed [`SOURCE_BYTES_MAX`], or the budget of their paths. All values are missing then.
+    pub is_too_large: bool,
+    /// Set and read under the lock of the key's slot.
+    is_replaced: AtomicBool,
+}
+
+/// Why a key's values are not indexed.
+enum Flaw {
+    TooLarge,
+    Invalid(Cow<'static, str>),
+}
+
+impl<T: Into<Cow<'static, str>>> From<T> for Flaw {
+    fn from(why: T) -> Self {
+        Self::Invalid(why.into())
+    }
+}
+
+/// Gathers the parts of a document.
+struct Reader<'s> {
+    schema: &'s Schema,
+    sort_keys: Vec<(usize, Box<[u8]>)>,
+    words: usize,
+    bytes: usize,
+}
+
+impl Document {
+    /// Reads a key with one of the index's prefixes. `None` if it has another type. The error says why the
+    /// key is left out: a value does not suit its field.
+    pub fn read(
+        schema: &Schema,
+        key: &[u8],
+        value: ValueRef<'_>,
+        expiry_ms: Option<u64>,
+    ) -> Option<Result<Self, String>> {
+        let mut reader = Reader { schema, sort_keys: Vec::new(), words: 0, bytes: 0 };
+        let (mut end_ms, mut field_ends_ms, mut budget) =
+            (expiry_ms.unwrap_or(u64::MAX), Vec::new(), Budget::default());
+        match (value, schema.is_of_json) {
+            (ValueRef::Hash(hash), false) => end_ms = end_ms.min(hash.end_ms().unwrap_or(u64::MAX)),
+            (ValueRef::Json(json), true) => budget.grant(json.root()),
+            _ => return None,
+        }
+        let (mut values, mut is_too_large) = (Vec::with_capacity(schema.fields.len()), false);
+        for (number, field) in schema.fields.iter().enumerate() {
+            let read = match (value, &field.path) {
+                (ValueRef::Json(json), Some(path)) => match path.values(json.root(), &mut budget) {
+                    Ok(found) => reader.of_json(number, &found),
+                    Err(_) => Err(Flaw::TooLarge),
+                },
+                (ValueRef::Hash(hash), _) => {
+                    let name = field.source.as_bytes();
+                    if hash.volatile_len() > 0 {
+                        field_ends_ms.extend(hash.expiry_ms(name).map(|at_ms| (number, at_ms)));
+                    }
+                    hash.get(name).map_or(Ok(Value::Missing), |bytes| reader.of_hash(number, bytes))
+                }
+                _ => unreachable!("the type was checked"),
+            };
+            match read {
+                Ok(value) => values.push(value),
+                Err(Flaw::Invalid(why)) => return Some(Err(format!("in the field '{}', {why}", field.name))),
+                Err(Flaw::TooLarge) => {
+                    (values, is_too_large) = (schema.fields.iter().map(|_| Value::Missing).collect(), true);
+                    break;
+                }
+            }
+        }
+        Some(Ok(Self {
+            key: key.into(),
+            values: values.into(),
+            sort_keys: reader.sort_keys.into(),
+            end_ms,
+            field_ends_ms: field_ends_ms.into(),
+            words: reader.words,
+            is_too_large,
+            is_replaced: AtomicBool::new(false),
+        }))
+    }
+
+    pub fn is_live(&self, now_ms: u64) -> bool {
+        self.end_ms > now_ms
+    }
+
+    /// When the key or one of its fields expires first.
+    pub fn due_ms(&self) -> Option<u64> {
+        let ends_ms = self.field_ends_ms.iter().map(|(_, at_ms)| *at_ms).chain([self.end_ms]);
+        ends_ms.min().filter(|at_ms| *at_ms < u64::MAX)
+    }
+
+    /// The values of a field, unless it has expired.
+    pub fn value(&self, field: usize, now_ms: u64) -> &Value {
+        let has_expired = self.field_ends_ms.iter().any(|(own, at_ms)| *own == field && *at_ms <= now_ms);
+        if has_expired { const { &Value::Missing } } else { &self.values[field] }
+    }
+
+    pub fn sort_key(&self, field: usize, now_ms: u64) -> Option<&[u8]> {
+        let (_, key) = self.sort_keys.iter().find(|(own, _)| *own == field)?;
+        (*self.value(field, now_ms) != Value::Missing).then_some(key)
+    }
+
+    pub fn mark_replaced(&self) {
+        self.is_replaced.store(true, Relaxed);
+    }
+
+    /// Whether the key has changed since this was read.
+    pub fn is_replaced(&self) -> bool {
+        self.is_replaced.load(Relaxed)
+    }
+
+    /// About how many bytes of memory it takes, with its entries in the index's tables.
+    pub fn memory_bytes(&self) -> usize {
+        const ENTRY_BYTES: usize = 96;
+        const BLOCK_BYTES: usize = 24;
+        let of_value = |value: &Value| match value {
+            Value::Missing => 0,
+            Value::Tags(tags) => tags.iter().map(|tag| tag.len() + BLOCK_BYTES).sum(),
+            Value::Numbers(numbers) => size_of_val(&numbers[..]),
+            Value::Text(text) => text.bytes(),
+            Value::Places(places) => size_of_val(&places[..]),
+            Value::Vectors(vectors) => vectors.iter().map(|vector| vector.bytes() + BLOCK_BYTES).sum(),
+        };
+        let of_values: usize = self.values.iter().map(|value| size_of::<Value>() + of_value(value)).sum();
+        let of_sorting: usize = self.sort_keys.iter().map(|(_, key)| key.len() + 2 * BLOCK_BYTES).sum();
+        size_of::<Self>() + ENTRY_BYTES + self.key.len() + of_values + of_sorting
+    }
+}
+
+impl Reader<'_> {
+    fn count(&mut self, bytes: usize) -> Result<(), Flaw> {
+        self.bytes += bytes;
+        if self.bytes > SOURCE_BYTES_MAX { Err(Flaw::TooLarge) } else { Ok(()) }
+    }
+
+    fn of_hash(&mut self, number: usize, bytes: &[u8]) -> Result<Value, Flaw> {
+        self.count(bytes.len())?;
+        match &self.schema.fields[number].kind {
+            // redis-om writes an empty string for a number that is absent, and the search module reads it as 0.
+            Kind::Numeric if bytes.is_empty() => Ok(Value::Numbers([0.0][..].into())),
+            Kind::Numeric => {
+                Ok(Value::Numbers([parse_f64(bytes).ok_or("the value is not a number")?][..].into()))
+            }
+            Kind::Vector(space) => Ok(Value::Vectors([space.decode(bytes)?].into())),
+            _ => self.of_strings(number, &[bytes]),
+        }
+    }
+
+    fn of_json(&mut self, number: usize, found: &[JsonRef<'_>]) -> Result<Value, Flaw> {
+        if found.is_empty() {
+            return Ok(Value::Missing);
+        }
+        self.count(found.iter().map(|value| value.text_bytes()).sum())?;
+        let is_null = |value: &JsonRef<'_>| value.kind() == JsonKind::Null;
+        let as_number =
+            |value: JsonRef<'_>| value.as_number().map(|it| it.to_f64()).ok_or("a value is not a number");
+        let kind = &self.schema.fields[number].kind;
+        if let Kind::Vector(space) = kind {
+            let vectors = found.iter().filter(|value| !is_null(value)).map(|array| {
+                let numbers: Result<_, _> = array.items().map(|(_, value)| as_number(value)).collect();
+                Ok(space.of_numbers(numbers?)?)
+            });
+            return vectors.collect::<Result<_, Flaw>>().map(Value::Vectors);
+        }
+        let mut values = SmallVec::<[JsonRef<'_>; 2]>::new();
+        for value in found {
+            match value.kind() {
+                JsonKind::Array => values.extend(value.items().map(|(_, element)| element)),
+                _ => values.push(*value),
+            }
+        }
+        let values = values.into_iter().filter(|value| !is_null(value));
+        if let Kind::Numeric = kind {
+            return Ok(Value::Numbers(values.map(as_number).collect::<Result<_, _>>()?));
+        }
+        let strings = values.map(|value| match value.as_bool() {
+            Some(truth) if matches!(kind, Kind::Tag { .. }) => Ok(truth.to_string().into()),
+            _ => value.as_str().ok_or("a value is not a string"),
+        });
+        let strings: SmallVec<[Cow<'_, str>; 2]> = strings.collect::<Result<_, _>>()?;
+        self.of_strings(
+            number,
+            &SmallVec::<[_; 2]>::from_iter(strings.iter().map(|string| string.as_bytes())),
+        )
+    }
+
+    fn of_strings(&mut self, number: usize, strings: &[&[u8]]) -> Result<Value, Flaw> {
+        let field = &self.schema.fields[number];
+        if let Some(first) = strings.first().filter(|_| field.has(Flag::Sortable)) {
+            let is_kept = field.has(Flag::Unnormalized);
+            self.sort_keys.push((number, if is_kept { (*first).into() } else { lower_case(first) }));
+        }
+        Ok(match field.kind {
+            Kind::Tag { separator } => {
+                let tags = strings.iter().flat_map(|string| string.split(|byte| Some(*byte) == separator));
+                let tags =
+                    tags.map(<[u8]>::trim_ascii).filter(|tag| !tag.is_empty() || field.has(Flag::IndexEmpty));
+                Value::Tags(tags.map(|tag| normal_tag(field, tag)).collect())
+            }
+            Kind::Text { .. } => {
+                let mut text = Analysed::default();
+                for string in strings {
+                    match string.is_empty() && field.has(Flag::IndexEmpty) {
+                        true => text.add_empty(),
+                        false => {
+                            self.words += text.add(string, &self.schema.stopwords, !field.has(Flag::NoStem))
+                        }
+                    }
+                }
+                Value::Text(text.finish())
+            }
+            Kind::Geo => {
+                let places: Option<_> = strings.iter().map(|string| place(string)).collect();
+                Value::Places(places.ok_or("a value is not of the form 'longitude,latitude'")?)
+            }
+            Kind::Numeric | Kind::Vector(_) => unreachable!("these are not read from strings"),
+        })
+    }
+}
+
+/// A tag as the index compares it.
+pub(crate) fn normal_tag(field: &Field, tag: &[u8]) -> Box<[u8]> {
+    if field.has(Flag::CaseSensitive) { tag.into() } else { lower_case(tag) }
+}
+
+fn place(text: &[u8]) -> Option<GeoPosition> {
+    let mut numbers = text.split(|byte| b", ".contains(byte)).filter(|number| !number.is_empty());
+    position(numbers.next()?, numbers.next()?).ok().filter(|_| numbers.next().is_none())
+}

@@ -1,0 +1,117 @@
+//! One index: its documents by number, and for each field the numbers of the documents with each value.
+
+/// Documents by number.
+mod table;
+/// The documents with each value of a field.
+mod postings;
+/// Narrows down which documents can meet a condition.
+mod candidates;
+
+use std::collections::BTreeSet;
+use std::hash::BuildHasher as _;
+use std::sync::Arc;
+
+use foldhash::HashMap;
+use foldhash::fast::FixedState;
+use roaring::RoaringBitmap;
+
+use crate::document::Document;
+use crate::query::Statistics;
+use crate::schema::{Flag, Schema};
+pub(crate) use candidates::Candidates;
+use postings::Postings;
+pub(crate) use table::Table;
+
+/// The keys are spread over this many tables, so that none takes long to grow.
+const KEY_TABLES: usize = 256;
+
+/// The contents of an index. Documents are numbered in the order in which their keys came in.
+#[derive(Default)]
+pub(crate) struct Index {
+    pub table: Table,
+    numbers: Vec<HashMap<Arc<[u8]>, u32>>,
+    pub next_number: u32,
+    all: RoaringBitmap,
+    /// See [`Document::is_too_large`].
+    pub too_large: RoaringBitmap,
+    /// [`Document::due_ms`] and the number.
+    expiries: BTreeSet<(u64, u32)>,
+    fields: Vec<Postings>,
+    words: usize,
+    document_bytes: usize,
+}
+
+impl Index {
+    /// Whether the numbers are used up, so that the index has to be built again.
+    pub fn is_exhausted(&self) -> bool {
+        self.next_number == u32::MAX
+    }
+
+    /// Replaces what the index has of `key`.
+    pub fn put(&mut self, schema: &Schema, key: &[u8], new: Option<Document>) {
+        self.numbers.resize_with(KEY_TABLES, HashMap::default);
+        self.fields.resize_with(schema.fields.len(), Postings::default);
+        let numbers = &mut self.numbers[FixedState::default().hash_one(key) as usize % KEY_TABLES];
+        let number = match (numbers.remove(key), &new) {
+            (Some(number), _) => number,
+            (None, Some(_)) if self.next_number < u32::MAX => {
+                self.next_number += 1;
+                self.next_number - 1
+            }
+            (None, _) => return,
+        };
+        let new = new.map(Arc::new);
+        match &new {
+            Some(new) => _ = numbers.insert(new.key.clone(), number),
+            None if numbers.len() < numbers.capacity() / 8 => numbers.shrink_to_fit(),
+            None => {}
+        }
+        let old = self.table.replace(number, new.clone());
+        for (position, (field, postings)) in schema.fields.iter().zip(&mut self.fields).enumerate() {
+            let [old, new] = [&old, &new].map(|it| it.as_ref().map(|document| &document.values[position]));
+            if old != new && (!field.has(Flag::NoIndex) || field.has(Flag::IndexMissing)) {
+                old.inspect(|value| postings.change(field, number, value, false));
+                new.inspect(|value| postings.change(field, number, value, true));
+            }
+        }
+        if let Some(old) = &old {
+            old.mark_replaced();
+            old.due_ms().inspect(|at_ms| _ = self.expiries.remove(&(*at_ms, number)));
+            self.too_large.remove(number);
+            (self.words, self.document_bytes) =
+                (self.words - old.words, self.document_bytes - old.memory_bytes());
+        }
+        let Some(new) = new else {
+            self.all.remove(number);
+            return;
+        };
+        self.all.extend(old.is_none().then_some(number));
+        self.expiries.extend(new.due_ms().map(|at_ms| (at_ms, number)));
+        self.too_large.extend(new.is_too_large.then_some(number));
+        (self.words, self.document_bytes) =
+            (self.words + new.words, self.document_bytes + new.memory_bytes());
+    }
+
+    /// The documents that have expired, or of which a field has.
+    pub fn due(&self, now_ms: u64) -> RoaringBitmap {
+        self.expiries.range(..=(now_ms, u32::MAX)).map(|(_, number)| *number).collect()
+    }
+
+    pub fn statistics(&self) -> Statistics {
+        Statistics { documents: self.all.len(), words: self.words }
+    }
+
+    /// Number of different words and tags, and of entries that name a document.
+    pub fn terms_and_entries(&self) -> (usize, usize) {
+        (self.fields.iter().map(Postings::terms).sum(), self.fields.iter().map(|it| it.entries).sum())
+    }
+
+    /// About how many bytes of memory the documents take, and the rest.
+    pub fn memory_parts(&self) -> [usize; 2] {
+        [self.document_bytes, self.fields.iter().map(Postings::memory_bytes).sum()]
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.memory_parts().iter().sum()
+    }
+}

@@ -1,0 +1,403 @@
+//! All indexes of a node. They follow the changes of the slots, and are built slot by slot after FT.CREATE, a
+//! start or a full copy.
+//!
+//! One lock guards all of them, so a transaction changes them in one step. It is taken while slots are held,
+//! so nobody may wait for a slot while holding it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use arc_swap::ArcSwap;
+use holdfast_commands::context::CommandResult;
+use holdfast_ids::{DatabaseId, Lsn, SLOT_COUNT, SlotId};
+use holdfast_storage::platform::locks::{Mutex, RwLock};
+use holdfast_storage::slots::{Indexer, LockedSlots, Slot, SlotChanges};
+use holdfast_storage::types::deferred_free::free_later;
+
+use crate::cursors::Cursors;
+use crate::definitions::{Definitions, FIRST_SLOT, Part};
+use crate::document::{Document, SOURCE_BYTES_MAX};
+use crate::index::Index;
+use crate::options::{refused, shown};
+use crate::schema::Schema;
+
+/// About how many keys are read under one lock of a slot.
+const KEYS_PER_VISIT: usize = if cfg!(test) { 2 } else { 64 };
+
+/// The indexes of a node.
+pub struct Indexes {
+    /// Otherwise definitions can only be removed.
+    pub(crate) is_on: bool,
+    pub(crate) state: RwLock<State>,
+    /// Those of `state`. A write reads its documents with these, before it takes the lock.
+    schemas: ArcSwap<Vec<Arc<Schema>>>,
+    pub(crate) cursors: Mutex<Cursors>,
+    index_bytes: AtomicU64,
+    cursor_bytes: AtomicU64,
+}
+
+#[derive(Default)]
+pub(crate) struct State {
+    pub definitions: Definitions,
+    pub entries: BTreeMap<String, Entry>,
+    /// A transaction or script has put its changes into the indexes, and may still be rolled back.
+    pub has_uncommitted: bool,
+    generations: u64,
+}
+
+/// One index, and how far it can be used.
+pub(crate) struct Entry {
+    pub schema: Arc<Schema>,
+    pub index: Index,
+    pub stage: Stage,
+    /// New each time the index begins empty. Its earlier documents are then not marked as replaced.
+    pub generation: u64,
+    /// The end of the newest change that it has.
+    pub lsn: Lsn,
+    /// How many writes were left out because a value does not suit its field, and the last one's key and flaw.
+    pub failures: u64,
+    pub last_failure: Option<(String, String)>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// The keys are read from this slot, and this cursor within it, on.
+    Building(SlotId, u64),
+    Built,
+    /// It is empty, because all indexes together took this many bytes, and there was less room.
+    TooLarge(u64),
+}
+
+impl Stage {
+    const FIRST: Self = Self::Building(FIRST_SLOT, 0);
+}
+
+/// An index, for INFO.
+pub struct IndexStatus {
+    /// Number of keys in it.
+    pub documents: u64,
+    /// The share of the slots that it has read, from 0 to 100.
+    pub percent_built: usize,
+    /// Why it answers no search, and the remedy.
+    pub problem: Option<(String, &'static str)>,
+}
+
+/// What a write or the builder has read of a key.
+type Read = Option<Result<Document, String>>;
+/// The keys of a slot that concern an index.
+type Found = Vec<(Box<[u8]>, Read)>;
+
+impl Entry {
+    fn put(&mut self, key: &[u8], read: Read) {
+        let document = read.and_then(|read| {
+            let flaw =
+                |why| (self.failures, self.last_failure) = (self.failures + 1, Some((shown(key), why)));
+            read.map_err(flaw).ok()
+        });
+        self.index.put(&self.schema, key, document);
+    }
+
+    fn begin_anew(&mut self, stage: Stage, generations: &mut u64) {
+        let (bytes, index) = (self.index.memory_bytes(), std::mem::take(&mut self.index));
+        free_later(index, bytes);
+        *generations += 1;
+        // The log may have been cut off before the old LSN. All slots are read again.
+        self.lsn = Lsn::ZERO;
+        (self.stage, self.generation, self.failures, self.last_failure) = (stage, *generations, 0, None);
+    }
+
+    /// Why it answers no search until an operator acts, and the remedy.
+    fn problem(&self, now_ms: u64) -> Option<(String, &'static str)> {
+        let name = shown(self.schema.name.as_bytes());
+        if let Stage::TooLarge(bytes) = self.stage {
+            let what = format!(
+                "the index '{name}' does not fit into memory: the indexes took {bytes} bytes before it was complete"
+            );
+            return Some((what, "raise maxmemory, or remove an index with FT.DROPINDEX"));
+        }
+        let (_, document) =
+            self.index.table.documents(self.index.too_large.iter()).find(|(_, it)| it.is_live(now_ms))?;
+        let key = shown(&document.key);
+        let what = format!(
+            "the index '{name}' cannot take the key '{key}', whose indexed fields have more than {SOURCE_BYTES_MAX} bytes"
+        );
+        Some((what, "shorten or delete that key"))
+    }
+
+    /// Checks that its answers would be complete.
+    pub fn check(&self, now_ms: u64) -> CommandResult {
+        self.problem(now_ms)
+            .map_or(Ok(()), |(what, remedy)| Err(refused(format_args!("{what}. To search it, {remedy}"))))
+    }
+}
+
+impl Indexes {
+    /// No index yet. They come from the slots: see [`Slots::set_indexer`](holdfast_storage::slots::Slots::set_indexer).
+    pub fn new(is_on: bool) -> Self {
+        let (state, schemas, cursors) = Default::default();
+        Self {
+            is_on,
+            state,
+            schemas,
+            cursors,
+            index_bytes: AtomicU64::new(0),
+            cursor_bytes: AtomicU64::new(0),
+        }
+    }
+
+    /// Changes an index, and counts its memory again.
+    fn counting(&self, entry: &mut Entry, change: impl FnOnce(&mut Entry)) {
+        let before = entry.index.memory_bytes() as u64;
+        change(entry);
+        self.index_bytes.fetch_add((entry.index.memory_bytes() as u64).wrapping_sub(before), Relaxed);
+    }
+
+    pub(crate) fn with_cursors<R>(&self, work: impl FnOnce(&mut Cursors) -> R) -> R {
+        let mut cursors = self.cursors.lock();
+        let result = work(&mut cursors);
+        self.cursor_bytes.store(cursors.bytes as u64, Relaxed);
+        result
+    }
+
+    /// Frees the cursors that were not read in time.
+    pub fn drop_idle_cursors(&self, now_ms: u64) {
+        if self.cursor_bytes.load(Relaxed) > 0 {
+            drop(self.with_cursors(|cursors| cursors.take_idle(now_ms)));
+        }
+    }
+
+    /// All indexes, by name.
+    pub fn statuses(&self, now_ms: u64) -> Vec<IndexStatus> {
+        let status = |entry: &Entry| IndexStatus {
+            documents: entry.index.statistics().documents,
+            percent_built: match entry.stage {
+                Stage::Building(slot, _) => slot.index() * 100 / usize::from(SLOT_COUNT),
+                Stage::Built => 100,
+                Stage::TooLarge(_) => 0,
+            },
+            problem: entry.problem(now_ms),
+        };
+        self.state.read().entries.values().map(status).collect()
+    }
+
+    /// Keeps the indexes whose definitions are unchanged.
+    fn redefine(&self, state: &mut State, definitions: Definitions) {
+        let before = std::mem::replace(&mut state.definitions, definitions);
+        let State { definitions, entries, generations, .. } = state;
+        entries.retain(|name, entry| {
+            let [old, new] = [&before, &*definitions].map(|it| it.get(Part::Indexes, name));
+            let stays = old.zip(new).is_some_and(|(old, new)| old.is_same(new));
+            if !stays {
+                self.counting(entry, |entry| entry.begin_anew(Stage::FIRST, generations));
+            }
+            stays
+        });
+        for (name, _) in definitions.entries(Part::Indexes).filter(|_| self.is_on) {
+            match (!entries.contains_key(&*name)).then(|| definitions.schema(&name)).flatten() {
+                None => {}
+                Some(Err(error)) => {
+                    tracing::error!(%name, %error, "the definition of an index cannot be read")
+                }
+                Some(Ok(schema)) => {
+                    *generations += 1;
+                    let (schema, index, generation) = (Arc::new(schema), Index::default(), *generations);
+                    let (stage, lsn) = (Stage::FIRST, Lsn::ZERO);
+                    entries.insert(
+                        name.into(),
+                        Entry { schema, index, stage, generation, lsn, failures: 0, last_failure: None },
+                    );
+                }
+            }
+        }
+        self.schemas.store(Arc::new(entries.values().map(|entry| entry.schema.clone()).collect()));
+    }
+
+    /// Whether an index waits to be built. `room_bytes` is the memory that all indexes together may take.
+    pub fn has_unbuilt(&self, room_bytes: u64) -> bool {
+        !self.schemas.load().is_empty() && self.next_unbuilt(None, room_bytes).is_some()
+    }
+
+    /// The index with this name, or any, and where its next keys are. One that was too large is tried again
+    /// when there is clearly more room.
+    fn next_unbuilt(&self, name: Option<&str>, room_bytes: u64) -> Option<Walk> {
+        let state = self.state.read();
+        let is_due = |entry: &&Entry| match entry.stage {
+            Stage::Building(..) => true,
+            Stage::Built => false,
+            Stage::TooLarge(bytes) => room_bytes > bytes + bytes / 4,
+        };
+        let entry = match name {
+            Some(name) => state.entries.get(name).filter(is_due),
+            None => state.entries.values().find(is_due),
+        };
+        entry.map(|entry| {
+            let (schema, generation, from) = (entry.schema.clone(), entry.generation, entry.stage);
+            let next = if let Stage::TooLarge(_) = from { Stage::FIRST } else { from };
+            Walk { schema, generation, from, next, lsn: Lsn::ZERO, is_uncommitted: false }
+        })
+    }
+
+    /// Reads about `keys_max` keys into the index with this name, or into any. Returns `false` if it had to
+    /// stop because another command holds a slot. Several threads may do that at once.
+    pub fn build(
+        &self,
+        data: &mut LockedSlots<'_>,
+        name: Option<&str>,
+        keys_max: usize,
+        room_bytes: u64,
+    ) -> bool {
+        /// So many empty slots take as long as one key.
+        const VISITS_PER_KEY: usize = 8;
+        let mut visits = 0;
+        while visits / VISITS_PER_KEY < keys_max
+            && let Some(mut walk) = self.next_unbuilt(name, room_bytes)
+        {
+            // An index that was too large has ignored all writes. It must follow them before a slot is read.
+            if walk.from != walk.next && !self.add_built(&mut walk, Vec::new(), room_bytes) {
+                continue;
+            }
+            // The lock is taken only for a slot with documents, and at the end.
+            while let Stage::Building(id, cursor) = walk.next {
+                walk.is_uncommitted |= data.has_changes() && data.holds(id);
+                let visited = data.visit_for_index(id, |slot| {
+                    let (keys, found) = walk.read(slot, id, cursor);
+                    visits += 1 + keys * VISITS_PER_KEY;
+                    let goes_on = visits / VISITS_PER_KEY < keys_max && walk.next != Stage::Built;
+                    let is_taken =
+                        goes_on && found.is_empty() || self.add_built(&mut walk, found, room_bytes);
+                    is_taken && goes_on
+                });
+                match visited {
+                    Some(true) => {}
+                    Some(false) => break,
+                    None => {
+                        self.add_built(&mut walk, Vec::new(), room_bytes);
+                        return false;
+                    }
+                }
+            }
+        }
+        true
+    }
+
+    /// Takes the walk's progress, and the documents of a slot that is still locked. Returns `false` if the walk
+    /// is over: another thread has moved the index on, or it does not fit.
+    fn add_built(&self, walk: &mut Walk, found: Found, room_bytes: u64) -> bool {
+        let mut state = self.state.write();
+        let State { entries, generations, has_uncommitted, .. } = &mut *state;
+        let is_unmoved = |entry: &&mut Entry| (entry.generation, entry.stage) == (walk.generation, walk.from);
+        let Some(entry) = entries.get_mut(&walk.schema.name).filter(is_unmoved) else { return false };
+        (entry.stage, entry.lsn) = (walk.next, entry.lsn.max(walk.lsn));
+        (walk.from, *has_uncommitted) = (walk.next, *has_uncommitted || walk.is_uncommitted);
+        let is_growing = !found.is_empty();
+        self.counting(entry, |entry| found.into_iter().for_each(|(key, read)| entry.put(&key, read)));
+        let bytes = self.index_bytes.load(Relaxed);
+        if is_growing && bytes > room_bytes {
+            let name = &walk.schema.name;
+            tracing::error!(
+                name,
+                bytes,
+                room_bytes,
+                "an index does not fit into memory, and answers no search"
+            );
+            self.counting(entry, |entry| entry.begin_anew(Stage::TooLarge(bytes), generations));
+        }
+        entry.stage == walk.next
+    }
+}
+
+/// One thread's way through the slots, for one index.
+struct Walk {
+    schema: Arc<Schema>,
+    generation: u64,
+    /// How far the index is, and how far the walk.
+    from: Stage,
+    next: Stage,
+    /// The end of the newest change in the slots so far.
+    lsn: Lsn,
+    /// One of them has changes of the command that walks.
+    is_uncommitted: bool,
+}
+
+impl Walk {
+    /// Reads some keys of a slot. Returns their number, and those that concern the index.
+    fn read(&mut self, slot: &Slot, id: SlotId, cursor: u64) -> (usize, Found) {
+        let (mut keys, mut found) = (0, Vec::new());
+        let cursor = slot.keyspace(DatabaseId::ZERO).scan(cursor, KEYS_PER_VISIT, |key, value, expiry_ms| {
+            keys += 1;
+            let read = self.schema.covers(key).then(|| Document::read(&self.schema, key, value, expiry_ms));
+            found.extend(read.filter(Option::is_some).map(|read| (key.into(), read)));
+        });
+        self.lsn = self.lsn.max(slot.newest_lsn());
+        self.next = match SlotId::new(id.number() + 1) {
+            _ if cursor != 0 => Stage::Building(id, cursor),
+            next => next.map_or(Stage::Built, |next| Stage::Building(next, 0)),
+        };
+        (keys, found)
+    }
+}
+
+impl Indexer for Indexes {
+    fn publish(&self, changes: &[SlotChanges<'_>], lsn: Option<Lsn>) -> bool {
+        let redefined = changes.iter().find(|it| it.has_definitions).map(|changed| {
+            let mut state = self.state.write();
+            self.redefine(&mut state, Definitions::of(changed.slot.keyspace(DatabaseId::INDEXES)));
+            state
+        });
+        let (schemas, mut read) = (self.schemas.load(), Vec::new());
+        let [is_replaced, were_shown] =
+            [changes.iter().any(|it| it.is_replaced), changes.iter().any(|it| it.were_shown)];
+        for changed in changes.iter().filter(|_| !is_replaced) {
+            let keyspace = changed.slot.keyspace(DatabaseId::ZERO);
+            let mut keys = smallvec::SmallVec::<[&[u8]; 2]>::from_iter(changed.keys.iter().map(|key| &**key));
+            // The order stays, because it numbers the documents.
+            let mut seen = foldhash::HashSet::default();
+            keys.retain(|key| changed.keys.len() == 1 || seen.insert(*key));
+            for (key, schema) in
+                keys.into_iter().flat_map(|key| schemas.iter().map(move |schema| (key, schema)))
+            {
+                if schema.covers(key) {
+                    // Expired keys stay until they are deleted, so that no clock decides what an index has.
+                    let value = keyspace.peek(key, 0);
+                    read.push((
+                        schema,
+                        key,
+                        value.and_then(|it| Document::read(schema, key, it, keyspace.expiry_ms(key))),
+                    ));
+                }
+            }
+        }
+        if redefined.is_none() && read.is_empty() && !is_replaced && !were_shown {
+            return !schemas.is_empty();
+        }
+        let mut state = redefined.unwrap_or_else(|| self.state.write());
+        let State { entries, generations, has_uncommitted, .. } = &mut *state;
+        for (schema, key, read) in read {
+            let entry = entries.get_mut(&schema.name).filter(|entry| Arc::ptr_eq(&entry.schema, schema));
+            if let Some(entry) = entry.filter(|entry| !matches!(entry.stage, Stage::TooLarge(_))) {
+                self.counting(entry, |entry| entry.put(key, read));
+                entry.lsn = entry.lsn.max(lsn.unwrap_or_default());
+                if entry.index.is_exhausted() {
+                    self.counting(entry, |entry| entry.begin_anew(Stage::FIRST, generations));
+                }
+            }
+        }
+        for entry in entries.values_mut().filter(|_| is_replaced || were_shown) {
+            match is_replaced {
+                true => self.counting(entry, |entry| entry.begin_anew(Stage::FIRST, generations)),
+                // The builder will find this LSN in the slots.
+                false if entry.stage == Stage::FIRST => {}
+                false => entry.lsn = entry.lsn.max(lsn.unwrap_or_default()),
+            }
+        }
+        if lsn.is_none() || were_shown {
+            *has_uncommitted = lsn.is_none();
+        }
+        !state.entries.is_empty()
+    }
+
+    fn memory_bytes(&self) -> u64 {
+        self.index_bytes.load(Relaxed) + self.cursor_bytes.load(Relaxed)
+    }
+}

@@ -1,0 +1,176 @@
+//! FT.INFO and FT._LIST.
+
+use holdfast_commands::context::CommandResult;
+use holdfast_protocol::resp::ReplyWriter;
+
+use crate::context::SearchContext;
+use crate::definitions::Part;
+use crate::indexes::Entry;
+use crate::options::refused_in_known_words;
+use crate::schema::{Field, Kind, Schema};
+
+/// A part of the reply.
+enum Item {
+    Text(String),
+    Count(usize),
+    Number(f64),
+    List(Vec<Item>),
+    Map(Vec<(&'static str, Item)>),
+    /// A map, and flags. In RESP2 they follow its pairs.
+    Field(Vec<(&'static str, Item)>, Vec<&'static str>),
+}
+
+fn text(text: &str) -> Item {
+    Item::Text(text.to_owned())
+}
+
+fn texts(texts: &[impl AsRef<str>]) -> Item {
+    Item::List(texts.iter().map(|one| text(one.as_ref())).collect())
+}
+
+impl Item {
+    fn write(&self, reply: &mut ReplyWriter<'_>) {
+        let write_pairs = |reply: &mut ReplyWriter<'_>, pairs: &[(&str, Self)]| {
+            for (name, item) in pairs {
+                reply.simple(name);
+                item.write(reply);
+            }
+        };
+        match self {
+            Self::Text(text) => reply.bulk(text.as_bytes()),
+            Self::Count(count) => reply.count(*count),
+            Self::Number(number) => reply.double(*number),
+            Self::List(items) => {
+                reply.array(items.len());
+                items.iter().for_each(|item| item.write(reply));
+            }
+            Self::Map(pairs) => {
+                reply.map(pairs.len());
+                write_pairs(reply, pairs);
+            }
+            Self::Field(pairs, flags) if reply.is_resp3() => {
+                reply.map(pairs.len() + 1);
+                write_pairs(reply, pairs);
+                write_pairs(reply, &[("flags", texts(flags))]);
+            }
+            Self::Field(pairs, flags) => {
+                reply.array(2 * pairs.len() + flags.len());
+                write_pairs(reply, pairs);
+                flags.iter().for_each(|flag| reply.simple(flag));
+            }
+        }
+    }
+}
+
+fn describe_field(field: &Field) -> Item {
+    let mut pairs = vec![
+        ("identifier", text(&field.source)),
+        ("attribute", text(&field.name)),
+        ("type", text(field.kind.name())),
+    ];
+    match &field.kind {
+        Kind::Tag { separator } => {
+            pairs.push(("SEPARATOR", text(&String::from_iter(separator.map(char::from)))))
+        }
+        Kind::Text { weight } => pairs.push(("WEIGHT", Item::Number(*weight))),
+        Kind::Vector(space) => {
+            let ([encoding, metric], dimensions) = (space.names().map(text), Item::Count(space.dimensions));
+            pairs.extend([
+                ("algorithm", text(space.algorithm)),
+                ("data_type", encoding),
+                ("dim", dimensions),
+            ]);
+            pairs.push(("distance_metric", metric));
+            let hints = ["M", "ef_construction"].into_iter().zip(space.hints.map(Item::Count));
+            pairs.extend(hints.filter(|_| space.algorithm == "HNSW"));
+        }
+        Kind::Numeric | Kind::Geo => {}
+    }
+    Item::Field(pairs, field.flag_names())
+}
+
+/// node-redis reads the first 25 items by their position. So the sizes of structures that only the search
+/// module has are there, too, as zeros.
+fn describe(schema: &Schema, entry: &Entry, cursors: usize, now_ms: u64) -> Item {
+    let (index, zero) = (&entry.index, || Item::Count(0));
+    let expired =
+        index.table.documents(index.due(now_ms).into_iter()).filter(|(_, it)| !it.is_live(now_ms)).count();
+    let (documents, (terms, entries)) =
+        (index.statistics().documents as usize - expired, index.terms_and_entries());
+    let [document_bytes, posting_bytes] = index.memory_parts();
+    let ratio = |one: usize, other: usize| Item::Number(one as f64 / other.max(1) as f64);
+    let (failed_key, failure) =
+        entry.last_failure.clone().unwrap_or_else(|| ("N/A".to_owned(), "N/A".to_owned()));
+    let failures = || Item::Count(entry.failures as usize);
+    let definition = vec![
+        ("key_type", text(if schema.is_of_json { "JSON" } else { "HASH" })),
+        ("prefixes", texts(&schema.prefixes)),
+        ("default_score", Item::Number(schema.score)),
+    ];
+    let errors = [
+        ("indexing failures", failures()),
+        ("last indexing error", text(&failure)),
+        ("last indexing error key", text(&failed_key)),
+    ];
+    let mut pairs = vec![
+        ("index_name", text(&schema.name)),
+        ("index_options", Item::List(Vec::new())),
+        ("index_definition", Item::Map(definition)),
+        ("attributes", Item::List(schema.fields.iter().map(describe_field).collect())),
+        ("num_docs", Item::Count(documents)),
+        ("max_doc_id", Item::Count(index.next_number as usize)),
+        ("num_terms", Item::Count(terms)),
+        ("num_records", Item::Count(entries)),
+        ("inverted_sz_mb", ratio(posting_bytes, 1 << 20)),
+        ("vector_index_sz_mb", zero()),
+        ("total_inverted_index_blocks", zero()),
+        ("offset_vectors_sz_mb", zero()),
+        ("doc_table_size_mb", ratio(document_bytes, 1 << 20)),
+        ("sortable_values_size_mb", zero()),
+        ("key_table_size_mb", zero()),
+        ("records_per_doc_avg", ratio(entries, documents)),
+        ("bytes_per_record_avg", ratio(posting_bytes, entries)),
+        ("offsets_per_term_avg", zero()),
+        ("offset_bits_per_record_avg", zero()),
+        ("hash_indexing_failures", failures()),
+        ("indexing", zero()),
+        ("percent_indexed", Item::Number(1.0)),
+        ("gc_stats", Item::Map(Vec::new())),
+        (
+            "cursor_stats",
+            Item::Map(vec![("global_idle", Item::Count(cursors)), ("global_total", Item::Count(cursors))]),
+        ),
+    ];
+    pairs.extend(schema.stopwords.0.as_ref().map(|words| ("stopwords_list", texts(words))));
+    pairs.extend([
+        ("total_index_memory_sz_mb", ratio(index.memory_bytes(), 1 << 20)),
+        ("vector_search", text("exact")),
+        ("Index Errors", Item::Map(errors.into())),
+    ]);
+    Item::Map(pairs)
+}
+
+/// FT.INFO index
+///
+/// It waits until the index is built, because libraries number new keys by `num_docs`.
+pub fn info(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
+    let schema = context
+        .schema(context.call.arguments[1])?
+        .ok_or_else(|| refused_in_known_words("Unknown index name"))?;
+    let (now_ms, cursors) =
+        (context.call.data.now_ms(), context.indexes.with_cursors(|cursors| cursors.count()));
+    let described = context
+        .with_index(&schema, |it| it.check(now_ms).map(|()| describe(&schema, it, cursors, now_ms)))?;
+    described?.write(&mut context.call.reply);
+    Ok(())
+}
+
+/// FT._LIST
+pub fn list(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
+    let definitions = context.with_state(|state| state.definitions.clone())?;
+    let names =
+        Vec::from_iter(definitions.entries(Part::Indexes).filter(|_| context.check_database().is_ok()));
+    context.call.reply.set(names.len());
+    names.iter().for_each(|(name, _)| context.call.reply.bulk(name.as_bytes()));
+    Ok(())
+}

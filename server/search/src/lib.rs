@@ -1,0 +1,52 @@
+//! Indexes over hashes and JSON documents, with the commands of Redis's search module.
+//!
+//! A search shows one moment. It has every acknowledged write, and none that a failover can take back. The
+//! definitions of the indexes are logged like keys, and each node derives the indexes from its own slots. This
+//! crate cannot name the node, a client or a socket. Modules in layer order, lowest first.
+
+/// Reads the options of a command, and words its errors.
+mod options;
+/// Divides a text into words and stems.
+mod words;
+/// Vectors and their distances.
+mod vector;
+/// What FT.CREATE defines.
+mod schema;
+/// FORMAT: how definitions are stored.
+pub mod definitions;
+/// What an index keeps of one key.
+mod document;
+/// The language of queries.
+mod query;
+/// One index.
+mod index;
+/// Values in replies.
+mod cell;
+/// The rows of aggregations that clients read piece by piece.
+mod cursors;
+/// All indexes of a node: how they follow the slots, and how they are built.
+mod indexes;
+/// What a command works with.
+mod context;
+/// Finds the documents of one moment.
+mod moment;
+/// The values that a command can return, and sort by.
+mod property;
+/// FT.SEARCH.
+mod search;
+/// FT.AGGREGATE and FT.CURSOR.
+mod aggregate;
+/// FT.CREATE, FT.DROPINDEX and aliases.
+mod administration;
+/// FT.INFO and FT._LIST.
+mod info;
+
+pub use administration::{aliasadd, aliasdel, aliasupdate, create, dropindex};
+pub use aggregate::{aggregate, cursor};
+pub use context::{SearchContext, SearchHandler};
+pub use indexes::{IndexStatus, Indexes};
+pub use info::{info, list};
+pub use search::search;
+
+#[cfg(test)]
+mod tests;

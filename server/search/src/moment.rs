@@ -1,0 +1,147 @@
+//! Finds the documents that match at one moment, and reads their keys as they were then.
+//!
+//! The index's lock is held only while the candidates are found. Keys are read later, one slot at a time. If one
+//! has changed by then, the search begins again; the third time it keeps all other commands out.
+
+use std::sync::Arc;
+
+use holdfast_commands::context::{CommandResult, DataContext};
+use holdfast_ids::SlotId;
+use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_storage::platform::sabotage::{self, Switch};
+use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::types::ValueRef;
+use roaring::RoaringBitmap;
+
+use crate::context::SearchContext;
+use crate::document::Document;
+use crate::index::{Candidates, Table};
+use crate::query::{Evaluator, Query, Statistics, Work};
+use crate::schema::Schema;
+
+/// Why an attempt has ended early.
+pub(crate) enum Stop {
+    /// A key has changed since the moment.
+    Changed,
+    Failed(CommandError),
+}
+
+impl From<CommandError> for Stop {
+    fn from(error: CommandError) -> Self {
+        Self::Failed(error)
+    }
+}
+
+/// The matches of a query at one moment.
+pub(crate) struct Moment<'m> {
+    pub evaluator: Evaluator<'m>,
+    query: &'m Query,
+    table: &'m Table,
+    /// The documents that meet the condition.
+    numbers: RoaringBitmap,
+    statistics: Statistics,
+}
+
+impl<'m> Moment<'m> {
+    /// Number of matches, and the matches: the nearest first, or else in the order of the index.
+    pub fn matches(&self) -> (usize, Box<dyn Iterator<Item = &'m Document> + '_>) {
+        let documents = self.table.documents(self.numbers.iter());
+        let Some((count, probe)) = &self.query.nearest else {
+            return (self.numbers.len() as usize, Box::new(documents.map(|(_, document)| document)));
+        };
+        let measured = documents.filter_map(|(_, it)| Some((self.evaluator.distance(probe, it)?, it)));
+        let nearest = first_of(measured.collect(), *count, f64::total_cmp);
+        (nearest.len(), Box::new(nearest.into_iter()))
+    }
+
+    pub fn score(&self, document: &Document) -> f64 {
+        let condition = &self.query.condition;
+        let score = if condition.has_text() {
+            self.evaluator.score(condition, document, self.statistics)
+        } else {
+            1.0
+        };
+        score * self.evaluator.schema.score
+    }
+
+    /// Calls `read` with the value that the document's key had at the moment.
+    pub fn read<R>(
+        &self,
+        data: &LockedSlots<'_>,
+        document: &Document,
+        read: impl FnOnce(ValueRef<'_>) -> R,
+    ) -> Result<R, Stop> {
+        data.visit(SlotId::from_key(&document.key), |keys| {
+            let is_same = !document.is_replaced() || sabotage::is_on(Switch::ChangedDocumentsReturned);
+            keys.get(&document.key, self.evaluator.now_ms).filter(|_| is_same).map(read).ok_or(Stop::Changed)
+        })
+    }
+}
+
+/// The first `count` items by their keys. Those with equal keys keep their order.
+pub(crate) fn first_of<K, T>(
+    items: Vec<(K, T)>,
+    count: usize,
+    order: impl Fn(&K, &K) -> std::cmp::Ordering,
+) -> Vec<T> {
+    let mut items = Vec::from_iter(items.into_iter().enumerate());
+    let order = |one: &(usize, (K, T)), other: &(usize, (K, T))| {
+        order(&one.1.0, &other.1.0).then(one.0.cmp(&other.0))
+    };
+    if count < items.len() {
+        items.select_nth_unstable_by(count, order);
+        items.truncate(count);
+    }
+    items.sort_unstable_by(order);
+    items.into_iter().map(|(_, (_, item))| item).collect()
+}
+
+impl SearchContext<'_, '_, '_> {
+    /// Calls `work` with the query's matches. It may be called again, and its reply is taken back then.
+    pub(crate) fn at_one_moment<R>(
+        &mut self,
+        schema: &Arc<Schema>,
+        query: &Query,
+        mut work: impl FnMut(&Moment<'_>, &mut DataContext<'_, '_>) -> Result<R, Stop>,
+    ) -> CommandResult<R> {
+        let (start, now_ms) = (self.call.reply.position(), self.call.data.now_ms());
+        for is_alone in [false, false, true] {
+            if is_alone {
+                self.call.data.exclude_others();
+            }
+            let (candidates, due, table, statistics, budget, generation) =
+                self.with_index(schema, |entry| {
+                    entry.check(now_ms)?;
+                    let (index, budget) = (&entry.index, Work::for_index(entry.index.memory_bytes()));
+                    let (mut candidates, due) =
+                        (index.candidates(schema, &query.condition, &budget), index.due(now_ms));
+                    // A field that has expired can also make a document match.
+                    candidates.numbers |= &due;
+                    let table = index.table.share(&candidates.numbers);
+                    CommandResult::Ok((candidates, due, table, index.statistics(), budget, entry.generation))
+                })??;
+            let evaluator = Evaluator { schema, now_ms, work: &budget };
+            let Candidates { mut numbers, are_exact } = candidates;
+            let doubtful = table.documents(if are_exact { due.iter() } else { numbers.iter() });
+            let wrong = doubtful.filter(|(_, document)| !evaluator.matches(&query.condition, document));
+            let wrong: RoaringBitmap = wrong.map(|(number, _)| number).collect();
+            numbers -= wrong;
+            budget.check()?;
+            let result = work(&Moment { evaluator, query, table: &table, numbers, statistics }, self.call);
+            budget.check()?;
+            let is_current = self
+                .indexes
+                .state
+                .read()
+                .entries
+                .get(&schema.name)
+                .is_some_and(|it| it.generation == generation);
+            match result {
+                Ok(result) if is_current => return Ok(result),
+                Err(Stop::Failed(error)) => return Err(error),
+                _ => self.call.reply.truncate_to(start),
+            }
+        }
+        Err(CommandError::SlotClosed)
+    }
+}

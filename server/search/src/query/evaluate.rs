@@ -1,0 +1,175 @@
+//! Tests one document against a query, without an index. This defines what a query means: an index only finds
+//! the same documents sooner.
+
+use std::cell::Cell;
+use std::ops::RangeBounds as _;
+
+use holdfast_commands::geo::distance_m;
+use holdfast_protocol::command_table::errors::CommandResult;
+
+use super::syntax::{Condition, Pattern, Probe, Words};
+use crate::document::{Document, Value};
+use crate::options::refused;
+use crate::schema::{Flag, Kind, Schema};
+use crate::words::Analysed;
+
+/// Limits what one search spends. A step takes about 10 ns.
+pub(crate) struct Work(Cell<Option<usize>>);
+
+impl Work {
+    /// Enough for some dozen walks through an index with this many bytes of memory.
+    pub fn for_index(bytes: usize) -> Self {
+        Self(Cell::new(Some(100_000_000 + 2 * bytes)))
+    }
+
+    /// `false` if nothing is left. Whatever is computed from then on is wrong, until [`Self::check`] says so.
+    pub fn spend(&self, steps: usize) -> bool {
+        self.0.update(|left| left?.checked_sub(steps));
+        self.0.get().is_some()
+    }
+
+    pub fn check(&self) -> CommandResult {
+        self.0
+            .get()
+            .map(drop)
+            .ok_or_else(|| refused("the query takes too long: give it fewer or narrower conditions"))
+    }
+}
+
+/// What scores need to know of all documents.
+#[derive(Clone, Copy)]
+pub(crate) struct Statistics {
+    pub documents: u64,
+    pub words: usize,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Evaluator<'e> {
+    pub schema: &'e Schema,
+    pub now_ms: u64,
+    pub work: &'e Work,
+}
+
+impl Pattern {
+    pub fn matches(&self, term: &[u8], work: &Work) -> bool {
+        work.spend(1 + term.len() / 16)
+            && match self {
+                Self::Exact(own) => **own == *term,
+                Self::Prefix(own) => term.starts_with(own),
+                Self::Suffix(own) => term.ends_with(own),
+                Self::Infix(own) => own.len() <= term.len() && memchr::memmem::find(term, own).is_some(),
+                Self::Fuzzy(own, distance) => {
+                    // A character has up to four bytes.
+                    own.len().abs_diff(term.len()) <= 4 * distance
+                        && work.spend(4 + own.len() * term.len() / 4)
+                        && str::from_utf8(term).is_ok_and(|term| strsim::levenshtein(own, term) <= *distance)
+                }
+            }
+    }
+}
+
+impl Evaluator<'_> {
+    pub fn matches(self, condition: &Condition, document: &Document) -> bool {
+        document.is_live(self.now_ms) && self.meets(condition, document)
+    }
+
+    fn meets(self, condition: &Condition, document: &Document) -> bool {
+        let value = |field: &usize| document.value(*field, self.now_ms);
+        self.work.spend(1)
+            && match condition {
+                Condition::All(parts) => parts.iter().all(|part| self.meets(part, document)),
+                Condition::Any(parts) => parts.iter().any(|part| self.meets(part, document)),
+                Condition::Not(inner) => !self.meets(inner, document),
+                Condition::Optional(_) => true,
+                Condition::Weighted(_, inner) => self.meets(inner, document),
+                Condition::Text { fields, words, .. } => {
+                    fields.iter().any(|field| self.count(*field, words, document) > 0)
+                }
+                Condition::Tag(field, pattern) => {
+                    matches!(value(field), Value::Tags(tags) if tags.iter().any(|tag| pattern.matches(tag, self.work)))
+                }
+                Condition::Range(field, range) => matches!(value(field), Value::Numbers(numbers)
+                    if self.work.spend(numbers.len()) && numbers.iter().any(|number| range.contains(number))),
+                Condition::Circle(field, center, radius_m) => matches!(value(field), Value::Places(places)
+                    if self.work.spend(8 * places.len()) && places.iter().any(|it| distance_m(*center, *it) <= *radius_m)),
+                Condition::Near(probe, radius) => {
+                    self.distance(probe, document).is_some_and(|it| it <= *radius)
+                }
+                Condition::Missing(field) => *value(field) == Value::Missing,
+            }
+    }
+
+    /// The distance of the document's nearest vector.
+    pub fn distance(self, probe: &Probe, document: &Document) -> Option<f64> {
+        let (Kind::Vector(space), Value::Vectors(vectors)) =
+            (&self.schema.fields[probe.field].kind, document.value(probe.field, self.now_ms))
+        else {
+            return None;
+        };
+        let vectors = vectors.iter().take_while(|_| self.work.spend(1 + space.dimensions / 32));
+        vectors.map(|vector| space.distance(&probe.vector, vector)).min_by(f64::total_cmp)
+    }
+
+    /// How often a field has these words.
+    fn count(self, field: usize, words: &Words, document: &Document) -> usize {
+        let Value::Text(text) = document.value(field, self.now_ms) else { return 0 };
+        match words {
+            _ if !self.work.spend(1 + text.bytes() / 8) => 0,
+            Words::One(pattern) => {
+                text.words().filter(|(word, _)| pattern.matches(word.as_bytes(), self.work)).count()
+            }
+            Words::Stemmed { word, stem } => {
+                let has_stems = !self.schema.fields[field].has(Flag::NoStem);
+                text.words()
+                    .filter(|own| own.0 == word || has_stems && (own.0 == stem || own.1 == stem))
+                    .count()
+            }
+            Words::Phrase(phrase) => self.count_phrase(text, phrase),
+        }
+    }
+
+    fn count_phrase(self, text: &Analysed, phrase: &[String]) -> usize {
+        let (mut rest, mut count) = (text.places(), 0);
+        while let Some(first) = rest.next() {
+            let mut places = [first].into_iter().chain(rest.clone());
+            let is_next = |word: &String| {
+                self.work.spend(1) && places.next().flatten().is_some_and(|own| own.0 == word)
+            };
+            count += usize::from(phrase.iter().all(is_next));
+        }
+        count
+    }
+
+    /// Okapi BM25 (Robertson and Zaragoza, 2009), with the constants of Lucene and of the search module.
+    pub fn score(self, condition: &Condition, document: &Document, all: Statistics) -> f64 {
+        const K1: f64 = 1.2;
+        const B: f64 = 0.75;
+        let if_met = |inner: &Condition| match inner {
+            Condition::All(_) if !self.meets(inner, document) => 0.0,
+            _ => self.score(inner, document, all),
+        };
+        match condition {
+            _ if !self.work.spend(1) => 0.0,
+            Condition::All(parts) | Condition::Any(parts) => parts.iter().map(if_met).sum::<f64>() + 0.0,
+            Condition::Optional(inner) => if_met(inner),
+            Condition::Weighted(weight, inner) => weight * if_met(inner),
+            Condition::Text { fields, words, frequency } => {
+                let weighted = |field: &usize| match self.schema.fields[*field].kind {
+                    Kind::Text { weight } => weight * self.count(*field, words, document) as f64,
+                    _ => 0.0,
+                };
+                let (count, with_words): (f64, _) =
+                    (fields.iter().map(weighted).sum(), frequency.get() as f64);
+                let rarity = (1.0 + (all.documents as f64 - with_words + 0.5) / (with_words + 0.5)).ln();
+                let length = document.words as f64 * all.documents as f64 / all.words.max(1) as f64;
+                rarity * count * (K1 + 1.0) / (count + K1 * (1.0 - B + B * length))
+            }
+            Condition::Not(_)
+            | Condition::Tag(..)
+            | Condition::Range(..)
+            | Condition::Circle(..)
+            | Condition::Near(..)
+            | Condition::Missing(_) => 0.0,
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! The language of queries, in the dialects 1 and 2 of the search module.
+
+/// The parts of a query.
+mod syntax;
+/// Tests one document against a query, without an index.
+mod evaluate;
+/// Reads the words, numbers and strings of a query.
+mod tokens;
+/// Reads a query.
+mod parse;
+
+pub(crate) use evaluate::{Evaluator, Statistics, Work};
+pub(crate) use parse::Settings;
+pub(crate) use syntax::{Condition, Pattern, Probe, Query, Words};

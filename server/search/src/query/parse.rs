@@ -1,0 +1,541 @@
+//! Reads a query. No rule goes back over more than one token.
+//!
+//! In dialect 2 a space binds tighter than `|`, and a field or a `-` applies to the next word. In dialect 1
+//! it is the other way round, and they apply to all words that follow each other.
+
+use std::fmt::Display;
+use std::ops::Bound::{self, Excluded, Included, Unbounded};
+use std::rc::Rc;
+
+use foldhash::HashMap;
+use holdfast_commands::geo::{position, unit_m};
+use holdfast_protocol::command_table::arguments::is;
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
+use holdfast_storage::number::{parse_f64, parse_i64};
+
+use super::syntax::{Condition, Pattern, Probe, Query, Words};
+use super::tokens::{Tokens, unescaped};
+use crate::document::normal_tag;
+use crate::options::{Options, refused, shown, unsupported};
+use crate::schema::{Flag, Kind, Schema};
+use crate::words::{is_in_word, lower_case, stem, words};
+
+/// Most parentheses, fields and signs around one word.
+const DEPTH_MAX: usize = 64;
+/// Most bytes of a query, with each parameter counted as often as it is used.
+const BYTES_MAX: usize = 4 << 20;
+
+/// The options of FT.SEARCH and FT.AGGREGATE that concern the query.
+#[derive(Default)]
+pub(crate) struct Settings<'a> {
+    parameters: HashMap<&'a [u8], &'a [u8]>,
+    is_dialect_2: bool,
+    /// Words are not stemmed.
+    is_verbatim: bool,
+    /// A scorer that is not supported. redis-py names one also when it wants no scores.
+    other_scorer: Option<&'a [u8]>,
+}
+
+impl<'a> Settings<'a> {
+    /// Reads the option `word` and its arguments.
+    pub fn read(&mut self, word: &[u8], options: &mut Options<'a>, command: &str) -> CommandResult {
+        match &word.to_ascii_uppercase()[..] {
+            b"VERBATIM" => self.is_verbatim = true,
+            b"LANGUAGE" => options.english()?,
+            // A search is complete or fails, so a time limit could only make it fail sooner.
+            b"TIMEOUT" => _ = options.count("TIMEOUT")?,
+            b"DIALECT" => match options.value("DIALECT")? {
+                dialect @ (b"1" | b"2") => self.is_dialect_2 = dialect == b"2",
+                dialect => return Err(unsupported(dialect, "as a dialect: there are 1 and 2")),
+            },
+            b"SCORER" => match options.value("SCORER")? {
+                scorer if is(scorer, "BM25STD") => self.other_scorer = None,
+                scorer if is(scorer, "TFIDF") => self.other_scorer = Some(scorer),
+                scorer => return Err(other_scorer(scorer)),
+            },
+            b"PARAMS" => match options.list("PARAMS")?.0.as_chunks() {
+                (pairs, []) => self.parameters.extend(pairs.iter().map(|[name, value]| (*name, *value))),
+                _ => return Err(refused("PARAMS needs pairs of a name and a value")),
+            },
+            _ => return Err(unsupported(word, &format!("in {command}"))),
+        }
+        Ok(())
+    }
+
+    /// Checks that the command may return scores.
+    pub fn check_scorer(&self) -> CommandResult {
+        self.other_scorer.map_or(Ok(()), |scorer| Err(other_scorer(scorer)))
+    }
+
+    pub fn parameter(&self, name: &[u8]) -> CommandResult<&'a [u8]> {
+        self.parameters
+            .get(name)
+            .copied()
+            .ok_or_else(|| refused(format_args!("No such parameter `{}`", shown(name))))
+    }
+
+    pub fn parse(&self, text: &'a [u8], schema: &Schema) -> CommandResult<Query> {
+        let is_text = |number: &usize| matches!(schema.fields[*number].kind, Kind::Text { .. });
+        let mut parser = Parser {
+            tokens: Tokens(text),
+            text,
+            settings: self,
+            schema,
+            fields: Rc::default(),
+            distances: Vec::new(),
+            depth: 0,
+            bytes: 0,
+        };
+        parser.fields = parser.indexed((0..schema.fields.len()).filter(is_text));
+        parser.count(text.len())?;
+        let condition = parser.expression()?.unwrap_or(Condition::NOTHING);
+        let nearest =
+            (self.is_dialect_2 && parser.tokens.takes("=>")).then(|| parser.nearest()).transpose()?;
+        match parser.tokens.0.trim_ascii() {
+            [] => {
+                parser.distances.retain(|(name, _)| !name.is_empty());
+                Ok(Query { condition, nearest, distances: parser.distances })
+            }
+            _ => Err(parser.syntax("this is not expected here")),
+        }
+    }
+}
+
+fn other_scorer(name: &[u8]) -> CommandError {
+    unsupported(name, "as a scorer: there is only BM25STD")
+}
+
+/// `None` stands for stopwords, which are left out.
+type Parsed = CommandResult<Option<Condition>>;
+
+struct Parser<'p, 'a> {
+    tokens: Tokens<'a>,
+    text: &'a [u8],
+    settings: &'p Settings<'a>,
+    schema: &'p Schema,
+    /// The text fields in which words are searched here.
+    fields: Rc<[usize]>,
+    distances: Vec<(Vec<u8>, Rc<Probe>)>,
+    depth: usize,
+    bytes: usize,
+}
+
+fn joined(mut parts: Vec<Condition>, join: fn(Vec<Condition>) -> Condition) -> Option<Condition> {
+    if parts.len() > 1 { Some(join(parts)) } else { parts.pop() }
+}
+
+/// The pattern for a word or a tag with a star before it, after it, both or neither.
+fn with_stars(text: Box<[u8]>, before: bool, after: bool) -> Pattern {
+    match (before, after) {
+        (false, false) => Pattern::Exact(text),
+        (false, true) => Pattern::Prefix(text),
+        (true, false) => Pattern::Suffix(text),
+        (true, true) => Pattern::Infix(text),
+    }
+}
+
+impl<'a> Parser<'_, 'a> {
+    fn syntax(&self, why: impl Display) -> CommandError {
+        let (offset, near) = (self.text.len() - self.tokens.0.len(), shown(self.tokens.0));
+        refused(format_args!("Syntax error at offset {offset} near '{near}': {why}"))
+    }
+
+    fn expect(&mut self, token: &str) -> CommandResult {
+        if self.tokens.takes(token) { Ok(()) } else { Err(self.syntax(format_args!("'{token}' is missing"))) }
+    }
+
+    fn count(&mut self, bytes: usize) -> CommandResult {
+        self.bytes += bytes;
+        match self.bytes > BYTES_MAX {
+            true => Err(refused(format_args!("a query takes at most {BYTES_MAX} bytes with its parameters"))),
+            false => Ok(()),
+        }
+    }
+
+    /// The word itself, or the value of the parameter that it names.
+    fn value(&mut self, word: &'a [u8]) -> CommandResult<&'a [u8]> {
+        let Some(name) = word.strip_prefix(b"$").filter(|_| self.settings.is_dialect_2) else {
+            return Ok(word);
+        };
+        let value = self.settings.parameter(name)?;
+        self.count(value.len()).map(|()| value)
+    }
+
+    fn number(&mut self, word: &'a [u8]) -> CommandResult<f64> {
+        let (sign, unsigned) = match word {
+            [b'-', rest @ ..] if rest.starts_with(b"$") => (-1.0, rest),
+            [b'+', rest @ ..] if rest.starts_with(b"$") => (1.0, rest),
+            _ => (1.0, word),
+        };
+        let number = parse_f64(self.value(unsigned)?).map(|number| sign * number);
+        number.ok_or_else(|| self.syntax(format_args!("'{}' is not a number", shown(word))))
+    }
+
+    fn indexed(&self, fields: impl Iterator<Item = usize>) -> Rc<[usize]> {
+        fields.filter(|field| !self.schema.fields[*field].has(Flag::NoIndex)).collect()
+    }
+
+    /// Skips what means nothing. `false` if no further condition follows.
+    fn has_more(&mut self) -> bool {
+        self.tokens.skip_all_but(if self.settings.is_dialect_2 {
+            b"()|@\"-~*%{}[]:'$"
+        } else {
+            b"()|@\"-~*%{}[]:"
+        });
+        !matches!(self.tokens.0, [] | [b')' | b'|' | b'=', ..])
+    }
+
+    fn expression(&mut self) -> Parsed {
+        match self.settings.is_dialect_2 {
+            true => self.union(|parser| parser.intersection(Self::signed)),
+            false => self.intersection(|parser| parser.union(Self::signed)),
+        }
+    }
+
+    fn intersection(&mut self, part: fn(&mut Self) -> Parsed) -> Parsed {
+        let mut parts = Vec::new();
+        while self.has_more() {
+            parts.extend(part(self)?);
+        }
+        Ok(joined(parts, Condition::All))
+    }
+
+    fn union(&mut self, part: fn(&mut Self) -> Parsed) -> Parsed {
+        let mut parts = Vec::from_iter(part(self)?);
+        while !self.has_more() && self.tokens.takes("|") {
+            if !self.has_more() {
+                return Err(self.syntax("a condition is missing after '|'"));
+            }
+            parts.extend(part(self)?);
+        }
+        Ok(joined(parts, Condition::Any))
+    }
+
+    /// Every nesting passes through here.
+    fn signed(&mut self) -> Parsed {
+        self.depth += 1;
+        let parsed = match () {
+            () if self.depth > DEPTH_MAX => return Err(self.syntax("the query is nested too deep")),
+            () if !self.has_more() => return Err(self.syntax("a condition is missing")),
+            () if self.tokens.takes("-") => self.signed()?.map(|inner| Condition::Not(inner.into())),
+            () if self.tokens.takes("~") => self.signed()?.map(|inner| Condition::Optional(inner.into())),
+            () => {
+                let (known, atom) = (self.distances.len(), self.atom()?);
+                self.with_attributes(atom, known)?
+            }
+        };
+        self.depth -= 1;
+        Ok(parsed)
+    }
+
+    /// Reads `=>{$name: value; …}`, if it follows. The distances from number `first` on are the atom's.
+    fn with_attributes(&mut self, mut atom: Option<Condition>, first: usize) -> Parsed {
+        let before = self.tokens.0;
+        if !(self.tokens.takes("=>") && self.tokens.takes("{")) {
+            self.tokens.0 = before;
+            return Ok(atom);
+        }
+        let words = self.tokens.words_until(b'}').filter(|words| words.len().is_multiple_of(2));
+        for &[name, value] in words.ok_or_else(|| self.syntax("each attribute needs a value"))?.as_chunks().0
+        {
+            match &name.to_ascii_lowercase()[..] {
+                b"$weight" => match self.number(value)? {
+                    weight @ 0.0..=f64::MAX => {
+                        atom = atom.map(|inner| Condition::Weighted(weight, inner.into()))
+                    }
+                    _ => return Err(self.syntax("a weight must not be negative")),
+                },
+                b"$yield_distance_as" if self.distances.len() == first + 1 => {
+                    self.distances[first].0 = unescaped(self.value(value)?);
+                }
+                b"$epsilon" | b"$ef_runtime" | b"$hybrid_policy" | b"$batch_size" => {}
+                _ => return Err(unsupported(name, "as an attribute here")),
+            }
+        }
+        Ok(atom)
+    }
+
+    fn atom(&mut self) -> Parsed {
+        if self.tokens.takes("(") {
+            let inner = self.expression()?;
+            return self.expect(")").map(|()| inner);
+        }
+        if self.tokens.takes("@") {
+            return self.of_field();
+        }
+        if self.settings.is_dialect_2 && self.tokens.takes("ismissing(") {
+            self.expect("@")?;
+            let field = self.field()?.expect("dialect 2 refuses unknown fields");
+            self.expect(")")?;
+            return self
+                .demand(field, Flag::IndexMissing, "INDEXMISSING")
+                .map(|()| Some(Condition::Missing(field)));
+        }
+        if let Some(phrase) = self.quoted() {
+            return self.phrase(phrase);
+        }
+        if self.tokens.0.starts_with(b"*")
+            && !self.tokens.0.get(1).is_some_and(|it| is_in_word(*it) || b"\\$".contains(it))
+        {
+            return self.expect("*").map(|()| Some(Condition::EVERYTHING));
+        }
+        let mut parts = Vec::from_iter(self.word()?);
+        while !self.settings.is_dialect_2 && self.has_more() && is_in_word(self.tokens.0[0]) {
+            parts.extend(self.word()?);
+        }
+        Ok(joined(parts, Condition::All))
+    }
+
+    fn quoted(&mut self) -> Option<&'a [u8]> {
+        self.tokens.quoted(b'"').or_else(|| self.settings.is_dialect_2.then(|| self.tokens.quoted(b'\''))?)
+    }
+
+    fn demand(&self, field: usize, flag: Flag, name: &str) -> CommandResult {
+        let field = &self.schema.fields[field];
+        match field.has(flag) {
+            true => Ok(()),
+            false => Err(refused(format_args!(
+                "Use `{name}` in field creation to search '{}' for that",
+                field.name
+            ))),
+        }
+    }
+
+    fn text(&self, words: Words) -> Option<Condition> {
+        Some(Condition::Text { fields: self.fields.clone(), words, frequency: 0.into() })
+    }
+
+    fn phrase(&mut self, text: &[u8]) -> Parsed {
+        if text.is_empty() {
+            if !self.fields.iter().any(|field| self.schema.fields[*field].has(Flag::IndexEmpty)) {
+                self.fields
+                    .first()
+                    .map_or(Ok(()), |first| self.demand(*first, Flag::IndexEmpty, "INDEXEMPTY"))?;
+            }
+            return Ok(self.text(Words::One(Pattern::Exact([].into()))));
+        }
+        let phrase = Vec::from_iter(words(text).filter(|word| !self.schema.stopwords.has(word)));
+        Ok(match &phrase[..] {
+            [] => None,
+            [word] => self.text(Words::One(Pattern::Exact(word.as_bytes().into()))),
+            _ => self.text(Words::Phrase(phrase)),
+        })
+    }
+
+    /// A word or a parameter, with any stars or percent signs around it.
+    fn word(&mut self) -> Parsed {
+        if self.settings.is_dialect_2 && self.tokens.0.starts_with(b"w'") {
+            return Err(unsupported("w'…'".as_bytes(), "in a query"));
+        }
+        let distance = (0..3).take_while(|_| self.tokens.takes_at_once("%")).count();
+        let (before, start) = (distance == 0 && self.tokens.takes_at_once("*"), self.tokens.0);
+        let is_parameter = self.settings.is_dialect_2 && self.tokens.takes_at_once("$");
+        let word = self.tokens.word().ok_or_else(|| self.syntax("a word is missing"))?;
+        let word = lower_case(&if is_parameter {
+            self.value(&start[..=word.len()])?.to_vec()
+        } else {
+            unescaped(word)
+        });
+        let after = distance == 0 && self.tokens.takes_at_once("*");
+        (0..distance).try_for_each(|_| self.expect("%"))?;
+        let text = String::from_utf8_lossy(&word).into_owned();
+        Ok(match () {
+            () if distance > 0 => self.text(Words::One(Pattern::Fuzzy(text, distance))),
+            () if !before && !after && self.schema.stopwords.has(&text) => None,
+            () if before || after || self.settings.is_verbatim => {
+                self.text(Words::One(with_stars(word, before, after)))
+            }
+            () => self.text(Words::Stemmed { stem: stem(&text).into(), word: text }),
+        })
+    }
+
+    /// The field whose name comes next. In dialect 1 an unknown one is no error, and matches nothing.
+    fn field(&mut self) -> CommandResult<Option<usize>> {
+        let name = self.tokens.word().ok_or_else(|| self.syntax("the name of a field is missing"))?;
+        self.field_named(name)
+    }
+
+    fn field_named(&self, name: &[u8]) -> CommandResult<Option<usize>> {
+        match self.schema.field(&unescaped(name)) {
+            None if self.settings.is_dialect_2 => {
+                Err(refused(format_args!("Unknown field '{}'", shown(name))))
+            }
+            field => Ok(field),
+        }
+    }
+
+    /// The field, if a query can find its values and it is of this kind.
+    fn of_kind(&self, field: Option<usize>, kind: &str) -> CommandResult<Option<usize>> {
+        let Some(own) = field.map(|field| &self.schema.fields[field]) else { return Ok(None) };
+        if own.kind.name() != kind && self.settings.is_dialect_2 {
+            return Err(self.syntax(format_args!(
+                "Expected a {kind} field, but '{}' is {}",
+                own.name,
+                own.kind.name()
+            )));
+        }
+        Ok(field.filter(|_| own.kind.name() == kind && !own.has(Flag::NoIndex)))
+    }
+
+    /// What follows an `@`.
+    fn of_field(&mut self) -> Parsed {
+        let mut fields = vec![self.field()?];
+        while self.tokens.takes("|") {
+            fields.push(self.field()?);
+        }
+        let is_one = fields.len() == 1;
+        if !self.tokens.takes(":") {
+            return if is_one && self.settings.is_dialect_2 {
+                self.comparison(fields[0])
+            } else {
+                Err(self.syntax("':' is missing"))
+            };
+        }
+        if is_one && self.tokens.takes("{") {
+            return self.tags(fields[0]).map(Some);
+        }
+        if is_one && self.tokens.takes("[") {
+            return Ok(Some(self.in_brackets(fields[0])?.unwrap_or(Condition::NOTHING)));
+        }
+        fields.sort_unstable();
+        fields.dedup();
+        let fields: CommandResult<Vec<_>> =
+            fields.into_iter().map(|field| self.of_kind(field, "TEXT")).collect();
+        let outer = std::mem::replace(&mut self.fields, fields?.into_iter().flatten().collect());
+        let inner = if self.settings.is_dialect_2 { self.signed() } else { self.union(Self::signed) };
+        self.fields = outer;
+        inner
+    }
+
+    fn tags(&mut self, field: Option<usize>) -> CommandResult<Condition> {
+        let (field, mut any) = (self.of_kind(field, "TAG")?, Vec::new());
+        loop {
+            let (before, tag, after) = match self.quoted() {
+                Some(quoted) => (false, unescaped(quoted), false),
+                None => self.tag()?,
+            };
+            if let Some(field) = field {
+                if tag.is_empty() && !before {
+                    self.demand(field, Flag::IndexEmpty, "INDEXEMPTY")?;
+                }
+                any.push(Condition::Tag(
+                    field,
+                    with_stars(normal_tag(&self.schema.fields[field], &tag), before, after),
+                ));
+            }
+            if !self.tokens.takes("|") {
+                self.expect("}")?;
+                return Ok(joined(any, Condition::Any).unwrap_or(Condition::NOTHING));
+            }
+        }
+    }
+
+    /// A tag without quotes, and whether there is a star before and after it.
+    fn tag(&mut self) -> CommandResult<(bool, Vec<u8>, bool)> {
+        let mut tag = self.tokens.tag();
+        if tag.is_empty() || tag.starts_with(b"w'") {
+            return Err(self.syntax("a tag is missing, or has the form w'…', which is not supported"));
+        }
+        let before = tag.starts_with(b"*") && tag.split_off_first().is_some();
+        let backslashes = tag.iter().rev().skip(1).take_while(|byte| **byte == b'\\').count();
+        let after = tag.ends_with(b"*") && backslashes.is_multiple_of(2) && tag.split_off_last().is_some();
+        let is_parameter = self.settings.is_dialect_2 && tag.starts_with(b"$");
+        Ok((before, if is_parameter { self.value(tag)?.to_vec() } else { unescaped(tag) }, after))
+    }
+
+    /// `@field == 1`, and the other five.
+    fn comparison(&mut self, field: Option<usize>) -> Parsed {
+        let sign = ["==", "!=", "<=", ">=", "<", ">"].into_iter().find(|sign| self.tokens.takes(sign));
+        let (sign, word) = sign.zip(self.tokens.number()).ok_or_else(|| self.syntax("':' is missing"))?;
+        let number = self.number(word)?;
+        let range = match sign {
+            "<=" => (Unbounded, Included(number)),
+            ">=" => (Included(number), Unbounded),
+            "<" => (Unbounded, Excluded(number)),
+            ">" => (Excluded(number), Unbounded),
+            _ => (Included(number), Included(number)),
+        };
+        let condition =
+            self.of_kind(field, "NUMERIC")?.map_or(Condition::NOTHING, |it| Condition::Range(it, range));
+        Ok(Some(if sign == "!=" { Condition::Not(condition.into()) } else { condition }))
+    }
+
+    fn bound(&mut self, word: &'a [u8]) -> CommandResult<Bound<f64>> {
+        let word = if word.starts_with(b"$") { self.value(word)? } else { word };
+        match word.strip_prefix(b"(") {
+            Some(rest) => self.number(rest.trim_ascii()).map(Excluded),
+            None => self.number(word).map(Included),
+        }
+    }
+
+    /// A range of numbers, a circle, or a range of distances. `None` if the field has no such values.
+    fn in_brackets(&mut self, field: Option<usize>) -> Parsed {
+        let words = self.tokens.words_until(b']').unwrap_or_default();
+        Ok(match words[..] {
+            [from] | [from, _] => {
+                let range = (self.bound(from)?, self.bound(words[words.len() - 1])?);
+                self.of_kind(field, "NUMERIC")?.map(|field| Condition::Range(field, range))
+            }
+            [word, radius, vector] if is(word, "VECTOR_RANGE") && self.settings.is_dialect_2 => {
+                let (probe, radius) = (self.probe(field, vector)?, self.number(radius)?);
+                if radius < 0.0 {
+                    return Err(self.syntax("a radius must not be negative"));
+                }
+                self.distances.push((Vec::new(), probe.clone()));
+                Some(Condition::Near(probe, radius))
+            }
+            [longitude, latitude, radius, unit] => {
+                let center = position(self.value(longitude)?, self.value(latitude)?)?;
+                let radius_m = self.number(radius)? * unit_m(self.value(unit)?)?;
+                if radius_m < 0.0 {
+                    return Err(self.syntax("a radius must not be negative"));
+                }
+                self.of_kind(field, "GEO")?.map(|field| Condition::Circle(field, center, radius_m))
+            }
+            _ => {
+                return Err(
+                    self.syntax("brackets hold [from to], [longitude latitude radius unit] or VECTOR_RANGE")
+                );
+            }
+        })
+    }
+
+    fn probe(&mut self, field: Option<usize>, word: &'a [u8]) -> CommandResult<Rc<Probe>> {
+        let field =
+            self.of_kind(field, "VECTOR")?.ok_or_else(|| self.syntax("the vector field is not indexed"))?;
+        let Kind::Vector(space) = &self.schema.fields[field].kind else {
+            unreachable!("the kind was checked")
+        };
+        let vector =
+            space.decode(self.value(word)?).map_err(|why| refused(format_args!("in the query, {why}")))?;
+        Ok(Rc::new(Probe { field, vector }))
+    }
+
+    /// `[KNN count @field $vector …]`
+    fn nearest(&mut self) -> CommandResult<(usize, Rc<Probe>)> {
+        self.expect("[")?;
+        let words = self.tokens.words_until(b']').unwrap_or_default();
+        let form =
+            || refused("Syntax error: after '=>' comes [KNN count @field $vector], with pairs of options");
+        let ([knn, count, [b'@', name @ ..], vector], rest) = words.split_first_chunk().ok_or_else(form)?
+        else {
+            return Err(form());
+        };
+        let count = parse_i64(self.value(count)?).and_then(|count| usize::try_from(count).ok());
+        let (Some(count), true, (pairs, [])) = (count, is(knn, "KNN"), rest.as_chunks()) else {
+            return Err(form());
+        };
+        let probe = self.probe(self.field_named(name)?, vector)?;
+        let mut name = format!("__{}_score", self.schema.fields[probe.field].name).into_bytes();
+        for &[option, value] in pairs {
+            match &option.to_ascii_uppercase()[..] {
+                b"AS" => name = unescaped(self.value(value)?),
+                b"EF_RUNTIME" | b"HYBRID_POLICY" | b"BATCH_SIZE" | b"EPSILON" => {}
+                _ => return Err(unsupported(option, "after KNN")),
+            }
+        }
+        self.distances.push((name, probe.clone()));
+        self.with_attributes(None, self.distances.len() - 1)?;
+        Ok((count, probe))
+    }
+}

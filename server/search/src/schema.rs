@@ -1,0 +1,188 @@
+//! What FT.CREATE defines: which keys an index covers, and which of their fields.
+
+use holdfast_json::Path;
+use holdfast_protocol::command_table::errors::CommandResult;
+
+use crate::options::{Options, refused, unsupported, utf8};
+use crate::vector::Space;
+use crate::words::Stopwords;
+
+const FIELDS_MAX: usize = 256;
+/// Each write of a hash or a document is compared with all prefixes.
+const PREFIXES_MAX: usize = 256;
+
+/// The definition of one index.
+pub(crate) struct Schema {
+    pub name: String,
+    /// It covers documents instead of hashes.
+    pub is_of_json: bool,
+    /// At least one; that may be empty.
+    pub prefixes: Vec<String>,
+    /// Every score is multiplied by it.
+    pub score: f64,
+    pub stopwords: Stopwords,
+    pub fields: Vec<Field>,
+}
+
+pub(crate) struct Field {
+    /// Its name in queries.
+    pub name: String,
+    /// The name of the hash's field, or the text of `path`.
+    pub source: String,
+    pub path: Option<Path>,
+    pub kind: Kind,
+    flags: Vec<Flag>,
+}
+
+pub(crate) enum Kind {
+    Tag { separator: Option<u8> },
+    Numeric,
+    Text { weight: f64 },
+    Geo,
+    Vector(Space),
+}
+
+/// An option of a field that has no argument.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Flag {
+    CaseSensitive,
+    /// The index keeps the value for sorting, in lower case.
+    Sortable,
+    /// Not in lower case.
+    Unnormalized,
+    NoStem,
+    /// No query finds the field's values.
+    NoIndex,
+    /// A hint: suffixes are found without it.
+    WithSuffixTrie,
+    IndexEmpty,
+    IndexMissing,
+}
+
+/// In the order of FT.INFO, each with the kinds of fields that take it.
+const FLAGS: [(Flag, &str, &[&str]); 8] = [
+    (Flag::CaseSensitive, "CASESENSITIVE", &["TAG"]),
+    (Flag::Sortable, "SORTABLE", &["TAG", "NUMERIC", "TEXT", "GEO"]),
+    (Flag::Unnormalized, "UNF", &["TAG", "NUMERIC", "TEXT", "GEO"]),
+    (Flag::NoStem, "NOSTEM", &["TEXT"]),
+    (Flag::NoIndex, "NOINDEX", &["TAG", "NUMERIC", "TEXT", "GEO", "VECTOR"]),
+    (Flag::WithSuffixTrie, "WITHSUFFIXTRIE", &["TAG", "TEXT"]),
+    (Flag::IndexEmpty, "INDEXEMPTY", &["TAG", "TEXT"]),
+    (Flag::IndexMissing, "INDEXMISSING", &["TAG", "NUMERIC", "TEXT", "GEO", "VECTOR"]),
+];
+
+impl Kind {
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Tag { .. } => "TAG",
+            Self::Numeric => "NUMERIC",
+            Self::Text { .. } => "TEXT",
+            Self::Geo => "GEO",
+            Self::Vector(_) => "VECTOR",
+        }
+    }
+}
+
+impl Schema {
+    /// Reads the arguments of FT.CREATE after the name.
+    pub fn parse(name: &str, arguments: &[&[u8]]) -> CommandResult<Self> {
+        let (name, stopwords, mut options) = (name.to_owned(), Stopwords::default(), Options(arguments));
+        let mut schema =
+            Self { name, is_of_json: false, prefixes: Vec::new(), score: 1.0, stopwords, fields: Vec::new() };
+        let texts = |list: Options<'_>| {
+            CommandResult::<Vec<_>>::from_iter(list.0.iter().map(|word| utf8(word).map(str::to_owned)))
+        };
+        while !options.takes("SCHEMA") {
+            let word = options.next().ok_or_else(|| refused("FT.CREATE needs SCHEMA and a field"))?;
+            match &word.to_ascii_uppercase()[..] {
+                b"ON" if options.takes("HASH") => schema.is_of_json = false,
+                b"ON" if options.takes("JSON") => schema.is_of_json = true,
+                b"ON" => return Err(refused("ON needs HASH or JSON")),
+                b"PREFIX" => schema.prefixes = texts(options.list("PREFIX")?)?,
+                b"STOPWORDS" => {
+                    let words = texts(options.list("STOPWORDS")?)?;
+                    schema.stopwords = Stopwords::new(words.iter().map(|word| word.to_lowercase()));
+                }
+                b"SCORE" => schema.score = options.weight("SCORE")?,
+                b"LANGUAGE" => options.english()?,
+                // These only save the search module memory.
+                b"MAXTEXTFIELDS" | b"NOHL" => {}
+                _ => return Err(unsupported(word, "in FT.CREATE")),
+            }
+        }
+        schema.prefixes.extend(schema.prefixes.is_empty().then(String::new));
+        while !options.0.is_empty() && schema.fields.len() < FIELDS_MAX {
+            let field = Field::parse(&mut options, schema.is_of_json)?;
+            if schema.field(field.name.as_bytes()).is_some() {
+                return Err(refused(format_args!("Duplicate field in schema - {}", field.name)));
+            }
+            schema.fields.push(field);
+        }
+        match options.0.is_empty() && !schema.fields.is_empty() && schema.prefixes.len() <= PREFIXES_MAX {
+            true => Ok(schema),
+            false => Err(refused(format_args!(
+                "an index has 1 to {FIELDS_MAX} fields, and at most {PREFIXES_MAX} prefixes"
+            ))),
+        }
+    }
+
+    /// The number of the field with this name.
+    pub fn field(&self, name: &[u8]) -> Option<usize> {
+        self.fields.iter().position(|field| field.name.as_bytes() == name)
+    }
+
+    pub fn covers(&self, key: &[u8]) -> bool {
+        self.prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
+    }
+}
+
+impl Field {
+    fn parse(options: &mut Options<'_>, is_of_json: bool) -> CommandResult<Self> {
+        let source = options.text("SCHEMA")?;
+        let name = options.alias()?.unwrap_or(source).to_owned();
+        let word = options.value(&format!("the field '{name}'"))?;
+        let mut kind = match &word.to_ascii_uppercase()[..] {
+            b"TAG" => Kind::Tag { separator: (!is_of_json).then_some(b',') },
+            b"NUMERIC" => Kind::Numeric,
+            b"TEXT" => Kind::Text { weight: 1.0 },
+            b"GEO" => Kind::Geo,
+            b"VECTOR" => Kind::Vector(Space::parse(options)?),
+            _ => return Err(unsupported(word, &format!("as the type of the field '{name}'"))),
+        };
+        let mut flags = Vec::new();
+        loop {
+            let kind_name = kind.name();
+            match &mut kind {
+                Kind::Tag { separator } if options.takes("SEPARATOR") => match options.value("SEPARATOR")? {
+                    [byte] => *separator = Some(*byte),
+                    _ => return Err(refused("SEPARATOR needs a single character")),
+                },
+                Kind::Text { weight } if options.takes("WEIGHT") => *weight = options.weight("WEIGHT")?,
+                Kind::Text { .. } if options.takes("PHONETIC") => {
+                    return Err(unsupported(b"PHONETIC", "for a field"));
+                }
+                _ => match FLAGS
+                    .iter()
+                    .find(|(_, word, kinds)| kinds.contains(&kind_name) && options.takes(word))
+                {
+                    Some((flag, ..)) => flags.push(*flag),
+                    None => break,
+                },
+            }
+        }
+        if flags.contains(&Flag::Sortable) && (is_of_json || matches!(kind, Kind::Numeric)) {
+            flags.push(Flag::Unnormalized);
+        }
+        let path = is_of_json.then(|| Path::parse(source.as_bytes())).transpose();
+        let path = path.map_err(|error| refused(format_args!("in the field '{name}', {error}")))?;
+        Ok(Self { name, source: source.to_owned(), path, kind, flags })
+    }
+
+    pub fn has(&self, flag: Flag) -> bool {
+        self.flags.contains(&flag)
+    }
+
+    pub fn flag_names(&self) -> Vec<&'static str> {
+        FLAGS.iter().filter(|(flag, ..)| self.has(*flag)).map(|(_, name, _)| *name).collect()
+    }
+}

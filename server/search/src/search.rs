@@ -1,0 +1,216 @@
+//! FT.SEARCH: one page of the matches, with their contents.
+
+use std::ops::Range;
+
+use holdfast_commands::context::{CommandResult, DataContext};
+use holdfast_commands::results::check_memory;
+use holdfast_protocol::resp::ReplyWriter;
+use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::types::ValueRef;
+
+use crate::cell::{Cell, write_results};
+use crate::context::{SearchContext, no_such_index};
+use crate::cursors::ROW_BYTES_MAX;
+use crate::document::Document;
+use crate::moment::{Moment, Stop, first_of};
+use crate::options::{Options, refused, shown};
+use crate::property::{PROPERTIES_MAX, Property};
+use crate::query::{Query, Settings};
+use crate::schema::Schema;
+
+struct Request<'a> {
+    query: Query,
+    /// With whether the greatest comes first.
+    order: Option<(Property, bool)>,
+    page: Range<usize>,
+    has_scores: bool,
+    has_contents: bool,
+    /// These are returned, by name.
+    named: Vec<(Vec<u8>, Property)>,
+    /// So is all that the key holds.
+    is_whole: bool,
+    schema: &'a Schema,
+}
+
+/// FT.SEARCH index query [options]
+pub fn search(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
+    let arguments = context.call.arguments;
+    let schema = context.schema(arguments[1])?.ok_or_else(|| no_such_index(arguments[1]))?;
+    let request = Request::parse(arguments[2], Options(&arguments[3..]), &schema)?;
+    context.at_one_moment(&schema, &request.query, |moment, DataContext { data, reply, .. }| {
+        let (total, page) = request.page(moment, data)?;
+        let elements = 1 + usize::from(request.has_scores) + usize::from(request.has_contents);
+        write_results(reply, [total, page.len(), elements * page.len()], |reply| {
+            page.iter().try_for_each(|document| request.write(moment, data, reply, document))
+        })
+    })
+}
+
+impl<'a> Request<'a> {
+    fn parse(text: &'a [u8], mut options: Options<'a>, schema: &'a Schema) -> CommandResult<Self> {
+        let (mut settings, mut page, mut sorted_by, mut returned) = (Settings::default(), 0..10, None, None);
+        let (mut has_scores, mut has_contents) = (false, true);
+        while let Some(word) = options.next() {
+            match &word.to_ascii_uppercase()[..] {
+                b"NOCONTENT" => has_contents = false,
+                b"WITHSCORES" => has_scores = true,
+                // The count is always exact.
+                b"WITHCOUNT" | b"WITHOUTCOUNT" => {}
+                b"RETURN" => returned = Some(options.list("RETURN")?),
+                b"SORTBY" => {
+                    sorted_by =
+                        Some((options.value("SORTBY")?, !options.takes("ASC") && options.takes("DESC")))
+                }
+                b"LIMIT" => {
+                    let start = options.count("LIMIT")?;
+                    page = start..start.saturating_add(options.count("LIMIT")?);
+                }
+                _ => settings.read(word, &mut options, "FT.SEARCH")?,
+            }
+        }
+        if has_scores {
+            settings.check_scorer()?;
+        }
+        let query = settings.parse(text, schema)?;
+        let sorted_by =
+            sorted_by.map(|(name, is_descending)| (name.strip_prefix(b"@").unwrap_or(name), is_descending));
+        let order = match sorted_by {
+            Some((name, is_descending)) => {
+                let unknown = || refused(format_args!("Property `{}` not loaded nor in schema", shown(name)));
+                Some((Property::indexed(name, schema, &query)?.ok_or_else(unknown)?, is_descending))
+            }
+            None if query.nearest.is_none() && query.condition.has_text() => Some((Property::Score, true)),
+            None => None,
+        };
+        let (is_whole, mut names) = (returned.is_none(), Vec::new());
+        match &mut returned {
+            Some(list) => {
+                while let Some(name) = list.next() {
+                    let name = name.strip_prefix(b"@").unwrap_or(name);
+                    names.push((list.alias()?.map_or(name, str::as_bytes), name));
+                }
+            }
+            None => {
+                let sorted = sorted_by.map(|(name, _)| name).filter(|_| schema.is_of_json);
+                names.extend(
+                    query.distances.iter().map(|(name, _)| &name[..]).chain(sorted).map(|name| (name, name)),
+                );
+            }
+        }
+        if names.len() > PROPERTIES_MAX {
+            return Err(refused(format_args!("RETURN names at most {PROPERTIES_MAX} fields")));
+        }
+        let mut named: Vec<(Vec<u8>, Property)> = Vec::new();
+        for (shown, name) in names {
+            if named.iter().all(|(earlier, _)| earlier != shown) {
+                named.push((shown.to_vec(), Property::stored(name, schema, &query)?));
+            }
+        }
+        has_contents &= is_whole || !named.is_empty();
+        Ok(Self { query, order, page, has_scores, has_contents, named, is_whole, schema })
+    }
+
+    /// Number of matches, and those of the page.
+    fn page<'m>(
+        &self,
+        moment: &Moment<'m>,
+        data: &LockedSlots<'_>,
+    ) -> Result<(usize, Vec<&'m Document>), Stop> {
+        let (total, matches) = moment.matches();
+        let Some((property, is_descending)) = self.order.as_ref().filter(|_| !self.page.is_empty()) else {
+            return Ok((total, matches.skip(self.page.start.min(total)).take(self.page.len()).collect()));
+        };
+        let (mut sorted, mut bytes, mut checked_bytes) = (Vec::new(), 0, 0);
+        for document in matches {
+            let cell = property.read(moment, data, document)?;
+            bytes += cell.bytes() + 2 * size_of::<(Cell, usize)>();
+            check_growth(data, bytes, &mut checked_bytes)?;
+            sorted.push((cell, document));
+        }
+        let mut first = first_of(sorted, self.page.end, |one, other| one.order(other, *is_descending));
+        Ok((total, first.split_off(self.page.start.min(first.len()))))
+    }
+
+    fn write(
+        &self,
+        moment: &Moment<'_>,
+        data: &LockedSlots<'_>,
+        reply: &mut ReplyWriter<'_>,
+        document: &Document,
+    ) -> Result<(), Stop> {
+        let is_resp3 = reply.is_resp3();
+        let label = |reply: &mut ReplyWriter<'_>, name| _ = is_resp3.then(|| reply.simple(name));
+        if is_resp3 {
+            reply.map(2 + usize::from(self.has_scores) + usize::from(self.has_contents));
+        }
+        label(reply, "id");
+        reply.bulk(&document.key);
+        if self.has_scores {
+            label(reply, "score");
+            reply.double(moment.score(document));
+        }
+        if self.has_contents {
+            label(reply, "extra_attributes");
+            moment.read(data, document, |value| self.write_contents(moment, reply, document, value))??;
+        }
+        if is_resp3 {
+            label(reply, "values");
+            reply.array(0);
+        }
+        Ok(())
+    }
+
+    fn write_contents(
+        &self,
+        moment: &Moment<'_>,
+        reply: &mut ReplyWriter<'_>,
+        document: &Document,
+        value: ValueRef<'_>,
+    ) -> CommandResult {
+        let (start, mut pairs) = (reply.begin_aggregate(), 0);
+        for (name, property) in &self.named {
+            let cell = property.cell(moment, document, Some(value))?;
+            if !cell.is_missing() {
+                reply.bulk(name);
+                cell.write(reply);
+                pairs += 1;
+            }
+        }
+        match value {
+            ValueRef::Json(json) if self.is_whole && self.schema.is_of_json => {
+                reply.bulk(b"$");
+                reply.bulk_in_place(json.text_bytes(), |out| {
+                    json.write(&mut |it| out.extend_from_slice(it.as_bytes()))
+                });
+                pairs += 1;
+            }
+            ValueRef::Hash(hash) if self.is_whole => {
+                let fields = hash.at(moment.evaluator.now_ms).into_iter().flat_map(|hash| hash.iter());
+                for (name, value) in fields.filter(|(name, _)| self.named.iter().all(|(own, _)| own != name))
+                {
+                    reply.bulk(name);
+                    reply.bulk(value);
+                    pairs += 1;
+                }
+            }
+            _ => {}
+        }
+        reply.end_map(start, pairs);
+        Ok(())
+    }
+}
+
+/// Checks that values which a command gathers may have grown to `bytes`. They were last checked at `checked`.
+pub(crate) fn check_growth(data: &LockedSlots<'_>, bytes: usize, checked: &mut usize) -> CommandResult {
+    const STEP_BYTES: usize = 8 << 20;
+    if bytes > ROW_BYTES_MAX {
+        return Err(refused(format_args!(
+            "the matches take more than {ROW_BYTES_MAX} bytes: narrow the query, or load less"
+        )));
+    }
+    if bytes > *checked + STEP_BYTES {
+        *checked = bytes;
+        check_memory(data, bytes)?;
+    }
+    Ok(())
+}

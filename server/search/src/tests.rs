@@ -1,0 +1,181 @@
+//! Compares the index with the plain evaluator, and checks what queries mean.
+
+use std::collections::BTreeMap;
+
+use fastrand::Rng;
+use holdfast_ids::SlotId;
+use holdfast_json::{Json, Text};
+use holdfast_storage::types::ValueRef;
+
+use crate::document::Document;
+use crate::index::Index;
+use crate::options::Options;
+use crate::query::{Evaluator, Query, Settings, Work};
+use crate::schema::Schema;
+
+const SCHEMA: &str = "ON JSON SCHEMA $.t AS t TAG INDEXMISSING $.n AS n NUMERIC $.x AS x TEXT $.y AS y TEXT NOSTEM \
+                      $.g AS g GEO $.v AS v VECTOR FLAT 6 TYPE INT8 DIM 2 DISTANCE_METRIC L2";
+
+fn schema() -> Schema {
+    Schema::parse("index", &Vec::from_iter(SCHEMA.split(' ').map(str::as_bytes))).unwrap()
+}
+
+fn document(schema: &Schema, key: &str, text: &str) -> Document {
+    let json = Json::of(&Text::parse(text.as_bytes()).unwrap());
+    Document::read(schema, key.as_bytes(), ValueRef::Json(&json), None).unwrap().unwrap()
+}
+
+fn parse(schema: &Schema, dialect: &str, text: &[u8]) -> Result<Query, String> {
+    let arguments: [&[u8]; 4] = [dialect.as_bytes(), b"2", b"v", &[1, 1]];
+    let (mut settings, mut options) = (Settings::default(), Options(&arguments));
+    ["DIALECT", "PARAMS"].iter().for_each(|word| settings.read(word.as_bytes(), &mut options, "").unwrap());
+    settings.parse(text, schema).map_err(|error| error.to_string())
+}
+
+fn random_query(rng: &mut Rng, depth: u32) -> String {
+    const ATOMS: [&str; 19] = [
+        "*",
+        "@t:{a}",
+        "@t:{b|c}",
+        "@t:{a*}",
+        "@t:{*b}",
+        "ismissing(@t)",
+        "@n:[0 2]",
+        "@n:[(0 +inf]",
+        "@n:[-inf (-0]",
+        "@n!=1",
+        "run",
+        "@x:running",
+        "@y:runs",
+        "\"dog run\"",
+        "ru*",
+        "*un*",
+        "%dig%",
+        "@g:[0 0 120 km]",
+        "@v:[VECTOR_RANGE 1 $v]",
+    ];
+    let form = if depth == 0 { 0 } else { rng.u8(..6) };
+    let mut inner = || random_query(rng, depth - 1);
+    match form {
+        1 => format!("-({})", inner()),
+        2 | 3 => format!("({} {})", inner(), inner()),
+        4 => format!("({}|{})", inner(), inner()),
+        5 => format!("~({})", inner()),
+        _ => rng.choice(ATOMS).unwrap().to_owned(),
+    }
+}
+
+fn random_document(rng: &mut Rng) -> String {
+    const WORDS: &[&str] = &["\"dog runs\"", "\"the dog run\"", "[\"dog\",\"run\"]", "\"running running\""];
+    const FIELDS: [(&str, &[&str]); 6] = [
+        ("t", &["\"a\"", "\"AB\"", "[\"b\",\"c\",\"b\"]", "null"]),
+        ("n", &["-0.0", "1", "[2,2,-1]", "3.5"]),
+        ("x", WORDS),
+        ("y", WORDS),
+        ("g", &["\"0,1\"", "\"2,0\"", "\"0,-2\""]),
+        ("v", &["[1,2]", "[0,0]"]),
+    ];
+    let members = FIELDS
+        .iter()
+        .filter_map(|(name, values)| Some(format!("\"{name}\":{}", values.get(rng.usize(..=values.len()))?)));
+    format!("{{{}}}", Vec::from_iter(members).join(","))
+}
+
+#[test]
+fn the_index_finds_what_the_plain_evaluator_finds() {
+    let (schema, mut rng, mut index, mut model) =
+        (schema(), Rng::with_seed(1), Index::default(), BTreeMap::new());
+    let mut exact = 0;
+    for _ in 0..4000 {
+        let (key, text) = (rng.u8(..150).to_string(), (rng.u8(..4) > 0).then(|| random_document(&mut rng)));
+        let read = || text.as_ref().map(|text| document(&schema, &key, text));
+        index.put(&schema, key.as_bytes(), read());
+        model.insert(key.clone(), read());
+        let (text, work) = (random_query(&mut rng, 3), Work::for_index(0));
+        let condition = parse(&schema, "2", text.as_bytes()).unwrap().condition;
+        let matches = |document: &&Document| {
+            Evaluator { schema: &schema, now_ms: 1, work: &work }.matches(&condition, document)
+        };
+        let candidates = index.candidates(&schema, &condition, &work);
+        let table = index.table.share(&candidates.numbers);
+        let found = table.documents(candidates.numbers.iter()).map(|(_, document)| document);
+        let mut found =
+            Vec::from_iter(found.filter(|it| candidates.are_exact || matches(it)).map(|it| &it.key));
+        found.sort();
+        assert_eq!(
+            found,
+            Vec::from_iter(model.values().flatten().filter(matches).map(|it| &it.key)),
+            "{text}"
+        );
+        exact += usize::from(candidates.are_exact && !found.is_empty());
+    }
+    assert!(exact > 1000, "{exact}");
+    model.keys().for_each(|key| index.put(&schema, key.as_bytes(), None));
+    assert_eq!((index.memory_bytes(), index.terms_and_entries()), (0, (0, 0)));
+}
+
+#[test]
+fn queries_mean_what_they_mean_in_the_search_module() {
+    let schema = schema();
+    let text = r#"{"t":["New York","a-b"],"n":5,"x":["The dogs were running","home\\-made"],"y":"cats"}"#;
+    let (document, work) = (document(&schema, "key", text), Work::for_index(0));
+    for (dialect, query, expected) in [
+        ("2", "dog run", true),
+        ("2", "cat", false),
+        ("2", "\"dogs were\"", true),
+        ("2", "\"dog were\"", false),
+        ("2", "\"running home\\-made\"", false),
+        ("2", "the", false),
+        ("2", "@x:dog cats", true),
+        ("1", "@x:dog cats", false),
+        ("2", "mouse dog | cats", true),
+        ("1", "mouse dog | cats", false),
+        ("2", "-mouse bird", false),
+        ("1", "-mouse bird", true),
+        ("2", "@t:{ new york } @t:{a\\-b} @t:{\"a-b\"}", true),
+        ("2", "@t:{new}", false),
+        ("2", "@n:[(5 6] | @n<5", false),
+        ("2", "@n:[5]=>{$weight: 2}", true),
+        ("1", "@unknown:{a}", false),
+    ] {
+        let condition = parse(&schema, dialect, query.as_bytes()).expect(query).condition;
+        let evaluator = Evaluator { schema: &schema, now_ms: 1, work: &work };
+        assert_eq!(evaluator.matches(&condition, &document), expected, "{dialect} {query}");
+    }
+}
+
+#[test]
+fn a_bad_query_gets_an_error_whatever_its_bytes_are() {
+    let (schema, mut rng) = (schema(), Rng::with_seed(2));
+    for (query, error) in [
+        ("(".repeat(100_000), "too deep"),
+        ("-".repeat(100_000), "too deep"),
+        ("@x:".repeat(100_000), "too deep"),
+        ("@unknown:a".into(), "Unknown field"),
+        ("@n:{a}".into(), "Expected a TAG"),
+        ("@t:{$missing}".into(), "No such parameter"),
+        ("@x:w'a?'".into(), "not supported"),
+        ("a=>{$slop: 1}".into(), "not supported"),
+        ("*=>[KNN 1 @v abc]".into(), "3 bytes instead of 2"),
+    ] {
+        assert!(parse(&schema, "2", query.as_bytes()).is_err_and(|text| text.contains(error)), "{query:.20}");
+    }
+    for _ in 0..30_000 {
+        let mut query = (random_query(&mut rng, 2)
+            + ["", "=>[KNN 2 @v $v AS d]=>{$epsilon: 1}"][rng.usize(..2)])
+        .into_bytes();
+        for _ in 0..rng.u8(1..4) {
+            let at = rng.usize(..=query.len());
+            query.splice(
+                at..query.len().min(at + rng.usize(..3)),
+                rng.choice(*b"()|@\"'-~*%{}[]:$\\=> a\xff"),
+            );
+        }
+        parse(&schema, ["1", "2"][rng.usize(..2)], &query).ok();
+    }
+}
+
+#[test]
+fn the_definitions_are_in_the_first_slot() {
+    assert_eq!(SlotId::from_key(crate::definitions::KEY), crate::definitions::FIRST_SLOT);
+}

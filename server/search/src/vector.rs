@@ -1,0 +1,224 @@
+//! Vectors and their exact distances.
+
+use std::iter::Sum;
+use std::ops::{AddAssign, Mul, Sub};
+
+use half::{bf16, f16};
+use holdfast_protocol::command_table::arguments::is;
+use holdfast_protocol::command_table::errors::CommandResult;
+use holdfast_storage::platform::vectors::with_wide_vectors;
+
+use crate::options::{Options, refused, unsupported};
+
+const DIMENSIONS_MAX: usize = 32_768;
+
+/// How clients encode a component, little-endian.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Encoding {
+    Float32,
+    Float64,
+    Float16,
+    Bfloat16,
+    Int8,
+    Uint8,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Metric {
+    /// The square of the Euclidean distance.
+    L2,
+    /// 1 minus the inner product.
+    InnerProduct,
+    /// 1 minus the cosine of the angle.
+    Cosine,
+}
+
+const ALGORITHMS: [(&str, ()); 2] = [("FLAT", ()), ("HNSW", ())];
+const ENCODINGS: [(&str, Encoding); 6] = [
+    ("FLOAT32", Encoding::Float32),
+    ("FLOAT64", Encoding::Float64),
+    ("FLOAT16", Encoding::Float16),
+    ("BFLOAT16", Encoding::Bfloat16),
+    ("INT8", Encoding::Int8),
+    ("UINT8", Encoding::Uint8),
+];
+const METRICS: [(&str, Metric); 3] =
+    [("L2", Metric::L2), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
+
+/// A choice, with its name.
+type Named<T> = (&'static str, T);
+
+fn choose<T: Copy>(choices: &[Named<T>], options: &mut Options<'_>, option: &str) -> CommandResult<Named<T>> {
+    let word = options.value(option)?;
+    choices
+        .iter()
+        .copied()
+        .find(|(name, _)| is(word, name))
+        .ok_or_else(|| unsupported(word, &format!("after {option}")))
+}
+
+/// What the vectors of one field have in common.
+pub(crate) struct Space {
+    /// Only FT.INFO shows it: every search is exact.
+    pub algorithm: &'static str,
+    encoding: Named<Encoding>,
+    metric: Named<Metric>,
+    pub dimensions: usize,
+    /// M and EF_CONSTRUCTION, which libraries compare with their own schema.
+    pub hints: [usize; 2],
+}
+
+/// Under the cosine metric it has the length 1, unless all components are 0.
+#[derive(PartialEq)]
+pub(crate) enum Vector {
+    Single(Box<[f32]>),
+    Double(Box<[f64]>),
+}
+
+impl Space {
+    /// Reads what follows VECTOR in FT.CREATE.
+    pub fn parse(options: &mut Options<'_>) -> CommandResult<Self> {
+        let (algorithm, ()) = choose(&ALGORITHMS, options, "VECTOR")?;
+        let (mut list, mut encoding, mut metric, mut dimensions) =
+            (options.list(algorithm)?, None, None, None);
+        let mut hints = [16, 200];
+        while let Some(word) = list.next() {
+            match &word.to_ascii_uppercase()[..] {
+                b"TYPE" => encoding = Some(choose(&ENCODINGS, &mut list, "TYPE")?),
+                b"DISTANCE_METRIC" => metric = Some(choose(&METRICS, &mut list, "DISTANCE_METRIC")?),
+                b"DIM" => dimensions = Some(list.count("DIM")?),
+                b"M" => hints[0] = list.count("M")?,
+                b"EF_CONSTRUCTION" => hints[1] = list.count("EF_CONSTRUCTION")?,
+                b"EF_RUNTIME" | b"EPSILON" | b"INITIAL_CAP" | b"BLOCK_SIZE" => _ = list.weight("a hint")?,
+                _ => return Err(unsupported(word, "for a vector field")),
+            }
+        }
+        match (encoding, metric, dimensions) {
+            (Some(encoding), Some(metric), Some(dimensions @ 1..=DIMENSIONS_MAX)) => {
+                Ok(Self { algorithm, encoding, metric, dimensions, hints })
+            }
+            _ => Err(refused(format_args!(
+                "a vector field needs TYPE, DISTANCE_METRIC, and DIM from 1 to {DIMENSIONS_MAX}"
+            ))),
+        }
+    }
+
+    /// The names of its encoding and its metric.
+    pub fn names(&self) -> [&'static str; 2] {
+        [self.encoding.0, self.metric.0]
+    }
+
+    /// Reads a vector from a hash's field or a query's parameter. The error says what is wrong with it.
+    pub fn decode(&self, bytes: &[u8]) -> Result<Vector, String> {
+        fn each<const N: usize>(
+            space: &Space,
+            bytes: &[u8],
+            read: impl Fn([u8; N]) -> f64,
+        ) -> Result<Vector, String> {
+            match bytes.len() == N * space.dimensions {
+                true => space.vector(bytes.as_chunks().0.iter().map(|component| read(*component)).collect()),
+                false => {
+                    Err(format!("the vector has {} bytes instead of {}", bytes.len(), N * space.dimensions))
+                }
+            }
+        }
+        match self.encoding.1 {
+            Encoding::Float32 => each(self, bytes, |bytes| f32::from_le_bytes(bytes).into()),
+            Encoding::Float64 => each(self, bytes, f64::from_le_bytes),
+            Encoding::Float16 => each(self, bytes, |bytes| f16::from_le_bytes(bytes).into()),
+            Encoding::Bfloat16 => each(self, bytes, |bytes| bf16::from_le_bytes(bytes).into()),
+            Encoding::Int8 => each(self, bytes, |bytes| i8::from_le_bytes(bytes).into()),
+            Encoding::Uint8 => each(self, bytes, |bytes| u8::from_le_bytes(bytes).into()),
+        }
+    }
+
+    /// The vector with a document's numbers. They are rounded as a client rounds those of its query.
+    pub fn of_numbers(&self, mut numbers: Vec<f64>) -> Result<Vector, String> {
+        if numbers.len() != self.dimensions {
+            return Err(format!("the vector has {} numbers instead of {}", numbers.len(), self.dimensions));
+        }
+        for number in &mut numbers {
+            *number = match self.encoding.1 {
+                Encoding::Float32 => (*number as f32).into(),
+                Encoding::Float64 => *number,
+                Encoding::Float16 => f16::from_f64(*number).into(),
+                Encoding::Bfloat16 => bf16::from_f64(*number).into(),
+                Encoding::Int8 => (*number as i8).into(),
+                Encoding::Uint8 => (*number as u8).into(),
+            };
+        }
+        self.vector(numbers)
+    }
+
+    fn vector(&self, mut numbers: Vec<f64>) -> Result<Vector, String> {
+        let length = numbers.iter().map(|number| number * number).sum::<f64>().sqrt();
+        if !length.is_finite() {
+            return Err("the vector has a component that is not a finite number".to_owned());
+        }
+        if self.metric.1 == Metric::Cosine && length > 0.0 {
+            numbers.iter_mut().for_each(|number| *number /= length);
+        }
+        Ok(match self.encoding.1 {
+            Encoding::Float64 => Vector::Double(numbers.into()),
+            _ => Vector::Single(numbers.iter().map(|number| *number as f32).collect()),
+        })
+    }
+
+    /// The distance by the field's metric. It is infinite if it overflows.
+    pub fn distance(&self, one: &Vector, other: &Vector) -> f64 {
+        let distance = match (one, other) {
+            (Vector::Single(one), Vector::Single(other)) => distance(self.metric.1, one, other),
+            (Vector::Double(one), Vector::Double(other)) => distance(self.metric.1, one, other),
+            _ => unreachable!("the vectors of a field have one encoding"),
+        };
+        if distance.is_nan() { f64::INFINITY } else { distance }
+    }
+}
+
+impl Vector {
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Single(components) => size_of_val(&**components),
+            Self::Double(components) => size_of_val(&**components),
+        }
+    }
+}
+
+trait Component:
+    Copy + Default + PartialEq + Into<f64> + Sum + AddAssign + Sub<Output = Self> + Mul<Output = Self>
+{
+}
+impl Component for f32 {}
+impl Component for f64 {}
+
+fn distance<T: Component>(metric: Metric, one: &[T], other: &[T]) -> f64 {
+    let square = |one: T, other: T| (one - other) * (one - other);
+    let is_zero = |vector: &[T]| vector.iter().all(|component| *component == T::default());
+    match metric {
+        Metric::InnerProduct => 1.0 - sum_of(one, other, T::mul),
+        Metric::L2 => sum_of(one, other, square),
+        Metric::Cosine if is_zero(one) || is_zero(other) => 1.0,
+        // For vectors of length 1 this is 1 minus their product, but rounding cannot make it negative.
+        Metric::Cosine => (sum_of(one, other, square) / 2.0).min(2.0),
+    }
+}
+
+/// The order of the additions is fixed, so all machines get the same sum.
+fn sum_of<T: Component>(one: &[T], other: &[T], term: impl Fn(T, T) -> T) -> f64 {
+    const LANES: usize = 32;
+    with_wide_vectors(
+        #[inline(always)]
+        || {
+            let ((ones, one_rest), (others, other_rest)) =
+                (one.as_chunks::<LANES>(), other.as_chunks::<LANES>());
+            let mut sums = [T::default(); LANES];
+            for (one, other) in ones.iter().zip(others) {
+                for lane in 0..LANES {
+                    sums[lane] += term(one[lane], other[lane]);
+                }
+            }
+            let rest = one_rest.iter().zip(other_rest).map(|(one, other)| term(*one, *other));
+            sums.into_iter().chain(rest).sum::<T>().into()
+        },
+    )
+}

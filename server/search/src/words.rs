@@ -1,0 +1,121 @@
+//! Divides a text into words, and finds their English stems (Porter's second algorithm).
+
+use std::borrow::Cow;
+
+use rust_stemmers::{Algorithm, Stemmer};
+
+/// The words that the search module leaves out unless an index names others.
+const STOPWORDS: [&str; 33] = [
+    "a", "an", "and", "are", "as", "at", "be", "but", "by", "for", "if", "in", "into", "is", "it", "no",
+    "not", "of", "on", "or", "such", "that", "the", "their", "then", "there", "these", "they", "this", "to",
+    "was", "will", "with",
+];
+/// In an [`Analysed`] text: a word follows, or its stem. No word has a control character.
+const WORD: char = '\x01';
+const STEM: char = '\x02';
+/// Stands like a word between the strings of an array, so that no phrase spans two.
+const GAP: &str = "\x03";
+
+/// The words that are neither indexed nor searched for. `None` stands for the usual ones.
+#[derive(Clone, Default)]
+pub(crate) struct Stopwords(pub Option<Vec<String>>);
+
+impl Stopwords {
+    pub fn new(words: impl Iterator<Item = String>) -> Self {
+        let mut words = Vec::from_iter(words);
+        words.sort_unstable();
+        Self(Some(words))
+    }
+
+    pub fn has(&self, word: &str) -> bool {
+        match &self.0 {
+            None => word.len() <= "their".len() && STOPWORDS.binary_search(&word).is_ok(),
+            Some(own) => own.binary_search_by(|own| own.as_str().cmp(word)).is_ok(),
+        }
+    }
+}
+
+pub(crate) fn is_in_word(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
+}
+
+/// Bytes that are not UTF-8 stay as they are, so that binary tags differ.
+pub(crate) fn lower_case(bytes: &[u8]) -> Box<[u8]> {
+    match str::from_utf8(bytes) {
+        Ok(text) if !text.is_ascii() => text.to_lowercase().into_bytes().into(),
+        _ => bytes.to_ascii_lowercase().into(),
+    }
+}
+
+/// The words of a text, in lower case. A backslash makes the next character part of the word.
+pub(crate) fn words(mut text: &[u8]) -> impl Iterator<Item = String> {
+    std::iter::from_fn(move || {
+        let mut word = Vec::new();
+        loop {
+            match text {
+                [b'\\', byte, rest @ ..] if !byte.is_ascii_control() => (text, ()) = (rest, word.push(*byte)),
+                [byte, rest @ ..] if is_in_word(*byte) => (text, ()) = (rest, word.push(*byte)),
+                [_, rest @ ..] if word.is_empty() => text = rest,
+                _ => return (!word.is_empty()).then(|| String::from_utf8_lossy(&word).to_lowercase()),
+            }
+        }
+    })
+}
+
+pub(crate) fn stem(word: &str) -> Cow<'_, str> {
+    /// No English word is longer, and the stemmer copies its word for each letter that it marks.
+    const BYTES_MAX: usize = 64;
+    if word.len() > BYTES_MAX { word.into() } else { Stemmer::create(Algorithm::English).stem(word) }
+}
+
+/// The words of a field in their order, each with its stem.
+#[derive(Default, PartialEq)]
+pub(crate) struct Analysed(String);
+
+impl Analysed {
+    /// Adds the words of a string. Returns how many it has.
+    pub fn add(&mut self, text: &[u8], stopwords: &Stopwords, with_stems: bool) -> usize {
+        /// The search module leaves shorter words as they are.
+        const STEMMED_BYTES_MIN: usize = 4;
+        if !self.0.is_empty() {
+            self.push(WORD, GAP);
+        }
+        let add = |word: &String| {
+            self.push(WORD, word);
+            let stem = (with_stems && word.len() >= STEMMED_BYTES_MIN).then(|| stem(word));
+            stem.filter(|stem| stem != word).inspect(|stem| self.push(STEM, stem));
+        };
+        words(text).filter(|word| !stopwords.has(word)).inspect(add).count()
+    }
+
+    /// Adds the word that stands for an empty string.
+    pub fn add_empty(&mut self) {
+        self.push(WORD, "");
+    }
+
+    fn push(&mut self, mark: char, text: &str) {
+        self.0.push(mark);
+        self.0.push_str(text);
+    }
+
+    pub fn finish(mut self) -> Self {
+        self.0.shrink_to_fit();
+        self
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Each word and its stem, with `None` between two strings.
+    pub fn places(&self) -> impl Iterator<Item = Option<(&str, &str)>> + Clone {
+        self.0
+            .split(WORD)
+            .skip(1)
+            .map(|word| (word != GAP).then(|| word.split_once(STEM).unwrap_or((word, word))))
+    }
+
+    pub fn words(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.places().flatten()
+    }
+}

@@ -1,0 +1,80 @@
+//! MODULE, FT.CURSOR, and the indexes in INFO.
+
+use std::fmt::Write as _;
+
+use holdfast_commands::context::CommandResult;
+use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_protocol::help;
+use holdfast_protocol::resp::ReplyWriter;
+use holdfast_search::IndexStatus;
+
+use super::context::{Next, NodeContext};
+use crate::health::report::{BEFORE_REMEDY, PROBLEM_PREFIX};
+use crate::node::Node;
+use crate::platform;
+
+/// MODULE LIST, HELP
+pub fn module(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
+    let (arguments, reply) = (context.call.arguments, &mut context.call.reply);
+    match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[2..]) {
+        (b"list", []) => write_modules(context.node, reply),
+        (b"help", []) => help::reply(reply, arguments),
+        _ => return Err(CommandError::unknown_subcommand(arguments)),
+    }
+    Ok(Next::Reply)
+}
+
+/// The list for MODULE LIST and HELLO.
+pub fn write_modules(node: &Node, reply: &mut ReplyWriter<'_>) {
+    reply.array(node.modules().len());
+    for (name, version) in node.modules() {
+        reply.map(4);
+        ["name", name, "ver"].iter().for_each(|word| reply.bulk(word.as_bytes()));
+        reply.integer(*version);
+        ["path", "", "args"].iter().for_each(|word| reply.bulk(word.as_bytes()));
+        reply.array(0);
+    }
+}
+
+/// FT.CURSOR. Unlike the other FT commands it reads no slot, so it is never run a second time.
+pub fn cursor(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
+    context.node.search(context.session, context.call, holdfast_search::cursor).map(|()| Next::Reply)
+}
+
+/// How far each index is that is being built.
+fn unbuilt_percents(statuses: &[IndexStatus]) -> impl Iterator<Item = usize> {
+    statuses.iter().filter(|it| it.percent_built < 100 && it.problem.is_none()).map(|it| it.percent_built)
+}
+
+/// The section `# Modules` of INFO.
+pub fn info_modules(node: &Node, text: &mut String) {
+    for (name, version) in node.modules() {
+        _ = write!(
+            text,
+            "module:name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[]\r\n"
+        );
+    }
+    let statuses = node.indexes.statuses(platform::wall_clock_ms());
+    _ = write!(
+        text,
+        "search_number_of_indexes:{}\r\nsearch_used_memory_indexes:{}\r\nsearch_documents:{}\r\nsearch_indexes_building:{}\r\n\
+         search_built_percent:{}\r\n",
+        statuses.len(),
+        node.index_bytes(),
+        statuses.iter().map(|it| it.documents).sum::<u64>(),
+        unbuilt_percents(&statuses).count(),
+        unbuilt_percents(&statuses).min().unwrap_or(100),
+    );
+}
+
+/// The fields of `# Safety` about indexes that answer no search.
+pub fn info_problems(node: &Node, text: &mut String) {
+    let statuses = node.indexes.statuses(platform::wall_clock_ms());
+    if let Some(percent) = unbuilt_percents(&statuses).min() {
+        _ = write!(text, "index_built_percent:{percent}\r\n");
+    }
+    if let Some((what, remedy)) = statuses.into_iter().find_map(|it| it.problem) {
+        let what = what.replace(BEFORE_REMEDY, " ").replace(char::is_control, " ");
+        _ = write!(text, "{PROBLEM_PREFIX}index:{what}{BEFORE_REMEDY}{remedy}\r\n");
+    }
+}

@@ -1,0 +1,363 @@
+//! A document in memory. A value of up to 4 KB is one block of text, and so is a string of any length. A
+//! larger container is a list of parts. A part is a run of small items, or one large item.
+//!
+//! A clone shares all of that. A change then copies only the containers and the block on its way.
+
+use std::hash::BuildHasher as _;
+use std::ops::Range;
+use std::sync::Arc;
+
+use foldhash::fast::RandomState;
+use hashbrown::HashTable;
+
+use crate::edit::{Edit, Misfit, Place, Step};
+use crate::scan::{Items, inner, is_container, joined, name_at, value_end};
+use crate::text::Text;
+
+/// Most bytes of a new run. A read or a change scans half of that on average.
+const RUN_BYTES: usize = if cfg!(test) { 24 } else { 2048 };
+/// A container with more bytes is divided.
+const BLOCK_BYTES: usize = 2 * RUN_BYTES;
+
+/// A JSON document. Cloning it takes constant time.
+#[derive(Clone)]
+pub struct Json(pub(crate) Arc<Node>);
+
+#[derive(Clone)]
+pub(crate) enum Node {
+    Block(String),
+    Wide(Box<Wide>),
+}
+
+/// A large array or object.
+#[derive(Clone, Default)]
+pub(crate) struct Wide {
+    pub is_object: bool,
+    pub parts: Vec<Part>,
+    /// For each member: the hash of its name, and its part's number.
+    names: HashTable<(u32, u32)>,
+    hasher: RandomState,
+    /// The position in `parts` of the part with each number.
+    positions: Vec<u32>,
+    free_numbers: Vec<u32>,
+    /// The sum of [`Part::sizes`].
+    sizes: [usize; 2],
+}
+
+#[derive(Clone)]
+pub(crate) struct Part {
+    /// For one large item: its name, which is empty in an array. `None`: `json` is a container with a run.
+    pub name: Option<Box<str>>,
+    pub json: Json,
+    /// It stays the same while other parts come and go.
+    number: u32,
+    /// The index of its first item in the whole container, and how many it has.
+    pub first: usize,
+    count: usize,
+}
+
+impl Default for Json {
+    fn default() -> Self {
+        Self::block("null".to_owned())
+    }
+}
+
+impl Json {
+    /// The document with this text.
+    pub fn of(text: &Text) -> Self {
+        Self::read(text.as_str())
+    }
+
+    fn block(text: String) -> Self {
+        Self(Arc::new(Node::Block(text)))
+    }
+
+    fn read(text: &str) -> Self {
+        let wide = if text.len() > BLOCK_BYTES { read_wide(text, 0).1 } else { None };
+        wide.unwrap_or_else(|| Self::block(text.to_owned()))
+    }
+
+    /// Bytes of its text.
+    pub fn text_bytes(&self) -> usize {
+        match &*self.0 {
+            Node::Block(text) => text.len(),
+            Node::Wide(wide) => wide.text_bytes(),
+        }
+    }
+
+    /// About how many bytes of memory it takes, known without a walk.
+    pub fn memory_bytes(&self) -> usize {
+        const NAME_BYTES: usize = 16;
+        let of_node = match &*self.0 {
+            Node::Block(text) => text.len(),
+            Node::Wide(wide) => size_of::<Wide>() + wide.sizes[1] + wide.names.len() * NAME_BYTES,
+        };
+        2 * size_of::<usize>() + size_of::<Node>() + of_node
+    }
+
+    /// Changes one place.
+    ///
+    /// # Errors
+    /// When the change does not fit. The document is as before then.
+    pub fn edit(&mut self, place: &Place, edit: &Edit<'_>) -> Result<(), Misfit> {
+        let mut steps = Vec::from_iter(place.steps());
+        if edit.fits_at_depth(steps.len()) { self.edit_at(&mut steps, edit) } else { Err(Misfit) }
+    }
+
+    fn edit_at(&mut self, steps: &mut [Step<'_>], edit: &Edit<'_>) -> Result<(), Misfit> {
+        if let ([], Edit::Put(text)) = (&*steps, edit) {
+            *self = Self::of(text);
+            return Ok(());
+        }
+        match Arc::make_mut(&mut self.0) {
+            Node::Block(text) => {
+                edit.apply_to(text, steps)?;
+                if text.len() > BLOCK_BYTES && is_container(text) {
+                    *self = Self::read(text);
+                }
+            }
+            Node::Wide(wide) => {
+                wide.edit(steps, edit)?;
+                if wide.text_bytes() <= RUN_BYTES {
+                    let mut text = String::with_capacity(wide.text_bytes());
+                    wide.write(&mut |piece| text.push_str(piece));
+                    *self = Self::block(text);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Calls `each` with the pieces of its text.
+    pub fn write(&self, each: &mut dyn FnMut(&str)) {
+        match &*self.0 {
+            Node::Block(text) => each(text),
+            Node::Wide(wide) => wide.write(each),
+        }
+    }
+}
+
+/// Reads the value that begins at `start`, in one pass. Returns its end, and the value if it needs parts.
+fn read_wide(text: &str, start: usize) -> (usize, Option<Json>) {
+    if !is_container(&text[start..]) {
+        return (value_end(text, start), None);
+    }
+    let (end, parts) = read_parts(text, start, BLOCK_BYTES);
+    let wide = |parts| {
+        let mut wide = Wide { is_object: text[start..].starts_with('{'), ..Wide::default() };
+        wide.replace_parts(0..0, parts);
+        Json(Arc::new(Node::Wide(Box::new(wide))))
+    };
+    (end, parts.map(wide))
+}
+
+/// Divides the container that begins at `start`, if it has more than `bytes_min` bytes. Also returns its end.
+fn read_parts(text: &str, start: usize, bytes_min: usize) -> (usize, Option<Vec<Part>>) {
+    let is_object = text[start..].starts_with('{');
+    let (mut parts, mut at, mut run, mut count) = (Vec::new(), start + 1, 0..0, 0);
+    let end_run = |parts: &mut Vec<Part>, run: Range<usize>, count: usize| {
+        if count > 0 {
+            let json = Json::block(joined(is_object, &[&text[run]]));
+            parts.push(Part { name: None, json, number: 0, first: 0, count });
+        }
+    };
+    while !text[at..].starts_with([']', '}']) {
+        let (name, value_start) = name_at(text, at, is_object);
+        let (end, wide) = read_wide(text, value_start);
+        if count == 0 || end - run.start > RUN_BYTES {
+            end_run(&mut parts, run, count);
+            (run, count) = (at..at, 0);
+        }
+        if end - at > RUN_BYTES {
+            let json = wide.unwrap_or_else(|| Json::block(text[value_start..end].to_owned()));
+            parts.push(Part { name: Some(name.into()), json, number: 0, first: 0, count: 1 });
+        } else {
+            (run.end, count) = (end, count + 1);
+        }
+        at = end + usize::from(text[end..].starts_with(','));
+    }
+    let is_divided = at + 1 - start > bytes_min;
+    end_run(&mut parts, run, if is_divided { count } else { 0 });
+    (at + 1, is_divided.then_some(parts))
+}
+
+impl Part {
+    /// The container with its items, if it is a run.
+    pub fn run(&self) -> Option<&str> {
+        match (&self.name, &*self.json.0) {
+            (None, Node::Block(text)) => Some(text),
+            _ => None,
+        }
+    }
+
+    /// Bytes of its items' text with one more comma, and bytes of memory.
+    fn sizes(&self) -> [usize; 2] {
+        let (name, json) = (self.name.as_deref().unwrap_or_default(), &self.json);
+        let text = match self.name {
+            None => json.text_bytes() - 1,
+            Some(_) => name.len() + usize::from(!name.is_empty()) + json.text_bytes() + 1,
+        };
+        [text, size_of::<Self>() + name.len() + json.memory_bytes()]
+    }
+
+    fn names(&self) -> impl Iterator<Item = &str> {
+        Items::of(self.run().unwrap_or_default()).map(|item| item.name).chain(self.name.as_deref())
+    }
+}
+
+/// Spreads the bits that the table keeps over those that it uses.
+fn spread(hash: u32) -> u64 {
+    u64::from(hash).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+impl Wide {
+    pub fn text_bytes(&self) -> usize {
+        2.max(1 + self.sizes[0])
+    }
+
+    /// Number of items.
+    pub fn count(&self) -> usize {
+        self.parts.last().map_or(0, |last| last.first + last.count)
+    }
+
+    pub fn write(&self, each: &mut dyn FnMut(&str)) {
+        each(if self.is_object { "{" } else { "[" });
+        for part in &self.parts {
+            each(if part.first == 0 { "" } else { "," });
+            match (&part.name, part.run()) {
+                (_, Some(run)) => each(inner(run)),
+                (name, None) => {
+                    name.iter().filter(|_| self.is_object).flat_map(|name| [name, ":"]).for_each(&mut *each);
+                    part.json.write(each);
+                }
+            }
+        }
+        each(if self.is_object { "}" } else { "]" });
+    }
+
+    /// The position of the first part with an item from this index on.
+    pub fn position_of(&self, index: usize) -> usize {
+        self.parts.partition_point(|part| part.first + part.count <= index)
+    }
+
+    /// The position of the part that a step leads into, and the step within that part.
+    pub fn locate<'n>(&self, step: Step<'n>) -> Option<(usize, Step<'n>)> {
+        match step {
+            Step::Index(index) if !self.is_object => {
+                let position = self.position_of(index);
+                Some((position, Step::Index(index - self.parts.get(position)?.first)))
+            }
+            Step::Index(_) => None,
+            Step::Name(name) => {
+                let hash = self.hasher.hash_one(name) as u32;
+                let position_of = |number: u32| self.positions[number as usize] as usize;
+                let has_it = |&(known, number): &(u32, u32)| {
+                    known == hash && self.parts[position_of(number)].names().any(|own| own == name)
+                };
+                self.names.find(spread(hash), has_it).map(|(_, number)| (position_of(*number), step))
+            }
+        }
+    }
+
+    fn edit(&mut self, steps: &mut [Step<'_>], edit: &Edit<'_>) -> Result<(), Misfit> {
+        let (Some(&step), is_last) = (steps.first(), steps.len() == 1) else { return self.splice(edit) };
+        let is_object = self.is_object;
+        let item =
+            |name: &str, value: &Text| [name, if is_object { ":" } else { "" }, value.as_str()].concat();
+        let Some((position, inner_step)) = self.locate(step) else {
+            let (Step::Name(name), Edit::Put(value), true) = (step, edit, is_object && is_last) else {
+                return Err(Misfit);
+            };
+            self.replace(self.parts.len()..self.parts.len(), &item(name, value));
+            return Ok(());
+        };
+        steps[0] = inner_step;
+        let (part, own) = (&mut self.parts[position], position..position + 1);
+        let before = part.sizes();
+        match (&part.name, edit) {
+            (_, Edit::Remove) if is_last => {
+                let mut run = part.run().unwrap_or("[]").to_owned();
+                if part.name.is_none() {
+                    edit.apply_to(&mut run, steps)?;
+                }
+                self.replace(own, inner(&run));
+                return Ok(());
+            }
+            (Some(name), Edit::Put(value)) if is_last && value.as_str().len() < RUN_BYTES / 2 => {
+                let item = item(name, value);
+                self.replace(own, &item);
+                return Ok(());
+            }
+            (Some(_), _) => part.json.edit_at(&mut steps[1..], edit)?,
+            (None, _) => match Arc::make_mut(&mut part.json.0) {
+                Node::Block(run) => edit.apply_to(run, steps)?,
+                Node::Wide(_) => unreachable!("a run is a block"),
+            },
+        }
+        let (after, long_run) = (part.sizes(), part.run().filter(|run| run.len() > BLOCK_BYTES));
+        self.sizes = [0, 1].map(|index| self.sizes[index] + after[index] - before[index]);
+        if let Some(run) = long_run.map(str::to_owned) {
+            self.replace(own, inner(&run));
+        }
+        Ok(())
+    }
+
+    fn splice(&mut self, edit: &Edit<'_>) -> Result<(), Misfit> {
+        let Edit::Splice { start, removed, values } = edit else { return Err(Misfit) };
+        let is_array = !self.is_object && values.as_str().starts_with('[');
+        let end = start.checked_add(*removed).filter(|end| is_array && *end <= self.count()).ok_or(Misfit)?;
+        let range = self.position_of(*start)..self.parts.partition_point(|part| part.first < end);
+        // Only a run can have items on both sides of a bound.
+        let cut = |part: Option<&Part>, index: usize| {
+            let mut items = Items::of(part?.run()?);
+            Some([items.take_text(index - part?.first)?, items.rest()].map(str::to_owned))
+        };
+        let [front, _] = cut(self.parts[range.clone()].first(), *start).unwrap_or_default();
+        let [_, back] = cut(self.parts[range.clone()].last(), end).unwrap_or_default();
+        self.replace(range, inner(&joined(false, &[&front, inner(values.as_str()), &back])));
+        Ok(())
+    }
+
+    /// Replaces these parts by the items of a text. Short runs beside them are divided anew with it, so that
+    /// runs do not become ever smaller.
+    fn replace(&mut self, range: Range<usize>, items: &str) {
+        let short =
+            |part: Option<&'_ Part>| part.and_then(Part::run).is_some_and(|run| run.len() < RUN_BYTES);
+        let (before, after) = (self.parts[..range.start].last(), self.parts.get(range.end));
+        let [front, back] =
+            [before, after].map(|part| part.filter(|_| short(part)).and_then(Part::run).map(inner));
+        let text = joined(self.is_object, &[front.unwrap_or_default(), items, back.unwrap_or_default()]);
+        let range = range.start - usize::from(front.is_some())..range.end + usize::from(back.is_some());
+        self.replace_parts(range, read_parts(&text, 0, 0).1.unwrap_or_default());
+    }
+
+    fn replace_parts(&mut self, range: Range<usize>, mut new: Vec<Part>) {
+        let Self { is_object, parts, names, hasher, positions, free_numbers, sizes } = self;
+        let is_object = *is_object;
+        for part in &parts[range.clone()] {
+            for hash in part.names().take_while(|_| is_object).map(|name| hasher.hash_one(name) as u32) {
+                let entry = names.find_entry(spread(hash), |known| *known == (hash, part.number));
+                entry.expect("every name is in the table").remove();
+            }
+            free_numbers.push(part.number);
+            *sizes = [0, 1].map(|index| sizes[index] - part.sizes()[index]);
+        }
+        for part in &mut new {
+            part.number = free_numbers.pop().unwrap_or(positions.len() as u32);
+            positions.resize(positions.len().max(part.number as usize + 1), 0);
+            for hash in part.names().take_while(|_| is_object).map(|name| hasher.hash_one(name) as u32) {
+                names.insert_unique(spread(hash), (hash, part.number), |(hash, _)| spread(*hash));
+            }
+            *sizes = [0, 1].map(|index| sizes[index] + part.sizes()[index]);
+        }
+        if names.len() < names.capacity() / 8 {
+            names.shrink_to_fit(|(hash, _)| spread(*hash));
+        }
+        let mut first = parts[..range.start].last().map_or(0, |last| last.first + last.count);
+        parts.splice(range.clone(), new);
+        for (position, part) in parts.iter_mut().enumerate().skip(range.start) {
+            (positions[part.number as usize], part.first) = (position as u32, first);
+            first += part.count;
+        }
+    }
+}

@@ -1,0 +1,230 @@
+//! Finds the values that a path names, in the order of the document.
+
+use std::cmp::Ordering;
+
+use super::syntax::{Filter, Operand, Path, PathError, Segment, Selector};
+use crate::edit::Step;
+use crate::text::Number;
+use crate::view::{JsonRef, Kind};
+
+/// Limits what one command spends on paths. A short path can name each value millions of times.
+pub struct Budget {
+    /// A step is one value, or 16 bytes that are scanned: about 10 ns.
+    steps: usize,
+    /// Bytes of memory for the matches.
+    bytes: usize,
+}
+
+impl Default for Budget {
+    fn default() -> Self {
+        Self { steps: 10_000_000, bytes: 64 << 20 }
+    }
+}
+
+impl Budget {
+    /// Adds enough for a few walks through this document.
+    pub fn grant(&mut self, root: JsonRef<'_>) {
+        self.steps += 4 * root.text_bytes();
+    }
+
+    /// How many steps of about 10 ns are left.
+    pub fn steps_left(&self) -> usize {
+        self.steps
+    }
+
+    /// Pays for one walk through each of these values.
+    ///
+    /// # Errors
+    /// When the budget does not suffice.
+    pub fn spend_on(&mut self, values: &[JsonRef<'_>]) -> Result<(), PathError> {
+        self.spend(values.iter().map(|value| value.text_bytes() / 4).sum(), 0)
+    }
+
+    fn spend(&mut self, steps: usize, bytes: usize) -> Result<(), PathError> {
+        let left = self.steps.checked_sub(steps).zip(self.bytes.checked_sub(bytes));
+        (self.steps, self.bytes) = left.ok_or(PathError::TooCostly)?;
+        Ok(())
+    }
+}
+
+/// A value that a path names.
+pub struct Match<'d> {
+    /// How to get there from the root.
+    pub steps: Vec<Step<'d>>,
+    /// What is there.
+    pub value: JsonRef<'d>,
+}
+
+impl Path {
+    /// The values that the path names.
+    ///
+    /// # Errors
+    /// When the budget does not suffice.
+    pub fn values<'d>(
+        &'d self,
+        root: JsonRef<'d>,
+        budget: &mut Budget,
+    ) -> Result<Vec<JsonRef<'d>>, PathError> {
+        let mut found = Vec::new();
+        Walk { root, budget, steps: Vec::new() }.visit(&self.segments, root, &mut |_, value| {
+            found.push(value);
+            size_of::<JsonRef<'_>>()
+        })?;
+        Ok(found)
+    }
+
+    /// As [`Self::values`], with their places.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn matches<'d>(
+        &'d self,
+        root: JsonRef<'d>,
+        budget: &mut Budget,
+    ) -> Result<Vec<Match<'d>>, PathError> {
+        let mut found = Vec::new();
+        Walk { root, budget, steps: Vec::new() }.visit(&self.segments, root, &mut |steps, value| {
+            found.push(Match { steps: steps.to_vec(), value });
+            size_of::<Match<'_>>() + size_of_val(steps)
+        })?;
+        Ok(found)
+    }
+}
+
+struct Walk<'d, 'b> {
+    root: JsonRef<'d>,
+    budget: &'b mut Budget,
+    steps: Vec<Step<'d>>,
+}
+
+/// Takes a match, and returns how many bytes of memory that has cost.
+type Found<'f, 'd> = &'f mut dyn FnMut(&[Step<'d>], JsonRef<'d>) -> usize;
+
+impl<'d> Walk<'d, '_> {
+    fn visit(
+        &mut self,
+        path: &'d [Segment],
+        value: JsonRef<'d>,
+        found: Found<'_, 'd>,
+    ) -> Result<(), PathError> {
+        let Some((segment, rest)) = path.split_first() else {
+            return self.budget.spend(1, found(&self.steps, value));
+        };
+        for selector in &segment.selectors {
+            self.budget.spend(1 + value.scanned_bytes() / 16, 0)?;
+            let one = match *selector {
+                Selector::Name(ref name) => Some(Step::Name(name.as_str())),
+                Selector::Index(index) => from_end(index, value).ok().map(Step::Index),
+                Selector::Slice { start, end, stride } if value.kind() == Kind::Array => {
+                    let bound = |index| from_end(index, value).unwrap_or(0);
+                    let (start, end) = (start.map_or(0, bound), end.map_or(usize::MAX, bound));
+                    for (number, item) in value.items_from(start).take(end.saturating_sub(start)).enumerate()
+                    {
+                        self.budget.spend(1, 0)?;
+                        if number % stride == 0 {
+                            self.enter(item, rest, found)?;
+                        }
+                    }
+                    None
+                }
+                Selector::Slice { .. } => None,
+                Selector::All => {
+                    value.items().try_for_each(|item| self.enter(item, rest, found)).map(|()| None)?
+                }
+                Selector::Filter(ref filter) => {
+                    for item in value.items() {
+                        if self.holds(filter, item.1)? {
+                            self.enter(item, rest, found)?;
+                        }
+                    }
+                    None
+                }
+            };
+            if let Some(item) = one.and_then(|step| Some((step, value.get(step)?))) {
+                self.enter(item, rest, found)?;
+            }
+        }
+        if segment.is_recursive {
+            value.items().try_for_each(|item| self.enter(item, path, found))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn enter(
+        &mut self,
+        (step, value): (Step<'d>, JsonRef<'d>),
+        path: &'d [Segment],
+        found: Found<'_, 'd>,
+    ) -> Result<(), PathError> {
+        self.budget.spend(value.text_bytes().min(4096) / 64, 0)?;
+        self.steps.push(step);
+        self.visit(path, value, found)?;
+        self.steps.pop();
+        Ok(())
+    }
+
+    fn holds(&mut self, filter: &'d Filter, current: JsonRef<'d>) -> Result<bool, PathError> {
+        self.budget.spend(1, 0)?;
+        match filter {
+            Filter::Any(parts) | Filter::All(parts) => {
+                let decisive = matches!(filter, Filter::Any(_));
+                for part in parts {
+                    if self.holds(part, current)? == decisive {
+                        return Ok(decisive);
+                    }
+                }
+                Ok(!decisive)
+            }
+            Filter::Not(inner) => self.holds(inner, current).map(|holds| !holds),
+            Filter::Exists(Operand::Literal(text)) => Ok(text.root().as_bool() == Some(true)),
+            Filter::Exists(operand) => Ok(self.first_and_count(operand, current)?.1 > 0),
+            Filter::Compare(left, orders, right) => {
+                let ((Some(left), 1), (Some(right), 1)) =
+                    (self.first_and_count(left, current)?, self.first_and_count(right, current)?)
+                else {
+                    return Ok(false);
+                };
+                // Containers of one length are compared item by item.
+                let is_deep = left.scanned_bytes() > 0 && left.text_bytes() == right.text_bytes();
+                let bytes = left.text_bytes() + right.text_bytes();
+                self.budget.spend(if is_deep { 16 * bytes } else { bytes / 64 }, 0)?;
+                Ok(orders.contains(&order(left, right)))
+            }
+        }
+    }
+
+    fn first_and_count(
+        &mut self,
+        operand: &'d Operand,
+        current: JsonRef<'d>,
+    ) -> Result<(Option<JsonRef<'d>>, usize), PathError> {
+        let (path, start) = match operand {
+            Operand::Literal(text) => return Ok((Some(text.root()), 1)),
+            Operand::Current(path) => (path, current),
+            Operand::Root(path) => (path, self.root),
+        };
+        let (mut first, mut count) = (None, 0);
+        self.visit(path, start, &mut |_, value| {
+            (first, count) = (first.or(Some(value)), count + 1);
+            0
+        })?;
+        Ok((first, count))
+    }
+}
+
+/// An index from the front; an error if it lies before the first element.
+fn from_end(index: i64, array: JsonRef<'_>) -> Result<usize, std::num::TryFromIntError> {
+    usize::try_from(if index < 0 { index + array.count() as i64 } else { index })
+}
+
+fn order(left: JsonRef<'_>, right: JsonRef<'_>) -> Option<Ordering> {
+    match (left.as_number(), right.as_number()) {
+        (Some(Number::Integer(left)), Some(Number::Integer(right))) => Some(left.cmp(&right)),
+        (Some(left), Some(right)) => left.to_f64().partial_cmp(&right.to_f64()),
+        _ if left.kind() == Kind::String && right.kind() == Kind::String => {
+            Some(left.as_str().cmp(&right.as_str()))
+        }
+        _ => left.is_same(right).then_some(Ordering::Equal),
+    }
+}

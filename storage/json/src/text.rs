@@ -1,0 +1,243 @@
+//! FORMAT: the compact text of a JSON value (RFC 8259), as it is in memory, in the log and in images. Equal
+//! values with the same order of members have equal texts.
+//!
+//! ```text
+//! space   = none outside of strings
+//! string  = only ", \ and the characters below U+0020 are escaped: \b \t \n \f \r, else \u00xx
+//! integer = digits, from -2^63 to 2^64 - 1
+//! float   = the fewest digits that give the same 64 bits, with ".0" or an exponent: 1000.0, 1e16
+//! object  = no name occurs twice
+//! ```
+
+use std::fmt;
+use std::hash::BuildHasher as _;
+
+use foldhash::fast::FixedState;
+use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
+
+use crate::scan::{Items, joined};
+
+/// Most bytes of a document's text.
+pub const BYTES_MAX: usize = 64 << 20;
+/// Most arrays and objects within each other. serde_json reads no more.
+pub const DEPTH_MAX: usize = 127;
+
+/// A valid JSON value, in its compact form.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Text {
+    text: String,
+    depth: usize,
+}
+
+/// What is wrong with a text, and where.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct TextError(serde_json::Error);
+
+/// A JSON number.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub enum Number {
+    /// From -2^63 to 2^64 - 1.
+    Integer(i128),
+    /// Finite.
+    Float(f64),
+}
+
+impl Number {
+    /// The nearest float.
+    pub fn to_f64(self) -> f64 {
+        match self {
+            Self::Integer(integer) => integer as f64,
+            Self::Float(float) => float,
+        }
+    }
+}
+
+impl Text {
+    /// Reads a client's text. Of members with the same name, the last one's value stays.
+    ///
+    /// # Errors
+    /// When it is not JSON, is nested more than [`DEPTH_MAX`] deep, or takes more than [`BYTES_MAX`].
+    pub fn parse(bytes: &[u8]) -> Result<Self, TextError> {
+        Self::read(bytes, BYTES_MAX)
+    }
+
+    /// As [`Self::parse`], for a text from a log or an image. It may have any size.
+    ///
+    /// # Errors
+    /// When it is not JSON, or is nested too deep.
+    pub fn parse_stored(bytes: &[u8]) -> Result<Self, TextError> {
+        Self::read(bytes, usize::MAX)
+    }
+
+    fn read(bytes: &[u8], bytes_max: usize) -> Result<Self, TextError> {
+        let out = String::with_capacity(bytes.len().min(bytes_max));
+        let mut writer = Writer { out, bytes_max, names: Vec::new(), depth: 0, deepest: 0 };
+        let mut reader = serde_json::Deserializer::from_slice(bytes);
+        writer.deserialize(&mut reader).and_then(|()| reader.end()).map_err(TextError)?;
+        Ok(Self { text: writer.out, depth: writer.deepest })
+    }
+
+    /// A string.
+    pub fn string(string: &str) -> Self {
+        Self { text: serde_json::to_string(string).expect("any string can be written"), depth: 0 }
+    }
+
+    /// `true` or `false`.
+    pub fn boolean(truth: bool) -> Self {
+        Self { text: truth.to_string(), depth: 0 }
+    }
+
+    /// A number; `None` if JSON, or this crate, has no such number.
+    pub fn number(number: Number) -> Option<Self> {
+        let text = match number {
+            Number::Integer(integer) if (i64::MIN.into()..=u64::MAX.into()).contains(&integer) => {
+                integer.to_string()
+            }
+            Number::Float(float) if float.is_finite() => ryu::Buffer::new().format_finite(float).to_owned(),
+            _ => return None,
+        };
+        Some(Self { text, depth: 0 })
+    }
+
+    /// An array. It may be one level deeper than [`DEPTH_MAX`], and then fits into no document.
+    pub fn array(elements: &[Self]) -> Self {
+        let depth = 1 + elements.iter().map(Self::depth).max().unwrap_or(0);
+        Self { text: joined(false, &Vec::from_iter(elements.iter().map(Self::as_str))), depth }
+    }
+
+    /// The compact text.
+    pub fn as_str(&self) -> &str {
+        &self.text
+    }
+
+    /// How many arrays and objects are within each other; 0 for any other value.
+    pub fn depth(&self) -> usize {
+        self.depth
+    }
+}
+
+/// Writes the compact form of what serde_json reads.
+struct Writer {
+    out: String,
+    bytes_max: usize,
+    /// The hashes of the names in the open objects.
+    names: Vec<u64>,
+    depth: usize,
+    deepest: usize,
+}
+
+impl Writer {
+    fn put<E: de::Error>(&mut self, pieces: &[&str]) -> Result<(), E> {
+        if self.out.len() + pieces.iter().map(|piece| piece.len()).sum::<usize>() > self.bytes_max {
+            return Err(E::custom(format_args!("a document takes at most {BYTES_MAX} bytes")));
+        }
+        pieces.iter().for_each(|piece| self.out.push_str(piece));
+        Ok(())
+    }
+
+    fn open(&mut self, bracket: char) {
+        self.out.push(bracket);
+        self.depth += 1;
+        self.deepest = self.deepest.max(self.depth);
+    }
+
+    /// The bracket takes the place of the last item's comma.
+    fn close<E: de::Error>(&mut self, bracket: &str) -> Result<(), E> {
+        self.out.truncate(self.out.len() - usize::from(self.out.ends_with(',')));
+        self.depth -= 1;
+        self.put(&[bracket])
+    }
+
+    /// Whether two of the members from `first` on may have the same name.
+    fn may_repeat_name(&mut self, first: usize) -> bool {
+        let hashes = &mut self.names[first..];
+        hashes.sort_unstable();
+        hashes.windows(2).any(|pair| pair[0] == pair[1])
+    }
+}
+
+/// An object in which each name has the place of its first member, and the value of its last one.
+#[cold]
+fn without_repeated_names(object: &str) -> String {
+    let (mut places, mut members) = (foldhash::HashMap::default(), Vec::new());
+    for item in Items::of(object) {
+        let place = *places.entry(item.name).or_insert(members.len());
+        members.resize(members.len().max(place + 1), "");
+        members[place] = &object[item.start..item.value.end];
+    }
+    joined(true, &members)
+}
+
+impl<'de> DeserializeSeed<'de> for &mut Writer {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, reader: D) -> Result<(), D::Error> {
+        reader.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for &mut Writer {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a JSON value")
+    }
+
+    fn visit_unit<E: de::Error>(self) -> Result<(), E> {
+        self.put(&["null"])
+    }
+
+    fn visit_bool<E: de::Error>(self, truth: bool) -> Result<(), E> {
+        self.put(&[if truth { "true" } else { "false" }])
+    }
+
+    fn visit_i64<E: de::Error>(self, integer: i64) -> Result<(), E> {
+        self.put(&[itoa::Buffer::new().format(integer)])
+    }
+
+    fn visit_u64<E: de::Error>(self, integer: u64) -> Result<(), E> {
+        self.put(&[itoa::Buffer::new().format(integer)])
+    }
+
+    fn visit_f64<E: de::Error>(self, float: f64) -> Result<(), E> {
+        self.put(&[ryu::Buffer::new().format_finite(float)])
+    }
+
+    /// Only a string without escapes can be borrowed, and such a string needs none.
+    fn visit_borrowed_str<E: de::Error>(self, string: &'de str) -> Result<(), E> {
+        self.put(&["\"", string, "\""])
+    }
+
+    fn visit_str<E: de::Error>(self, string: &str) -> Result<(), E> {
+        self.put(&[Text::string(string).as_str()])
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<(), A::Error> {
+        self.open('[');
+        while elements.next_element_seed(&mut *self)?.is_some() {
+            self.out.push(',');
+        }
+        self.close("]")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<(), A::Error> {
+        let (object_start, first) = (self.out.len(), self.names.len());
+        self.open('{');
+        let mut start = self.out.len();
+        while members.next_key_seed(&mut *self)?.is_some() {
+            self.names.push(FixedState::default().hash_one(&self.out[start..]));
+            self.out.push(':');
+            members.next_value_seed(&mut *self)?;
+            self.out.push(',');
+            start = self.out.len();
+        }
+        self.close::<A::Error>("}")?;
+        if self.may_repeat_name(first) {
+            let object = without_repeated_names(&self.out[object_start..]);
+            self.out.replace_range(object_start.., &object);
+        }
+        self.names.truncate(first);
+        Ok(())
+    }
+}

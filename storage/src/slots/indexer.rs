@@ -1,0 +1,62 @@
+//! How indexes follow the slots. They learn of a command's changes all at once, after its records are in the
+//! log and before its slots are unlocked. So it is on a replica with each group of records.
+
+use holdfast_ids::Lsn;
+
+use super::slot::Slot;
+use super::touched::Shown;
+
+/// Keeps the indexes of a node.
+pub trait Indexer: Send + Sync {
+    /// Brings the indexes up to date with these changes, in one step. They end at `lsn`. Without one they are
+    /// uncommitted, and all other commands are excluded until a later call says that the slots `were_shown`.
+    /// Returns `false` if there is no index.
+    fn publish(&self, changes: &[SlotChanges<'_>], lsn: Option<Lsn>) -> bool;
+
+    /// Bytes of memory of all indexes.
+    fn memory_bytes(&self) -> u64;
+}
+
+/// The changes of one locked slot.
+pub struct SlotChanges<'s> {
+    /// The slot as it is now.
+    pub slot: &'s Slot,
+    /// The keys of database 0 that may have changed, some more than once.
+    pub keys: &'s [Box<[u8]>],
+    /// Any key may have changed.
+    pub is_replaced: bool,
+    /// The definitions of the indexes may have changed.
+    pub has_definitions: bool,
+    /// Uncommitted changes of this slot were published before.
+    pub were_shown: bool,
+}
+
+/// Tells the indexer what has changed in these slots. See [`Indexer::publish`] for `lsn`.
+#[cold]
+pub(super) fn publish<'s>(
+    indexer: Option<&dyn Indexer>,
+    slots: impl Iterator<Item = &'s mut Slot>,
+    lsn: Option<Lsn>,
+) {
+    let mut slots: smallvec::SmallVec<[_; 2]> =
+        slots.filter_map(|slot| Some((slot.touched.take()?, slot))).collect();
+    let changes = slots.iter().map(|(touched, slot)| SlotChanges {
+        slot,
+        keys: &touched.keys[touched.shown.map_or(0, |shown| shown.keys)..],
+        is_replaced: touched.is_replaced,
+        has_definitions: touched.has_definitions,
+        were_shown: touched.shown.is_some(),
+    });
+    let has_indexes = !slots.is_empty()
+        && indexer.is_some_and(|it| it.publish(&smallvec::SmallVec::<[_; 2]>::from_iter(changes), lsn));
+    for (mut touched, slot) in slots.drain(..) {
+        if lsn.is_some() {
+            slot.is_indexed &= has_indexes;
+            continue;
+        }
+        let is_replaced =
+            std::mem::take(&mut touched.is_replaced) || touched.shown.is_some_and(|it| it.is_replaced);
+        touched.shown = Some(Shown { keys: touched.keys.len(), is_replaced });
+        slot.touched = Some(touched);
+    }
+}

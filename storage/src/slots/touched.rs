@@ -1,0 +1,59 @@
+//! The changes of a slot that indexes have yet to follow. Indexes cover hashes and documents in database 0.
+
+use holdfast_ids::DatabaseId;
+
+use crate::apply::{Applied, ApplyError};
+use crate::mutation::Mutation;
+use crate::mutations_of;
+
+/// What has changed in a slot since the last commit. Only names are kept: the indexer reads the values.
+#[derive(Default)]
+pub(super) struct Touched {
+    /// A key may be here several times.
+    pub keys: Vec<Box<[u8]>>,
+    /// Any key may have changed.
+    pub is_replaced: bool,
+    /// [`DatabaseId::INDEXES`] has changed.
+    pub has_definitions: bool,
+    /// What a search in the same transaction or script has already put into the indexes.
+    pub shown: Option<Shown>,
+}
+
+/// A part of [`Touched`] that a rollback has to take out of the indexes again.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Shown {
+    /// So many of the first keys.
+    pub keys: usize,
+    /// Any key.
+    pub is_replaced: bool,
+}
+
+impl Touched {
+    /// Notes a mutation that was just applied. A move between databases comes here as two deletions.
+    #[inline(never)]
+    #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+    pub fn note(
+        this: &mut Option<Box<Self>>,
+        database: DatabaseId,
+        mutation: &Mutation<'_>,
+        applied: &Result<Applied, ApplyError>,
+    ) {
+        match mutation {
+            _ if applied.as_ref().is_ok_and(|applied| applied.changed == 0) => {}
+            _ if database == DatabaseId::INDEXES => this.get_or_insert_default().has_definitions = true,
+            _ if database != DatabaseId::ZERO => {}
+            mutations_of!(Databases) => this.get_or_insert_default().is_replaced = true,
+            mutations_of!(Replacing, Expiry, TwoKeys, MoreItems, Hash, Json) => {
+                let Self { keys, shown, .. } = &mut **this.get_or_insert_default();
+                for key in
+                    mutation.key().into_iter().chain(mutation.destination(database).map(|(_, key)| key))
+                {
+                    if keys[shown.map_or(0, |shown| shown.keys)..].last().is_none_or(|last| **last != *key) {
+                        keys.push(key.into());
+                    }
+                }
+            }
+            mutations_of!(String, List, Set, SortedSet, Stream) => {}
+        }
+    }
+}

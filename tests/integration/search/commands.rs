@@ -1,0 +1,157 @@
+//! The FT commands beside transactions, scripts, expiry, permissions and memory limits.
+
+use holdfast_harness::process::Node;
+use holdfast_test_support::wait::wait_until;
+
+use super::{SUITE, check};
+
+const SHOP: &str = "
+    FT.CREATE shop PREFIX 1 item: SCHEMA kind TAG price NUMERIC name TEXT
+    HSET item:1 kind tea price 4 name Green·leaves => 3
+    HSET item:2 kind tea price 2 name Black·leaf => 3
+    HSET item:3 kind cup price 9 name Blue => 3
+    HSET other kind tea => 1";
+
+fn shop() -> Node {
+    let node = Node::temporary(SUITE.binary, &[]);
+    check(&mut node.client(), SHOP);
+    node
+}
+
+#[test]
+fn an_index_follows_every_way_in_which_a_key_changes_and_is_there_after_a_restart() {
+    let mut node = shop();
+    let teas = "FT.SEARCH shop @kind:{tea} SORTBY price NOCONTENT";
+    let dialogue = format!(
+        "
+        {teas} => = 2 item:2 item:1
+        RENAME other item:4
+        COPY item:1 item:5 => 1
+        MOVE item:2 1 => 1
+        SET item:1 text
+        {teas} => = 2 item:5 item:4
+        HSET item:5 price unknown => 0
+        FT.INFO shop => the value is not a number
+        {teas} => = 1 item:4
+        SWAPDB 0 1
+        {teas} => = 1 item:2
+        SWAPDB 0 1
+        FT.ALIASADD store shop
+        FT.AGGREGATE store * GROUPBY 1 @kind REDUCE SUM 1 @price AS sum SORTBY 1 @kind => = 2 kind cup sum 9 kind tea sum 0"
+    );
+    check(&mut node.client(), &dialogue);
+    node.kill();
+    node.start();
+    check(
+        &mut node.client(),
+        "
+        FT.SEARCH store @kind:{tea} NOCONTENT => = 1 item:4
+        FT.DROPINDEX store DD
+        EXISTS item:3 item:4 item:5 => = 1
+        FT.SEARCH store * => no such index
+        FT.CREATE again SCHEMA kind TAG
+        FLUSHDB
+        FT.INFO again => Unknown index name",
+    );
+}
+
+#[test]
+fn what_has_expired_is_not_found_before_it_is_deleted() {
+    let node = shop();
+    let mut client = node.client();
+    check(
+        &mut client,
+        "DEBUG SET-ACTIVE-EXPIRE 0\nPEXPIRE item:1 1 => 1\nHPEXPIRE item:2 1 FIELDS 1 kind => 1",
+    );
+    wait_until("the field expires", || client.say("FT.SEARCH shop @kind:{tea} LIMIT 0 0") == "0");
+    check(
+        &mut client,
+        "FT.SEARCH shop -@kind:{cup} RETURN 2 kind price => = 1 item:2 price 2\nFT.INFO shop => num_docs 2",
+    );
+}
+
+#[test]
+fn a_transaction_or_script_finds_its_own_changes_and_a_rollback_takes_them_back() {
+    let node = shop();
+    let changes = "redis.call('HSET','item:7','kind','cup')·redis.call('DEL','item:3')·\
+                   redis.call('FT.CREATE','new','SCHEMA','kind','TAG')·redis.call('FT.INFO','new')·\
+                   assert(redis.call('FT.SEARCH','shop','@kind:{cup}')[2]=='item:7')";
+    let dialogue = format!(
+        "
+        CONFIG SET script-rollback-threshold 200
+        EVAL {changes}·while·true·do·end 0 => rolled back
+        FT.SEARCH shop @kind:{{cup}} NOCONTENT => = 1 item:3
+        FT._LIST => = shop
+        MULTI
+        HSET item:8 kind cup => QUEUED
+        FT.CREATE new SCHEMA kind TAG => QUEUED
+        FT.SEARCH new @kind:{{cup}} LIMIT 0 0 => QUEUED
+        HSET item:9 kind cup => QUEUED
+        EXEC => = 1 OK 2 1
+        FT.SEARCH new @kind:{{cup}} LIMIT 0 0 => = 3"
+    );
+    check(&mut node.client(), &dialogue);
+}
+
+#[test]
+fn a_user_finds_no_key_that_it_could_not_read() {
+    let node = shop();
+    let mut client = node.client();
+    check(&mut client, "FT.ALIASADD store shop");
+    let cursor = client.call_line("FT.AGGREGATE shop * LOAD 1 price WITHCURSOR COUNT 1").array()[1].integer();
+    for rule in ["~item:1*", "%W~item:*", "~item:", "~item:\\*", "~item:?*", "~item:[*", "(~item:*·+get)"] {
+        check(&mut client, &format!("ACL SETUSER app reset on nopass +@search {rule}"));
+        let refused = [
+            "FT.SEARCH store *",
+            "FT.AGGREGATE shop *",
+            "FT.INFO shop",
+            "FT.DROPINDEX shop",
+            "FT.ALIASDEL store",
+        ];
+        let mut app = node.client();
+        check(&mut app, &format!("AUTH app x\nFT.CURSOR READ shop {cursor} => NOPERM"));
+        refused.iter().for_each(|command| check(&mut app, &format!("{command} => NOPERM")));
+    }
+    let dialogue = format!(
+        "
+        ACL LOG 1 => item:*
+        ACL SETUSER app reset on nopass +@search %R~it*
+        AUTH app x
+        FT.CURSOR READ shop {cursor} COUNT 5 => = 3 price 2 price 9 0
+        FT.CURSOR READ shop {cursor} => Cursor not found
+        FT.CREATE all SCHEMA kind TAG => NOPERM
+        FT.DROPINDEX shop DD => NOPERM
+        FT.DROPINDEX shop"
+    );
+    check(&mut client, &dialogue);
+}
+
+#[test]
+fn a_limit_gives_an_error_and_never_a_short_result() {
+    let mut node = shop();
+    let mut client = node.client();
+    client.call(&["HSET", "item:large", "name", &"word ".repeat(2 << 20)]);
+    check(
+        &mut client,
+        "
+        FT.SEARCH shop * => cannot take the key 'item:large'
+        INFO safety => shorten or delete that key
+        DEL item:large => 1
+        FT.SEARCH shop * HIGHLIGHT => not supported
+        FT.SEARCH shop leaf SCORER TFIDF WITHSCORES => only BM25STD
+        FT.AGGREGATE shop * APPLY upper(@name) AS name => Functions are not supported
+        EVAL for·i=1,30000·do·redis.call('HSET','more:'..i,'name',i)·end·return·1 0 => 1",
+    );
+    let before: u64 = client.info("used_memory");
+    check(&mut client, "FT.CREATE more SCHEMA name TEXT\nFT.INFO more => num_docs 30004");
+    assert!(client.info::<u64>("used_memory") > before + 30_000 * 200);
+    let most = client.info::<u64>("used_memory") + 1_000_000;
+    check(
+        &mut client,
+        &format!("CONFIG SET maxmemory {most}\nFT.CREATE twice SCHEMA name TEXT => OOM the index"),
+    );
+    node.terminate();
+    node.add_options(&["--search-indexes", "no"]);
+    node.start();
+    check(&mut node.client(), "FT.SEARCH more * => search-indexes no\nFT.DROPINDEX more");
+}

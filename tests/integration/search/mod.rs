@@ -1,0 +1,23 @@
+//! JSON documents and search, on running nodes.
+
+mod commands;
+mod moments;
+mod tools;
+
+use holdfast_harness::client::Client;
+use holdfast_harness::cluster::Suite;
+
+const SUITE: Suite = crate::suite("search");
+
+/// Runs one command per line. After `=>` comes a part of its reply, or with `=` all of it. In a word, `·` stands
+/// for a space.
+#[track_caller]
+fn check(client: &mut Client, dialogue: &str) {
+    for line in dialogue.lines().map(str::trim).filter(|line| !line.is_empty()) {
+        let (command, expected) = line.rsplit_once(" => ").unwrap_or((line, "OK"));
+        let reply =
+            client.call(&Vec::from_iter(command.split(' ').map(|word| word.replace('·', " ")))).flat();
+        let is_right = expected.strip_prefix("= ").map_or(reply.contains(expected), |whole| reply == whole);
+        assert!(is_right, "{command}: {reply}");
+    }
+}

@@ -1,0 +1,42 @@
+//! Documents and indexes go through the tools like any other data.
+
+use holdfast_harness::process::Node;
+use holdfast_test_support::wait::wait_until;
+
+use super::{SUITE, check};
+use crate::standby::support::{Service, lone_node};
+use crate::tool::{assert_has, tool};
+
+const DATA: &str = r#"
+    FT.CREATE notes ON JSON PREFIX 1 note: STOPWORDS 1 old SCHEMA $.tags AS tag TAG $.text AS text TEXT WEIGHT 2 SORTABLE $.v AS v VECTOR HNSW 6 TYPE INT8 DIM 2 DISTANCE_METRIC L2
+    JSON.SET note:1 $ {"tags":["a,b"],"text":"the·old·tea","v":[65,66]}
+    JSON.SET note:2 $ {"tags":[],"text":"the","v":[65,65]}
+    JSON.ARRAPPEND note:2 $.tags "a,b" => 1
+    JSON.STRAPPEND note:2 $.text "·cup" => 7"#;
+const FOUND: &str = "FT.SEARCH notes (the·@tag:{a\\,b})=>[KNN·2·@v·$v·AS·d] PARAMS 2 v AA DIALECT 2 RETURN 2 d text => = 2 note:2 d 0 text the cup note:1 d 1 text the old tea";
+
+#[test]
+fn documents_and_indexes_reach_a_standby_an_import_a_restore_and_an_undo() {
+    let archive = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", archive.path().display());
+    let ((source, from), (standby, to)) =
+        (lone_node("of-documents", &["--archive", &url]), lone_node("documents", &[]));
+    let service = Service::follow(&from, &to, &[]);
+    check(&mut source.client(), &format!("{DATA}\nFT.ALIASADD alias notes\n{FOUND}"));
+    service.wait_until_caught_up(&to);
+    check(&mut standby.client(), FOUND);
+
+    tool(&format!("restore-point whole --node {from}")).unwrap();
+    for command in [format!("import --from {from} --to"), format!("restore --archive {url} --into")] {
+        let target = Node::temporary(SUITE.binary, &[]);
+        assert_has(&tool(&format!("{command} {}", target.address())).unwrap(), &["of search indexes made"]);
+        check(&mut target.client(), FOUND);
+    }
+
+    check(&mut source.client(), "CLIENT SETNAME careless\nFLUSHALL");
+    wait_until("the flush at the standby", || standby.say("FT._LIST").is_empty());
+    let diff = tool(&format!("wal diff --limit 0 --node {from}")).unwrap();
+    tool(diff.lines().find_map(|line| line.split_once("to undo it: holdfast ")).expect(&diff).1).unwrap();
+    check(&mut source.client(), &format!("{FOUND}\nFT.SEARCH alias cup NOCONTENT => = 1 note:2"));
+    assert_has(&tool(&format!("wal dump {url}")).unwrap(), &["JsonSplice", "from 0 removes 0 inserts"]);
+}

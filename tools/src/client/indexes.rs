@@ -1,0 +1,35 @@
+//! Makes search indexes and their aliases.
+
+use anyhow::{Context as _, Result};
+
+use super::retry::through_failovers;
+use super::servers::Servers;
+use crate::print::counted;
+
+/// The words of one FT.CREATE or FT.ALIASADD.
+pub(crate) type Command = Vec<String>;
+
+/// Runs the commands, and says what was done. An index or alias that exists stays as it is.
+///
+/// # Errors
+/// When the target refuses one. The error has that command.
+pub(crate) fn create(target: &Servers, commands: &[Command]) -> Result<String> {
+    let mut kept = Vec::new();
+    for command in commands {
+        let words = Vec::from_iter(command.iter().map(String::as_str));
+        let run = || target.connect(&target.layout()?.masters[0])?.call::<()>(&words);
+        match through_failovers(run) {
+            Err(error) if format!("{error:#}").contains("already exists") => kept.push(words[1]),
+            done => {
+                done.with_context(|| format!("the keys are there, but this has failed: {}", words.join(" ")))?
+            }
+        }
+    }
+    let made = counted((commands.len() - kept.len()) as u64, "definition");
+    let kept = if kept.is_empty() {
+        String::new()
+    } else {
+        format!("; there already, and not changed: {}", kept.join(" "))
+    };
+    Ok(format!("{made} of search indexes made{kept}"))
+}

@@ -1,0 +1,110 @@
+//! Copies the definitions of search indexes. An index is no key, so no file or comparison would miss it.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_search::definitions::check_command;
+use redis::Value;
+
+use crate::client::errors::Failure;
+use crate::client::indexes::{self, Command};
+use crate::client::nodes::NodeClient;
+use crate::client::servers::Servers;
+
+/// The commands that make this server's indexes. Aliases are missing, because no command lists them.
+///
+/// # Errors
+/// When the server does not tell, or an index has an option that holdfast lacks.
+pub(super) fn read(source: &mut NodeClient) -> Result<Vec<Command>> {
+    let names = match source.call::<Vec<String>>(&["FT._LIST"]) {
+        Err(error) if Failure::of(&error).is_unknown_command() => return Ok(Vec::new()),
+        names => names.context("it is not known whether the source has search indexes (--without 'FT.*')")?,
+    };
+    let address = source.address.clone();
+    let read = |name: &String| {
+        source.call::<Vec<Value>>(&["FT.INFO", name]).and_then(|info| command(name, &info)).with_context(|| {
+            format!("holdfast cannot hold the search index {name} of {address} (--without 'FT.*' leaves all out)")
+        })
+    };
+    names.iter().map(read).collect()
+}
+
+/// Makes the indexes at the target. Returns a line for the operator, if there are any.
+pub(super) fn create(target: &Servers, commands: BTreeSet<Command>) -> Result<Option<String>> {
+    let made =
+        (!commands.is_empty()).then(|| indexes::create(target, &Vec::from_iter(commands))).transpose()?;
+    Ok(made.map(|line| {
+        format!("{line}. No command lists aliases: if the source has any, repeat its FT.ALIASADD")
+    }))
+}
+
+fn words(value: &Value) -> Result<Vec<String>> {
+    Ok(redis::from_redis_value_ref(value)?)
+}
+
+fn counted(option: &str, words: Vec<String>) -> Vec<String> {
+    [vec![option.to_owned(), words.len().to_string()], words].concat()
+}
+
+/// The pairs of a name and a value in a reply.
+fn pairs(values: &[Value]) -> impl Iterator<Item = (String, &Value)> {
+    values.chunks_exact(2).filter_map(|pair| Some((redis::from_redis_value_ref(&pair[0]).ok()?, &pair[1])))
+}
+
+/// FT.CREATE for the index that this reply of FT.INFO describes.
+fn command(name: &str, info: &[Value]) -> Result<Command> {
+    let (mut command, mut schema) =
+        (vec!["FT.CREATE".to_owned(), name.to_owned()], vec!["SCHEMA".to_owned()]);
+    for (part, value) in pairs(info) {
+        match (&part[..], value) {
+            ("index_options", _) => command.extend(words(value)?),
+            ("stopwords_list", _) => command.extend(counted("STOPWORDS", words(value)?)),
+            ("attributes", Value::Array(fields)) => {
+                fields.iter().try_for_each(|it| field(&words(it)?).map(|words| schema.extend(words)))?;
+            }
+            ("index_definition", Value::Array(definition)) => {
+                for (option, value) in pairs(definition) {
+                    command.extend(match (&option[..], &words(value)?[..]) {
+                        ("prefixes", prefixes) => counted("PREFIX", prefixes.to_vec()),
+                        ("key_type", [kind]) => vec!["ON".to_owned(), kind.clone()],
+                        ("default_score", [score]) => vec!["SCORE".to_owned(), score.clone()],
+                        ("default_language", [language]) => vec!["LANGUAGE".to_owned(), language.clone()],
+                        // Older servers name these also if the index does not.
+                        ("language_field" | "score_field" | "payload_field", [name])
+                            if name.starts_with("__") =>
+                        {
+                            continue;
+                        }
+                        ("indexes_all", _) => continue,
+                        _ => bail!("it has the option {option}"),
+                    });
+                }
+            }
+            _ => {}
+        }
+    }
+    command.extend(schema);
+    check_command(&command)?;
+    Ok(command)
+}
+
+/// The words of FT.CREATE for one field.
+fn field(described: &[String]) -> Result<Vec<String>> {
+    let [_, source, _, name, _, kind, rest @ ..] = described else { bail!("FT.INFO has an unknown form") };
+    let (mut words, mut rest) = (vec![source.clone(), "AS".to_owned(), name.clone(), kind.clone()], rest);
+    if let [word, algorithm, after @ ..] = rest
+        && word == "algorithm"
+    {
+        let options = after.chunks_exact(2).take_while(|pair| !pair[0].starts_with("INDEX"));
+        let options = Vec::from_iter(options.flatten().map(|word| word.replace("data_type", "TYPE")));
+        rest = &after[options.len()..];
+        words.extend(counted(algorithm, options));
+    }
+    ensure!(kind != "VECTOR" || words.len() > 4, "FT.INFO does not describe the vectors of {name}");
+    // The tags of a document have no separator unless the index names one.
+    let is_none = |at: usize| {
+        rest[at].is_empty() || rest[at] == "SEPARATOR" && rest.get(at + 1).is_some_and(String::is_empty)
+    };
+    words.extend((0..rest.len()).filter(|at| !is_none(*at)).map(|at| rest[at].clone()));
+    Ok(words)
+}
