@@ -42,7 +42,7 @@ mod administration;
 mod info;
 
 pub use administration::{aliasadd, aliasdel, aliasupdate, create, dropindex};
-pub use aggregate::{aggregate, cursor};
+pub use aggregate::{aggregate, check_aggregation, cursor};
 pub use context::{SearchContext, SearchHandler};
 pub use indexes::{IndexStatus, Indexes};
 pub use info::{info, list};

@@ -195,7 +195,7 @@ mod tests {
             ("CLIENT REPLY OFF, SUBSCRIBE news", "UNSUBSCRIBE", "*3 $7 message", "news :0 "),
             ("HELLO 3, SUBSCRIBE news, MULTI", "UNSUBSCRIBE, EXEC", ">3 $7 message", "news :0 "),
             ("HELLO 3, SUBSCRIBE news", "RESET", ">3 $7 message", "+RESET "),
-            ("HELLO 3, SUBSCRIBE news", "HELLO 2", ">3 $7 message", "modules *0 "),
+            ("HELLO 3, SUBSCRIBE news", "HELLO 2", ">3 $7 message", "args *0 "),
             ("HELLO 3, CLIENT TRACKING ON, GET k", "CLIENT TRACKING OFF", ">2 $10 invalidate", "+OK "),
             ("MONITOR", "RESET", "+1", "+RESET "),
         ] {

@@ -129,6 +129,7 @@ mod tests {
             ("set", Value::Set(set)),
             ("sorted set", Value::SortedSet(sorted)),
             ("stream", Value::Stream(stream.into())),
+            ("document", Value::Json(holdfast_json::Json::of(&holdfast_json::Text::string("text")))),
         ];
         let digest = |(name, value): (&str, Value)| {
             let mut bytes = Vec::new();

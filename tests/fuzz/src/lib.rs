@@ -14,6 +14,8 @@ mod archive;
 mod bus;
 /// What clients send, and the configuration.
 mod clients;
+/// JSON, paths and queries.
+mod documents;
 /// Scripts.
 mod lua;
 /// The seed inputs, made by the formats' own writers.
@@ -25,7 +27,7 @@ pub mod mutate;
 pub type Target = fn(&[u8]);
 
 /// All targets; the corpus of each is in `corpus/<name>.hex`.
-pub const TARGETS: [(&str, Target); 23] = [
+pub const TARGETS: [(&str, Target); 25] = [
     ("value", disk::value),
     ("mutations", disk::mutations),
     ("log-record", disk::log_record),
@@ -48,5 +50,7 @@ pub const TARGETS: [(&str, Target); 23] = [
     ("redis-conf", clients::redis_conf),
     ("redis-payload", clients::redis_payload),
     ("redis-file", clients::redis_file),
+    ("json", documents::json),
+    ("search", documents::search),
     ("lua", lua::script),
 ];

@@ -194,6 +194,8 @@ pub fn inputs(target: &str) -> Vec<Vec<u8>> {
             "# a comment\nport 7000\nsave 3600 1 300 100\nmaxmemory 100mb\nappendfsync always\n",
             "bind 127.0.0.1 -::1\nrequirepass \"a \\\"b\\\" c\"\nclient-output-buffer-limit normal 0 0 0\ncluster-enabled yes\nsave \"\"\n",
         ]),
+        "json" => texts(&[crate::documents::JSON_SEED]),
+        "search" => texts(&[crate::documents::SEARCH_SEED]),
         "lua" => {
             let mut rng = fastrand::Rng::with_seed(1);
             (0..50).map(|_| (0..200).map(|_| rng.u8(..)).collect()).collect()

@@ -1,11 +1,15 @@
 //! JSON documents and search, on running nodes.
 
+mod agent;
 mod commands;
 mod moments;
 mod tools;
+mod upgrade;
 
 use holdfast_harness::client::Client;
 use holdfast_harness::cluster::Suite;
+use holdfast_harness::replica_set::ReplicaSet;
+use holdfast_test_support::wait::wait_until;
 
 const SUITE: Suite = crate::suite("search");
 
@@ -20,4 +24,11 @@ fn check(client: &mut Client, dialogue: &str) {
         let is_right = expected.strip_prefix("= ").map_or(reply.contains(expected), |whole| reply == whole);
         assert!(is_right, "{command}: {reply}");
     }
+}
+
+/// Waits until all members use the formats that documents need.
+fn wait_for_search(set: &ReplicaSet) {
+    wait_until("the newest formats", || {
+        set.nodes.iter().all(|node| node.say("MODULE LIST").contains("search"))
+    });
 }

@@ -11,7 +11,7 @@ use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_storage::platform::sabotage::Switch;
 use holdfast_test_support::wait::wait_until;
 
-use super::{SUITE, check};
+use super::{SUITE, check, wait_for_search};
 use crate::atomicity::WORKERS;
 
 const ACCOUNTS: usize = 40;
@@ -59,7 +59,7 @@ fn broken_moment(master: SocketAddr, searched: SocketAddr, searches: usize) -> O
 #[test]
 fn a_search_shows_one_moment_on_the_master_and_on_a_replica() {
     let set = ReplicaSet::formed(SUITE, "moments", &WORKERS);
-    wait_until("the newest formats", || set.nodes[0].say("MODULE LIST").contains("search"));
+    wait_for_search(&set);
     open_accounts(&mut set.client(0));
     for node in &set.nodes[..2] {
         assert_eq!(broken_moment(set.nodes[0].address(), node.address(), 1000), None);
@@ -89,7 +89,7 @@ fn the_readers_notice_changed_documents_and_an_index_that_is_not_built() {
 #[test]
 fn the_first_search_after_a_failover_has_every_acknowledged_write_and_keeps_what_was_shown() {
     let mut set = ReplicaSet::formed(SUITE.with_medium_timers(), "failovers", &[]);
-    wait_until("the newest formats", || set.nodes[0].say("MODULE LIST").contains("search"));
+    wait_for_search(&set);
     check(&mut set.client(0), "FT.CREATE events ON JSON SCHEMA $.number AS number NUMERIC");
     // Documents are written one after the other, so a moment has exactly the first so many.
     let known = AtomicU64::new(0);

@@ -18,6 +18,7 @@ use crate::cursors::{Cursor, Row, Rows};
 use crate::document::Document;
 use crate::moment::{Moment, Stop};
 use crate::options::{Options, refused_in_known_words, unsupported};
+use crate::schema::Schema;
 use crate::search::check_growth;
 use plan::Plan;
 use steps::Step;
@@ -55,6 +56,16 @@ pub fn aggregate(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     context.indexes.with_cursors(|cursors| cursors.open(number, cursor, now_ms))?;
     reply.integer(number);
     Ok(())
+}
+
+/// Reads the arguments of an FT.CREATE after the name, and those of an FT.AGGREGATE from the query on. So a
+/// fuzzer reaches all parsers without slots.
+///
+/// # Errors
+/// What a node would answer.
+pub fn check_aggregation(definition: &[&[u8]], arguments: &[&[u8]]) -> CommandResult {
+    let mut options = Options(arguments);
+    Plan::parse(options.value("FT.AGGREGATE")?, options, &Schema::parse("", definition)?).map(drop)
 }
 
 /// Number of matches, and the rows for those that a first LIMIT can keep.
