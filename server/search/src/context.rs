@@ -28,7 +28,7 @@ pub struct SearchContext<'a, 'c, 's> {
     pub indexes: &'a Indexes,
     /// Bytes of memory that all indexes together may take while one is built.
     pub room_bytes: u64,
-    /// Bytes of memory that a new index may take.
+    /// Bytes of memory that a new index or cursor may take.
     pub free_bytes: u64,
     /// Checks that the client may read all keys with a prefix, and also write them if the flag is set.
     pub check_prefix: &'a dyn Fn(&str, bool) -> CommandResult,

@@ -1,5 +1,5 @@
-//! FORMAT: the definitions of all indexes are one JSON document, in slot 0 of [`DatabaseId::INDEXES`]. So they
-//! are logged, copied and archived in order with the keys. Without an index there is no such key.
+//! FORMAT: the definitions of all indexes are one JSON document, in slot 0 of [`DatabaseId::INDEXES`]. So
+//! they are logged, copied and archived in order with the keys. Without an index there is no such key.
 //!
 //! ```text
 //! {"indexes": {name: [each argument of FT.CREATE after the name]}, "aliases": {alias: name}}

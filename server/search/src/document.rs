@@ -180,7 +180,8 @@ impl Reader<'_> {
     fn of_hash(&mut self, number: usize, bytes: &[u8]) -> Result<Value, Flaw> {
         self.count(bytes.len())?;
         match &self.schema.fields[number].kind {
-            // redis-om writes an empty string for a number that is absent, and the search module reads it as 0.
+            // redis-om writes an empty string for a number that is absent, and the search module reads it as
+            // 0.
             Kind::Numeric if bytes.is_empty() => Ok(Value::Numbers([0.0][..].into())),
             Kind::Numeric => {
                 Ok(Value::Numbers([parse_f64(bytes).ok_or("the value is not a number")?][..].into()))

@@ -55,7 +55,8 @@ pub(crate) struct Entry {
     pub generation: u64,
     /// The end of the newest change that it has.
     pub lsn: Lsn,
-    /// How many writes were left out because a value does not suit its field, and the last one's key and flaw.
+    /// How many writes were left out because a value does not suit its field, and the last one's key and
+    /// flaw.
     pub failures: u64,
     pub last_failure: Option<(String, String)>,
 }
@@ -107,33 +108,45 @@ impl Entry {
         (self.stage, self.generation, self.failures, self.last_failure) = (stage, *generations, 0, None);
     }
 
-    /// Why it answers no search until an operator acts, and the remedy.
+    /// A key that it cannot take.
+    fn too_large_key(&self, now_ms: u64) -> Option<&[u8]> {
+        let mut documents = self.index.table.documents(self.index.too_large.iter());
+        documents.find(|(_, document)| document.is_live(now_ms)).map(|(_, document)| &*document.key)
+    }
+
+    /// Why it answers no search until an operator acts, and the remedy. Every user may read that in INFO, so
+    /// it names no key.
     fn problem(&self, now_ms: u64) -> Option<(String, &'static str)> {
-        let name = shown(self.schema.name.as_bytes());
-        if let Stage::TooLarge(bytes) = self.stage {
-            let what = format!(
-                "the index '{name}' does not fit into memory: the indexes took {bytes} bytes before it was complete"
-            );
-            return Some((what, "raise maxmemory, or remove an index with FT.DROPINDEX"));
-        }
-        let (_, document) =
-            self.index.table.documents(self.index.too_large.iter()).find(|(_, it)| it.is_live(now_ms))?;
-        let key = shown(&document.key);
-        let what = format!(
-            "the index '{name}' cannot take the key '{key}', whose indexed fields have more than {SOURCE_BYTES_MAX} bytes"
-        );
-        Some((what, "shorten or delete that key"))
+        let (what, remedy) = match self.stage {
+            Stage::TooLarge(bytes) => (
+                format!("does not fit into memory: the indexes took {bytes} bytes before it was complete"),
+                "raise maxmemory, or remove an index with FT.DROPINDEX",
+            ),
+            _ => (
+                self.too_large_key(now_ms).map(|_| {
+                    format!("cannot take a key whose indexed fields have more than {SOURCE_BYTES_MAX} bytes")
+                })?,
+                "shorten or delete the key that FT.INFO names",
+            ),
+        };
+        Some((format!("the index '{}' {what}", shown(self.schema.name.as_bytes())), remedy))
     }
 
     /// Checks that its answers would be complete.
     pub fn check(&self, now_ms: u64) -> CommandResult {
-        self.problem(now_ms)
-            .map_or(Ok(()), |(what, remedy)| Err(refused(format_args!("{what}. To search it, {remedy}"))))
+        match (self.problem(now_ms), self.too_large_key(now_ms)) {
+            (None, _) => Ok(()),
+            (Some((what, _)), Some(key)) => {
+                Err(refused(format_args!("{what}. Shorten or delete the key '{}'", shown(key))))
+            }
+            (Some((what, remedy)), None) => Err(refused(format_args!("{what}. To search it, {remedy}"))),
+        }
     }
 }
 
 impl Indexes {
-    /// No index yet. They come from the slots: see [`Slots::set_indexer`](holdfast_storage::slots::Slots::set_indexer).
+    /// No index yet. They come from the slots: see
+    /// [`Slots::set_indexer`](holdfast_storage::slots::Slots::set_indexer).
     pub fn new(is_on: bool) -> Self {
         let (state, schemas, cursors) = Default::default();
         Self {
@@ -281,8 +294,8 @@ impl Indexes {
         true
     }
 
-    /// Takes the walk's progress, and the documents of a slot that is still locked. Returns `false` if the walk
-    /// is over: another thread has moved the index on, or it does not fit.
+    /// Takes the walk's progress, and the documents of a slot that is still locked. Returns `false` if the
+    /// walk is over: another thread has moved the index on, or it does not fit.
     fn add_built(&self, walk: &mut Walk, found: Found, room_bytes: u64) -> bool {
         let mut state = self.state.write();
         let State { entries, generations, has_uncommitted, .. } = &mut *state;

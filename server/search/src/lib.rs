@@ -1,8 +1,8 @@
 //! Indexes over hashes and JSON documents, with the commands of Redis's search module.
 //!
 //! A search shows one moment. It has every acknowledged write, and none that a failover can take back. The
-//! definitions of the indexes are logged like keys, and each node derives the indexes from its own slots. This
-//! crate cannot name the node, a client or a socket. Modules in layer order, lowest first.
+//! definitions of the indexes are logged like keys, and each node derives the indexes from its own slots.
+//! This crate cannot name the node, a client or a socket. Modules in layer order, lowest first.
 
 /// Reads the options of a command, and words its errors.
 mod options;

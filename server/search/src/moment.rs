@@ -1,7 +1,7 @@
 //! Finds the documents that match at one moment, and reads their keys as they were then.
 //!
-//! The index's lock is held only while the candidates are found. Keys are read later, one slot at a time. If one
-//! has changed by then, the search begins again; the third time it keeps all other commands out.
+//! The index's lock is held only while the candidates are found. Keys are read later, one slot at a time. If
+//! one has changed by then, the search begins again; the third time it keeps all other commands out.
 
 use std::sync::Arc;
 

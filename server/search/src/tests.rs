@@ -128,8 +128,8 @@ fn queries_mean_what_they_mean_in_the_search_module() {
         ("2", "the", false),
         ("2", "@x:dog cats", true),
         ("1", "@x:dog cats", false),
-        ("2", "mouse dog | cats", true),
-        ("1", "mouse dog | cats", false),
+        ("2", "@t:{none} dog | cats", true),
+        ("1", "@t:{none} dog | cats", false),
         ("2", "-mouse bird", false),
         ("1", "-mouse bird", true),
         ("2", "@t:{ new york } @t:{a\\-b} @t:{\"a-b\"}", true),
@@ -160,6 +160,7 @@ fn a_bad_query_gets_an_error_whatever_its_bytes_are() {
     ] {
         assert!(parse(&schema, "2", query.as_bytes()).is_err_and(|text| text.contains(error)), "{query:.20}");
     }
+    assert!(parse(&schema, "2", format!("dog=>{{{}}}", "$weight:1;".repeat(100_000)).as_bytes()).is_ok());
     for _ in 0..30_000 {
         let mut query = (random_query(&mut rng, 2)
             + ["", "=>[KNN 2 @v $v AS d]=>{$epsilon: 1}"][rng.usize(..2)])
@@ -178,4 +179,14 @@ fn a_bad_query_gets_an_error_whatever_its_bytes_are() {
 #[test]
 fn the_definitions_are_in_the_first_slot() {
     assert_eq!(SlotId::from_key(crate::definitions::KEY), crate::definitions::FIRST_SLOT);
+}
+
+#[test]
+fn definitions_of_version_1_1_are_read() {
+    let text = r#"{"indexes":{"shop":["ON","JSON","SCHEMA","$.a","TAG"]},"aliases":{"store":"shop"}}"#;
+    let json = Json::of(&Text::parse(text.as_bytes()).unwrap());
+    let definitions = crate::definitions::Definitions::of_value(Some(ValueRef::Json(&json)));
+    let commands = Vec::from_iter(definitions.commands().iter().map(|words| words.join(" ")));
+    assert_eq!(commands, ["FT.CREATE shop ON JSON SCHEMA $.a TAG", "FT.ALIASADD store shop"]);
+    assert!(definitions.schema(&definitions.resolve("store")).is_some_and(|schema| schema.is_ok()));
 }

@@ -296,8 +296,8 @@ impl Selector {
         false
     }
 
-    /// Whether one pattern allows all keys that begin with `prefix`. It does if it matches the prefix and ends
-    /// with a star.
+    /// Whether one pattern allows all keys that begin with `prefix`. It does if it matches the prefix and
+    /// ends with a star.
     pub(super) fn allows_prefix(&self, prefix: &str, wanted: Access) -> bool {
         let is_open = |text: &str| {
             let Some(front) = text.strip_suffix('*') else { return false };

@@ -63,7 +63,7 @@ impl MemoryStats {
     pub fn of(node: &Node) -> Self {
         let (slots, clients) = (node.store.slots(), client_memory::of_all(&node.clients));
         let (startup, dataset) = (slots.own_bytes(), slots.memory_bytes());
-        let used = startup + clients + dataset;
+        let used = startup + clients + dataset + node.index_bytes();
         let links = node.cluster.iter().flat_map(|cluster| cluster.links());
         let resident = platform::resident_memory();
         Self {

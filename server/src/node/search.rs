@@ -71,7 +71,8 @@ impl Node {
 
     /// Builds indexes for about `budget_us`, and frees idle cursors. Returns whether there is more to build.
     pub fn tend_indexes(&self, scratch: &mut Scratch, budget_us: u64) -> bool {
-        /// The clock is read after so many keys. A simulation's clock stands still, so it does only that many.
+        /// The clock is read after so many keys. A simulation's clock stands still, so it does only that
+        /// many.
         const KEYS_AT_ONCE: usize = 1024;
         let (now_ms, deadline_us) = (platform::wall_clock_ms(), platform::monotonic_us() + budget_us);
         self.indexes.drop_idle_cursors(now_ms);

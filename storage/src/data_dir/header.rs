@@ -420,10 +420,12 @@ mod tests {
         assert!(matches!(refused(&whole[..40]), DataDirError::Damaged { .. }));
         assert!(matches!(refused(b""), DataDirError::Damaged { .. }));
         let mut newer = whole.clone();
-        newer[VERSION].copy_from_slice(&2u16.to_le_bytes());
+        newer[VERSION].copy_from_slice(&FormatLevel::PLAYED.0.to_le_bytes());
         let crc = crc32fast::hash(&newer[..CRC.start]);
         newer[CRC].copy_from_slice(&crc.to_le_bytes());
-        assert!(matches!(refused(&newer), DataDirError::Newer { found: 2, .. }));
+        assert!(
+            matches!(refused(&newer), DataDirError::Newer { found, .. } if found == FormatLevel::PLAYED.0)
+        );
         let shorter = &whole[..FILE_SUM.start];
         let older = [shorter, &crc32fast::hash(shorter).to_le_bytes()].concat();
         assert!(refused(&older).to_string().contains("holdfast import"));

@@ -487,11 +487,11 @@ mod tests {
 
     #[test]
     fn a_key_of_a_module_is_named_and_passed_over() {
-        // As RedisJSON writes `{}`.
-        let value = b"\x07\x01j\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x02{}\x00";
+        // As RedisJSON writes `{}`, but with another last letter in the name.
+        let value = b"\x07\x01j\x81\x45\xe2\x52\x38\xdf\x91\x30\x03\x05\x02{}\x00";
         let file = [b"REDIS0011", &value[..], &[END], &[0; 8]].concat();
         assert!(
-            matches!(&items(&file).unwrap()[..], [Item::ForeignKey(kind, key)] if kind == "ReJSON-RL" && key == b"j")
+            matches!(&items(&file).unwrap()[..], [Item::ForeignKey(kind, key)] if kind == "ReJSON-RM" && key == b"j")
         );
     }
 }

@@ -98,7 +98,8 @@ fn a_user_finds_no_key_that_it_could_not_read() {
     let node = shop();
     let mut client = node.client();
     check(&mut client, "FT.ALIASADD store shop");
-    let cursor = client.call_line("FT.AGGREGATE shop * LOAD 1 price WITHCURSOR COUNT 1").array()[1].integer();
+    let cursor =
+        client.call_line("FT.AGGREGATE shop * SORTBY 1 @price WITHCURSOR COUNT 1").array()[1].integer();
     for rule in ["~item:1*", "%W~item:*", "~item:", "~item:\\*", "~item:?*", "~item:[*", "(~item:*·+get)"] {
         check(&mut client, &format!("ACL SETUSER app reset on nopass +@search {rule}"));
         let refused = [
@@ -117,7 +118,7 @@ fn a_user_finds_no_key_that_it_could_not_read() {
         ACL LOG 1 => item:*
         ACL SETUSER app reset on nopass +@search %R~it*
         AUTH app x
-        FT.CURSOR READ shop {cursor} COUNT 5 => = 3 price 2 price 9 0
+        FT.CURSOR READ shop {cursor} COUNT 5 => = 3 price 4 price 9 0
         FT.CURSOR READ shop {cursor} => Cursor not found
         FT.CREATE all SCHEMA kind TAG => NOPERM
         FT.DROPINDEX shop DD => NOPERM
@@ -134,8 +135,8 @@ fn a_limit_gives_an_error_and_never_a_short_result() {
     check(
         &mut client,
         "
-        FT.SEARCH shop * => cannot take the key 'item:large'
-        INFO safety => shorten or delete that key
+        FT.SEARCH shop * => delete the key 'item:large'
+        INFO safety => delete the key that FT.INFO names
         DEL item:large => 1
         FT.SEARCH shop * HIGHLIGHT => not supported
         FT.SEARCH shop leaf SCORER TFIDF WITHSCORES => only BM25STD
@@ -144,12 +145,18 @@ fn a_limit_gives_an_error_and_never_a_short_result() {
     );
     let before: u64 = client.info("used_memory");
     check(&mut client, "FT.CREATE more SCHEMA name TEXT\nFT.INFO more => num_docs 30004");
+    let (long, sum) = (format!("'0.{}'", "1".repeat(1 << 20)), ["@a"; 100].join("+"));
+    let costly = client.call(&["FT.AGGREGATE", "more", "*", "APPLY", &long, "AS", "a", "FILTER", &sum]);
+    assert!(costly.flat().contains("takes too long"), "{costly:?}");
+    let copying = client.call(&["FT.AGGREGATE", "more", "*", "FILTER", "$p", "PARAMS", "2", "p", &long]);
+    assert!(copying.flat().contains("at most"), "{copying:?}");
     assert!(client.info::<u64>("used_memory") > before + 30_000 * 200);
     let most = client.info::<u64>("used_memory") + 1_000_000;
     check(
         &mut client,
         &format!("CONFIG SET maxmemory {most}\nFT.CREATE twice SCHEMA name TEXT => OOM the index"),
     );
+    check(&mut client, "FT.AGGREGATE more * LOAD 2 name __key WITHCURSOR => OOM");
     node.terminate();
     node.add_options(&["--search-indexes", "no"]);
     node.start();

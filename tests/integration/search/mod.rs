@@ -13,8 +13,8 @@ use holdfast_test_support::wait::wait_until;
 
 const SUITE: Suite = crate::suite("search");
 
-/// Runs one command per line. After `=>` comes a part of its reply, or with `=` all of it. In a word, `·` stands
-/// for a space.
+/// Runs one command per line. After `=>` comes a part of its reply, or with `=` all of it. In a word, `·`
+/// stands for a space.
 #[track_caller]
 fn check(client: &mut Client, dialogue: &str) {
     for line in dialogue.lines().map(str::trim).filter(|line| !line.is_empty()) {

@@ -49,10 +49,7 @@ impl<'t> Changes<'t> {
         let place = Place::of(steps);
         self.place_bytes += place.as_str().len() + size_of::<(Place, Edit<'_>)>();
         self.edits.push((place, edit));
-        match self.added_bytes > 2 * BYTES_MAX || self.place_bytes > 2 * BYTES_MAX {
-            true => Err(refused(format_args!("the changes take more than {} bytes", 2 * BYTES_MAX))),
-            false => Ok(()),
-        }
+        check_total(self.added_bytes + self.place_bytes)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -63,7 +60,7 @@ impl<'t> Changes<'t> {
     pub fn check_size(&self) -> CommandResult<usize> {
         match self.added_bytes > 0 && self.text_bytes > BYTES_MAX {
             true => Err(refused(format_args!("a document takes at most {BYTES_MAX} bytes"))),
-            false => Ok(self.added_bytes),
+            false => Ok(self.added_bytes + self.place_bytes),
         }
     }
 
@@ -86,6 +83,12 @@ impl<'t> Changes<'t> {
         self.make(data, key);
         Ok(())
     }
+}
+
+/// Checks the memory that a command's changes take before they are made, besides its request.
+pub(super) fn check_total(bytes: usize) -> CommandResult {
+    const MOST: usize = 2 * BYTES_MAX;
+    if bytes > MOST { Err(refused(format_args!("the changes take more than {MOST} bytes"))) } else { Ok(()) }
 }
 
 pub(super) fn matches<'d>(path: &'d Path, root: JsonRef<'d>) -> CommandResult<Vec<Match<'d>>> {

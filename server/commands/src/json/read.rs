@@ -13,6 +13,9 @@ use crate::results::check_memory;
 /// Most bytes of one text in a reply. A path can name a value many times.
 const TEXT_BYTES_MAX: usize = 512 << 20;
 
+/// Most bytes of all paths of JSON.GET. In memory a path takes twenty times its text.
+const PATH_BYTES_MAX: usize = 1 << 20;
+
 /// A text for a reply, in pieces.
 #[derive(Default)]
 struct Pieces<'d>(Vec<Piece<'d>>);
@@ -84,6 +87,9 @@ pub fn get(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let (mut options, mut layout) = (OptionReader::after(arguments, 2), Layout::default());
     let mut paths: Vec<(&[u8], Path)> = Vec::new();
+    if arguments[2..].iter().map(|word| word.len() + 1).sum::<usize>() > PATH_BYTES_MAX {
+        return Err(refused(format_args!("the paths of one command take at most {PATH_BYTES_MAX} bytes")));
+    }
     while let Some(word) = options.next_word() {
         match () {
             () if options.is("INDENT") => layout.indent = options.value()?,

@@ -53,8 +53,13 @@ pub fn nummultby(context: &mut DataContext<'_, '_>) -> CommandResult {
 
 /// JSON.NUMPOWBY key path number
 pub fn numpowby(context: &mut DataContext<'_, '_>) -> CommandResult {
-    // Clients' tests fix that this wraps around, as in the JSON module.
-    compute(context, |base, exponent| Some((base as i64).wrapping_pow(exponent as u32).into()), f64::powf)
+    let power = |base: i128, exponent: i128| {
+        let exact = u32::try_from(exponent).ok().and_then(|exponent| base.checked_pow(exponent));
+        // Clients' tests demand that a result beyond 64 bits wraps around, as in the JSON module.
+        let wrapped = || (base as i64).wrapping_pow(exponent as u32).into();
+        Some(exact.filter(|exact| Text::number(Number::Integer(*exact)).is_some()).unwrap_or_else(wrapped))
+    };
+    compute(context, power, f64::powf)
 }
 
 /// Two integers give an integer, and any other pair a float.

@@ -61,6 +61,8 @@ fn values_within_each_other_and_repeated_ones_change_once_each() {
 fn a_command_that_fails_for_one_value_changes_none() {
     let mut tester = check(r#"JSON.SET d $ {"n":[1,18446744073709551615],"a":[[0],[]],"o":{"o":{}}} => OK"#);
     tester.run("SET text 1");
+    tester.run(&format!(r#"JSON.SET m $ {{"{}":[{}0]}}"#, "k".repeat(100_000), "0,".repeat(300)));
+    let many = format!("JSON.MSET{}", " m $.*[*] 1".repeat(100));
     let (deep, end) = (format!("JSON.SET d $.o.o {}{}", "[".repeat(126), "]".repeat(126)), tester.log_end());
     let large = format!("JSON.SET d $..* \"{}\"", "x".repeat(22 << 20));
     for (command, error) in [
@@ -71,6 +73,7 @@ fn a_command_that_fails_for_one_value_changes_none() {
         ("JSON.MERGE d $..o {\"o\":null}", "within"),
         ("JSON.SET d $ {", "EOF"),
         ("JSON.SET d $[ 1", "offset"),
+        (&many, "changes take more"),
         (&deep, "deep"),
         (&large, "at most"),
     ] {

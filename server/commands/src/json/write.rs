@@ -3,14 +3,14 @@
 use std::borrow::Cow;
 
 use foldhash::HashMap;
-use holdfast_json::{Edit, Json, JsonRef, Kind, Match, Number, Path, Step, Text};
+use holdfast_json::{Budget, Edit, Json, JsonRef, Kind, Match, Number, Path, Step, Text};
 use holdfast_protocol::command_table::arguments::is;
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_storage::mutation::{DeleteReason, Mutation};
 use holdfast_storage::types::ValueRef;
 
 use super::access::{budget_for, document, last_path, no_key, no_value, path, refused, text};
-use super::changes::{Changes, matches, outermost};
+use super::changes::{Changes, check_total, matches, outermost};
 use crate::context::{CommandResult, DataContext};
 use crate::results::check_memory;
 
@@ -28,9 +28,10 @@ fn putting<'t>(
     path: &Path,
     value: Cow<'t, Text>,
     only: Only,
+    budget: &mut Budget,
 ) -> CommandResult<Changes<'t>> {
     let mut changes = Changes::of(root);
-    let found = root.map(|root| matches(path, root)).transpose()?.unwrap_or_default();
+    let found = root.map(|root| path.matches(root, budget)).transpose().map_err(refused)?.unwrap_or_default();
     match root {
         _ if only == if found.is_empty() { Only::Existing } else { Only::New } => {}
         None if path.is_root() => changes.add(&[], None, Edit::Put(value))?,
@@ -39,7 +40,8 @@ fn putting<'t>(
             let (parent, name) = path.split_last_name().filter(|_| path.is_singular()).ok_or_else(|| {
                 refused(if path.is_singular() { "array index out of range" } else { "wrong static path" })
             })?;
-            if let Some(Match { mut steps, value: object }) = matches(&parent, root)?.pop()
+            if let Some(Match { mut steps, value: object }) =
+                parent.matches(root, budget).map_err(refused)?.pop()
                 && object.kind() == Kind::Object
             {
                 steps.push(name);
@@ -65,7 +67,9 @@ pub fn set(context: &mut DataContext<'_, '_>) -> CommandResult {
         _ => return Err(CommandError::Syntax),
     };
     let (key, path, value) = (arguments[1], path(arguments[2])?, text(arguments[3])?);
-    let changes = putting(document(data, key)?, &path, Cow::Borrowed(&value), only)?;
+    let root = document(data, key)?;
+    let changes =
+        putting(root, &path, Cow::Borrowed(&value), only, &mut root.map(budget_for).unwrap_or_default())?;
     changes.check_and_make(data, key)?;
     if changes.is_empty() {
         reply.null()
@@ -83,15 +87,18 @@ pub fn mset(context: &mut DataContext<'_, '_>) -> CommandResult {
     };
     let values: Vec<Text> = triples.iter().map(|[.., value]| text(value)).collect::<Result<_, _>>()?;
     let last_uses = HashMap::from_iter(triples.iter().enumerate().map(|(number, [key, ..])| (*key, number)));
+    let (mut budget, request_bytes) = (Budget::default(), arguments.iter().map(|word| word.len()).sum());
     // A later path into the same document sees the earlier changes.
     let (mut drafts, mut all, mut bytes) = (HashMap::<&[u8], Json>::default(), Vec::new(), 0);
     for (number, (&[key, text, _], value)) in triples.iter().zip(&values).enumerate() {
         let root = drafts.get(key).map(Json::root).or(document(data, key)?);
-        let changes = putting(root, &path(text)?, Cow::Borrowed(value), Only::Any)?;
+        root.filter(|_| !drafts.contains_key(key)).inspect(|root| budget.grant(*root));
+        let changes = putting(root, &path(text)?, Cow::Borrowed(value), Only::Any, &mut budget)?;
         if changes.is_empty() {
             return Err(no_value(text, ""));
         }
         bytes += changes.check_size()?;
+        check_total(bytes.saturating_sub(request_bytes))?;
         check_memory(data, 2 * bytes)?;
         if last_uses[key] > number {
             changes.rehearse(drafts.entry(key).or_insert_with(|| {
@@ -163,7 +170,13 @@ pub fn merge(context: &mut DataContext<'_, '_>) -> CommandResult {
             reply.ok();
             return Ok(());
         }
-        let changes = putting(root, &path, without_nulls(patch.root()), Only::Any)?;
+        let changes = putting(
+            root,
+            &path,
+            without_nulls(patch.root()),
+            Only::Any,
+            &mut root.map(budget_for).unwrap_or_default(),
+        )?;
         changes.check_and_make(data, key)?;
         if changes.is_empty() {
             reply.null()

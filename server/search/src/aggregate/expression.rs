@@ -11,11 +11,13 @@ use winnow::token::{any, none_of, one_of, take_while};
 
 use crate::cell::Cell;
 use crate::options::{refused, shown};
-use crate::query::Settings;
+use crate::query::{Settings, Work};
 use crate::words::is_in_word;
 
 /// Most values, signs and parentheses in one expression. That bounds its depth, too.
 const PARTS_MAX: usize = 128;
+/// Each use of a parameter is a copy.
+const PARAMETER_BYTES_MAX: usize = 64 << 10;
 /// From those that bind least to those that bind most.
 const OPERATORS: [&[&str]; 6] =
     [&["||"], &["&&"], &["==", "!=", "<=", ">=", "<", ">"], &["+", "-"], &["*", "/", "%"], &["^"]];
@@ -31,6 +33,7 @@ struct Reader<'r, 'a> {
     text: &'a [u8],
     rest: &'a [u8],
     parts: usize,
+    parameter_bytes: usize,
     settings: &'r Settings<'r>,
     /// Gives the number of the column with a name.
     column: &'r mut dyn FnMut(&[u8]) -> CommandResult<usize>,
@@ -42,31 +45,34 @@ impl Expression {
         settings: &Settings<'_>,
         column: &mut dyn FnMut(&[u8]) -> CommandResult<usize>,
     ) -> CommandResult<Self> {
-        let mut reader = Reader { text, rest: text, parts: 0, settings, column };
+        let mut reader = Reader { text, rest: text, parts: 0, parameter_bytes: 0, settings, column };
         let expression = reader.binary(0)?;
         if reader.rest.trim_ascii().is_empty() { Ok(expression) } else { Err(reader.syntax()) }
     }
 
-    pub fn is_true(&self, cells: &[Cell]) -> CommandResult<bool> {
-        Ok(match self.value(cells)? {
+    pub fn is_true(&self, cells: &[Cell], work: &Work) -> CommandResult<bool> {
+        Ok(match self.value(cells, work)? {
             Cell::Number(number) => number != 0.0,
             Cell::Text(text) => !text.is_empty(),
             Cell::Missing => false,
         })
     }
 
-    pub fn value(&self, cells: &[Cell]) -> CommandResult<Cell> {
+    pub fn value(&self, cells: &[Cell], work: &Work) -> CommandResult<Cell> {
+        work.spend(1);
         let (sign, [left, right]) = match self {
             Self::Constant(cell) => return Ok(cell.clone()),
             Self::Column(number) => return Ok(cells[*number].clone()),
-            Self::Not(inner) => return Ok(Cell::of_truth(!inner.is_true(cells)?)),
+            Self::Not(inner) => return Ok(Cell::of_truth(!inner.is_true(cells, work)?)),
             Self::Binary(sign, sides) => (*sign, &**sides),
         };
         let (left, right) = match sign {
-            "||" => return Ok(Cell::of_truth(left.is_true(cells)? || right.is_true(cells)?)),
-            "&&" => return Ok(Cell::of_truth(left.is_true(cells)? && right.is_true(cells)?)),
-            _ => (left.value(cells)?, right.value(cells)?),
+            "||" => return Ok(Cell::of_truth(left.is_true(cells, work)? || right.is_true(cells, work)?)),
+            "&&" => return Ok(Cell::of_truth(left.is_true(cells, work)? && right.is_true(cells, work)?)),
+            _ => (left.value(cells, work)?, right.value(cells, work)?),
         };
+        work.spend(2 + (left.bytes() + right.bytes()) / 8);
+        work.check()?;
         let numbers = left.number().zip(right.number());
         let order = match (&left, &right, numbers) {
             (Cell::Missing, ..) | (_, Cell::Missing, _) => return Ok(Cell::Missing),
@@ -133,6 +139,12 @@ impl<'a> Reader<'_, 'a> {
             (self.column)(name).map(Expression::Column)
         } else if let Some(name) = self.read(name(b'$')) {
             let value = self.settings.parameter(name)?;
+            self.parameter_bytes += value.len();
+            if self.parameter_bytes > PARAMETER_BYTES_MAX {
+                return Err(refused(format_args!(
+                    "the parameters in an expression take at most {PARAMETER_BYTES_MAX} bytes"
+                )));
+            }
             Ok(Expression::Constant(parse_f64(value).map_or_else(|| Cell::text(value), Cell::Number)))
         } else if let Some(text) = self.read::<Vec<u8>>(alt((string(b'"'), string(b'\'')))) {
             Ok(Expression::Constant(Cell::text(&text)))

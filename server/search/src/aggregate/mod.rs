@@ -1,4 +1,5 @@
-//! FT.AGGREGATE turns the matches of one moment into rows, and works on those. FT.CURSOR reads them in pieces.
+//! FT.AGGREGATE turns the matches of one moment into rows, and works on those. FT.CURSOR reads them in
+//! pieces.
 
 /// The expressions of APPLY and FILTER.
 mod expression;
@@ -9,6 +10,7 @@ mod plan;
 
 use holdfast_commands::context::CommandResult;
 use holdfast_protocol::command_table::arguments::integer;
+use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::ValueRef;
 
@@ -18,10 +20,14 @@ use crate::cursors::{Cursor, Row, Rows};
 use crate::document::Document;
 use crate::moment::{Moment, Stop};
 use crate::options::{Options, refused_in_known_words, unsupported};
+use crate::query::Work;
 use crate::schema::Schema;
 use crate::search::check_growth;
 use plan::Plan;
 use steps::Step;
+
+/// A cursor with so many bytes of rows is kept also when `maxmemory` is used up.
+const SMALL_CURSOR_BYTES: u64 = 64 << 10;
 
 /// FT.AGGREGATE index query [steps and options]
 pub fn aggregate(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
@@ -30,8 +36,10 @@ pub fn aggregate(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     let plan = Plan::parse(arguments[2], Options(&arguments[3..]), &schema)?;
     let (mut total, mut rows) =
         context.at_one_moment(&schema, &plan.query, |moment, call| load(&plan, moment, call.data))?;
+    let work = Work::for_index(rows.iter().map(Row::memory_bytes).sum());
     for step in &plan.steps {
-        rows = step.run(rows, plan.width)?;
+        rows = step.run(rows, plan.width, &work)?;
+        work.check()?;
         if matches!(step, Step::Filter(_) | Step::Group(..)) {
             total = rows.len();
         }
@@ -49,6 +57,10 @@ pub fn aggregate(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     if rows.rows.len() == 0 {
         reply.integer(0);
         return Ok(());
+    }
+    // Cursors count towards `maxmemory`, so large ones would let a reader evict keys.
+    if bytes as u64 > context.free_bytes.max(SMALL_CURSOR_BYTES) {
+        return Err(CommandError::Oom);
     }
     // Numbers that JavaScript keeps exact. They are random, so that a new master does not know an old cursor.
     let (number, now_ms) = (context.call.rng.i64(1..1 << 53), context.call.data.now_ms());

@@ -1,6 +1,6 @@
 //! Reads the arguments of FT.AGGREGATE: what is loaded of each match, and the steps that follow.
 
-use holdfast_protocol::command_table::errors::CommandResult;
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 
 use super::expression::Expression;
 use super::steps::{Reducer, Step};
@@ -40,6 +40,10 @@ pub(super) struct Plan<'a> {
     pub is_grouped: bool,
     /// The rows in one reply, and for how many milliseconds the rest is kept.
     pub cursor: Option<(usize, usize)>,
+}
+
+fn twice(name: &[u8]) -> CommandError {
+    refused(format_args!("Property `{}` specified more than once", shown(name)))
 }
 
 fn without_at(name: &[u8]) -> &[u8] {
@@ -115,6 +119,9 @@ impl<'a> Plan<'a> {
     }
 
     fn new_column(&mut self, name: &[u8]) -> CommandResult<usize> {
+        if self.columns.iter().any(|own| own == name) {
+            return Err(twice(name));
+        }
         self.columns.push(name.to_vec());
         self.width = self.width.max(self.columns.len());
         match self.width > PROPERTIES_MAX {
@@ -158,8 +165,11 @@ impl<'a> Plan<'a> {
             Given::Load(mut list) => {
                 while let Some(name) = list.next().map(without_at) {
                     let shown = list.alias()?.map_or(name, str::as_bytes);
-                    if self.columns.iter().all(|own| own != shown) {
-                        self.load(shown, self.property(name)?)?;
+                    match self.columns.iter().position(|own| own == shown) {
+                        None => _ = self.load(shown, self.property(name)?)?,
+                        Some(column) if shown == name && self.loads.iter().any(|(own, _)| *own == column) => {
+                        }
+                        Some(_) => return Err(twice(shown)),
                     }
                 }
                 return Ok(());

@@ -7,6 +7,7 @@ use holdfast_protocol::command_table::errors::CommandResult;
 use super::expression::Expression;
 use crate::cell::Cell;
 use crate::cursors::Row;
+use crate::query::Work;
 
 /// Columns are given by their numbers.
 pub(super) enum Step {
@@ -30,6 +31,16 @@ pub(super) enum Reducer {
 }
 
 impl Reducer {
+    /// The column that it reads; COUNT has none that exists.
+    fn column(self) -> usize {
+        match self {
+            Self::Count => usize::MAX,
+            Self::Sum(column) | Self::Average(column) | Self::Least(column) | Self::Greatest(column) => {
+                column
+            }
+        }
+    }
+
     /// Values that are not numbers are left out.
     fn reduce(self, rows: &[&Row]) -> Cell {
         let numbers = |column: usize| rows.iter().filter_map(move |row| row.cells[column].number());
@@ -48,15 +59,29 @@ impl Reducer {
 
 impl Step {
     /// New rows get `width` cells.
-    pub fn run(&self, mut rows: Vec<Row>, width: usize) -> CommandResult<Vec<Row>> {
+    pub fn run(&self, mut rows: Vec<Row>, width: usize, work: &Work) -> CommandResult<Vec<Row>> {
+        let compared: Vec<usize> = match self {
+            Self::Group(columns, reducers) => {
+                columns.iter().copied().chain(reducers.iter().map(|it| it.column())).collect()
+            }
+            Self::Sort(columns) => columns.iter().map(|(column, _)| *column).collect(),
+            Self::Apply(..) | Self::Filter(_) | Self::Limit(..) => Vec::new(),
+        };
+        let comparisons = 1 + rows.len().max(1).ilog2() as usize;
+        for row in &rows {
+            let steps = compared.iter().map(|column| 1 + row.cells.get(*column).map_or(0, Cell::bytes) / 64);
+            work.spend(1 + comparisons * steps.sum::<usize>());
+            work.check()?;
+        }
         match self {
             Self::Apply(expression, column) => {
                 for row in &mut rows {
-                    row.cells[*column] = expression.value(&row.cells)?;
+                    row.cells[*column] = expression.value(&row.cells, work)?;
                 }
             }
             Self::Filter(expression) => {
-                let kept = rows.into_iter().map(|row| Ok(expression.is_true(&row.cells)?.then_some(row)));
+                let kept =
+                    rows.into_iter().map(|row| Ok(expression.is_true(&row.cells, work)?.then_some(row)));
                 return kept.filter_map(Result::transpose).collect();
             }
             Self::Group(columns, reducers) => {

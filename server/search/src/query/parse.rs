@@ -1,7 +1,7 @@
 //! Reads a query. No rule goes back over more than one token.
 //!
 //! In dialect 2 a space binds tighter than `|`, and a field or a `-` applies to the next word. In dialect 1
-//! it is the other way round, and they apply to all words that follow each other.
+//! `|` binds tighter, but plain words that follow each other count as one.
 
 use std::fmt::Display;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
@@ -229,20 +229,19 @@ impl<'a> Parser<'_, 'a> {
     }
 
     /// Reads `=>{$name: value; …}`, if it follows. The distances from number `first` on are the atom's.
-    fn with_attributes(&mut self, mut atom: Option<Condition>, first: usize) -> Parsed {
+    fn with_attributes(&mut self, atom: Option<Condition>, first: usize) -> Parsed {
         let before = self.tokens.0;
         if !(self.tokens.takes("=>") && self.tokens.takes("{")) {
             self.tokens.0 = before;
             return Ok(atom);
         }
+        let mut weight = None;
         let words = self.tokens.words_until(b'}').filter(|words| words.len().is_multiple_of(2));
         for &[name, value] in words.ok_or_else(|| self.syntax("each attribute needs a value"))?.as_chunks().0
         {
             match &name.to_ascii_lowercase()[..] {
                 b"$weight" => match self.number(value)? {
-                    weight @ 0.0..=f64::MAX => {
-                        atom = atom.map(|inner| Condition::Weighted(weight, inner.into()))
-                    }
+                    number @ 0.0..=f64::MAX => weight = Some(number),
                     _ => return Err(self.syntax("a weight must not be negative")),
                 },
                 b"$yield_distance_as" if self.distances.len() == first + 1 => {
@@ -252,7 +251,10 @@ impl<'a> Parser<'_, 'a> {
                 _ => return Err(unsupported(name, "as an attribute here")),
             }
         }
-        Ok(atom)
+        Ok(match weight {
+            Some(weight) => atom.map(|inner| Condition::Weighted(weight, inner.into())),
+            None => atom,
+        })
     }
 
     fn atom(&mut self) -> Parsed {

@@ -185,10 +185,10 @@ impl<'d> Walk<'d, '_> {
                 else {
                     return Ok(false);
                 };
-                // Containers of one length are compared item by item.
+                // Containers of one length are compared item by item, and strings without their escapes.
                 let is_deep = left.scanned_bytes() > 0 && left.text_bytes() == right.text_bytes();
                 let bytes = left.text_bytes() + right.text_bytes();
-                self.budget.spend(if is_deep { 16 * bytes } else { bytes / 64 }, 0)?;
+                self.budget.spend(if is_deep { 16 * bytes } else { bytes }, 0)?;
                 Ok(orders.contains(&order(left, right)))
             }
         }

@@ -112,7 +112,8 @@ impl LockedSlots<'_> {
         self.try_mutate_by::<true>(position, mutation, |keys| apply(keys, mutation))
     }
 
-    /// Whether nothing of this level may be logged yet, because the version before this one could not read it.
+    /// Whether nothing of this level may be logged yet, because the version before this one could not read
+    /// it.
     #[inline(always)]
     pub fn awaits_upgrade(&self, needed: FormatLevel) -> bool {
         needed > FormatLevel::FIRST
