@@ -162,3 +162,20 @@ fn a_limit_gives_an_error_and_never_a_short_result() {
     node.start();
     check(&mut node.client(), "FT.SEARCH more * => search-indexes no\nFT.DROPINDEX more");
 }
+
+#[test]
+fn an_index_that_does_not_fit_answers_no_search_until_maxmemory_is_raised() {
+    let mut node = shop();
+    let fill =
+        "for·i=1,100000·do·redis.call('HSET','item:n'..i,'name',i..'a·'..i..'b','kind',i)·end·return·1";
+    check(&mut node.client(), &format!("EVAL {fill} 0 => 1"));
+    node.terminate();
+    node.add_options(&["--maxmemory", "10mb"]);
+    node.start();
+    let mut client = node.client();
+    check(&mut client, "FT.SEARCH shop * => does not fit into memory\nDEL item:1 => 1");
+    assert!(
+        crate::tool::tool(&format!("status --port {}", node.port)).unwrap_err().contains("raise maxmemory")
+    );
+    check(&mut client, "CONFIG SET maxmemory 1gb\nFT.SEARCH shop * LIMIT 0 0 => = 100002");
+}
