@@ -10,7 +10,10 @@ fn lines(input: &[u8]) -> Vec<&[u8]> {
 pub fn json(input: &[u8]) {
     let lines = lines(input);
     let Ok(text) = Text::parse(lines[0]) else { return };
-    assert_eq!(Text::parse(text.as_str().as_bytes()).ok().as_ref(), Some(&text));
+    let again = Text::parse(text.as_str().as_bytes()).expect("a compact text is JSON");
+    // A value that a repeated name has replaced counts for the depth. So a replica, which reads the compact
+    // text, accepts all that its master has.
+    assert!(again.as_str() == text.as_str() && again.depth() <= text.depth());
     let (json, new) = (Json::of(&text), Text::boolean(true));
     for path in lines[1..].iter().filter_map(|line| Path::parse(line).ok()) {
         for found in path.matches(json.root(), &mut Budget::default()).into_iter().flatten().take(10) {
