@@ -137,7 +137,8 @@ fn a_member_whose_header_or_metadata_are_replaced_takes_no_more_writes() {
     let nodes = harms.map(|harm| {
         let node = Node::temporary(SUITE.binary, &[&SEGMENTS[..], &["--replica-set", "main"]].concat());
         answers(&node, "CLUSTER ADDSLOTSRANGE 0 16383", "OK");
-        answers(&node, "SET key value", "OK");
+        // A new set writes its format level into the header, which would undo the first harm.
+        answers(&node, "JSON.SET document $ 1", "OK");
         harm(node.directory());
         node
     });

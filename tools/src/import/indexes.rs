@@ -17,7 +17,7 @@ use crate::client::servers::Servers;
 /// When the server does not tell, or an index has an option that holdfast lacks.
 pub(super) fn read(source: &mut NodeClient) -> Result<Vec<Command>> {
     let names = match source.call::<Vec<String>>(&["FT._LIST"]) {
-        Err(error) if Failure::of(&error).is_unknown_command() => return Ok(Vec::new()),
+        Err(error) if has_no_search(Failure::of(&error)) => return Ok(Vec::new()),
         names => names.context("it is not known whether the source has search indexes (--without 'FT.*')")?,
     };
     let address = source.address.clone();
@@ -27,6 +27,11 @@ pub(super) fn read(source: &mut NodeClient) -> Result<Vec<Command>> {
         })
     };
     names.iter().map(read).collect()
+}
+
+/// The second reply is that of a sharded cluster of holdfast.
+fn has_no_search(failure: &Failure) -> bool {
+    failure.is_unknown_command() || failure.is_err_with("has no search")
 }
 
 /// Makes the indexes at the target. Returns a line for the operator, if there are any.
