@@ -129,8 +129,9 @@ fn keys_of(context: &mut SearchContext<'_, '_, '_>, name: &str) -> CommandResult
     context.check_access(&schema, true)?;
     context.call.data.exclude_others();
     let all = Query { condition: Condition::EVERYTHING, nearest: None, distances: Vec::new() };
-    context
-        .at_one_moment(&schema, &all, |moment, _| Ok(moment.matches().1.map(|it| it.key.clone()).collect()))
+    context.at_one_moment(&schema, &all, usize::MAX, |moment, _| {
+        Ok(moment.matches().1.map(|it| it.key.clone()).collect())
+    })
 }
 
 /// FT.ALIASADD alias index

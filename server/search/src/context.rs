@@ -30,6 +30,8 @@ pub struct SearchContext<'a, 'c, 's> {
     pub room_bytes: u64,
     /// Bytes of memory that a new index or cursor may take.
     pub free_bytes: u64,
+    /// If set, a search gives up after so many steps of about 10 ns: see [`needs_more_steps`](crate::needs_more_steps).
+    pub brief_steps: Option<usize>,
     /// Checks that the client may read all keys with a prefix, and also write them if the flag is set.
     pub check_prefix: &'a dyn Fn(&str, bool) -> CommandResult,
 }

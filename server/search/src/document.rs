@@ -37,7 +37,9 @@ pub(crate) struct Document {
     pub values: Box<[Value]>,
     /// For sortable tags and texts: the field's number, and its first string.
     sort_keys: Box<[(usize, Box<[u8]>)]>,
-    /// When the key is gone, in milliseconds since 1970.
+    /// When the last field with an unsuitable value expires, in milliseconds since 1970; 0 without one.
+    start_ms: u64,
+    /// When the key is gone.
     end_ms: u64,
     /// The same for fields of a hash that expire.
     field_ends_ms: Box<[(usize, u64)]>,
@@ -87,6 +89,7 @@ impl Document {
             _ => return None,
         }
         let (mut values, mut is_too_large) = (Vec::with_capacity(schema.fields.len()), false);
+        let mut start_ms = 0;
         for (number, field) in schema.fields.iter().enumerate() {
             let read = match (value, &field.path) {
                 (ValueRef::Json(json), Some(path)) => match path.values(json.root(), &mut budget) {
@@ -104,6 +107,13 @@ impl Document {
             };
             match read {
                 Ok(value) => values.push(value),
+                Err(Flaw::Invalid(_))
+                    if let Some(&(own, at_ms)) = field_ends_ms.last()
+                        && own == number =>
+                {
+                    start_ms = at_ms.max(start_ms);
+                    values.push(Value::Missing);
+                }
                 Err(Flaw::Invalid(why)) => return Some(Err(format!("in the field '{}', {why}", field.name))),
                 Err(Flaw::TooLarge) => {
                     (values, is_too_large) = (schema.fields.iter().map(|_| Value::Missing).collect(), true);
@@ -115,6 +125,7 @@ impl Document {
             key: key.into(),
             values: values.into(),
             sort_keys: reader.sort_keys.into(),
+            start_ms,
             end_ms,
             field_ends_ms: field_ends_ms.into(),
             words: reader.words,
@@ -124,11 +135,14 @@ impl Document {
     }
 
     pub fn is_live(&self, now_ms: u64) -> bool {
-        self.end_ms > now_ms
+        (self.start_ms..self.end_ms).contains(&now_ms)
     }
 
-    /// When the key or one of its fields expires first.
+    /// From when on the clock decides what it matches: usually when the key or a field expires first.
     pub fn due_ms(&self) -> Option<u64> {
+        if self.start_ms > 0 {
+            return Some(0);
+        }
         let ends_ms = self.field_ends_ms.iter().map(|(_, at_ms)| *at_ms).chain([self.end_ms]);
         ends_ms.min().filter(|at_ms| *at_ms < u64::MAX)
     }

@@ -19,6 +19,10 @@ use crate::index::{Candidates, Table};
 use crate::query::{Evaluator, Query, Statistics, Work};
 use crate::schema::Schema;
 
+/// The steps of [`Work`] for a look at a document, which is seldom in a cache, and for reading its key.
+pub(crate) const DOCUMENT_STEPS: usize = 10;
+pub(crate) const KEY_STEPS: usize = 100;
+
 /// Why an attempt has ended early.
 pub(crate) enum Stop {
     /// A key has changed since the moment.
@@ -97,14 +101,17 @@ pub(crate) fn first_of<K, T>(
 }
 
 impl SearchContext<'_, '_, '_> {
-    /// Calls `work` with the query's matches. It may be called again, and its reply is taken back then.
+    /// Calls `work` with the query's matches, of which it reads only the first `wanted`. It may be called
+    /// again, and its reply is taken back then.
     pub(crate) fn at_one_moment<R>(
         &mut self,
         schema: &Arc<Schema>,
         query: &Query,
+        wanted: usize,
         mut work: impl FnMut(&Moment<'_>, &mut DataContext<'_, '_>) -> Result<R, Stop>,
     ) -> CommandResult<R> {
-        let (start, now_ms) = (self.call.reply.position(), self.call.data.now_ms());
+        let (start, now_ms, brief_steps) =
+            (self.call.reply.position(), self.call.data.now_ms(), self.brief_steps);
         for is_alone in [false, false, true] {
             if is_alone {
                 self.call.data.exclude_others();
@@ -112,21 +119,27 @@ impl SearchContext<'_, '_, '_> {
             let (candidates, due, table, statistics, budget, generation) =
                 self.with_index(schema, |entry| {
                     entry.check(now_ms)?;
-                    let (index, budget) = (&entry.index, Work::for_index(entry.index.memory_bytes()));
+                    let (index, budget) = (&entry.index, Work::new(brief_steps, entry.index.memory_bytes()));
                     let (mut candidates, due) =
                         (index.candidates(schema, &query.condition, &budget), index.due(now_ms));
                     // A field that has expired can also make a document match.
                     candidates.numbers |= &due;
-                    let table = index.table.share(&candidates.numbers);
+                    let is_known = candidates.are_exact && due.is_empty() && query.nearest.is_none();
+                    let needed = if is_known { wanted } else { usize::MAX };
+                    budget.afford(needed.min(candidates.numbers.len() as usize), 1)?;
+                    let table = index.table.share(&candidates.numbers, needed);
                     CommandResult::Ok((candidates, due, table, index.statistics(), budget, entry.generation))
                 })??;
             let evaluator = Evaluator { schema, now_ms, work: &budget };
             let Candidates { mut numbers, are_exact } = candidates;
             let doubtful = table.documents(if are_exact { due.iter() } else { numbers.iter() });
+            let doubtful = doubtful.take_while(|_| budget.spend(DOCUMENT_STEPS));
             let wrong = doubtful.filter(|(_, document)| !evaluator.matches(&query.condition, document));
             let wrong: RoaringBitmap = wrong.map(|(number, _)| number).collect();
             numbers -= wrong;
-            budget.check()?;
+            let scanned =
+                query.nearest.as_ref().map(|(_, probe)| DOCUMENT_STEPS + probe.vector.bytes() / 256);
+            budget.afford(numbers.len() as usize, scanned.unwrap_or(0))?;
             let result = work(&Moment { evaluator, query, table: &table, numbers, statistics }, self.call);
             budget.check()?;
             let is_current = self

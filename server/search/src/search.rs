@@ -12,7 +12,7 @@ use crate::cell::{Cell, write_results};
 use crate::context::{SearchContext, no_such_index};
 use crate::cursors::ROW_BYTES_MAX;
 use crate::document::Document;
-use crate::moment::{Moment, Stop, first_of};
+use crate::moment::{DOCUMENT_STEPS, KEY_STEPS, Moment, Stop, first_of};
 use crate::options::{Options, refused, shown};
 use crate::property::{PROPERTIES_MAX, Property};
 use crate::query::{Query, Settings};
@@ -37,7 +37,12 @@ pub fn search(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     let arguments = context.call.arguments;
     let schema = context.schema(arguments[1])?.ok_or_else(|| no_such_index(arguments[1]))?;
     let request = Request::parse(arguments[2], Options(&arguments[3..]), &schema)?;
-    context.at_one_moment(&schema, &request.query, |moment, DataContext { data, reply, .. }| {
+    let wanted = match (request.page.is_empty(), &request.order) {
+        (true, _) => 0,
+        (false, None) => request.page.end,
+        (false, Some(_)) => usize::MAX,
+    };
+    context.at_one_moment(&schema, &request.query, wanted, |moment, DataContext { data, reply, .. }| {
         let (total, page) = request.page(moment, data)?;
         let elements = 1 + usize::from(request.has_scores) + usize::from(request.has_contents);
         write_results(reply, [total, page.len(), elements * page.len()], |reply| {
@@ -117,9 +122,15 @@ impl<'a> Request<'a> {
         data: &LockedSlots<'_>,
     ) -> Result<(usize, Vec<&'m Document>), Stop> {
         let (total, matches) = moment.matches();
-        let Some((property, is_descending)) = self.order.as_ref().filter(|_| !self.page.is_empty()) else {
-            return Ok((total, matches.skip(self.page.start.min(total)).take(self.page.len()).collect()));
+        if self.page.is_empty() {
+            return Ok((total, Vec::new()));
+        }
+        let work = moment.evaluator.work;
+        work.afford(self.page.len().min(total), KEY_STEPS)?;
+        let Some((property, is_descending)) = &self.order else {
+            return Ok((total, matches.take(self.page.end).skip(self.page.start).collect()));
         };
+        work.afford(total, if property.needs_key() { KEY_STEPS } else { DOCUMENT_STEPS })?;
         let (mut sorted, mut bytes, mut checked_bytes) = (Vec::new(), 0, 0);
         for document in matches {
             let cell = property.read(moment, data, document)?;

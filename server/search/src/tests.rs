@@ -91,13 +91,13 @@ fn the_index_finds_what_the_plain_evaluator_finds() {
         let read = || text.as_ref().map(|text| document(&schema, &key, text));
         index.put(&schema, key.as_bytes(), read());
         model.insert(key.clone(), read());
-        let (text, work) = (random_query(&mut rng, 3), Work::for_index(0));
+        let (text, work) = (random_query(&mut rng, 3), Work::new(None, 0));
         let condition = parse(&schema, "2", text.as_bytes()).unwrap().condition;
         let matches = |document: &&Document| {
             Evaluator { schema: &schema, now_ms: 1, work: &work }.matches(&condition, document)
         };
         let candidates = index.candidates(&schema, &condition, &work);
-        let table = index.table.share(&candidates.numbers);
+        let table = index.table.share(&candidates.numbers, usize::MAX);
         let found = table.documents(candidates.numbers.iter()).map(|(_, document)| document);
         let mut found =
             Vec::from_iter(found.filter(|it| candidates.are_exact || matches(it)).map(|it| &it.key));
@@ -118,7 +118,7 @@ fn the_index_finds_what_the_plain_evaluator_finds() {
 fn queries_mean_what_they_mean_in_the_search_module() {
     let schema = schema();
     let text = r#"{"t":["New York","a-b"],"n":5,"x":["The dogs were running","home\\-made"],"y":"cats"}"#;
-    let (document, work) = (document(&schema, "key", text), Work::for_index(0));
+    let (document, work) = (document(&schema, "key", text), Work::new(None, 0));
     for (dialect, query, expected) in [
         ("2", "dog run", true),
         ("2", "cat", false),

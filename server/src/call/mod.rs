@@ -265,6 +265,9 @@ fn call_any_handler(
             true => call_any_handler(node, session, &Handler::Node(*without), context, within),
             false => with_key(context).map(|()| Next::Reply),
         },
+        Handler::Search(run) if within == Within::Request => {
+            node.search_or_hand_off(session, context, *run).map(|()| Next::Reply)
+        }
         Handler::Search(run) => node.search(session, context, *run).map(|()| Next::Reply),
         Handler::Pieces => pieces::restore(node, context).map(|()| Next::Reply),
         Handler::Fenced => fenced(node, context).map(|()| Next::Reply),
@@ -326,7 +329,7 @@ fn take_as_served(
 
 /// The error for a command whose change was refused.
 #[cold]
-fn refused_change(context: &DataContext<'_, '_>, why: Refusal) -> CommandError {
+pub(crate) fn refused_change(context: &DataContext<'_, '_>, why: Refusal) -> CommandError {
     if why == Refusal::Closed {
         // The command cannot have the write flag, or it would have been refused earlier.
         let command = context.arguments[0].escape_ascii();

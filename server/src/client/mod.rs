@@ -3,6 +3,8 @@
 
 /// Messages that wait for a client's own task.
 pub(crate) mod mailbox;
+/// A search that runs beside its client's worker.
+pub(crate) mod long_search;
 /// The tickets of one client's elements in flight.
 pub(crate) mod receipts;
 /// The connected clients.

@@ -33,7 +33,7 @@ use holdfast_storage::types::ValueRef;
 
 use super::target::{check_may_begin, check_space, libraries, text, under_locks};
 use crate::call::dispatch::Handler;
-use crate::call::{Call, pieces};
+use crate::call::{Call, pieces, refused_change};
 use crate::client::audit::AuditedCommand;
 use crate::client::session::Session;
 use crate::cluster::route;
@@ -195,7 +195,7 @@ fn change_phase(
 /// The commands of a batch, checked before any of them runs.
 #[derive(Default)]
 struct Batch<'c> {
-    /// HF.RESTORE has no such handler, because it needs the node.
+    /// HF.RESTORE and the FT commands have no such handler, because they need the node.
     calls: Vec<(DatabaseId, Call<'c>, Option<DataHandler>)>,
     /// FUNCTION changes libraries in a group of records of its own, so it is alone in its batch.
     function: Option<Arguments<'c>>,
@@ -228,6 +228,13 @@ impl<'c> Batch<'c> {
                 }
                 Handler::Pieces if args[1].len() <= KEY_BYTES_MAX => {
                     batch.slots.push(SlotId::from_key(args[1]));
+                    batch.calls.push((database, call, None));
+                }
+                // Without DD, because the source sends the deletions.
+                Handler::Search(_)
+                    if spec.has(Flag::Write) && (id != CommandId::FtDropindex || args.len() == 2) =>
+                {
+                    locks_all = true;
                     batch.calls.push((database, call, None));
                 }
                 Handler::Data(run)
@@ -271,6 +278,7 @@ impl<'c> Batch<'c> {
 /// clock, and may extend a key's life until then.
 fn run(
     node: &Node,
+    session: &Session,
     call: &Call<'_>,
     handler: Option<DataHandler>,
     mut context: DataContext<'_, '_>,
@@ -285,12 +293,13 @@ fn run(
         0
     };
     data.set_now_ms(time_ms);
-    let done = match handler {
-        Some(handler) => handler(&mut context),
-        None => pieces::restore(node, &mut context),
+    let done = match (handler, call.handler) {
+        (Some(handler), _) => handler(&mut context),
+        (None, Handler::Search(run)) => node.search(session, &mut context, *run),
+        (None, _) => pieces::restore(node, &mut context),
     };
     context.data.set_now_ms(now_ms);
-    done
+    context.data.take_refusal().map_or(done, |why| Err(refused_change(&context, why)))
 }
 
 /// `HF.IMPORT APPLY run stream from to [count argument …]…`: if the stream is at `from`, runs the commands
@@ -347,9 +356,16 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
             // Allow SWAPDB even in a cluster: each master swaps its own part of the databases.
             let in_cluster = node.databases.in_cluster && call.id != CommandId::Swapdb;
             let (reply, databases) = (replies.without_limit(), Databases { in_cluster, ..node.databases });
-            if let Err(error) =
-                run(node, call, *handler, DataContext { arguments: call.args, data, reply, rng, databases })
-            {
+            if let Err(error) = run(
+                node,
+                session,
+                call,
+                *handler,
+                DataContext { arguments: call.args, data, reply, rng, databases },
+            ) {
+                if matches!(call.handler, Handler::Search(_)) && !data.has_changes() {
+                    return Err(error);
+                }
                 set(data, &[(b"phase", b"broken")]);
                 // The batch's earlier commands stay, and a stream's failures are not audited otherwise.
                 let spec = CommandId::HfImport.spec_for(arguments);

@@ -162,6 +162,8 @@ pub struct Node {
     pub libraries: Libraries,
     /// The indexes for FT.SEARCH. A node of a sharded cluster has none.
     pub indexes: Arc<Indexes>,
+    /// One permit for each long search that may run now.
+    search_threads: tokio::sync::Semaphore,
     /// This node's psync replicas.
     pub psync_replicas: PsyncReplicas,
     /// The archive's progress and health.
@@ -259,6 +261,7 @@ impl Node {
             scripts: Scripts::default(),
             libraries: Libraries::default(),
             indexes: Arc::new(Indexes::new(snapshot.search_indexes)),
+            search_threads: tokio::sync::Semaphore::new(worker_count.max(1)),
             psync_replicas: PsyncReplicas::default(),
             archive: ArchiveState::default(),
             standby,

@@ -1,16 +1,26 @@
 //! The node's side of search: permissions, memory, and the time in which indexes are built.
 
+use std::cell::RefCell;
+use std::sync::Arc;
+
 use holdfast_commands::context::{CommandResult, DataContext};
-use holdfast_ids::FormatLevel;
+use holdfast_ids::{DatabaseId, FormatLevel};
 use holdfast_protocol::command_table::errors::CommandError;
-use holdfast_protocol::command_table::resolve;
-use holdfast_search::{SearchContext, SearchHandler};
+use holdfast_protocol::command_table::{Flag, resolve};
+use holdfast_protocol::resp::{Protocol, ReplyWriter};
+use holdfast_search::{SearchContext, SearchHandler, needs_more_steps};
 use holdfast_storage::slots::{Indexer as _, Scratch};
+use tokio::sync::oneshot::error::TryRecvError;
+use tokio::sync::{oneshot, watch};
 
 use super::{Node, permission};
 use crate::acl::Subject;
+use crate::client::long_search::{Found, LongSearch};
 use crate::client::session::Session;
 use crate::platform;
+
+/// What a search may spend on its client's worker: about 2 ms. Simulations have only a few documents.
+const BRIEF_STEPS: usize = if cfg!(feature = "simulation") { 500 } else { 200_000 };
 
 /// Clients look for these modules before they use their commands. Each has the version whose commands
 /// holdfast has.
@@ -47,6 +57,105 @@ impl Node {
         call: &mut DataContext<'_, '_>,
         run: SearchHandler,
     ) -> CommandResult {
+        let check_prefix = self.prefix_check(session, call.arguments, call.data.database())?;
+        self.run_search(call, run, None, &check_prefix)
+    }
+
+    /// As [`Self::search`], for a request of its own. A long search goes on in another thread.
+    ///
+    /// # Errors
+    /// [`CommandError::SlotClosed`] also while that runs.
+    pub fn search_or_hand_off(
+        self: &Arc<Self>,
+        session: &mut Session,
+        call: &mut DataContext<'_, '_>,
+        run: SearchHandler,
+    ) -> CommandResult {
+        let history = (call.data.era(), self.store.slots().reloads());
+        let found = match session.long_search.take().filter(|search| search.history == history) {
+            Some(mut search) => match search.found.try_recv() {
+                Err(TryRecvError::Empty) => {
+                    session.long_search = Some(search);
+                    return Err(CommandError::SlotClosed);
+                }
+                found => found.ok(),
+            },
+            None => None,
+        };
+        let check_prefix = self.prefix_check(session, call.arguments, call.data.database())?;
+        if let Some(Found { reply, lsn, prefixes }) = found {
+            prefixes.iter().try_for_each(|prefix| check_prefix(prefix, false))?;
+            call.data.note_shown_lsn(lsn);
+            return reply.map(|bytes| call.reply.raw(&bytes));
+        }
+        let brief_steps = (!resolve(call.arguments)?.1.has(Flag::Write)).then_some(BRIEF_STEPS);
+        let done = self.run_search(call, run, brief_steps, &check_prefix);
+        drop(check_prefix);
+        if !done.as_ref().is_err_and(needs_more_steps) {
+            return done;
+        }
+        let ((sender, found), (is_running, running)) = (oneshot::channel(), watch::channel(()));
+        let (node, protocol) = (self.clone(), call.reply.protocol());
+        let arguments = Vec::from_iter(call.arguments.iter().map(|word| word.to_vec()));
+        platform::spawn(async move {
+            let (_permit, own) = (node.search_threads.acquire().await, node.clone());
+            let search = move || own.search_at_length(&arguments, protocol, run);
+            if !sender.is_closed()
+                && let Ok(found) = platform::spawn_blocking(search).await
+            {
+                _ = sender.send(found);
+            }
+            drop(is_running);
+        });
+        session.long_search = Some(Box::new(LongSearch { history, found, running }));
+        Err(CommandError::SlotClosed)
+    }
+
+    fn search_at_length(&self, arguments: &[Vec<u8>], protocol: Protocol, run: SearchHandler) -> Found {
+        let (mut scratch, mut bytes, prefixes) = (Scratch::default(), Vec::new(), RefCell::new(Vec::new()));
+        let mut data = self.store.lock(&[], platform::wall_clock_ms(), &mut scratch);
+        let bytes_max = match self.config.snapshot().client_output_buffer_limit.normal.hard_bytes {
+            0 => usize::MAX,
+            limit => limit,
+        };
+        let call = &mut DataContext {
+            arguments: &Vec::from_iter(arguments.iter().map(Vec::as_slice)),
+            data: &mut data,
+            reply: ReplyWriter::new(&mut bytes, protocol).with_output_limit(bytes_max),
+            rng: &mut platform::rng(),
+            databases: self.databases,
+        };
+        let done = self.run_search(call, run, None, &|prefix, _| {
+            prefixes.borrow_mut().push(prefix.to_owned());
+            Ok(())
+        });
+        let is_whole = call.reply.position() < call.reply.bytes_max();
+        let too_large =
+            "ERR The reply exceeds client-output-buffer-limit or the machine's memory: use LIMIT or a cursor";
+        let reply = done.and(if is_whole { Ok(bytes) } else { Err(CommandError::Text(too_large.into())) });
+        let lsn = data.commit().expect("a search has no records to append");
+        Found { reply, lsn, prefixes: prefixes.into_inner() }
+    }
+
+    /// Checks that the client may read all keys with a prefix, and also write them if the flag is set.
+    fn prefix_check<'a>(
+        &'a self,
+        session: &'a Session,
+        args: &'a [&'a [u8]],
+        database: DatabaseId,
+    ) -> CommandResult<impl Fn(&str, bool) -> CommandResult + 'a> {
+        let (id, spec) = resolve(args)?;
+        let subject = Subject { id, spec, args, database };
+        Ok(move |prefix: &str, writes| permission::check_prefix(self, session, &subject, prefix, writes))
+    }
+
+    fn run_search(
+        &self,
+        call: &mut DataContext<'_, '_>,
+        run: SearchHandler,
+        brief_steps: Option<usize>,
+        check_prefix: &dyn Fn(&str, bool) -> CommandResult,
+    ) -> CommandResult {
         if self.is_sharded() {
             let text = "ERR A sharded cluster has no search, because its shards have no common moment. Use a replica set";
             return Err(CommandError::Text(text.into()));
@@ -54,19 +163,12 @@ impl Node {
         if !self.store.is_complete() {
             return Err(CommandError::Loading);
         }
-        let ((id, spec), database) = (resolve(call.arguments)?, call.data.database());
-        let subject = Subject { id, spec, args: call.arguments, database };
         let free_bytes = match self.config.snapshot().maxmemory {
             0 => u64::MAX,
             most => most.saturating_sub(self.all_memory_bytes()),
         };
-        run(&mut SearchContext {
-            call,
-            indexes: &self.indexes,
-            room_bytes: self.room_for_indexes(),
-            free_bytes,
-            check_prefix: &|prefix, writes| permission::check_prefix(self, session, &subject, prefix, writes),
-        })
+        let (indexes, room_bytes) = (&*self.indexes, self.room_for_indexes());
+        run(&mut SearchContext { call, indexes, room_bytes, free_bytes, brief_steps, check_prefix })
     }
 
     /// Builds indexes for about `budget_us`, and frees idle cursors. Returns whether there is more to build.
@@ -96,8 +198,42 @@ impl Node {
 
 #[cfg(all(test, not(feature = "simulation")))]
 mod tests {
-    use crate::node::testing::TestNode;
+    use crate::node::testing::{TestClient, TestNode, block_on};
     use crate::request::Outcome;
+
+    const LONG: &str = "FT.AGGREGATE index * GROUPBY 0 REDUCE COUNT 0 AS count";
+
+    fn search_at_length(client: &mut TestClient) {
+        block_on(async {
+            let Outcome::RetryAfter(end) = client.request(LONG) else { panic!("it has not left the worker") };
+            assert!(matches!(client.request(LONG), Outcome::RetryAfter(_)), "it waits for the same search");
+            end.await;
+        });
+    }
+
+    #[test]
+    fn a_long_search_leaves_its_worker_and_is_still_gated_permitted_and_of_its_own_request() {
+        let test = TestNode::standalone();
+        let mut writer = test.client();
+        writer.call("FT.CREATE index PREFIX 1 key SCHEMA kind TAG");
+        (0..3000).for_each(|number| drop(writer.call(&format!("HSET key{number} kind tea"))));
+        for command in ["FT.INFO index", "ACL SETUSER reader on nopass +@all ~key*", "DEL key0"] {
+            writer.call(command);
+        }
+        let mut reader = test.client();
+        reader.call("AUTH reader any");
+        search_at_length(&mut reader);
+        assert!(matches!(reader.request(LONG), Outcome::Done));
+        assert_eq!(reader.output.first_held_lsn(), Some(test.node.store.log().end().lsn));
+        assert!(reader.reply().to_short_text().contains("2999"));
+        for (harm, repair) in [("resetkeys", "~key*"), ("-@search", "+@search")] {
+            search_at_length(&mut reader);
+            writer.call(&format!("ACL SETUSER reader {harm}"));
+            assert!(reader.call(LONG).contains("NOPERM"), "{harm}");
+            writer.call(&format!("ACL SETUSER reader {repair}"));
+        }
+        search_at_length(&mut reader);
+    }
 
     #[test]
     fn an_empty_result_waits_until_the_deletion_behind_it_is_committed() {

@@ -120,7 +120,9 @@ pub fn run_request(
     };
     // The request is done, so forget its place in the blocking queue and its retry deadline.
     session.queue_position = None;
-    session.retry_deadline_ms = None;
+    if session.retry_deadline_ms.is_some() {
+        retry::forget(session);
+    }
     if let (Some(call), true) = (&found, scratch.turn.is_called) {
         count_call(
             node,

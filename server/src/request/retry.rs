@@ -29,7 +29,7 @@ pub(super) fn delay(node: &Node, stop: Stop, session: &mut Session, config: &Con
     match stop {
         Stop::Refused(error) => Err(error),
         Stop::Wait(released) => {
-            session.retry_deadline_ms = None;
+            forget(session);
             Ok(released)
         }
         Stop::TryAgain => {
@@ -43,6 +43,10 @@ pub(super) fn delay(node: &Node, stop: Stop, session: &mut Session, config: &Con
                 true => *session.retry_deadline_ms.insert(deadline_ms.max(now_ms + TIMEOUT_MS)),
                 false => deadline_ms,
             };
+            // A search has a limit of its own, too.
+            if let Some(end) = session.long_search.as_ref().and_then(|search| search.end()) {
+                return Ok(Box::pin(end));
+            }
             if now_ms < deadline_ms {
                 let waited_ms = timeout_ms.saturating_sub(deadline_ms - now_ms);
                 return Ok(Box::pin(platform::sleep_ms(
@@ -53,6 +57,12 @@ pub(super) fn delay(node: &Node, stop: Stop, session: &mut Session, config: &Con
             Err(CommandError::Text(text.into()))
         }
     }
+}
+
+/// Forgets the earlier tries of a request.
+#[cold]
+pub(super) fn forget(session: &mut Session) {
+    (session.retry_deadline_ms, session.long_search) = (None, None);
 }
 
 #[cfg(test)]

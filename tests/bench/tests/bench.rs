@@ -56,13 +56,14 @@ fn the_servers_can_be_measured_as_cluster_nodes() {
 
 /// Every section, in parts that run side by side. Most of the time they wait for redis-server, which
 /// takes two seconds until it serves as a cluster node.
-const PARTS: [&[&str]; 6] = [
+const PARTS: [&[&str]; 7] = [
     &["single", "pipelined", "workers", "always", "always-reads"],
     &["in-sync", "restart", "checkpoint", "replica"],
     &["growth", "shapes", "applications", "partitioned", "import"],
     &["front"],
     &["replica-set"],
     &["large"],
+    &["documents"],
 ];
 
 fn sections_run(part: usize) {
@@ -76,6 +77,8 @@ fn sections_run(part: usize) {
         "front" => &rows[..],
         // The others start two dozen servers.
         "large" => &["--rows", "list"],
+        // The others install faiss, or wait for a failover.
+        "documents" => &["--rows", "whole,field,indexed"],
         _ => &[],
     };
     let text = bench(&[&options[..], &["--peer", "redis"], rows].concat());
@@ -116,6 +119,11 @@ fn a_replica_set_is_measured_at_a_tiny_size() {
 #[test]
 fn large_keys_are_measured_at_a_tiny_size() {
     sections_run(5);
+}
+
+#[test]
+fn documents_are_measured_at_a_tiny_size() {
+    sections_run(6);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Imports from real Redis and Valkey servers, and replication back to them.
 
 mod contents;
-mod support;
+pub mod support;
 mod files;
 mod live;
 mod out;

@@ -71,9 +71,11 @@ pub struct Bench {
 
 impl Bench {
     pub fn new(name: &str, kind: &'static str, mut size: Size) -> Self {
-        if kind == "string" {
-            size.value_mib = size.value_mib.min(500);
-        }
+        size.value_mib = size.value_mib.min(match kind {
+            "string" => 500,
+            "json" => 62,
+            _ => u64::MAX,
+        });
         // Commands and checkpoints copy an element as a whole.
         let quarters = if kind.ends_with("-element") { 7 } else { 5 };
         let (suite, maxmemory) =
@@ -170,6 +172,14 @@ impl Bench {
                 self.client.run_all(&["XGROUP CREATE big group 0 MKSTREAM", "XGROUP CREATE big unread 0"]),
             ),
             "string" => drop(self.client.run_all(&[&format!("SETRANGE big {bytes} x")])),
+            "json" | "search" => {
+                crate::operations::remedies::answers(
+                    &self.set.nodes[0],
+                    "JSON.SET big $ {\"a\":[],\"n\":1}",
+                    "OK",
+                );
+                self.client.run_all(&["FT.CREATE all ON JSON SCHEMA $.n NUMERIC"]);
+            }
             _ => {}
         }
         let add = KINDS.iter().find(|(kind, _)| *kind == self.kind).unwrap().1;
@@ -255,7 +265,8 @@ impl Bench {
     pub fn digest(&mut self, what: &str) -> String {
         self.wait_for_copies();
         let mut digests = Vec::from_iter(self.nodes().map(|node| node.say(DIGEST)));
-        let members = (0..3).filter(|_| self.kind == "tag").map(|member| self.set.digest(member));
+        let members =
+            (0..3).filter(|_| ["tag", "search"].contains(&self.kind)).map(|member| self.set.digest(member));
         let are_same = |all: &[String]| all.iter().all(|one| *one == all[0] && !one.contains("ERR"));
         self.demand(
             are_same(&digests) && are_same(&Vec::from_iter(members)),

@@ -6,7 +6,7 @@
 use holdfast_protocol::command_table::{ArgumentSpec, CommandId, CommandSpec, Flag};
 
 /// A type of value, by the group of its commands, and Lua that adds the element `e` with the number `i`.
-pub const KINDS: [(&str, &str); 8] = [
+pub const KINDS: [(&str, &str); 10] = [
     ("list", "redis.call('RPUSH', 'big', i % 5 == 0 and e or 'same' .. pad)"),
     ("sorted-set", "redis.call('ZADD', 'big', i, e)"),
     (
@@ -18,6 +18,8 @@ pub const KINDS: [(&str, &str); 8] = [
     ("string", "redis.call('SETRANGE', 'big', (i - 1) * #e, e)"),
     ("geo", "redis.call('GEOADD', 'big', 1 + i / 1e8, 1, e)"),
     ("tag", "redis.call('SET', '{big}' .. i, e)"),
+    ("json", r#"redis.call('JSON.ARRAPPEND', 'big', '$.a', '"' .. e .. '"')"#),
+    ("search", r#"redis.call('JSON.SET', '{big}' .. i, '$', '{"n":' .. i .. ',"e":"' .. e:rep(4) .. '"}')"#),
 ];
 
 /// Kinds of values that consist of one huge element, and the command that ends with it.
@@ -30,7 +32,8 @@ pub const ELEMENTS: [(&str, &str); 5] = [
 ];
 
 /// Write commands that the check does not call, by the beginning of their names.
-const LEFT_OUT: [(&str, &str); 8] = [
+const LEFT_OUT: [(&str, &str); 9] = [
+    ("ft.alias", "it has no key"),
     ("hf.", "a lock is small, and partitioned sets need a sharded cluster"),
     ("cluster", "it needs a sharded cluster"),
     ("function", "it has no key"),
@@ -42,15 +45,26 @@ const LEFT_OUT: [(&str, &str); 8] = [
 ];
 
 /// Widest forms that the documentation does not give. They replace the generated call of their command.
-const WRITTEN_OUT: [&str; 30] = [
+const WRITTEN_OUT: [&str; 41] = [
     "bitfield big INCRBY u8 0 1",
     "copy big new",
     "copy big {big}new",
     "flushall ASYNC",
     "flushall",
+    "ft.create UNIQUE ON JSON PREFIX 1 {big}1 SCHEMA $.n NUMERIC",
+    "ft.dropindex all DD",
     "georadius big 1 1 9000 KM STORE new",
     "georadiusbymember big MEMBER 9000 KM STOREDIST new",
     "geosearchstore new big FROMLONLAT 1 1 BYRADIUS 9000 KM",
+    "json.arrpop big $.a 0",
+    "json.arrtrim big $.a MOST -1",
+    "json.clear big $.a",
+    "json.del big $.a[::2]",
+    "json.del big $.a[:MOST]",
+    "json.forget big $.a",
+    "json.mset big $.n 2 big $.a[*] 1",
+    "json.set big $.a[*] 1",
+    "json.strappend big $.a[*] \"x\"",
     "lrem big 0 SAME",
     "ltrim big 0 FEW",
     "ltrim big MOST -1",
@@ -88,7 +102,7 @@ const SCRIPTS: [(&str, &str); 7] = [
 ];
 
 /// The calls that stand for the others where there is no time for all: their kind, and how they begin.
-const CHOSEN: [(&str, &str); 12] = [
+const CHOSEN: [(&str, &str); 13] = [
     ("list", "rename big b"),
     ("list", "ltrim big 0"),
     ("list", "lrem"),
@@ -100,11 +114,15 @@ const CHOSEN: [(&str, &str); 12] = [
     ("hash", "copy big new"),
     ("set", "sunionstore"),
     ("string", "rename big new"),
+    ("json", "json.del big $.a[:MOST]"),
     ("tag", "for i = 1, n do redis.call('SET'"),
 ];
 
 /// Commands whose log must be short however much they remove, by the beginning of their names.
-const RANGES: [&str; 14] = [
+const RANGES: [&str; 17] = [
+    "json.arr",
+    "json.clear",
+    "json.forget",
     "ltrim",
     "lrem",
     "lpop",
@@ -140,8 +158,8 @@ impl Call {
 fn works_on(spec: &CommandSpec, kind: &str) -> bool {
     match spec.documentation.group {
         _ if spec.name == "sort" => ["list", "set", "sorted-set"].contains(&kind),
-        "generic" => !["geo", "tag"].contains(&kind),
-        "server" => ["list", "tag"].contains(&kind),
+        "generic" => !["geo", "tag", "search"].contains(&kind),
+        "server" => ["list", "tag", "search"].contains(&kind),
         "bitmap" => kind == "string",
         group => group == kind,
     }
@@ -162,6 +180,7 @@ fn add_arguments(arguments: &[ArgumentSpec], words: &mut Vec<&str>) {
             ("key", _) => words.push("big"),
             (_, "count" | "stop" | "max" | "index" | "id") => words.push("MOST"),
             (_, "member" | "field" | "pivot") => words.push("MEMBER"),
+            (_, "path") => words.push("$.*"),
             (_, "operation") => words.push("NOT"),
             (_, "seconds" | "milliseconds") => words.push("100000000"),
             ("unix-time", name) => {

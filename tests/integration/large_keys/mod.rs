@@ -36,7 +36,7 @@ const SMALL: Size = Size { value_mib: 72, element_bytes: 1000, is_real: false };
 
 #[test]
 fn chosen_commands_and_the_tools_stay_within_the_margin() {
-    let kinds = ["list", "sorted-set", "stream", "hash", "set", "string", "tag"];
+    let kinds = ["list", "sorted-set", "stream", "hash", "set", "string", "tag", "json"];
     check_kinds("chosen", &kinds, SMALL, |bench, kind| {
         if kind == "list" {
             tools::check_tools(bench);

@@ -6,7 +6,7 @@ mod local_cluster;
 mod long_lived;
 mod procedures;
 mod release;
-mod remedies;
+pub mod remedies;
 mod claims;
 mod obstacles;
 mod recovery;

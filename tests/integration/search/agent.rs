@@ -4,18 +4,13 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use holdfast_harness::foreign_clients::python_with;
 use holdfast_harness::replica_set::ReplicaSet;
-use holdfast_test_support::needs::cannot_run;
 use holdfast_test_support::wait::wait_until;
 
 use super::{SUITE, wait_for_search};
 
-const PACKAGES: [&str; 4] =
-    ["langgraph==1.3.6", "langgraph-checkpoint-redis==0.5.2", "redisvl==0.30.0", "redis==8.2.1"];
-
 fn run_agent(kills: usize) {
-    let python = python_with("langgraph", env!("CARGO_TARGET_TMPDIR"), &PACKAGES).unwrap_or_else(cannot_run);
+    let python = super::libraries::python();
     let mut set = ReplicaSet::formed(SUITE.with_medium_timers(), &format!("agent-{kills}"), &[]);
     wait_for_search(&set);
     let mut agent = Command::new(python);

@@ -68,6 +68,10 @@ fn what_has_expired_is_not_found_before_it_is_deleted() {
         &mut client,
         "FT.SEARCH shop -@kind:{cup} RETURN 2 kind price => = 1 item:2 price 2\nFT.INFO shop => num_docs 2",
     );
+    let cups = "FT.SEARCH shop @kind:{cup} LIMIT 0 0";
+    check(&mut client, &format!("HSETEX item:3 EX 1000 FIELDS 1 price unknown => 1\n{cups} => = 0"));
+    check(&mut client, "HPEXPIRE item:3 1 FIELDS 1 price => 1");
+    wait_until("the unsuitable value expires", || client.say(cups) == "1");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod agent;
 mod commands;
+mod libraries;
 mod moments;
 mod tools;
 mod upgrade;

@@ -31,9 +31,14 @@ fn transfer(client: &mut Client) {
 }
 
 /// The first reply that shows no moment, of this many searches while writers run.
-fn broken_moment(master: SocketAddr, searched: SocketAddr, searches: usize) -> Option<String> {
+fn broken_moment(
+    master: SocketAddr,
+    searched: SocketAddr,
+    accounts: usize,
+    searches: usize,
+) -> Option<String> {
     let (is_over, mut reader) = (AtomicBool::new(false), Client::connect(searched).unwrap());
-    wait_until("the index", || reader.say("FT.SEARCH accounts * LIMIT 0 0") == ACCOUNTS.to_string());
+    wait_until("the index", || reader.say("FT.SEARCH accounts * LIMIT 0 0") == accounts.to_string());
     std::thread::scope(|scope| {
         for _ in 0..3 {
             scope.spawn(|| {
@@ -45,10 +50,10 @@ fn broken_moment(master: SocketAddr, searched: SocketAddr, searches: usize) -> O
         }
         let broken = (0..searches).find_map(|_| {
             // The first reads the keys, and the second only the index.
-            let page = reader.say("FT.SEARCH accounts * RETURN 1 amount LIMIT 0 100");
+            let page = reader.say("FT.SEARCH accounts * RETURN 1 amount LIMIT 0 10000");
             let amounts = Vec::from_iter(page.split(' ').skip(1).filter_map(|word| word.parse::<i64>().ok()));
             let sum = reader.say("FT.AGGREGATE accounts * GROUPBY 0 REDUCE SUM 1 @amount AS sum");
-            (amounts.len() != ACCOUNTS || amounts.iter().sum::<i64>() != 0 || sum != "1 sum 0")
+            (amounts.len() != accounts || amounts.iter().sum::<i64>() != 0 || sum != "1 sum 0")
                 .then(|| format!("{page}\n{sum}"))
         });
         is_over.store(true, Relaxed);
@@ -62,9 +67,18 @@ fn a_search_shows_one_moment_on_the_master_and_on_a_replica() {
     wait_for_search(&set);
     open_accounts(&mut set.client(0));
     for node in &set.nodes[..2] {
-        assert_eq!(broken_moment(set.nodes[0].address(), node.address(), 1000), None);
+        assert_eq!(broken_moment(set.nodes[0].address(), node.address(), ACCOUNTS, 1000), None);
     }
     set.assert_no_errors_logged();
+}
+
+#[test]
+fn a_search_on_a_thread_of_its_own_shows_one_moment_too() {
+    let node = Node::temporary(SUITE.binary, &WORKERS);
+    open_accounts(&mut node.client());
+    let more = "for i=1,3000 do redis.call('JSON.SET','account:idle'..i,'$','{\"amount\":0}') end";
+    assert_eq!(node.client().call(&["EVAL", more, "0"]), Reply::Null);
+    assert_eq!(broken_moment(node.address(), node.address(), ACCOUNTS + 3000, 20), None);
 }
 
 #[test]
@@ -75,7 +89,7 @@ fn the_readers_notice_changed_documents_and_an_index_that_is_not_built() {
     node.set_environment("HOLDFAST_SABOTAGE", &(Switch::ChangedDocumentsReturned as u8).to_string());
     node.start();
     open_accounts(&mut node.client());
-    assert!(broken_moment(node.address(), node.address(), 200_000).is_some());
+    assert!(broken_moment(node.address(), node.address(), ACCOUNTS, 200_000).is_some());
     node.terminate();
     node.set_environment("HOLDFAST_SABOTAGE", &(Switch::UnbuiltIndexSearched as u8).to_string());
     node.start();

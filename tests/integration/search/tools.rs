@@ -4,6 +4,7 @@ use holdfast_harness::process::Node;
 use holdfast_test_support::wait::wait_until;
 
 use super::{SUITE, check};
+use crate::import::support::Import;
 use crate::standby::support::{Service, lone_node};
 use crate::tool::{assert_has, tool};
 
@@ -39,4 +40,16 @@ fn documents_and_indexes_reach_a_standby_an_import_a_restore_and_an_undo() {
     tool(diff.lines().find_map(|line| line.split_once("to undo it: holdfast ")).expect(&diff).1).unwrap();
     check(&mut source.client(), &format!("{FOUND}\nFT.SEARCH alias cup NOCONTENT => = 1 note:2"));
     assert_has(&tool(&format!("wal dump {url}")).unwrap(), &["JsonSplice", "from 0 removes 0 inserts"]);
+}
+
+#[test]
+fn a_live_import_builds_the_indexes_before_it_switches() {
+    let [source, target] = [0, 1].map(|_| Node::temporary(SUITE.binary, &[]));
+    check(&mut source.client(), "FT.CREATE notes SCHEMA other TAG");
+    let hook = format!("--on-switch=redis-cli -p {} FT.INFO notes | grep num_docs", target.port);
+    let mut import = Import::start(&source.address().to_string(), &target, &["--keep-source", &hook]);
+    import.wait_for("ready:");
+    check(&mut source.client(), &format!("FT.DROPINDEX notes\n{DATA}"));
+    assert_has(&import.switch(&target), &["1 definition of search indexes made"]);
+    check(&mut target.client(), FOUND);
 }

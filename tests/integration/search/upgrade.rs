@@ -1,12 +1,17 @@
 //! The upgrade from version 1.0, whose program `HOLDFAST_OLD_BINARY` names.
 
+use holdfast_harness::client::encode;
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_test_support::wait::{TIMEOUT, wait_for, wait_until};
 
 use super::{SUITE, check};
 use crate::standby::support::{Service, Writers, assert_has_all, lists};
-use crate::tool::tool;
+use crate::tool::{assert_has, tool};
+
+fn old_program() -> String {
+    std::env::var("HOLDFAST_OLD_BINARY").expect("HOLDFAST_OLD_BINARY names the program of version 1.0")
+}
 
 fn restart_as(node: &mut Node, program: &[&str]) {
     if node.is_running() {
@@ -25,8 +30,7 @@ fn finish(node: &Node) {
 #[test]
 #[ignore = "it needs the program of version 1.0: .ci/stress runs it"]
 fn timed_a_replica_set_of_version_1_0_goes_forth_and_back_and_gets_documents_at_the_end() {
-    let old =
-        std::env::var("HOLDFAST_OLD_BINARY").expect("HOLDFAST_OLD_BINARY names the program of version 1.0");
+    let old = old_program();
     let (old, new) = (Vec::from_iter(old.split_whitespace()), [SUITE.binary, "server"]);
     let directory = tempfile::tempdir().unwrap();
     let url = format!("file://{}/archive", directory.path().display());
@@ -71,4 +75,20 @@ fn timed_a_replica_set_of_version_1_0_goes_forth_and_back_and_gets_documents_at_
     for node in [&set.nodes[master], &standby, &restored] {
         assert_has_all(&lists(&[node.port]), &acknowledged, u64::MAX);
     }
+}
+
+#[test]
+#[ignore = "it needs the program of version 1.0: .ci/stress runs it"]
+fn timed_an_import_of_documents_fails_until_the_upgrade_is_finished() {
+    let (directory, old) = (tempfile::tempdir().unwrap(), old_program());
+    let (mut target, file) =
+        (Node::new(SUITE.binary, &directory.path().join("node"), &[]), directory.path().join("aof"));
+    restart_as(&mut target, &Vec::from_iter(old.split_whitespace()));
+    restart_as(&mut target, &[SUITE.binary, "server"]);
+    std::fs::write(&file, encode(&["JSON.SET", "d", "$", "1"])).unwrap();
+    let import = || tool(&format!("import --from {} --to {}", file.display(), target.address()));
+    assert_has(&import().unwrap_err(), &["holdfast upgrade finish"]);
+    finish(&target);
+    import().unwrap();
+    assert_eq!(target.say("JSON.GET d"), "1");
 }

@@ -233,6 +233,14 @@ impl Follow {
         Ok(all)
     }
 
+    /// Builds the source's indexes at the target. That takes time, in which the source may get others.
+    fn prepare_indexes(&self, layout: &Layout, made: &mut BTreeSet<Vec<String>>) -> Result<()> {
+        let wanted = self.indexes(layout)?;
+        super::indexes::prepare(&self.target, &wanted, made)?;
+        ensure!(wanted == self.indexes(layout)?, "the source's search indexes have just changed");
+        Ok(())
+    }
+
     fn copy_users(&self, layout: &Layout, screen: &Screen) -> Result<()> {
         if self.with_users {
             screen.say(copy_users(&mut self.source.connect(&layout.masters[0])?, &self.target.servers)?);
@@ -334,7 +342,7 @@ impl Follow {
             Live::start(source, self.settled_layout(screen), target, states, &self.tally, &self.spool)?;
         let mut comparison = Comparison::new(self.source.clone(), target.clone(), is_old);
         let mut first = target.masters().remove(0);
-        let (mut has_been_ready, mut attempts, mut said) = (false, 0, None);
+        let (mut has_been_ready, mut attempts, mut said, mut indexes) = (false, 0, None, BTreeSet::new());
         loop {
             live.tend(source)?;
             let statuses = live.statuses();
@@ -382,9 +390,9 @@ impl Follow {
             if !(is_asked || is_own_attempt || typed.try_recv().is_ok()) {
                 continue;
             }
-            let indexes = self.indexes(&live.layout);
-            let outcome = match not_ready.or_else(|| indexes.as_ref().err().map(|error| format!("{error:#}")))
-            {
+            let prepare =
+                || self.prepare_indexes(&live.layout, &mut indexes).err().map(|it| format!("{it:#}"));
+            let outcome = match not_ready.or_else(prepare) {
                 Some(why) => Outcome::Undone(why),
                 None => {
                     self.copy_users(&live.layout, screen)?;
@@ -393,10 +401,9 @@ impl Follow {
             };
             match outcome {
                 Outcome::Switched(mut lines, afterwards) => {
-                    // The target takes definitions only once it is open.
                     let made =
-                        super::indexes::create(&target.servers, indexes?).map(|line| lines.extend(line));
-                    let afterwards = afterwards.and(made);
+                        format!("{} of search indexes made", counted(indexes.len() as u64, "definition"));
+                    lines.extend((!indexes.is_empty()).then(|| super::indexes::with_advice(&made)));
                     lines.into_iter().chain(self.tally.left_out_line()).for_each(|line| screen.say(line));
                     if let (Err(error), true) = (&afterwards, is_asked) {
                         first.note(run, control::STREAM, TAKEN, &format!("{REFUSED}{error:#}"))?;

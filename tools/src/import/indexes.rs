@@ -1,14 +1,17 @@
 //! Copies the definitions of search indexes. An index is no key, so no file or comparison would miss it.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_search::definitions::check_command;
 use redis::Value;
 
+use super::target::Target;
 use crate::client::errors::Failure;
 use crate::client::indexes::{self, Command};
 use crate::client::nodes::NodeClient;
+use crate::client::retry::through_failovers;
 use crate::client::servers::Servers;
 
 /// The commands that make this server's indexes. Aliases are missing, because no command lists them.
@@ -38,9 +41,50 @@ fn has_no_search(failure: &Failure) -> bool {
 pub(super) fn create(target: &Servers, commands: BTreeSet<Command>) -> Result<Option<String>> {
     let made =
         (!commands.is_empty()).then(|| indexes::create(target, &Vec::from_iter(commands))).transpose()?;
-    Ok(made.map(|line| {
-        format!("{line}. No command lists aliases: if the source has any, repeat its FT.ALIASADD")
-    }))
+    Ok(made.map(|line| with_advice(&line)))
+}
+
+/// Adds what the operator has to do to a line that counts the indexes.
+pub(super) fn with_advice(line: &str) -> String {
+    format!("{line}. No command lists aliases: if the source has any, repeat its FT.ALIASADD")
+}
+
+/// Gives the closed target of a live import exactly the `wanted` indexes, and waits until they are built.
+/// `made` has those that this process has made there.
+pub(super) fn prepare(
+    target: &Arc<Target>,
+    wanted: &BTreeSet<Command>,
+    made: &mut BTreeSet<Command>,
+) -> Result<()> {
+    let ask = |words: &[&str]| {
+        through_failovers(|| {
+            target.servers.connect(&target.servers.layout()?.masters[0])?.call::<Value>(words)
+        })
+    };
+    let names = match ask(&["FT._LIST"]) {
+        Err(error) if wanted.is_empty() && has_no_search(Failure::of(&error)) => return Ok(()),
+        // Users that were made for version 1.0 lack this permission.
+        Err(error) if wanted.is_empty() && Failure::of(&error).has_code(&["NOPERM"]) => return Ok(()),
+        names => words(&names?)?,
+    };
+    let mut master = target.masters().remove(0);
+    // A request is sent again if its answer is lost.
+    let mut apply = |words: &[&str], if_repeated| match master.apply(&target.run, words) {
+        Err(error) if format!("{error:#}").contains(if_repeated) => Ok(()),
+        done => done.with_context(|| format!("the target refuses {} {}", words[0], words[1])),
+    };
+    made.retain(|command| wanted.contains(command) && names.contains(&command[1]));
+    for name in names.iter().filter(|name| made.iter().all(|command| command[1] != **name)) {
+        apply(&["FT.DROPINDEX", name], "Unknown Index name")?;
+    }
+    for command in wanted {
+        if !made.contains(command) {
+            apply(&Vec::from_iter(command.iter().map(String::as_str)), "already exists")?;
+            made.insert(command.clone());
+        }
+        ask(&["FT.INFO", &command[1]]).with_context(|| format!("the index {} is not built", command[1]))?;
+    }
+    Ok(())
 }
 
 fn words(value: &Value) -> Result<Vec<String>> {

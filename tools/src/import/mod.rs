@@ -15,10 +15,10 @@ mod chunked_copy;
 mod copy;
 /// Copies users.
 mod users;
-/// Reads the definitions of search indexes.
-mod indexes;
 /// The masters of the import target.
 mod target;
+/// Copies the definitions of search indexes.
+mod indexes;
 /// FORMAT: an import stream's commands for each master, and its position.
 mod batches;
 /// Commands whose keys are at several masters.

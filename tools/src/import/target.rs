@@ -225,6 +225,12 @@ impl Master {
         Ok(State(redis::from_redis_value(self.call(args)?)?))
     }
 
+    /// Runs a command that may be repeated, outside of any stream.
+    pub fn apply(&mut self, run: &str, command: &[&str]) -> Result<()> {
+        self.call(&[&["APPLY", run, "repeatable", "", "", &command.len().to_string()], command].concat())
+            .map(drop)
+    }
+
     /// Changes the position of a stream that has no commands. `false`: it was not at `from`.
     pub fn note(&mut self, run: &str, stream: &str, from: &str, to: &str) -> Result<bool> {
         match self.call(&["APPLY", run, stream, from, to]) {

@@ -94,3 +94,18 @@ fn a_change_of_one_field_logs_only_that_field() {
         assert!((1..150).contains(&(tester.log_end().0 - before.0)), "{command}");
     }
 }
+
+#[test]
+fn a_removal_of_many_values_logs_no_more_than_what_is_left() {
+    let document = |item: fn(usize) -> String| {
+        format!(r#"{{"x":0,"a":[{}]}}"#, Vec::from_iter((0..3000).map(item)).join(","))
+    };
+    let full = document(|number| format!(r#"{{"b":1,"n":{number},"c":{{"b":[]}}}}"#));
+    let mut tester = check(&format!("JSON.SET d $ {full} => OK"));
+    let (before, left) = (tester.log_end(), document(|number| format!(r#"{{"n":{number},"c":{{}}}}"#)));
+    tester.run_dialogue("JSON.DEL d $..b => 6000\nJSON.GET d $.a[2999] => [{\"n\":2999,\"c\":{}}]");
+    assert!(tester.log_end().0 - before.0 < left.len() as u64 + 150);
+    tester.restarted().run_dialogue(
+        "JSON.DEL d $.a[?(@.n!=7)] => 2999\nJSON.GET d => {\"x\":0,\"a\":[{\"n\":7,\"c\":{}}]}",
+    );
+}

@@ -217,8 +217,53 @@ pub fn del(context: &mut DataContext<'_, '_>) -> CommandResult {
     }
     let (mut changes, found) = (Changes::of(Some(root)), outermost(matches(&path, root)?));
     reply.count(found.len());
-    found.into_iter().try_for_each(|it| changes.add(&it.steps, Some(it.value), Edit::Remove))?;
+    match densely_matched(root, &found) {
+        Some((steps, container)) => {
+            let mut rest = String::new();
+            write_without(container, &found, steps.len(), &mut rest);
+            let rest = Text::parse_stored(rest.as_bytes()).expect("it is a part of a document");
+            changes.add(steps, Some(container), Edit::Put(Cow::Owned(rest)))?;
+        }
+        None => found.iter().try_for_each(|it| changes.add(&it.steps, Some(it.value), Edit::Remove))?,
+    }
     changes.check_and_make(data, key)
+}
+
+/// The smallest container around these sorted matches, if writing it anew costs less than removing each. A
+/// removal rewrites a block, and renumbers those after it.
+fn densely_matched<'m, 'd>(
+    root: JsonRef<'d>,
+    found: &'m [Match<'d>],
+) -> Option<(&'m [Step<'d>], JsonRef<'d>)> {
+    const MATCHES_MIN: usize = 64;
+    const BYTES_PER_MATCH: usize = 1024;
+    let [first, .., last] = found else { return None };
+    let steps =
+        &first.steps[..first.steps.iter().zip(&last.steps).take_while(|(one, other)| one == other).count()];
+    let container = steps.iter().try_fold(root, |value, step| value.get(*step))?;
+    (found.len() >= MATCHES_MIN.max(container.text_bytes() / BYTES_PER_MATCH)).then_some((steps, container))
+}
+
+/// Writes a value that is `depth` steps from the root, without these matches within it. They descend.
+fn write_without(value: JsonRef<'_>, removed: &[Match<'_>], depth: usize, out: &mut String) {
+    if removed.is_empty() {
+        return value.write(&mut |piece| out.push_str(piece));
+    }
+    let [open, close] = if value.kind() == Kind::Object { ['{', '}'] } else { ['[', ']'] };
+    out.push(open);
+    let start = out.len();
+    for (step, item) in value.items() {
+        let within = &removed[removed.partition_point(|it| it.steps[depth] > step)..];
+        let within = &within[..within.partition_point(|it| it.steps[depth] == step)];
+        if within.first().is_none_or(|it| it.steps.len() > depth + 1) {
+            out.extend((out.len() > start).then_some(','));
+            if let Step::Name(name) = step {
+                out.extend([name, ":"]);
+            }
+            write_without(item, within, depth + 1, out);
+        }
+    }
+    out.push(close);
 }
 
 /// JSON.CLEAR key \[path\]

@@ -18,7 +18,7 @@ use crate::cell::Cell;
 use crate::context::{SearchContext, no_such_index};
 use crate::cursors::{Cursor, Row, Rows};
 use crate::document::Document;
-use crate::moment::{Moment, Stop};
+use crate::moment::{KEY_STEPS, Moment, Stop};
 use crate::options::{Options, refused_in_known_words, unsupported};
 use crate::query::Work;
 use crate::schema::Schema;
@@ -34,9 +34,13 @@ pub fn aggregate(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     let arguments = context.call.arguments;
     let schema = context.schema(arguments[1])?.ok_or_else(|| no_such_index(arguments[1]))?;
     let plan = Plan::parse(arguments[2], Options(&arguments[3..]), &schema)?;
-    let (mut total, mut rows) =
-        context.at_one_moment(&schema, &plan.query, |moment, call| load(&plan, moment, call.data))?;
-    let work = Work::for_index(rows.iter().map(Row::memory_bytes).sum());
+    let wanted = match plan.steps.first() {
+        Some(Step::Limit(skipped, kept)) => skipped.saturating_add(*kept),
+        _ => usize::MAX,
+    };
+    let (mut total, mut rows) = context
+        .at_one_moment(&schema, &plan.query, wanted, |moment, call| load(&plan, wanted, moment, call.data))?;
+    let work = Work::new(context.brief_steps, rows.iter().map(Row::memory_bytes).sum());
     for step in &plan.steps {
         rows = step.run(rows, plan.width, &work)?;
         work.check()?;
@@ -80,14 +84,16 @@ pub fn check_aggregation(definition: &[&[u8]], arguments: &[&[u8]]) -> CommandRe
     Plan::parse(options.value("FT.AGGREGATE")?, options, &Schema::parse("", definition)?).map(drop)
 }
 
-/// Number of matches, and the rows for those that a first LIMIT can keep.
-fn load(plan: &Plan<'_>, moment: &Moment<'_>, data: &LockedSlots<'_>) -> Result<(usize, Vec<Row>), Stop> {
-    let wanted = match plan.steps.first() {
-        Some(Step::Limit(skipped, kept)) => skipped.saturating_add(*kept),
-        _ => usize::MAX,
-    };
+/// Number of matches, and the rows for the first `wanted`.
+fn load(
+    plan: &Plan<'_>,
+    wanted: usize,
+    moment: &Moment<'_>,
+    data: &LockedSlots<'_>,
+) -> Result<(usize, Vec<Row>), Stop> {
     let needs_key = plan.loads_all || plan.loads.iter().any(|(_, property)| property.needs_key());
     let ((total, matches), mut rows) = (moment.matches(), Vec::new());
+    moment.evaluator.work.afford(total.min(wanted), KEY_STEPS)?;
     let (mut bytes, mut checked_bytes) = (0, 0);
     let mut grow = |more: usize| {
         bytes += more;

@@ -37,10 +37,11 @@ impl Table {
         old
     }
 
-    /// A table with at least these documents, which no later write changes.
-    pub fn share(&self, numbers: &RoaringBitmap) -> Self {
+    /// A table with at least the first `count` of these documents, which no later write changes.
+    pub fn share(&self, numbers: &RoaringBitmap, count: usize) -> Self {
         let (mut chunks, mut numbers) = (Vec::new(), numbers.iter());
-        while let Some(number) = numbers.next() {
+        // Each chunk has at least one of them.
+        while let Some(number) = numbers.next().filter(|_| chunks.len() < count) {
             chunks.push((number >> CHUNK_BITS, self.0[&(number >> CHUNK_BITS)].clone()));
             numbers.advance_to((number | ((1 << CHUNK_BITS) - 1)).saturating_add(1));
         }

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::ops::RangeBounds as _;
 
 use holdfast_commands::geo::distance_m;
-use holdfast_protocol::command_table::errors::CommandResult;
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 
 use super::syntax::{Condition, Pattern, Probe, Words};
 use crate::document::{Document, Value};
@@ -14,25 +14,47 @@ use crate::schema::{Flag, Kind, Schema};
 use crate::words::Analysed;
 
 /// Limits what one search spends. A step takes about 10 ns.
-pub(crate) struct Work(Cell<Option<usize>>);
+pub(crate) struct Work {
+    left: Cell<Option<usize>>,
+    is_brief: bool,
+}
+
+/// The error of a search that has had too few steps. No client sees it.
+const TOO_LONG: &str = "TRYAGAIN The search needs a thread of its own";
+
+/// Whether a command has failed only because [`brief_steps`](crate::SearchContext::brief_steps) were too few.
+/// It has changed nothing then.
+pub fn needs_more_steps(error: &CommandError) -> bool {
+    matches!(error, CommandError::Text(text) if **text == *TOO_LONG)
+}
 
 impl Work {
-    /// Enough for some dozen walks through an index with this many bytes of memory.
-    pub fn for_index(bytes: usize) -> Self {
-        Self(Cell::new(Some(100_000_000 + 2 * bytes)))
+    /// Only `brief_steps`, or else enough for some dozen walks through this many bytes of memory.
+    pub fn new(brief_steps: Option<usize>, bytes: usize) -> Self {
+        Self {
+            left: Cell::new(brief_steps.or(Some(100_000_000 + 2 * bytes))),
+            is_brief: brief_steps.is_some(),
+        }
     }
 
     /// `false` if nothing is left. Whatever is computed from then on is wrong, until [`Self::check`] says so.
     pub fn spend(&self, steps: usize) -> bool {
-        self.0.update(|left| left?.checked_sub(steps));
-        self.0.get().is_some()
+        self.left.update(|left| left?.checked_sub(steps));
+        self.left.get().is_some()
     }
 
     pub fn check(&self) -> CommandResult {
-        self.0
-            .get()
-            .map(drop)
-            .ok_or_else(|| refused("the query takes too long: give it fewer or narrower conditions"))
+        match self.left.get() {
+            Some(_) => Ok(()),
+            None if self.is_brief => Err(CommandError::Text(TOO_LONG.into())),
+            None => Err(refused("the query takes too long: give it fewer or narrower conditions")),
+        }
+    }
+
+    /// Spends the steps for this many documents or rows, before they are looked at.
+    pub fn afford(&self, count: usize, steps_of_each: usize) -> CommandResult {
+        self.spend(count.saturating_mul(steps_of_each));
+        self.check()
     }
 }
 

@@ -22,6 +22,7 @@ use holdfast_protocol::glob;
 use holdfast_protocol::resp::{Arguments, Protocol};
 
 use super::clients::{ClientInfo, memory_of_name};
+use super::long_search::LongSearch;
 use super::message_queue::Publication;
 use super::pubsub::{Channels, SubscriptionKind};
 use super::tracking::{Caching, TrackingMode};
@@ -201,6 +202,8 @@ pub struct Session {
     pub queue_position: Option<QueuePosition>,
     /// While the next request is being retried: the deadline for giving up, monotonic clock, ms.
     pub retry_deadline_ms: Option<u64>,
+    /// The search that the next request waits for. There is one only while there is such a deadline.
+    pub long_search: Option<Box<LongSearch>>,
     /// What TIME has answered in the present script or transaction, µs.
     pub frozen_time_us: Option<u64>,
     /// While a transaction runs that changes function libraries: the libraries with its changes so far.
@@ -257,6 +260,7 @@ impl Session {
             no_touch: false,
             queue_position: None,
             retry_deadline_ms: None,
+            long_search: None,
             frozen_time_us: None,
             transaction_libraries: None,
             last_state_change: None,

@@ -40,11 +40,11 @@ impl Connection {
 
     /// Whether a client that closes its side now has given up a request that has been retried since this
     /// time. One that has closed it earlier may still be reading replies, and the wait is bounded. The same
-    /// goes for one that closes it at once, as `nc` does, and only waits for a script.
+    /// goes for one that closes it at once, as `nc` does, and only waits for a script or its search.
     pub(super) fn does_close_end_retries(&self, since_ms: u64) -> bool {
         let is_early = platform::monotonic_ms() - since_ms < HALF_CLOSE_MS
             && self.session.retry_deadline_ms.is_some()
-            && self.worker.node.scripts.has_long_running();
+            && (self.worker.node.scripts.has_long_running() || self.session.long_search.is_some());
         !self.input_is_over && !is_early
     }
 

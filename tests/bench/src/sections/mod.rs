@@ -37,6 +37,8 @@ mod import;
 mod replica_set;
 /// Keys as large as the memory, and millions of keys.
 mod large;
+/// JSON and search.
+mod documents;
 /// Shapes of work that once cost many times as much as on the peers.
 mod shapes;
 /// Sharded clusters and single nodes: losses, failover, size, moving slots.
@@ -86,6 +88,7 @@ pub const SECTIONS: &[Section] = &[
     Section { name: "import", title: "Moving in", run: import::ways_in },
     Section { name: "replica-set", title: "A replica set", run: replica_set::rows },
     Section { name: "large", title: "The day of the backlog", run: large::rows },
+    Section { name: "documents", title: "JSON and search", run: documents::rows },
     Section { name: "shapes", title: "Shapes of work", run: shapes::table },
     Section { name: "front", title: "Clusters and single nodes", run: front::table },
 ];

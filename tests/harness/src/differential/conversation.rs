@@ -57,6 +57,30 @@ const OWN_PHRASES: &[&str] = &[
     "WAITAOF 0 0 0",
 ];
 
+/// Templates for documents and indexes, which the peers lack. Documents take the keys of hashes and lists, so
+/// that RENAME and the like meet them.
+const DOCUMENTS: &[&str] = &[
+    r#"JSON.SET h $ {"n":1,"a":[1,{"n":2}],"s":"x","t":true} [NX|XX]"#,
+    r#"JSON.MSET h $ {"n":3,"a":[]} l $ {"o":{"n":0,"a":[4,5,6]}}"#,
+    "JSON.SET h $.n|$.o|$..n|.a i",
+    r#"JSON.MERGE h $|$.o {"n":null}|{"o":{"s":"y"}}"#,
+    "JSON.DEL h $|$..n|$.a[0].n|.s",
+    "JSON.CLEAR h $..a|.n",
+    "JSON.NUMINCRBY h $..n|.n i",
+    "JSON.TOGGLE h $.t",
+    r#"JSON.STRAPPEND h $..s "z""#,
+    "JSON.ARRAPPEND h $..a i+",
+    "JSON.ARRINSERT h $..a i i",
+    "JSON.ARRPOP h $..a [i]",
+    "JSON.ARRTRIM h $..a i i",
+    "JSON.MGET h l $..n",
+    "FT.CREATE i|j ON JSON|HASH SCHEMA $..n|m1 AS n|n NUMERIC",
+    "FT.CREATE i|i ON JSON SCHEMA $..n AS n|n NUMERIC",
+    "FT.DROPINDEX i|j [DD]",
+    "FT.ALIASUPDATE k|k i|j",
+    "FT.SEARCH i|j|k @n>1|-@n<3 LIMIT 0 0 DIALECT 2",
+];
+
 /// Commands whose replies differ from server to server. Only errors are compared.
 const UNEQUAL: [&str; 5] = ["hello", "time", "wait", "waitaof", "hf.lock"];
 
@@ -210,6 +234,9 @@ impl Conversation {
             let types = if rng.u8(..4) == 0 { TYPES.len() } else { SMALL_TYPES };
             let family = peer.or(rng.choice([Family::Valkey, Family::Redis]));
             templates.extend(with_forms_of(family, TYPES[rng.usize(..types)]));
+        }
+        if peer.is_none() && rng.bool() {
+            templates.extend(DOCUMENTS.repeat(3));
         }
         let phrases = PHRASES.iter().chain(OWN_PHRASES.iter().filter(|_| peer.is_none())).copied().collect();
         let protocol = [2, 3, 3][rng.usize(..3)];

@@ -98,8 +98,9 @@ pub const CHECKS: [&str; 19] = [
 
 /// The counts that must be non-zero over all runs of replica sets. There are too few such runs to require
 /// every fault.
-const IN_REPLICA_SETS: [&str; 10] = [
+const IN_REPLICA_SETS: [&str; 11] = [
     "keyless-reads",
+    "searches",
     "kill",
     "power-cut",
     "isolate-from-nodes",

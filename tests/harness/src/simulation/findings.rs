@@ -68,6 +68,8 @@ pub enum Finding {
     Forgotten,
     /// A request without declared keys has shown older data than were acknowledged before it was sent.
     StaleRead,
+    /// A search has shown no moment between its request and its reply, or one that a failover took back.
+    Search,
     /// A fork of the cluster's history went unnoticed, or the cluster has not recovered from it.
     Fork,
     /// Writes that one of two regions has not lost itself are in neither cluster, and in no quarantine.
@@ -114,6 +116,7 @@ impl Finding {
             Self::UnlikeLoneNode => "unlike a lone node",
             Self::Forgotten => "what a client reads has changed",
             Self::StaleRead => "a read without keys is stale",
+            Self::Search => "a search shows no lasting moment",
             Self::Fork => "a fork of the history",
             Self::LastCopy => "the last copy of writes is gone",
             Self::FalseOk => "a standby's OK is false",

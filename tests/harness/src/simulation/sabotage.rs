@@ -37,7 +37,7 @@ impl Sabotage {
 /// All rules whose breaking shows in runs of whole nodes. [`Switch::SequenceCheckSkipped`] shows only in the
 /// simulation of storage, and [`Switch::DeltaLeftOut`] only in `replication/raft/tests/simulated_sync.rs`:
 /// this cluster is too small for it. Those that need real threads are in `tests/integration/atomicity.rs`.
-pub const ALL: [Sabotage; 61] = [
+pub const ALL: [Sabotage; 63] = [
     broken(Switch::AckBeforeReplica, ScriptedScenario::IsolatedMaster, 3, Finding::Acknowledged),
     broken(Switch::ShrinkBeforeCommit, ScriptedScenario::IsolatedMaster, 24, Finding::Acknowledged)
         .last_seen_at(5),
@@ -115,6 +115,8 @@ pub const ALL: [Sabotage; 61] = [
     broken(Switch::WitnessUnmarked, ScriptedScenario::SetHandoversWithWitness, 2, Finding::WitnessHasData),
     broken(Switch::GatesOutliveBuffer, ScriptedScenario::SetVocabulary, 6, Finding::Panic),
     broken(Switch::KeylessReadsUnleased, ScriptedScenario::SetFailovers, 12, Finding::StaleRead),
+    broken(Switch::SearchesNotGated, ScriptedScenario::SetFailovers, 24, Finding::Search),
+    broken(Switch::UnbuiltIndexSearched, ScriptedScenario::SetHandovers, 12, Finding::Search),
     broken(Switch::PopsNotKeptInFlight, ScriptedScenario::SetFailovers, 6, Finding::Jobs),
     broken(Switch::LastReplicaDropped, ScriptedScenario::BothReplicasPaused, 6, Finding::OneCopy),
     broken(Switch::PromotedBeforeApply, ScriptedScenario::SetBacklog, 6, Finding::Acknowledged),

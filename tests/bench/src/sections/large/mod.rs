@@ -45,33 +45,34 @@ pub fn rows(context: &SectionContext<'_>) -> Result<Findings> {
     Ok(findings)
 }
 
-fn instructions(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()> {
+/// The instructions of three commands, beside those of `--baseline`.
+pub(super) fn instructions(context: &SectionContext<'_>, findings: &mut Findings) -> Result<()> {
     let Some(baseline) = &context.options.baseline else {
         findings.paragraph("Instructions are counted only with `--baseline`.");
         return Ok(());
     };
     let (new, old) =
         (count_instructions(Path::new(&Kind::Holdfast.program().program))?, count_instructions(baseline)?);
-    for ((name, new), old) in ["SET", "GET"].into_iter().zip(new).zip(old) {
+    for ((name, new), old) in ["SET", "GET", "HSET"].into_iter().zip(new).zip(old) {
         let (work, figures) =
             (format!("a pipelined {name}, beside `--baseline`"), format!("{new} and {old}"));
         findings.rows.push(Finding::from_ratio(
             &work,
             "instructions",
             vec![new / old],
-            Bound::AtMost(1.02),
+            Bound::AtMost(1.01),
             &figures,
         ));
     }
     Ok(())
 }
 
-/// The instructions of a SET and of a GET.
+/// The instructions of a SET, a GET and an HSET.
 fn count_instructions(program: &Path) -> Result<Vec<f64>> {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../.ci/request-cost");
     let output = Command::new(script).arg(program).output().context(script)?;
     let text = String::from_utf8_lossy(&output.stdout);
     let counts: Vec<f64> = text.lines().filter_map(|line| line.split(' ').nth(1)?.parse().ok()).collect();
-    ensure!(counts.len() == 2, "{script}: {text}{}", String::from_utf8_lossy(&output.stderr));
+    ensure!(counts.len() == 3, "{script}: {text}{}", String::from_utf8_lossy(&output.stderr));
     Ok(counts)
 }

@@ -30,6 +30,7 @@ fn questions(kind: &str) -> &'static [&'static str] {
         "set" => &["SMEMBERS KEY"],
         "zset" => &["ZRANGE KEY 0 -1 WITHSCORES"],
         "hash" => &["HGETALL KEY", "HPEXPIRETIME KEY FIELDS 12 m0 m1 m2 m3 m4 m5 m6 m7 m8 m9 m10 m11"],
+        "ReJSON-RL" => &["JSON.GET KEY"],
         "stream" => &[
             "XRANGE KEY - +",
             "XINFO GROUPS KEY",
@@ -74,7 +75,9 @@ async fn read(address: SocketAddr, with_times: bool) -> io::Result<Contents> {
         let keys = Vec::from_iter(keys.filter(|key| with_times || key != LOCK));
         let kinds =
             ask_all(&mut connection, &Vec::from_iter(keys.iter().map(|key| args("TYPE KEY", key)))).await?;
-        let mut requests = vec![args("FUNCTION LIST WITHCODE", "")];
+        let mut requests = Vec::from(
+            ["FUNCTION LIST WITHCODE", "FT._LIST", "FT.SEARCH i * LIMIT 0 0"].map(|it| args(it, "")),
+        );
         for (key, kind) in keys.iter().zip(kinds) {
             let all = questions(&kind.to_short_text()).iter().chain(&["PEXPIRETIME KEY"]);
             let wanted = all.filter(|text| with_times || !text.starts_with('!'));

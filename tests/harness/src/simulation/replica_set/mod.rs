@@ -12,6 +12,8 @@ mod consumers;
 mod messages;
 /// Readers that name no key.
 mod keyless;
+/// A writer of documents, and readers that search them.
+mod searches;
 /// Whole runs: with random faults, and directed ones.
 mod runs;
 /// All that a client can read.

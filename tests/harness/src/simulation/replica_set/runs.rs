@@ -23,6 +23,7 @@ use super::jobs::{self, Jobs};
 use super::keyless::{self, Versions};
 use super::messages::{CHANNELS, Messages};
 use super::plain_client::{Clients, PlainClient, Trouble};
+use super::searches::Searches;
 use super::transactions::{DATABASES, KEYS, Transactions, Writer, list_name};
 use crate::client::Reply;
 use crate::simulation::scripted::ScriptedScenario;
@@ -46,6 +47,7 @@ struct PlainLoad {
     consumers: Rc<Consumers>,
     messages: Rc<Messages>,
     versions: Rc<Versions>,
+    searches: Rc<Searches>,
 }
 
 impl PlainLoad {
@@ -198,8 +200,8 @@ impl Simulation {
             running: Cell::new(0),
             findings: RefCell::default(),
         });
-        let (transactions, jobs, consumers, messages, versions) = Default::default();
-        let load = PlainLoad { clients, transactions, jobs, consumers, messages, versions };
+        let (transactions, jobs, consumers, messages, versions, searches) = Default::default();
+        let load = PlainLoad { clients, transactions, jobs, consumers, messages, versions, searches };
         self.watched = KEYS.iter().map(|key| SlotId::from_key(key.as_bytes())).collect();
         let (mut rng, members) = (self.rng.fork(), self.nodes.len());
         let first = rng.usize(..members);
@@ -220,6 +222,7 @@ impl Simulation {
                 load.consumers.clone().consume(client("consumer", number, consumers::DATABASE)),
             );
             self.start_client(number, load.messages.clone().listen(client("subscriber", number, 0)));
+            self.start_client(number, load.searches.clone().read(client("searcher", number, 0)));
         }
         for number in 0..2 * members {
             let reader = client("reader", number, keyless::DATABASE);
@@ -237,6 +240,7 @@ impl Simulation {
             self.start_client(channel, load.messages.clone().publish(publisher, channel));
         }
         self.start_client(1, load.versions.clone().write(client("versions", first + 1, 0)));
+        self.start_client(2, load.searches.clone().write(client("documents", first + 2, 0)));
         self.start_client(0, load.jobs.clone().produce(client("producer", first, jobs::DATABASE)));
         self.start_client(
             2,
@@ -318,6 +322,7 @@ impl Simulation {
         ];
         // On a slow network the faults of one run may interrupt every write of a version.
         self.coverage.add("keyless-reads", load.versions.checked.get());
+        self.coverage.add("searches", load.searches.checked.get());
         let mut failures = Vec::new();
         for (name, verdict) in verdicts {
             note(format_args!("CHECK {name}: {verdict:?}"));
