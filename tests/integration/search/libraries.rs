@@ -21,22 +21,22 @@ const NODE_PACKAGES: &str = "redis@4.7.1 vitest@4.1.12 @langchain/core@1.5.1 @la
 /// The arguments of `suites.py`, and how many tests must pass.
 type Suite = (&'static str, u32);
 
-const SHORT: [Suite; 2] = [("redis tests/test_json.py --protocol=3", 1), ("- checkpointer.py", 1)];
+const SHORT: [Suite; 2] = [("redis tests/test_json.py --protocol=3", 50), ("- checkpointer.py", 60)];
 const LONG: [Suite; 6] = [
-    ("redis tests/test_json.py --protocol=2", 1),
+    ("redis tests/test_json.py --protocol=2", 50),
     (
         "redis tests/test_search.py --protocol=2 -k not·Vamana·and·not·Hybrid·and·not·TestConfig·and·not·timeout",
-        1,
+        59,
     ),
     (
         "redis tests/test_search.py --protocol=3 -k not·Vamana·and·not·Hybrid·and·not·TestConfig·and·not·timeout",
-        1,
+        57,
     ),
-    ("fakeredis test/test_stack -m real -k json", 1),
-    ("redis-om tests_sync --ignore=tests_sync/test_cli_migrate.py", 1),
+    ("fakeredis test/test_stack -m real -k json", 202),
+    ("redis-om tests_sync --ignore=tests_sync/test_cli_migrate.py", 280),
     (
         "redisvl tests/integration --ignore=tests/integration/test_mcp -k not·vectorizers·and·not·rerankers·and·not·cluster·and·not·migrat",
-        1,
+        488,
     ),
 ];
 
@@ -97,5 +97,5 @@ fn timed_the_suite_of_checkpointers_in_javascript_passes() {
     let mut vitest = Command::new(modules.join(".bin/vitest"));
     vitest.current_dir(folder).args(["run", "--globals", "--testTimeout=30000", "--hookTimeout=60000"]);
     vitest.env("REDIS_URL", format!("redis://{}", set.service_address(1)));
-    shortfall(&mut vitest, 1).inspect(|failure| panic!("{failure}"));
+    shortfall(&mut vitest, 718).inspect(|failure| panic!("{failure}"));
 }

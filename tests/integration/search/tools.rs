@@ -1,5 +1,9 @@
 //! Documents and indexes go through the tools like any other data.
 
+use std::io::{self, Read as _, Write as _};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::thread::spawn;
+
 use holdfast_harness::process::Node;
 use holdfast_test_support::wait::wait_until;
 
@@ -42,14 +46,38 @@ fn documents_and_indexes_reach_a_standby_an_import_a_restore_and_an_undo() {
     assert_has(&tool(&format!("wal dump {url}")).unwrap(), &["JsonSplice", "from 0 removes 0 inserts"]);
 }
 
+/// The address of a Redis with the search module. None can be installed, so a node answers the FT commands.
+fn with_search_module(redis: &Node, node: &Node) -> SocketAddr {
+    let (listener, servers) = (TcpListener::bind("127.0.0.1:0").unwrap(), [redis, node].map(Node::address));
+    let serve = move |mut client: TcpStream| -> io::Result<()> {
+        let (mut servers, mut bytes) =
+            ([TcpStream::connect(servers[0])?, TcpStream::connect(servers[1])?], [0; 65536]);
+        for server in &servers {
+            let (mut from, mut to) = (server.try_clone()?, client.try_clone()?);
+            spawn(move || (io::copy(&mut from, &mut to), to.shutdown(Shutdown::Both)));
+        }
+        while let length @ 1.. = client.read(&mut bytes)? {
+            let is_of_search = bytes[..length].windows(4).any(|word| word == b"\nFT.");
+            servers[usize::from(is_of_search)].write_all(&bytes[..length])?;
+        }
+        servers[0].shutdown(Shutdown::Both)
+    };
+    let address = listener.local_addr().unwrap();
+    spawn(move || listener.incoming().flatten().for_each(|client| drop(spawn(move || serve(client)))));
+    address
+}
+
 #[test]
 fn a_live_import_builds_the_indexes_before_it_switches() {
-    let [source, target] = [0, 1].map(|_| Node::temporary(SUITE.binary, &[]));
-    check(&mut source.client(), "FT.CREATE notes SCHEMA other TAG");
-    let hook = format!("--on-switch=redis-cli -p {} FT.INFO notes | grep num_docs", target.port);
-    let mut import = Import::start(&source.address().to_string(), &target, &["--keep-source", &hook]);
+    let (redis, [module, target]) =
+        (Node::redis_server(), [0, 1].map(|_| Node::temporary(SUITE.binary, &[])));
+    check(&mut redis.client(), "CONFIG SET repl-diskless-sync-delay 0\nHSET item kind tea => 1");
+    check(&mut module.client(), "FT.CREATE shop SCHEMA other TAG");
+    let hook = format!("--on-switch=redis-cli -p {} FT.SEARCH shop @kind:{{tea}} | grep item", target.port);
+    let source = with_search_module(&redis, &module).to_string();
+    let mut import = Import::start(&source, &target, &["--keep-source", &hook]);
     import.wait_for("ready:");
-    check(&mut source.client(), &format!("FT.DROPINDEX notes\n{DATA}"));
+    check(&mut module.client(), "FT.DROPINDEX shop\nFT.CREATE shop SCHEMA kind TAG");
     assert_has(&import.switch(&target), &["1 definition of search indexes made"]);
-    check(&mut target.client(), FOUND);
+    check(&mut target.client(), "FT.SEARCH shop @kind:{tea} NOCONTENT => = 1 item");
 }
