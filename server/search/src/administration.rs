@@ -67,11 +67,16 @@ fn estimated_bytes(DataContext { data, rng, .. }: &mut DataContext<'_, '_>, sche
     /// Some keys have megabytes of text.
     const SAMPLED_BYTES_MAX: usize = 16 << 20;
     let (mut sample, keys, mut drawn) = (Index::default(), data.key_count(), 0);
+    // The number of keys drawn, and the memory of their terms, at two earlier times.
+    let mut term_bytes = [(0, 0); 2];
     while drawn < SAMPLES
         && sample.memory_bytes() < SAMPLED_BYTES_MAX
         && let Some(id) = data.slot_of_random_key(rng)
     {
         drawn += 1;
+        if drawn.is_power_of_two() {
+            term_bytes = [term_bytes[1], (drawn - 1, sample.memory_parts()[1])];
+        }
         data.visit(id, |keys| {
             let key = keys.random_key(rng, data.now_ms()).filter(|key| schema.covers(key))?;
             let mut document = Document::read(schema, key, keys.peek(key, 0)?, None)?.ok()?;
@@ -81,9 +86,12 @@ fn estimated_bytes(DataContext { data, rng, .. }: &mut DataContext<'_, '_>, sche
             Some(())
         });
     }
-    // The terms are left out: most of them repeat in a larger index.
-    let [documents, _] = sample.memory_parts();
-    (documents + 4 * sample.terms_and_entries().1) as u64 * keys / drawn.max(1)
+    // Many terms repeat, so their memory grows by a power of the number of keys (Heaps' law).
+    let ([documents, terms], [(earlier, earlier_terms), _]) =
+        (sample.memory_parts().map(|it| it as f64), term_bytes);
+    let power = (terms / earlier_terms.max(1) as f64).log(drawn as f64 / earlier.max(1) as f64);
+    let (factor, entries) = (keys as f64 / drawn.max(1) as f64, 4.0 * sample.terms_and_entries().1 as f64);
+    (documents * factor + (terms * factor.powf(power.min(1.0))).max(entries * factor)) as u64
 }
 
 /// The definitions, and the name of the index that `name` stands for, if the client may read its keys.

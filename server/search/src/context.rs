@@ -10,6 +10,7 @@ use holdfast_storage::platform::sabotage::{self, Switch};
 use crate::definitions::FIRST_SLOT;
 use crate::indexes::{Entry, Indexes, Stage, State};
 use crate::options::{refused, refused_in_known_words, shown};
+use crate::query::Limit;
 use crate::schema::Schema;
 
 /// A command reads about this many keys into its index, before it waits for the builder to read the rest.
@@ -30,8 +31,8 @@ pub struct SearchContext<'a, 'c, 's> {
     pub room_bytes: u64,
     /// Bytes of memory that a new index or cursor may take.
     pub free_bytes: u64,
-    /// If set, a search gives up after so many steps of about 10 ns: see [`needs_more_steps`](crate::needs_more_steps).
-    pub brief_steps: Option<usize>,
+    /// When a search gives up.
+    pub limit: Limit<'a>,
     /// Checks that the client may read all keys with a prefix, and also write them if the flag is set.
     pub check_prefix: &'a dyn Fn(&str, bool) -> CommandResult,
 }

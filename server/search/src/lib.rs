@@ -46,7 +46,7 @@ pub use aggregate::{aggregate, check_aggregation, cursor};
 pub use context::{SearchContext, SearchHandler};
 pub use indexes::{IndexStatus, Indexes};
 pub use info::{info, list};
-pub use query::needs_more_steps;
+pub use query::{Limit, needs_more_steps};
 pub use search::search;
 
 #[cfg(test)]

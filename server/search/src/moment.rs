@@ -1,7 +1,8 @@
 //! Finds the documents that match at one moment, and reads their keys as they were then.
 //!
-//! The index's lock is held only while the candidates are found. Keys are read later, one slot at a time. If
-//! one has changed by then, the search begins again; the third time it keeps all other commands out.
+//! The index's lock is held only for short pieces of the search for candidates. The moment is the end of
+//! that. Keys are read later, one slot at a time. If one has changed by then, the search begins again; the
+//! third time it keeps all other commands out.
 
 use std::sync::Arc;
 
@@ -15,8 +16,9 @@ use roaring::RoaringBitmap;
 
 use crate::context::SearchContext;
 use crate::document::Document;
-use crate::index::{Candidates, Table};
-use crate::query::{Evaluator, Query, Statistics, Work};
+use crate::index::{Candidates, Finder, Index, Table};
+use crate::indexes::Entry;
+use crate::query::{Evaluator, Limit, Query, Statistics, Work};
 use crate::schema::Schema;
 
 /// The steps of [`Work`] for a look at a document, which is seldom in a cache, and for reading its key.
@@ -110,31 +112,55 @@ impl SearchContext<'_, '_, '_> {
         wanted: usize,
         mut work: impl FnMut(&Moment<'_>, &mut DataContext<'_, '_>) -> Result<R, Stop>,
     ) -> CommandResult<R> {
-        let (start, now_ms, brief_steps) =
-            (self.call.reply.position(), self.call.data.now_ms(), self.brief_steps);
+        let (start, now_ms, limit) = (self.call.reply.position(), self.call.data.now_ms(), self.limit);
         for is_alone in [false, false, true] {
             if is_alone {
+                if let Limit::Apart { before_excluding, .. } = limit {
+                    before_excluding();
+                }
                 self.call.data.exclude_others();
             }
-            let (candidates, due, table, statistics, budget, generation) =
-                self.with_index(schema, |entry| {
-                    entry.check(now_ms)?;
-                    let (index, budget) = (&entry.index, Work::new(brief_steps, entry.index.memory_bytes()));
-                    let (mut candidates, due) =
-                        (index.candidates(schema, &query.condition, &budget), index.due(now_ms));
-                    // A field that has expired can also make a document match.
-                    candidates.numbers |= &due;
-                    let is_known = candidates.are_exact && due.is_empty() && query.nearest.is_none();
-                    let needed = if is_known { wanted } else { usize::MAX };
-                    budget.afford(needed.min(candidates.numbers.len() as usize), 1)?;
-                    let table = index.table.share(&candidates.numbers, needed);
-                    CommandResult::Ok((candidates, due, table, index.statistics(), budget, entry.generation))
-                })??;
+            let (watch, generation, bytes, is_empty) =
+                self.with_index(schema, |Entry { index, generation, .. }| {
+                    (index.watch(), *generation, index.memory_bytes(), index.statistics().documents == 0)
+                })?;
+            let (indexes, budget) = (self.indexes, Work::new(limit, bytes));
+            let access = |read: &mut dyn FnMut(&Index)| {
+                let state = indexes.state.read();
+                state
+                    .entries
+                    .get(&schema.name)
+                    .filter(|it| it.generation == generation)
+                    .inspect(|it| read(&it.index));
+            };
+            let Candidates { mut numbers, unchecked } = match is_empty {
+                true => Candidates::default(),
+                false => Finder { schema, access: &access, work: &budget }.candidates(&query.condition),
+            };
+            let settled = self.with_index(schema, |entry| {
+                entry.check(now_ms)?;
+                if entry.generation != generation {
+                    return Ok(None);
+                }
+                let due = entry.index.settle(&mut numbers, &watch, now_ms);
+                let is_known = unchecked.is_empty() && due.is_empty() && query.nearest.is_none();
+                let needed = if is_known { wanted } else { usize::MAX };
+                budget.afford(needed.min(numbers.len() as usize), 1)?;
+                CommandResult::Ok(Some((
+                    due,
+                    entry.index.table.share(&numbers, needed),
+                    entry.index.statistics(),
+                )))
+            })??;
+            drop(watch);
+            let Some((due, table, statistics)) = settled else { continue };
             let evaluator = Evaluator { schema, now_ms, work: &budget };
-            let Candidates { mut numbers, are_exact } = candidates;
-            let doubtful = table.documents(if are_exact { due.iter() } else { numbers.iter() });
+            let doubtful = table.documents(if unchecked.is_empty() { due.iter() } else { numbers.iter() });
             let doubtful = doubtful.take_while(|_| budget.spend(DOCUMENT_STEPS));
-            let wrong = doubtful.filter(|(_, document)| !evaluator.matches(&query.condition, document));
+            let wrong = doubtful.filter(|(number, document)| match due.contains(*number) {
+                true => !evaluator.matches(&query.condition, document),
+                false => !unchecked.iter().all(|part| evaluator.matches(part, document)),
+            });
             let wrong: RoaringBitmap = wrong.map(|(number, _)| number).collect();
             numbers -= wrong;
             let scanned =
@@ -142,13 +168,8 @@ impl SearchContext<'_, '_, '_> {
             budget.afford(numbers.len() as usize, scanned.unwrap_or(0))?;
             let result = work(&Moment { evaluator, query, table: &table, numbers, statistics }, self.call);
             budget.check()?;
-            let is_current = self
-                .indexes
-                .state
-                .read()
-                .entries
-                .get(&schema.name)
-                .is_some_and(|it| it.generation == generation);
+            let mut is_current = false;
+            access(&mut |_| is_current = true);
             match result {
                 Ok(result) if is_current => return Ok(result),
                 Err(Stop::Failed(error)) => return Err(error),

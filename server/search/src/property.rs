@@ -41,6 +41,7 @@ impl Property {
         }
         let source = schema.field(name).map_or(name, |field| schema.fields[field].source.as_bytes());
         Ok(match source {
+            b"__key" => Self::Key,
             b"$" if schema.is_of_json => Self::Whole,
             _ if schema.is_of_json && (source.starts_with(b"$") || schema.field(name).is_some()) => {
                 Self::Path(Path::parse(source).map_err(refused)?)

@@ -1,5 +1,6 @@
 //! Compares the index with the plain evaluator, and checks what queries mean.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use fastrand::Rng;
@@ -8,9 +9,9 @@ use holdfast_json::{Json, Text};
 use holdfast_storage::types::ValueRef;
 
 use crate::document::Document;
-use crate::index::Index;
+use crate::index::{Candidates, Finder, Index};
 use crate::options::Options;
-use crate::query::{Evaluator, Query, Settings, Work};
+use crate::query::{Evaluator, Limit, Query, Settings, Work};
 use crate::schema::Schema;
 
 const SCHEMA: &str = "ON JSON SCHEMA $.t AS t TAG INDEXMISSING $.n AS n NUMERIC $.x AS x TEXT $.y AS y TEXT NOSTEM \
@@ -83,33 +84,47 @@ fn random_document(rng: &mut Rng) -> String {
 
 #[test]
 fn the_index_finds_what_the_plain_evaluator_finds() {
-    let (schema, mut rng, mut index, mut model) =
-        (schema(), Rng::with_seed(1), Index::default(), BTreeMap::new());
-    let mut exact = 0;
-    for _ in 0..4000 {
-        let (key, text) = (rng.u8(..150).to_string(), (rng.u8(..4) > 0).then(|| random_document(&mut rng)));
+    let (schema, mut rng, mut exact) = (schema(), Rng::with_seed(1), 0);
+    let data = RefCell::new((Index::default(), BTreeMap::new(), Rng::with_seed(3)));
+    let change = || {
+        let (index, model, rng) = &mut *data.borrow_mut();
+        let (key, text) = (rng.u8(..150).to_string(), (rng.u8(..4) > 0).then(|| random_document(rng)));
         let read = || text.as_ref().map(|text| document(&schema, &key, text));
         index.put(&schema, key.as_bytes(), read());
         model.insert(key.clone(), read());
-        let (text, work) = (random_query(&mut rng, 3), Work::new(None, 0));
+    };
+    for round in 0..3000 {
+        change();
+        let (text, work) = (random_query(&mut rng, 3), Work::new(Limit::Usual, 0));
         let condition = parse(&schema, "2", text.as_bytes()).unwrap().condition;
-        let matches = |document: &&Document| {
-            Evaluator { schema: &schema, now_ms: 1, work: &work }.matches(&condition, document)
+        let evaluator = Evaluator { schema: &schema, now_ms: 1, work: &work };
+        let matches = |document: &&Document| evaluator.matches(&condition, document);
+        // Some searches meet a write whenever they let go of the index.
+        let access = |read: &mut dyn FnMut(&Index)| {
+            read(&data.borrow().0);
+            (round % 8 == 0).then(change);
         };
-        let candidates = index.candidates(&schema, &condition, &work);
-        let table = index.table.share(&candidates.numbers, usize::MAX);
-        let found = table.documents(candidates.numbers.iter()).map(|(_, document)| document);
+        let watch = data.borrow().0.watch();
+        let Candidates { mut numbers, unchecked } =
+            Finder { schema: &schema, access: &access, work: &work }.candidates(&condition);
+        let (index, model, _) = &*data.borrow();
+        let changed = index.settle(&mut numbers, &watch, 1);
+        let is_found = |(number, document): &(u32, &Document)| match changed.contains(*number) {
+            true => matches(document),
+            false => unchecked.iter().all(|part| evaluator.matches(part, document)),
+        };
         let mut found =
-            Vec::from_iter(found.filter(|it| candidates.are_exact || matches(it)).map(|it| &it.key));
+            Vec::from_iter(index.table.documents(numbers.iter()).filter(is_found).map(|(_, it)| &it.key));
         found.sort();
         assert_eq!(
             found,
             Vec::from_iter(model.values().flatten().filter(matches).map(|it| &it.key)),
             "{text}"
         );
-        exact += usize::from(candidates.are_exact && !found.is_empty());
+        exact += usize::from(unchecked.is_empty() && !found.is_empty());
     }
-    assert!(exact > 1000, "{exact}");
+    assert!(exact > 800, "{exact}");
+    let (mut index, model, _) = data.into_inner();
     model.keys().for_each(|key| index.put(&schema, key.as_bytes(), None));
     assert_eq!((index.memory_bytes(), index.terms_and_entries()), (0, (0, 0)));
 }
@@ -118,7 +133,7 @@ fn the_index_finds_what_the_plain_evaluator_finds() {
 fn queries_mean_what_they_mean_in_the_search_module() {
     let schema = schema();
     let text = r#"{"t":["New York","a-b"],"n":5,"x":["The dogs were running","home\\-made"],"y":"cats"}"#;
-    let (document, work) = (document(&schema, "key", text), Work::new(None, 0));
+    let (document, work) = (document(&schema, "key", text), Work::new(Limit::Usual, 0));
     for (dialect, query, expected) in [
         ("2", "dog run", true),
         ("2", "cat", false),
@@ -189,4 +204,13 @@ fn definitions_of_version_1_1_are_read() {
     let commands = Vec::from_iter(definitions.commands().iter().map(|words| words.join(" ")));
     assert_eq!(commands, ["FT.CREATE shop ON JSON SCHEMA $.a TAG", "FT.ALIASADD store shop"]);
     assert!(definitions.schema(&definitions.resolve("store")).is_some_and(|schema| schema.is_ok()));
+}
+
+#[test]
+fn a_word_is_counted_once_however_it_matches() {
+    let mut text = crate::words::Analysed::default();
+    text.add(b"run running runs rung overrunning running", &Default::default(), true);
+    let counts =
+        [("running", Some("run")), ("run", Some("run")), ("running", None), ("ru", None), ("\x03", None)];
+    assert_eq!(counts.map(|(word, stem)| text.count(word, stem)), [4, 4, 2, 0, 0]);
 }

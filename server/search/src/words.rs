@@ -107,6 +107,36 @@ impl Analysed {
         self.0.len()
     }
 
+    /// Where `text` stands after this mark, as a whole word or stem.
+    fn marked(&self, mark: char, text: &str) -> impl Iterator<Item = usize> {
+        let mut needle = smallvec::SmallVec::<[u8; 32]>::from_slice(&[mark as u8]);
+        needle.extend_from_slice(text.as_bytes());
+        let (bytes, mut end) = (self.0.as_bytes(), 0);
+        std::iter::from_fn(move || {
+            loop {
+                end += memchr::memmem::find(&bytes[end..], &needle)? + needle.len();
+                if bytes.get(end).is_none_or(|next| [WORD, STEM].contains(&char::from(*next))) {
+                    return Some(end - needle.len());
+                }
+            }
+        })
+    }
+
+    /// How many of its words are `word`, or are or have this stem. It is some twenty times as fast as a walk
+    /// through [`Self::words`].
+    pub fn count(&self, word: &str, stem: Option<&str>) -> usize {
+        if word.contains(|it: char| it.is_ascii_control()) {
+            return 0;
+        }
+        let is_other =
+            |at: &usize| !self.0[..*at].strip_suffix(word).is_some_and(|before| before.ends_with(WORD));
+        let by_stem = stem.map_or(0, |stem| {
+            self.marked(STEM, stem).filter(is_other).count()
+                + if stem == word { 0 } else { self.marked(WORD, stem).count() }
+        });
+        self.marked(WORD, word).count() + by_stem
+    }
+
     /// Each word and its stem, with `None` between two strings.
     pub fn places(&self) -> impl Iterator<Item = Option<(&str, &str)>> + Clone {
         self.0

@@ -73,7 +73,12 @@ pub fn info_problems(node: &Node, text: &mut String) {
     if let Some(percent) = unbuilt_percents(&statuses).min() {
         _ = write!(text, "index_built_percent:{percent}\r\n");
     }
-    if let Some((what, remedy)) = statuses.into_iter().find_map(|it| it.problem) {
+    let is_off = node.has_index_definitions() && !node.config.snapshot().search_indexes;
+    let off = || {
+        ("it answers no search, because of 'search-indexes no'".to_owned(), "start it without that setting")
+    };
+    if let Some((what, remedy)) = is_off.then(off).or_else(|| statuses.into_iter().find_map(|it| it.problem))
+    {
         let what = what.replace(BEFORE_REMEDY, " ").replace(char::is_control, " ");
         _ = write!(text, "{PROBLEM_PREFIX}index:{what}{BEFORE_REMEDY}{remedy}\r\n");
     }

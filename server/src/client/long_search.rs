@@ -1,6 +1,9 @@
 //! A search that runs on a thread of its own, so that the other clients of its worker go on. Its request is
 //! tried again when it has ended, and passes all checks then, such as that of the lease.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
 use holdfast_commands::context::CommandResult;
 use holdfast_ids::Lsn;
 use tokio::sync::{oneshot, watch};
@@ -13,9 +16,11 @@ pub struct Found {
     pub lsn: Lsn,
     /// The client must be allowed to read all keys with these prefixes.
     pub prefixes: Vec<String>,
+    /// How long it has run.
+    pub took_ns: u64,
 }
 
-/// The client's end. Dropping it cancels a search that has not begun.
+/// The client's end. Dropping it cancels the search.
 pub struct LongSearch {
     /// The log's era and the number of the slots' reloads before it began. Its result is void in others.
     pub history: (u64, u64),
@@ -23,6 +28,18 @@ pub struct LongSearch {
     pub found: oneshot::Receiver<Found>,
     /// Closed after that.
     pub running: watch::Receiver<()>,
+    /// Tells the thread to stop.
+    pub is_cancelled: Arc<AtomicBool>,
+    /// The length of its request in RESP.
+    pub request_bytes: usize,
+    /// [`Found::took_ns`], once the result is taken.
+    pub took_ns: u64,
+}
+
+impl Drop for LongSearch {
+    fn drop(&mut self) {
+        self.is_cancelled.store(true, Relaxed);
+    }
 }
 
 impl LongSearch {

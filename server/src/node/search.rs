@@ -1,14 +1,16 @@
 //! The node's side of search: permissions, memory, and the time in which indexes are built.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use holdfast_commands::context::{CommandResult, DataContext};
 use holdfast_ids::{DatabaseId, FormatLevel};
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::command_table::{Flag, resolve};
+use holdfast_protocol::resp::as_client::write_request;
 use holdfast_protocol::resp::{Protocol, ReplyWriter};
-use holdfast_search::{SearchContext, SearchHandler, needs_more_steps};
+use holdfast_search::{Limit, SearchContext, SearchHandler, needs_more_steps};
 use holdfast_storage::slots::{Indexer as _, Scratch};
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{oneshot, watch};
@@ -35,6 +37,11 @@ impl Node {
         }
     }
 
+    /// Whether its slots define an index. That does not mean that it can search.
+    pub fn has_index_definitions(&self) -> bool {
+        self.store.slots().counts_of(DatabaseId::INDEXES).0 > 0
+    }
+
     /// Bytes of memory that all indexes together may take while one is built. They may exceed `maxmemory`
     /// somewhat, so that an index which has filled it is built again after a start.
     fn room_for_indexes(&self) -> u64 {
@@ -58,7 +65,7 @@ impl Node {
         run: SearchHandler,
     ) -> CommandResult {
         let check_prefix = self.prefix_check(session, call.arguments, call.data.database())?;
-        self.run_search(call, run, None, &check_prefix)
+        self.run_search(call, run, Limit::Usual, &check_prefix)
     }
 
     /// As [`Self::search`], for a request of its own. A long search goes on in another thread.
@@ -72,24 +79,24 @@ impl Node {
         run: SearchHandler,
     ) -> CommandResult {
         let history = (call.data.era(), self.store.slots().reloads());
-        let found = match session.long_search.take().filter(|search| search.history == history) {
-            Some(mut search) => match search.found.try_recv() {
-                Err(TryRecvError::Empty) => {
-                    session.long_search = Some(search);
-                    return Err(CommandError::SlotClosed);
-                }
-                found => found.ok(),
-            },
+        session.long_search.take_if(|search| search.history != history);
+        let found = match session.long_search.as_mut().map(|search| (search.found.try_recv(), search)) {
+            Some((Err(TryRecvError::Empty), _)) => return Err(CommandError::SlotClosed),
+            Some((found, search)) => found.ok().inspect(|found| search.took_ns = found.took_ns),
             None => None,
         };
         let check_prefix = self.prefix_check(session, call.arguments, call.data.database())?;
-        if let Some(Found { reply, lsn, prefixes }) = found {
+        if let Some(Found { reply, lsn, prefixes, .. }) = found {
             prefixes.iter().try_for_each(|prefix| check_prefix(prefix, false))?;
             call.data.note_shown_lsn(lsn);
             return reply.map(|bytes| call.reply.raw(&bytes));
         }
-        let brief_steps = (!resolve(call.arguments)?.1.has(Flag::Write)).then_some(BRIEF_STEPS);
-        let done = self.run_search(call, run, brief_steps, &check_prefix);
+        let limit = if resolve(call.arguments)?.1.has(Flag::Write) {
+            Limit::Usual
+        } else {
+            Limit::Brief(BRIEF_STEPS)
+        };
+        let done = self.run_search(call, run, limit, &check_prefix);
         drop(check_prefix);
         if !done.as_ref().is_err_and(needs_more_steps) {
             return done;
@@ -97,9 +104,20 @@ impl Node {
         let ((sender, found), (is_running, running)) = (oneshot::channel(), watch::channel(()));
         let (node, protocol) = (self.clone(), call.reply.protocol());
         let arguments = Vec::from_iter(call.arguments.iter().map(|word| word.to_vec()));
+        let (is_cancelled, mut request) = (Arc::new(AtomicBool::new(false)), Vec::new());
+        write_request(&mut request, call.arguments);
+        let search = LongSearch {
+            history,
+            found,
+            running,
+            is_cancelled: is_cancelled.clone(),
+            request_bytes: request.len(),
+            took_ns: 0,
+        };
+        session.long_search = Some(Box::new(search));
         platform::spawn(async move {
             let (_permit, own) = (node.search_threads.acquire().await, node.clone());
-            let search = move || own.search_at_length(&arguments, protocol, run);
+            let search = move || own.search_at_length(&arguments, protocol, run, &is_cancelled);
             if !sender.is_closed()
                 && let Ok(found) = platform::spawn_blocking(search).await
             {
@@ -107,12 +125,21 @@ impl Node {
             }
             drop(is_running);
         });
-        session.long_search = Some(Box::new(LongSearch { history, found, running }));
         Err(CommandError::SlotClosed)
     }
 
-    fn search_at_length(&self, arguments: &[Vec<u8>], protocol: Protocol, run: SearchHandler) -> Found {
+    fn search_at_length(
+        &self,
+        arguments: &[Vec<u8>],
+        protocol: Protocol,
+        run: SearchHandler,
+        is_cancelled: &AtomicBool,
+    ) -> Found {
+        let began_ns = platform::monotonic_ns();
         let (mut scratch, mut bytes, prefixes) = (Scratch::default(), Vec::new(), RefCell::new(Vec::new()));
+        // Others then wait as for a long script, without blocking their threads.
+        let long_work = OnceCell::new();
+        let before_excluding = || _ = long_work.get_or_init(|| self.scripts.begin_long_work());
         let mut data = self.store.lock(&[], platform::wall_clock_ms(), &mut scratch);
         let bytes_max = match self.config.snapshot().client_output_buffer_limit.normal.hard_bytes {
             0 => usize::MAX,
@@ -125,16 +152,21 @@ impl Node {
             rng: &mut platform::rng(),
             databases: self.databases,
         };
-        let done = self.run_search(call, run, None, &|prefix, _| {
-            prefixes.borrow_mut().push(prefix.to_owned());
-            Ok(())
-        });
+        let done = self.run_search(
+            call,
+            run,
+            Limit::Apart { has_left: is_cancelled, before_excluding: &before_excluding },
+            &|prefix, _| {
+                prefixes.borrow_mut().push(prefix.to_owned());
+                Ok(())
+            },
+        );
         let is_whole = call.reply.position() < call.reply.bytes_max();
         let too_large =
             "ERR The reply exceeds client-output-buffer-limit or the machine's memory: use LIMIT or a cursor";
         let reply = done.and(if is_whole { Ok(bytes) } else { Err(CommandError::Text(too_large.into())) });
         let lsn = data.commit().expect("a search has no records to append");
-        Found { reply, lsn, prefixes: prefixes.into_inner() }
+        Found { reply, lsn, prefixes: prefixes.into_inner(), took_ns: platform::monotonic_ns() - began_ns }
     }
 
     /// Checks that the client may read all keys with a prefix, and also write them if the flag is set.
@@ -153,7 +185,7 @@ impl Node {
         &self,
         call: &mut DataContext<'_, '_>,
         run: SearchHandler,
-        brief_steps: Option<usize>,
+        limit: Limit<'_>,
         check_prefix: &dyn Fn(&str, bool) -> CommandResult,
     ) -> CommandResult {
         if self.is_sharded() {
@@ -168,7 +200,7 @@ impl Node {
             most => most.saturating_sub(self.all_memory_bytes()),
         };
         let (indexes, room_bytes) = (&*self.indexes, self.room_for_indexes());
-        run(&mut SearchContext { call, indexes, room_bytes, free_bytes, brief_steps, check_prefix })
+        run(&mut SearchContext { call, indexes, room_bytes, free_bytes, limit, check_prefix })
     }
 
     /// Builds indexes for about `budget_us`, and frees idle cursors. Returns whether there is more to build.
@@ -233,6 +265,17 @@ mod tests {
             writer.call(&format!("ACL SETUSER reader {repair}"));
         }
         search_at_length(&mut reader);
+        let search = reader.session.long_search.as_ref().unwrap();
+        let is_cancelled = search.is_cancelled.clone();
+        drop(reader);
+        let words = Vec::from_iter(LONG.split(' ').map(Vec::from));
+        let found = test.node.search_at_length(
+            &words,
+            super::Protocol::Resp2,
+            holdfast_search::aggregate,
+            &is_cancelled,
+        );
+        assert!(found.reply.is_err(), "a search stops when its client has left");
     }
 
     #[test]

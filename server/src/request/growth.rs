@@ -39,13 +39,16 @@ const LEFT_OUT: [(&str, &str); 11] = [
 ];
 
 /// Arguments that the documentation does not give in a usable form. `K` is a key.
-const WRITTEN_OUT: [(&str, &str); 15] = [
+const WRITTEN_OUT: [(&str, &str); 18] = [
     ("bitfield", "K INCRBY u8 0 1"),
     ("geosearch", "K FROMLONLAT 1 1 BYRADIUS 1 M"),
     ("geosearchstore", "destination K FROMLONLAT 1 1 BYRADIUS 1 M"),
+    ("json.arrlen", "K $.array"),
+    ("json.arrpop", "K $.array"),
     ("json.arrtrim", "K $.array 1 -1"),
     ("json.merge", "K $ {\"new\":1}"),
     ("json.strappend", "K $.text \"more\""),
+    ("json.strlen", "K $.text"),
     ("pfadd", "K element"),
     ("pfdebug", "ENCODING K"),
     ("sort", "K ALPHA"),

@@ -79,7 +79,8 @@ pub fn run_request(
     output: &mut Output,
     scratch: &mut RunScratch,
 ) -> Outcome {
-    let (start, started_ns, selected) = (output.bytes.len(), scratch.turn.clock.now_ns, session.database());
+    let (start, mut started_ns, selected) =
+        (output.bytes.len(), scratch.turn.clock.now_ns, session.database());
     let protocol = session.protocol;
     if session.reply_mode == ReplyMode::SkipNext {
         session.reply_mode = ReplyMode::Skip;
@@ -121,7 +122,7 @@ pub fn run_request(
     // The request is done, so forget its place in the blocking queue and its retry deadline.
     session.queue_position = None;
     if session.retry_deadline_ms.is_some() {
-        retry::forget(session);
+        started_ns = started_ns.saturating_sub(retry::forget(session));
     }
     if let (Some(call), true) = (&found, scratch.turn.is_called) {
         count_call(

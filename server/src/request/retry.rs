@@ -59,10 +59,11 @@ pub(super) fn delay(node: &Node, stop: Stop, session: &mut Session, config: &Con
     }
 }
 
-/// Forgets the earlier tries of a request.
+/// Forgets the earlier tries of a request. Returns for how many ns another thread has worked on its reply.
 #[cold]
-pub(super) fn forget(session: &mut Session) {
-    (session.retry_deadline_ms, session.long_search) = (None, None);
+pub(super) fn forget(session: &mut Session) -> u64 {
+    session.retry_deadline_ms = None;
+    session.long_search.take().map_or(0, |search| search.took_ns)
 }
 
 #[cfg(test)]

@@ -144,6 +144,23 @@ impl<'d> JsonRef<'d> {
         }
     }
 
+    /// As [`Self::get`], for many names. Together they take linear time.
+    pub fn finder(self) -> impl FnMut(Step<'_>) -> Option<Self> {
+        const SCANS_MAX: usize = 8;
+        let (mut scans, mut members) = (0, None);
+        move |step| match (self.0, step) {
+            (Form::Text(text), Step::Name(name)) if scans == SCANS_MAX && text.starts_with('{') => {
+                let all =
+                    || foldhash::HashMap::from_iter(Items::of(text).map(|it| (it.name, &text[it.value])));
+                members.get_or_insert_with(all).get(name).map(|value| Self(Form::Text(value)))
+            }
+            _ => {
+                scans = SCANS_MAX.min(scans + 1);
+                self.get(step)
+            }
+        }
+    }
+
     /// The members or elements, each with the step to it.
     pub fn items(self) -> impl Iterator<Item = (Step<'d>, Self)> {
         self.items_from(0)
@@ -207,7 +224,12 @@ impl<'d> JsonRef<'d> {
                 self.items().zip(other.items()).all(|((_, one), (_, other))| one.is_same(other))
             }
             (.., Kind::Object) => {
-                self.items().all(|(step, one)| other.get(step).is_some_and(|other| one.is_same(other)))
+                let (mut beside, mut find) = (other.items(), other.finder());
+                self.items().all(|(step, one)| {
+                    // Most objects have their members in the same order.
+                    let next = beside.next().filter(|(own, _)| *own == step).map(|(_, value)| value);
+                    next.or_else(|| find(step)).is_some_and(|other| one.is_same(other))
+                })
             }
             _ => false,
         }

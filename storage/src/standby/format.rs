@@ -455,6 +455,12 @@ pub struct State {
     pub format_level: u16,
     /// It has `requirepass-previous`.
     pub has_previous_password: bool,
+    /// It has the definition of a search index. Since version 1.1, as the next one.
+    #[serde(default)]
+    pub has_indexes: bool,
+    /// Its layout or its settings allow no search.
+    #[serde(default)]
+    pub cannot_search: bool,
 }
 
 /// The argument of HF.STANDBY READ.
@@ -672,8 +678,11 @@ mod tests {
             [ReadReply::Records(head, chunks), ReadReply::Gone(position), ReadReply::Diverged(position)];
         let pieces =
             vec![Piece::Image(b"ab".into()), Piece::End { slot: 1, token: 2, empty_at_lsn: Some(3) }];
+        let of_1_0 = samples::read("standby-answers").remove_entry("State").unwrap();
+        assert_eq!(message_pack::decode::<State>(&of_1_0.1).unwrap(), state);
         let written = [
-            samples::of_growing("State", &state, message_pack::decode),
+            of_1_0,
+            samples::of_growing("State 2", &State { has_indexes: true, ..state }, message_pack::decode),
             samples::of_growing("ReadReply", &replies, message_pack::decode),
             samples::of_growing(
                 "Copied",

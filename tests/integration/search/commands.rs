@@ -183,3 +183,39 @@ fn an_index_that_does_not_fit_answers_no_search_until_maxmemory_is_raised() {
     );
     check(&mut client, "CONFIG SET maxmemory 1gb\nFT.SEARCH shop * LIMIT 0 0 => = 100002");
 }
+
+#[test]
+fn aggregations_sort_group_and_load_as_in_the_search_module() {
+    let node = Node::temporary(SUITE.binary, &[]);
+    let mut client = node.client();
+    let dialogue = r#"
+        FT.CREATE i SCHEMA n NUMERIC t TAG SORTABLE x TEXT
+        HSET a n 1 t Tea x John\·Doe => 3
+        HSET b n 2 t tea => 2
+        FT.AGGREGATE i * LIMIT 0 1 SORTBY 2 @n DESC => = 2 n 2
+        FT.AGGREGATE i * SORTBY 1 @n MAX 1 LIMIT 0 2 => = 2 n 1 n 2
+        FT.AGGREGATE i * GROUPBY 1 @t REDUCE COUNT 0 AS c => = 1 t tea c 2
+        FT.AGGREGATE i @n:[1·1] LOAD 1 @t => = 1 t Tea
+        FT.SEARCH i -@t:{$v} PARAMS 2 v tea => needs DIALECT 2
+        FT.SEARCH i $v PARAMS 2 v John\·Doe DIALECT 2 RETURN 1 __key => = 1 a __key a
+        FT.CREATE j ON JSON SCHEMA $.n AS n NUMERIC
+        JSON.SET c $ {"n":[1,2]}
+        FT.AGGREGATE j * LOAD 1 @n => = 1 n [1,2]"#;
+    check(&mut client, dialogue);
+    let reply = client.say("FT.AGGREGATE i * LOAD 1 @n WITHCURSOR COUNT 1");
+    check(
+        &mut client,
+        &format!("FLUSHALL\nFT.CURSOR READ i {} => not found", reply.rsplit(' ').next().unwrap()),
+    );
+}
+
+#[test]
+fn the_estimate_for_a_new_index_counts_words_unless_they_repeat() {
+    let node = Node::temporary(SUITE.binary, &[]);
+    let fill = "for·i=1,5000·do·local·t={}·for·j=1,20·do·t[j]='w'..i..'x'..j·end·\
+                redis.call('HSET',i,'rare',table.concat(t,'·'),'common',string.rep('tea·cup·',10))·end·return·1";
+    check(&mut node.client(), &format!("EVAL {fill} 0 => 1"));
+    let limit = node.client().info::<u64>("used_memory") + (5 << 20);
+    let dialogue = "FT.CREATE i SCHEMA rare TEXT => OOM\nFT.CREATE i SCHEMA common TEXT";
+    check(&mut node.client(), &format!("CONFIG SET maxmemory {limit}\n{dialogue}"));
+}

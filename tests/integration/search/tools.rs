@@ -5,7 +5,7 @@ use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::thread::spawn;
 
 use holdfast_harness::process::Node;
-use holdfast_test_support::wait::wait_until;
+use holdfast_test_support::wait::{TIMEOUT, wait_for, wait_until};
 
 use super::{SUITE, check};
 use crate::import::support::Import;
@@ -80,4 +80,19 @@ fn a_live_import_builds_the_indexes_before_it_switches() {
     check(&mut module.client(), "FT.DROPINDEX shop\nFT.CREATE shop SCHEMA kind TAG");
     assert_has(&import.switch(&target), &["1 definition of search indexes made"]);
     check(&mut target.client(), "FT.SEARCH shop @kind:{tea} NOCONTENT => = 1 item");
+}
+
+#[test]
+fn a_node_that_cannot_search_is_not_ok_and_does_not_take_over() {
+    let ((source, from), (_standby, to)) =
+        (lone_node("searching", &[]), lone_node("blind", &["--search-indexes", "no"]));
+    check(&mut source.client(), "FT.CREATE shop SCHEMA kind TAG");
+    let _service = Service::follow(&from, &to, &[]);
+    for command in ["status --node", "standby status --to"] {
+        wait_for(command, TIMEOUT, || match tool(&format!("{command} {to}")) {
+            Err(text) if text.contains("answers no search") => None,
+            other => Some(format!("{other:?}")),
+        });
+    }
+    assert_has(&tool(&format!("standby switch --to {to}")).unwrap_err(), &["answers no search"]);
 }

@@ -13,17 +13,8 @@ const TEMPLATES: [&str; 5] = [
 ];
 
 /// Commands that no conversation has, and why.
-const EXCUSED: [(&str, &str); 11] = [
-    (
-        "JSON.ARRAPPEND JSON.ARRINDEX JSON.ARRINSERT JSON.ARRLEN JSON.ARRPOP JSON.ARRTRIM JSON.CLEAR JSON.DEL JSON.FORGET \
-         JSON.GET JSON.MERGE JSON.MGET JSON.MSET JSON.NUMINCRBY JSON.NUMMULTBY JSON.NUMPOWBY JSON.OBJKEYS JSON.OBJLEN \
-         JSON.SET JSON.STRAPPEND JSON.STRLEN JSON.TOGGLE JSON.TYPE",
-        "the peers that answer the same conversations have no JSON module",
-    ),
-    (
-        "FT.AGGREGATE FT.ALIASADD FT.ALIASDEL FT.ALIASUPDATE FT.CREATE FT.CURSOR FT.DROPINDEX FT.INFO FT.SEARCH FT._LIST",
-        "nor have they the search module",
-    ),
+const EXCUSED: [(&str, &str); 10] = [
+    ("FT.CURSOR FT.INFO", "cursors and the numbers of documents differ from node to node"),
     ("QUIT SHUTDOWN MONITOR PSYNC SYNC REPLCONF", "the connection ends, or answers no more requests"),
     ("FAILOVER REPLICAOF SLAVEOF ROLE", "they change or show the layout, in which the servers differ"),
     ("ASKING CLUSTER CLUSTERSCAN READONLY READWRITE RESTORE-ASKING", "only a sharded cluster has them"),

@@ -357,6 +357,7 @@ impl Pair {
         let older = "the standby has older formats than its source: upgrade it, and run holdfast upgrade finish there";
         let unfit = self
             .missing_databases(side)
+            .or_else(|| self.missing_search(side))
             .or_else(|| self.lack_of_memory(side))
             .or_else(|| self.early_clock(side));
         unfit.or_else(|| self.has_older_formats(side).then(|| older.to_owned()))
@@ -404,6 +405,16 @@ impl Pair {
             "the clock of {} is more than {} s ahead of the source's, so keys would expire early: set the clocks",
             self.sides[side].masters.iter().find(is_early)?.address,
             CLOCK_AHEAD_MS_MAX / 1000
+        ))
+    }
+
+    fn missing_search(&self, side: usize) -> Option<String> {
+        let has_indexes =
+            self.sides[1 - side].masters.iter().any(|it| it.state.has_indexes && !it.state.cannot_search);
+        let unable = self.sides[side].masters.iter().find(|it| it.state.cannot_search && has_indexes)?;
+        Some(format!(
+            "the source has search indexes, and {} answers no search: it is part of a sharded cluster, or has 'search-indexes no'",
+            unable.address
         ))
     }
 

@@ -1,7 +1,7 @@
 //! Reads documents, and tells about their values.
 
 use holdfast_json::{Budget, JsonRef, Kind, Layout, Path, Step, Text, unquoted};
-use holdfast_protocol::command_table::arguments::OptionReader;
+use holdfast_protocol::command_table::arguments::{OptionReader, is};
 use holdfast_protocol::resp::ReplyWriter;
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::ValueRef;
@@ -97,6 +97,11 @@ pub fn get(context: &mut DataContext<'_, '_>) -> CommandResult {
             () if options.is("SPACE") => layout.space = options.value()?,
             // Older versions of the module escaped more.
             () if options.is("NOESCAPE") => {}
+            () if (options.is("STRING") || options.is("EXPAND"))
+                && paths.last().is_some_and(|(last, _)| is(last, "FORMAT")) =>
+            {
+                return Err(refused("FORMAT is not supported"));
+            }
             () => paths.push((word, path(word)?)),
         }
     }

@@ -62,6 +62,7 @@ fn a_command_that_fails_for_one_value_changes_none() {
     let mut tester = check(r#"JSON.SET d $ {"n":[1,18446744073709551615],"a":[[0],[]],"o":{"o":{}}} => OK"#);
     tester.run("SET text 1");
     tester.run(&format!(r#"JSON.SET m $ {{"{}":[{}0]}}"#, "k".repeat(100_000), "0,".repeat(300)));
+    tester.run(&format!(r#"JSON.SET long $ {{"{}":[{}0]}}"#, "k".repeat(100_000), "0,".repeat(3000)));
     let many = format!("JSON.MSET{}", " m $.*[*] 1".repeat(100));
     let (deep, end) = (format!("JSON.SET d $.o.o {}{}", "[".repeat(126), "]".repeat(126)), tester.log_end());
     let large = format!("JSON.SET d $..* \"{}\"", "x".repeat(22 << 20));
@@ -73,6 +74,10 @@ fn a_command_that_fails_for_one_value_changes_none() {
         ("JSON.MERGE d $..o {\"o\":null}", "within"),
         ("JSON.SET d $ {", "EOF"),
         ("JSON.SET d $[ 1", "offset"),
+        ("JSON.DEL d $.n[?(@.a+1==2)]", "offset"),
+        ("JSON.GET d $.n.length()", "offset"),
+        ("JSON.NUMPOWBY d $.n[0] -1", "overflow"),
+        ("JSON.DEL long $.*[*]", "too many"),
         (&many, "changes take more"),
         (&deep, "deep"),
         (&large, "at most"),
@@ -108,4 +113,20 @@ fn a_removal_of_many_values_logs_no_more_than_what_is_left() {
     tester.restarted().run_dialogue(
         "JSON.DEL d $.a[?(@.n!=7)] => 2999\nJSON.GET d => {\"x\":0,\"a\":[{\"n\":7,\"c\":{}}]}",
     );
+}
+
+#[test]
+fn members_are_found_in_any_order_and_one_that_is_missing_is_unequal() {
+    let object = |names: &str| {
+        format!("{{{}}}", Vec::from_iter(names.chars().map(|it| format!("\"{it}\":1"))).join(","))
+    };
+    let [forth, back, other] = ["abcdefghijkl", "lkjihgfedcba", "zkjihgfedcba"].map(object);
+    let patch = back.replace(":1", ":null");
+    check(&format!(
+        "JSON.SET d $ [{other},{forth}] => OK
+        JSON.ARRINDEX d . {back} => 1
+        JSON.MERGE d $[*] {patch} => OK
+        JSON.GET d => [{{\"z\":1}},{{}}]
+        JSON.GET d $[?(@.z!=1)] => [{{}}]"
+    ));
 }

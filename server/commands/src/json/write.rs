@@ -144,9 +144,10 @@ fn add_merge<'d>(
 ) -> CommandResult {
     match old {
         Some(old) if old.kind() == Kind::Object && patch.kind() == Kind::Object => {
+            let mut find = old.finder();
             for (step, patch) in patch.items() {
                 steps.push(step);
-                add_merge(changes, steps, old.get(step), patch)?;
+                add_merge(changes, steps, find(step), patch)?;
                 steps.pop();
             }
             Ok(())

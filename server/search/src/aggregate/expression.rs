@@ -50,7 +50,7 @@ impl Expression {
         if reader.rest.trim_ascii().is_empty() { Ok(expression) } else { Err(reader.syntax()) }
     }
 
-    pub fn is_true(&self, cells: &[Cell], work: &Work) -> CommandResult<bool> {
+    pub fn is_true(&self, cells: &[Cell], work: &Work<'_>) -> CommandResult<bool> {
         Ok(match self.value(cells, work)? {
             Cell::Number(number) => number != 0.0,
             Cell::Text(text) => !text.is_empty(),
@@ -58,7 +58,7 @@ impl Expression {
         })
     }
 
-    pub fn value(&self, cells: &[Cell], work: &Work) -> CommandResult<Cell> {
+    pub fn value(&self, cells: &[Cell], work: &Work<'_>) -> CommandResult<Cell> {
         work.spend(1);
         let (sign, [left, right]) = match self {
             Self::Constant(cell) => return Ok(cell.clone()),

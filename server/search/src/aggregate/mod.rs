@@ -8,6 +8,8 @@ mod steps;
 /// Reads the arguments.
 mod plan;
 
+use std::sync::Arc;
+
 use holdfast_commands::context::CommandResult;
 use holdfast_protocol::command_table::arguments::integer;
 use holdfast_protocol::command_table::errors::CommandError;
@@ -40,7 +42,7 @@ pub fn aggregate(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     };
     let (mut total, mut rows) = context
         .at_one_moment(&schema, &plan.query, wanted, |moment, call| load(&plan, wanted, moment, call.data))?;
-    let work = Work::new(context.brief_steps, rows.iter().map(Row::memory_bytes).sum());
+    let work = Work::new(context.limit, rows.iter().map(Row::memory_bytes).sum());
     for step in &plan.steps {
         rows = step.run(rows, plan.width, &work)?;
         work.check()?;
@@ -140,6 +142,16 @@ pub fn cursor(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     let schema =
         context.indexes.with_cursors(|cursors| cursors.schema(number, now_ms)).ok_or_else(not_found)?;
     context.check_access(&schema, false)?;
+    if !context
+        .indexes
+        .state
+        .read()
+        .entries
+        .get(&schema.name)
+        .is_some_and(|it| Arc::ptr_eq(&it.schema, &schema))
+    {
+        return Err(not_found());
+    }
     let mut cursor = context.indexes.with_cursors(|cursors| cursors.take(number)).ok_or_else(not_found)?;
     let reply = &mut context.call.reply;
     if !reads {

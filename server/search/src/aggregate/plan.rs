@@ -8,7 +8,7 @@ use crate::cursors::IDLE_MS_MAX;
 use crate::options::{Options, refused, shown, unsupported};
 use crate::property::{PROPERTIES_MAX, Property};
 use crate::query::{Query, Settings};
-use crate::schema::{Kind, Schema};
+use crate::schema::{Flag, Kind, Schema};
 
 const STEPS_MAX: usize = 64;
 /// A sort without MAX, LIMIT or a cursor keeps this many rows, as in the search module.
@@ -48,6 +48,21 @@ fn twice(name: &[u8]) -> CommandError {
 
 fn without_at(name: &[u8]) -> &[u8] {
     name.strip_prefix(b"@").unwrap_or(name)
+}
+
+/// As in the search module, a SORTBY and a LIMIT beside it are one step: it sorts first, and the later of MAX
+/// and LIMIT counts.
+fn merge_sorts_and_limits(given: &mut [Given<'_>]) {
+    for at in (1..given.len()).rev() {
+        match &mut given[at - 1..=at] {
+            [Given::Sort(_, most), Given::Limit(..)] => *most = None,
+            [Given::Limit(_, kept), Given::Sort(_, most)] => {
+                *kept = most.take().filter(|most| *most > 0).unwrap_or(*kept);
+                given.swap(at - 1, at);
+            }
+            _ => {}
+        }
+    }
 }
 
 impl<'a> Plan<'a> {
@@ -104,6 +119,7 @@ impl<'a> Plan<'a> {
         if loads_all && schema.is_of_json {
             plan.load(b"$", Property::Whole)?;
         }
+        merge_sorts_and_limits(&mut given);
         let last_limit = given.iter().rposition(|step| matches!(step, Given::Limit(..)));
         for (number, step) in given.into_iter().enumerate() {
             let is_limited = plan.cursor.is_some() || last_limit > Some(number);
@@ -137,12 +153,21 @@ impl<'a> Plan<'a> {
         Ok(column)
     }
 
-    /// A field as the key has it, but numbers as numbers.
-    fn property(&self, name: &[u8]) -> CommandResult<Property> {
-        match self.schema.field(name) {
-            _ if name == b"__key" => Ok(Property::Key),
-            Some(field) if matches!(self.schema.fields[field].kind, Kind::Numeric) => {
-                Ok(Property::Number(field))
+    /// A field as the key has it, but the numbers of a hash as numbers. As in the search module, a sortable
+    /// field of a hash that LOAD does not name is in lower case.
+    fn property(&self, name: &[u8], is_loaded: bool) -> CommandResult<Property> {
+        let is_of_hash = !self.schema.is_of_json;
+        match self.schema.field(name).map(|number| (number, &self.schema.fields[number])) {
+            Some((number, field)) if matches!(field.kind, Kind::Numeric) && (is_of_hash || !is_loaded) => {
+                Ok(Property::Number(number))
+            }
+            Some((number, field))
+                if is_of_hash
+                    && !is_loaded
+                    && field.has(Flag::Sortable)
+                    && matches!(field.kind, Kind::Tag { .. } | Kind::Text { .. }) =>
+            {
+                Ok(Property::SortKey(number))
             }
             _ => Property::stored(name, self.schema, &self.query),
         }
@@ -153,7 +178,7 @@ impl<'a> Plan<'a> {
         let is_loadable = self.loads_all || name == b"__key" || self.schema.field(name).is_some();
         match self.columns.iter().position(|own| own == name) {
             Some(column) => Ok(column),
-            None if is_loadable && !self.is_grouped => self.load(name, self.property(name)?),
+            None if is_loadable && !self.is_grouped => self.load(name, self.property(name, self.loads_all)?),
             None => Err(refused(format_args!("Property `{}` not loaded nor in pipeline", shown(name)))),
         }
     }
@@ -166,7 +191,7 @@ impl<'a> Plan<'a> {
                 while let Some(name) = list.next().map(without_at) {
                     let shown = list.alias()?.map_or(name, str::as_bytes);
                     match self.columns.iter().position(|own| own == shown) {
-                        None => _ = self.load(shown, self.property(name)?)?,
+                        None => _ = self.load(shown, self.property(name, true)?)?,
                         Some(column) if shown == name && self.loads.iter().any(|(own, _)| *own == column) => {
                         }
                         Some(_) => return Err(twice(shown)),

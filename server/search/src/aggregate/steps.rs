@@ -59,7 +59,7 @@ impl Reducer {
 
 impl Step {
     /// New rows get `width` cells.
-    pub fn run(&self, mut rows: Vec<Row>, width: usize, work: &Work) -> CommandResult<Vec<Row>> {
+    pub fn run(&self, mut rows: Vec<Row>, width: usize, work: &Work<'_>) -> CommandResult<Vec<Row>> {
         let compared: Vec<usize> = match self {
             Self::Group(columns, reducers) => {
                 columns.iter().copied().chain(reducers.iter().map(|it| it.column())).collect()

@@ -1,11 +1,14 @@
 //! Narrows down which documents can meet a condition. Expiry is ignored here.
+//!
+//! The index is read in short pieces, and may change between them. So the result holds only for the documents
+//! that have not changed meanwhile.
 
-use std::ops::Bound::Included;
+use std::ops::Bound::{self, Included};
 
 use roaring::RoaringBitmap;
 
 use super::Index;
-use super::postings::{Postings, cost_of};
+use super::postings::{ENTRY_STEPS, Postings, cost_of};
 use crate::query::{Condition, Pattern, Words, Work};
 use crate::schema::{Flag, Schema};
 
@@ -15,10 +18,11 @@ const FEW: u64 = if cfg!(test) { 4 } else { 256 };
 const DEGREE_M: f64 = 110_000.0;
 
 /// All documents that meet a condition, and maybe others.
-pub(crate) struct Candidates {
+#[derive(Default)]
+pub(crate) struct Candidates<'c> {
     pub numbers: RoaringBitmap,
-    /// There are no others.
-    pub are_exact: bool,
+    /// The others fail one of these parts of the condition. It is empty if there are no others.
+    pub unchecked: Vec<&'c Condition>,
 }
 
 /// Whether the index answers the condition with a few lookups, or has to count its documents anyway.
@@ -32,36 +36,56 @@ fn comes_first(condition: &Condition) -> bool {
     }
 }
 
-impl Index {
-    pub fn candidates(&self, schema: &Schema, condition: &Condition, work: &Work) -> Candidates {
-        let exact = |numbers| Candidates { numbers, are_exact: true };
-        let all = |are_exact| Candidates { numbers: self.all.clone(), are_exact };
-        let of = |inner| self.candidates(schema, inner, work);
-        if self.all.is_empty() || !work.spend(1) {
+/// Calls a function with the index, under its lock; not at all if the index is gone.
+pub(crate) type Access<'a> = &'a dyn Fn(&mut dyn FnMut(&Index));
+
+/// Reads an index that had documents at the start.
+pub(crate) struct Finder<'f> {
+    pub schema: &'f Schema,
+    pub access: Access<'f>,
+    pub work: &'f Work<'f>,
+}
+
+impl Finder<'_> {
+    fn read<R: Default>(&self, mut read: impl FnMut(&Index) -> R) -> R {
+        let mut result = R::default();
+        (self.access)(&mut |index| result = read(index));
+        result
+    }
+
+    pub fn candidates<'c>(&self, condition: &'c Condition) -> Candidates<'c> {
+        let (work, every) = (self.work, || self.read(|index| index.all.clone()));
+        let exact = |numbers| Candidates { numbers, unchecked: Vec::new() };
+        let inexact = |numbers| Candidates { numbers, unchecked: vec![condition] };
+        let all = |are_exact| if are_exact { exact(every()) } else { inexact(every()) };
+        let of = |inner| self.candidates(inner);
+        if !work.spend(1) {
             return exact(RoaringBitmap::new());
         }
         let found = match condition {
             Condition::All(parts) => {
                 let (first, later): (Vec<_>, Vec<_>) = parts.iter().partition(|part| comes_first(part));
-                let mut found: Option<Candidates> = None;
+                let mut found: Option<Candidates<'_>> = None;
                 for (number, part) in first.iter().chain(&later).enumerate() {
                     let Some(so_far) = &mut found else {
                         found = Some(of(part));
                         continue;
                     };
                     if number >= first.len() && so_far.numbers.len() <= FEW {
-                        so_far.are_exact = false;
-                        break;
+                        so_far.unchecked.push(part);
+                        continue;
                     }
                     let more = of(part);
                     so_far.numbers &= more.numbers;
-                    so_far.are_exact &= more.are_exact;
+                    so_far.unchecked.extend(more.unchecked);
                 }
                 found.unwrap_or_else(|| all(true))
             }
             Condition::Any(parts) => {
                 parts.iter().map(of).fold(exact(RoaringBitmap::new()), |mut found, more| {
-                    found.are_exact &= more.are_exact;
+                    if !more.unchecked.is_empty() {
+                        found.unchecked = vec![condition];
+                    }
                     if more.numbers.len() < 64 {
                         found.numbers.extend(more.numbers);
                     } else if work.spend(cost_of(&found.numbers)) {
@@ -71,7 +95,7 @@ impl Index {
                 })
             }
             Condition::Not(inner) => match of(inner) {
-                Candidates { numbers, are_exact: true } => exact(&self.all - numbers),
+                Candidates { numbers, unchecked } if unchecked.is_empty() => exact(every() - numbers),
                 _ => all(false),
             },
             Condition::Optional(inner) => {
@@ -83,49 +107,71 @@ impl Index {
             Condition::Text { fields, words, frequency } => {
                 let mut numbers = RoaringBitmap::new();
                 for field in fields.iter().take_while(|_| work.spend(1)) {
-                    let has_stems = !schema.fields[*field].has(Flag::NoStem);
-                    find_words(&self.fields[*field], words, has_stems, &mut numbers, work);
+                    let has_stems = !self.schema.fields[*field].has(Flag::NoStem);
+                    self.find_words(*field, words, has_stems, &mut numbers);
                 }
                 frequency.set(numbers.len());
-                Candidates { numbers, are_exact: !matches!(words, Words::Phrase(_)) }
+                if let Words::Phrase(_) = words { inexact(numbers) } else { exact(numbers) }
             }
             Condition::Tag(field, pattern) => {
                 let mut numbers = RoaringBitmap::new();
-                self.fields[*field].terms.find_all(pattern, &mut numbers, work);
+                self.find_terms(*field, pattern, &mut numbers);
                 exact(numbers)
             }
-            Condition::Range(field, range) => exact(self.fields[*field].within(*range, work)),
+            Condition::Range(field, range) => exact(self.within(*field, *range)),
             Condition::Circle(field, center, radius_m) => {
                 let [south, north] =
                     [-1.0, 1.0].map(|side| Included(center.latitude + side * radius_m / DEGREE_M));
-                Candidates { numbers: self.fields[*field].within((south, north), work), are_exact: false }
+                inexact(self.within(*field, (south, north)))
             }
             Condition::Near(..) => all(false),
-            Condition::Missing(field) => exact(self.fields[*field].missing.clone()),
+            Condition::Missing(field) => exact(self.read(|index| index.fields[*field].missing.clone())),
         };
         work.spend(cost_of(&found.numbers));
         found
     }
-}
 
-fn find_words(postings: &Postings, words: &Words, has_stems: bool, found: &mut RoaringBitmap, work: &Work) {
-    match words {
-        Words::One(pattern) => postings.terms.find_all(pattern, found, work),
-        Words::Stemmed { word, stem } => {
-            postings.terms.find(word.as_bytes(), found, work);
-            if has_stems {
-                [&postings.terms, &postings.stems]
-                    .iter()
-                    .for_each(|terms| terms.find(stem.as_bytes(), found, work));
+    fn find_terms(&self, field: usize, pattern: &Pattern, found: &mut RoaringBitmap) {
+        let mut last: Option<Box<[u8]>> = None;
+        while let Some(term) =
+            self.read(|index| index.fields[field].terms.find_some(pattern, last.as_deref(), found, self.work))
+        {
+            last = Some(term);
+        }
+    }
+
+    fn within(&self, field: usize, range: (Bound<f64>, Bound<f64>)) -> RoaringBitmap {
+        let (mut numbers, mut next) = (Vec::new(), None);
+        loop {
+            let before = numbers.len();
+            next = self.read(|index| index.fields[field].some_within(range, next, &mut numbers));
+            if !self.work.spend(ENTRY_STEPS * (numbers.len() - before)) || next.is_none() {
+                numbers.sort_unstable();
+                return numbers.into_iter().collect();
             }
         }
-        Words::Phrase(phrase) => {
-            let with_each = phrase.iter().take_while(|_| work.spend(1)).map(|word| {
-                let mut numbers = RoaringBitmap::new();
-                postings.terms.find(word.as_bytes(), &mut numbers, work);
-                numbers
-            });
-            *found |= with_each.reduce(|all, more| all & more).unwrap_or_default();
+    }
+
+    fn find_words(&self, field: usize, words: &Words, has_stems: bool, found: &mut RoaringBitmap) {
+        let work = self.work;
+        match words {
+            Words::One(pattern) => self.find_terms(field, pattern, found),
+            Words::Stemmed { word, stem } => self.read(|index| {
+                let Postings { terms, stems, .. } = &index.fields[field];
+                terms.find(word.as_bytes(), found, work);
+                [terms, stems]
+                    .iter()
+                    .filter(|_| has_stems)
+                    .for_each(|it| it.find(stem.as_bytes(), found, work));
+            }),
+            Words::Phrase(phrase) => {
+                let with_each = phrase.iter().take_while(|_| work.spend(1)).map(|word| {
+                    let mut numbers = RoaringBitmap::new();
+                    self.read(|index| index.fields[field].terms.find(word.as_bytes(), &mut numbers, work));
+                    numbers
+                });
+                *found |= with_each.reduce(|all, more| all & more).unwrap_or_default();
+            }
         }
     }
 }

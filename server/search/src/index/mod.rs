@@ -9,16 +9,17 @@ mod candidates;
 
 use std::collections::BTreeSet;
 use std::hash::BuildHasher as _;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use foldhash::HashMap;
 use foldhash::fast::FixedState;
+use holdfast_storage::platform::locks::Mutex;
 use roaring::RoaringBitmap;
 
 use crate::document::Document;
 use crate::query::Statistics;
 use crate::schema::{Flag, Schema};
-pub(crate) use candidates::Candidates;
+pub(crate) use candidates::{Candidates, Finder};
 use postings::Postings;
 pub(crate) use table::Table;
 
@@ -39,12 +40,35 @@ pub(crate) struct Index {
     fields: Vec<Postings>,
     words: usize,
     document_bytes: usize,
+    /// For each search that looks for candidates: the documents that have changed meanwhile.
+    watches: Mutex<Vec<Weak<Watch>>>,
 }
+
+/// See [`Index::watch`].
+pub(crate) type Watch = Mutex<RoaringBitmap>;
 
 impl Index {
     /// Whether the numbers are used up, so that the index has to be built again.
     pub fn is_exhausted(&self) -> bool {
         self.next_number == u32::MAX
+    }
+
+    /// Gathers the numbers of the documents that change from now on.
+    pub fn watch(&self) -> Arc<Watch> {
+        let (watch, mut watches) = (Arc::default(), self.watches.lock());
+        watches.retain(|watch| watch.strong_count() > 0);
+        watches.push(Arc::downgrade(&watch));
+        watch
+    }
+
+    /// Corrects candidates that were found since the watch began. Returns those among them that have to be
+    /// tested against the whole condition: they have changed, or something in them has expired.
+    pub fn settle(&self, candidates: &mut RoaringBitmap, watch: &Watch, now_ms: u64) -> RoaringBitmap {
+        let changed = std::mem::take(&mut *watch.lock());
+        *candidates -= &changed;
+        let doubtful = (changed & &self.all) | self.due(now_ms);
+        *candidates |= &doubtful;
+        doubtful
     }
 
     /// Replaces what the index has of `key`.
@@ -60,6 +84,7 @@ impl Index {
             }
             (None, _) => return,
         };
+        self.watches.get_mut().retain(|watch| watch.upgrade().map(|it| it.lock().insert(number)).is_some());
         let new = new.map(Arc::new);
         match &new {
             Some(new) => _ = numbers.insert(new.key.clone(), number),

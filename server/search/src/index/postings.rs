@@ -9,6 +9,11 @@ use crate::document::Value;
 use crate::query::{Pattern, Work};
 use crate::schema::{Field, Flag};
 
+/// A search holds the index's lock for about so many steps of [`Work`]. Writers wait meanwhile.
+const STEPS_AT_ONCE: usize = if cfg!(test) { 8 } else { 10_000 };
+/// The steps for one number in a range.
+pub(super) const ENTRY_STEPS: usize = 4;
+
 /// Most terms are in one document only.
 enum Numbers {
     One(u32),
@@ -80,30 +85,46 @@ impl Terms {
     }
 
     /// Adds the documents with this term to `found`.
-    pub fn find(&self, term: &[u8], found: &mut RoaringBitmap, work: &Work) {
+    pub fn find(&self, term: &[u8], found: &mut RoaringBitmap, work: &Work<'_>) {
         if let Some(numbers) = self.terms.get(term).filter(|_| work.spend(20)) {
             numbers.add_to(found, work);
         }
     }
 
-    /// The same for all terms that match.
-    pub fn find_all(&self, pattern: &Pattern, found: &mut RoaringBitmap, work: &Work) {
+    /// The same for some of the terms that match, after the term `last`. Returns where to go on.
+    pub fn find_some(
+        &self,
+        pattern: &Pattern,
+        last: Option<&[u8]>,
+        found: &mut RoaringBitmap,
+        work: &Work<'_>,
+    ) -> Option<Box<[u8]>> {
         let first: &[u8] = match pattern {
-            Pattern::Exact(term) => return self.find(term, found, work),
+            Pattern::Exact(term) => {
+                self.find(term, found, work);
+                return None;
+            }
             Pattern::Prefix(prefix) => prefix,
             Pattern::Suffix(_) | Pattern::Infix(_) | Pattern::Fuzzy(..) => &[],
         };
-        let terms = self.terms.range::<[u8], _>((Included(first), Unbounded));
+        let (terms, end) = (
+            self.terms.range::<[u8], _>((last.map_or(Included(first), Excluded), Unbounded)),
+            work.left().saturating_sub(STEPS_AT_ONCE),
+        );
         for (term, numbers) in terms.take_while(|(term, _)| term.starts_with(first) && work.spend(2)) {
             if pattern.matches(term, work) {
                 numbers.add_to(found, work);
             }
+            if work.left() <= end {
+                return Some(term.clone());
+            }
         }
+        None
     }
 }
 
 impl Numbers {
-    fn add_to(&self, found: &mut RoaringBitmap, work: &Work) {
+    fn add_to(&self, found: &mut RoaringBitmap, work: &Work<'_>) {
         match self {
             Self::One(number) if work.spend(4) => _ = found.insert(*number),
             // A union walks both sides.
@@ -149,18 +170,23 @@ impl Postings {
         self.entries = if adds { self.entries + changed } else { self.entries - changed };
     }
 
-    /// The documents with a number, or a latitude, in this range.
-    pub fn within(&self, (from, to): (Bound<f64>, Bound<f64>), work: &Work) -> RoaringBitmap {
+    /// Adds some of the documents with a number, or a latitude, in this range, from the entry `next` on.
+    /// Returns where to go on.
+    pub fn some_within(
+        &self,
+        (from, to): (Bound<f64>, Bound<f64>),
+        next: Option<(u64, u32)>,
+        found: &mut Vec<u32>,
+    ) -> Option<(u64, u32)> {
         let bits = |bound, if_excluded, if_unbounded| match bound {
             Included(number) => ordered(number),
             Excluded(number) => ordered(number).saturating_add_signed(if_excluded),
             Unbounded => if_unbounded,
         };
         let (from, to) = (bits(from, 1, 0), bits(to, -1, u64::MAX));
-        let entries = self.numbers.range((from, 0)..).take_while(|(bits, _)| *bits <= to && work.spend(4));
-        let mut numbers = Vec::from_iter(entries.map(|(_, number)| *number));
-        numbers.sort_unstable();
-        numbers.into_iter().collect()
+        let mut entries = self.numbers.range(next.unwrap_or((from, 0))..).take_while(|(bits, _)| *bits <= to);
+        found.extend(entries.by_ref().take(STEPS_AT_ONCE / ENTRY_STEPS).map(|(_, number)| *number));
+        entries.next().copied()
     }
 
     pub fn terms(&self) -> usize {

@@ -3,6 +3,7 @@
 
 use std::cell::Cell;
 use std::ops::RangeBounds as _;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use holdfast_commands::geo::distance_m;
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
@@ -14,39 +15,57 @@ use crate::schema::{Flag, Kind, Schema};
 use crate::words::Analysed;
 
 /// Limits what one search spends. A step takes about 10 ns.
-pub(crate) struct Work {
+pub(crate) struct Work<'w> {
     left: Cell<Option<usize>>,
-    is_brief: bool,
+    limit: Limit<'w>,
+}
+
+/// When a search gives up before its usual limit.
+#[derive(Clone, Copy)]
+pub enum Limit<'l> {
+    /// Never.
+    Usual,
+    /// After so many steps of about 10 ns: see [`needs_more_steps`].
+    Brief(usize),
+    /// It runs on a thread of its own.
+    Apart {
+        /// Set when its client has left.
+        has_left: &'l AtomicBool,
+        /// Called before it keeps all other commands out.
+        before_excluding: &'l dyn Fn(),
+    },
 }
 
 /// The error of a search that has had too few steps. No client sees it.
 const TOO_LONG: &str = "TRYAGAIN The search needs a thread of its own";
 
-/// Whether a command has failed only because [`brief_steps`](crate::SearchContext::brief_steps) were too few.
-/// It has changed nothing then.
+/// Whether a command has failed only because of [`Limit::Brief`]. It has changed nothing then.
 pub fn needs_more_steps(error: &CommandError) -> bool {
     matches!(error, CommandError::Text(text) if **text == *TOO_LONG)
 }
 
-impl Work {
-    /// Only `brief_steps`, or else enough for some dozen walks through this many bytes of memory.
-    pub fn new(brief_steps: Option<usize>, bytes: usize) -> Self {
-        Self {
-            left: Cell::new(brief_steps.or(Some(100_000_000 + 2 * bytes))),
-            is_brief: brief_steps.is_some(),
-        }
+impl<'w> Work<'w> {
+    /// Usually enough for some dozen walks through this many bytes of memory.
+    pub fn new(limit: Limit<'w>, bytes: usize) -> Self {
+        let steps = if let Limit::Brief(steps) = limit { steps } else { 100_000_000 + 2 * bytes };
+        Self { left: Cell::new(Some(steps)), limit }
     }
 
     /// `false` if nothing is left. Whatever is computed from then on is wrong, until [`Self::check`] says so.
     pub fn spend(&self, steps: usize) -> bool {
-        self.left.update(|left| left?.checked_sub(steps));
+        let is_wanted = !matches!(self.limit, Limit::Apart { has_left, .. } if has_left.load(Relaxed));
+        self.left.update(|left| left.filter(|_| is_wanted)?.checked_sub(steps));
         self.left.get().is_some()
+    }
+
+    pub fn left(&self) -> usize {
+        self.left.get().unwrap_or(0)
     }
 
     pub fn check(&self) -> CommandResult {
         match self.left.get() {
             Some(_) => Ok(()),
-            None if self.is_brief => Err(CommandError::Text(TOO_LONG.into())),
+            None if matches!(self.limit, Limit::Brief(_)) => Err(CommandError::Text(TOO_LONG.into())),
             None => Err(refused("the query takes too long: give it fewer or narrower conditions")),
         }
     }
@@ -69,11 +88,11 @@ pub(crate) struct Statistics {
 pub(crate) struct Evaluator<'e> {
     pub schema: &'e Schema,
     pub now_ms: u64,
-    pub work: &'e Work,
+    pub work: &'e Work<'e>,
 }
 
 impl Pattern {
-    pub fn matches(&self, term: &[u8], work: &Work) -> bool {
+    pub fn matches(&self, term: &[u8], work: &Work<'_>) -> bool {
         work.spend(1 + term.len() / 16)
             && match self {
                 Self::Exact(own) => **own == *term,
@@ -135,16 +154,16 @@ impl Evaluator<'_> {
     /// How often a field has these words.
     fn count(self, field: usize, words: &Words, document: &Document) -> usize {
         let Value::Text(text) = document.value(field, self.now_ms) else { return 0 };
+        let count =
+            |word, stem| if self.work.spend(8 + text.bytes() / 64) { text.count(word, stem) } else { 0 };
         match words {
+            Words::Stemmed { word, stem } => {
+                count(word, (!self.schema.fields[field].has(Flag::NoStem)).then_some(stem))
+            }
+            Words::One(Pattern::Exact(word)) => str::from_utf8(word).map_or(0, |word| count(word, None)),
             _ if !self.work.spend(1 + text.bytes() / 8) => 0,
             Words::One(pattern) => {
                 text.words().filter(|(word, _)| pattern.matches(word.as_bytes(), self.work)).count()
-            }
-            Words::Stemmed { word, stem } => {
-                let has_stems = !self.schema.fields[field].has(Flag::NoStem);
-                text.words()
-                    .filter(|own| own.0 == word || has_stems && (own.0 == stem || own.1 == stem))
-                    .count()
             }
             Words::Phrase(phrase) => self.count_phrase(text, phrase),
         }

@@ -9,7 +9,7 @@ mod tokens;
 /// Reads a query.
 mod parse;
 
-pub use evaluate::needs_more_steps;
 pub(crate) use evaluate::{Evaluator, Statistics, Work};
+pub use evaluate::{Limit, needs_more_steps};
 pub(crate) use parse::Settings;
 pub(crate) use syntax::{Condition, Pattern, Probe, Query, Words};

@@ -75,6 +75,12 @@ impl<'a> Settings<'a> {
     }
 
     pub fn parse(&self, text: &'a [u8], schema: &Schema) -> CommandResult<Query> {
+        let is_named = |part: &[u8]| {
+            self.parameters.contains_key(part.split(|byte| !is_in_word(*byte)).next().unwrap_or(part))
+        };
+        if !self.is_dialect_2 && text.split(|byte| *byte == b'$').skip(1).any(is_named) {
+            return Err(refused("Syntax error: a query with parameters needs DIALECT 2"));
+        }
         let is_text = |number: &usize| matches!(schema.fields[*number].kind, Kind::Text { .. });
         let mut parser = Parser {
             tokens: Tokens(text),
@@ -333,15 +339,16 @@ impl<'a> Parser<'_, 'a> {
         let (before, start) = (distance == 0 && self.tokens.takes_at_once("*"), self.tokens.0);
         let is_parameter = self.settings.is_dialect_2 && self.tokens.takes_at_once("$");
         let word = self.tokens.word().ok_or_else(|| self.syntax("a word is missing"))?;
-        let word = lower_case(&if is_parameter {
-            self.value(&start[..=word.len()])?.to_vec()
-        } else {
-            unescaped(word)
-        });
+        let word =
+            lower_case(&unescaped(if is_parameter { self.value(&start[..=word.len()])? } else { word }));
         let after = distance == 0 && self.tokens.takes_at_once("*");
         (0..distance).try_for_each(|_| self.expect("%"))?;
         let text = String::from_utf8_lossy(&word).into_owned();
         Ok(match () {
+            // Comparing two words takes the product of their lengths, under the index's lock.
+            () if distance > 0 && text.len() > 256 => {
+                return Err(self.syntax("a word between % has at most 256 bytes"));
+            }
             () if distance > 0 => self.text(Words::One(Pattern::Fuzzy(text, distance))),
             () if !before && !after && self.schema.stopwords.has(&text) => None,
             () if before || after || self.settings.is_verbatim => {

@@ -138,6 +138,8 @@ pub fn state(node: &Node, slots: SlotList, notes: Notes) -> State {
     let has_keys = |number: &u8| node.store.slots().counts_of(DatabaseId(*number)).0 > 0;
     State {
         leads: true,
+        has_indexes: node.has_index_definitions(),
+        cannot_search: node.is_sharded() || !node.config.snapshot().search_indexes,
         has_previous_password: !node.config.snapshot().requirepass_previous.is_empty(),
         format_level: node.store.slots().format_level().0,
         node: Id(node.store.node_id().0),

@@ -10,6 +10,7 @@ use tokio::io::AsyncReadExt;
 
 use super::unread::Unread;
 use super::{Connection, SHARED_BYTES, Then, UNAUTHENTICATED_QUERY_BYTES_MAX, disconnected};
+use crate::client::long_search::LongSearch;
 use crate::client::message_queue::must_pause;
 use crate::client::stream::FromClient;
 use crate::net::worker::Worker;
@@ -60,7 +61,12 @@ impl Connection {
         self.session.info.is_waiting.store(true, Ordering::Relaxed);
         let done = loop {
             // After the end of input nothing more is read, so nothing else would end an unlimited wait.
-            if self.input_is_over && ends_with_client {
+            // A search ends by itself, and the requests behind it were sent to be run.
+            let has_more = |search: &LongSearch| self.unread.len() > search.request_bytes;
+            if self.input_is_over
+                && ends_with_client
+                && !self.session.long_search.as_deref().is_some_and(has_more)
+            {
                 break Err(Then::Close);
             }
             let info = &self.session.info;

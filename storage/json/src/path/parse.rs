@@ -81,18 +81,22 @@ fn segments(input: &mut &str, nesting: usize) -> Parsed<Vec<Segment>> {
     let mut all = Vec::new();
     while input.starts_with(['.', '[']) {
         let dots: Parsed<&str> = take_while(0..=2, '.').parse_next(input);
-        let selectors =
-            if input.starts_with('[') {
-                let each = separated(1.., |input: &mut &str| selector(input, nesting), token(","));
-                delimited(token("["), each, (multispace0, ']')).parse_next(input)?
-            } else {
-                // Within a filter, an operator ends a name.
-                let ends = if nesting == 0 { ".[]" } else { ".[] \t\r\n()<>=!&|," };
-                let name: Parsed<&str> = take_while(1.., |letter| !ends.contains(letter)).parse_next(input);
-                vec![name.map(|name| {
-                    if name == "*" { Selector::All } else { Selector::Name(Text::string(name)) }
-                })?]
-            };
+        let selectors = if input.starts_with('[') {
+            let each = separated(1.., |input: &mut &str| selector(input, nesting), token(","));
+            delimited(token("["), each, (multispace0, ']')).parse_next(input)?
+        } else {
+            // Within a filter, an operator ends a name.
+            let ends = if nesting == 0 { ".[]" } else { ".[] \t\r\n()<>=!&|," };
+            let name: Parsed<&str> = take_while(1.., |letter| !ends.contains(letter)).parse_next(input);
+            vec![match name? {
+                "*" => Selector::All,
+                // Arithmetic and functions are not supported, and must not pass for a name.
+                name if name.ends_with("()") || nesting > 0 && name.contains(['+', '*', '%']) => {
+                    return fail(input);
+                }
+                name => Selector::Name(Text::string(name)),
+            }]
+        };
         all.push(Segment { is_recursive: dots? == "..", selectors });
         if all.len() > DEPTH_MAX {
             return Err(PathError::TooDeep);

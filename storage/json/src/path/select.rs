@@ -85,7 +85,10 @@ impl Path {
         let mut found = Vec::new();
         Walk { root, budget, steps: Vec::new() }.visit(&self.segments, root, &mut |steps, value| {
             found.push(Match { steps: steps.to_vec(), value });
-            size_of::<Match<'_>>() + size_of_val(steps)
+            // The caller compares their names. Only very long ones count for that.
+            let names =
+                steps.iter().map(|step| if let Step::Name(name) = step { name.len() / 256 * 64 } else { 0 });
+            size_of::<Match<'_>>() + size_of_val(steps) + names.sum::<usize>()
         })?;
         Ok(found)
     }
@@ -180,10 +183,11 @@ impl<'d> Walk<'d, '_> {
             Filter::Exists(Operand::Literal(text)) => Ok(text.root().as_bool() == Some(true)),
             Filter::Exists(operand) => Ok(self.first_and_count(operand, current)?.1 > 0),
             Filter::Compare(left, orders, right) => {
-                let ((Some(left), 1), (Some(right), 1)) =
-                    (self.first_and_count(left, current)?, self.first_and_count(right, current)?)
-                else {
-                    return Ok(false);
+                let (left, right) =
+                    (self.first_and_count(left, current)?, self.first_and_count(right, current)?);
+                let ((Some(left), 1), (Some(right), 1)) = (left, right) else {
+                    // As in RFC 9535, only `!=` holds between a value and nothing.
+                    return Ok(orders.contains(&None) && left.0.is_some() != right.0.is_some());
                 };
                 // Containers of one length are compared item by item, and strings without their escapes.
                 let is_deep = left.scanned_bytes() > 0 && left.text_bytes() == right.text_bytes();

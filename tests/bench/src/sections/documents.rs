@@ -1,5 +1,5 @@
-//! Section about JSON and search. Each figure stands beside its floor: the same data in a hash, the same write
-//! without an index, or a bare scan of the vectors. `--rows` chooses among its rows.
+//! Section about JSON and search. Each figure stands beside its floor: the same data in a hash, the same
+//! write without an index, or a bare scan of the vectors. `--rows` chooses among its rows.
 
 use std::process::Command;
 use std::time::Instant;
