@@ -92,6 +92,7 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
     tokio::task::spawn_local(housekeeping::expire_keys(node.clone()));
     tokio::task::spawn_local(crate::delivery::run(node.clone()));
     tokio::task::spawn_local(crate::node::shared_settings::follow(node.clone()));
+    tokio::task::spawn_local(crate::node::upgrade::follow(node.clone()));
     for listener in listeners {
         let accept = listener::accept(node.clone(), listener, None, workers.clone());
         tokio::task::spawn_local(async move {

@@ -12,7 +12,7 @@ use crate::platform::heap;
 use crate::slots::copy::{CopyNumber, Kept, Stepped};
 use crate::slots::{Slot, Slots};
 use crate::types::limits::MAXMEMORY;
-use crate::types::value_format::{self, VALUE_FORMAT_VERSION};
+use crate::types::value_format;
 
 /// A slot that takes at most this many bytes of memory is copied in one step.
 pub(crate) const COPY_WHOLE_BYTES: usize = 128 << 10;
@@ -39,16 +39,16 @@ impl Drop for EndCopy<'_> {
 }
 
 impl SlotImages<'_> {
-    fn begin(&self, id: SlotId, slot: &Slot, image: &mut ImageBuilder) {
-        image.begin(ImageStamp {
+    fn stamp(&self, id: SlotId, slot: &Slot) -> ImageStamp {
+        ImageStamp {
             kind: ImageKind::Slot,
             shard: self.shard,
             slot: id,
             epoch: (self.epoch)(),
             sequence: slot.sequence(),
             lsn: slot.newest_lsn(),
-            value_version: VALUE_FORMAT_VERSION,
-        });
+            value_version: value_format::version_at(self.slots.format_level()),
+        }
     }
 
     /// As [`crate::checkpoint::pass::SlotSource::copy_slot`], for any type of error that `store` returns.
@@ -63,7 +63,7 @@ impl SlotImages<'_> {
             if is_large(slot) {
                 return false;
             }
-            self.begin(id, slot, image);
+            image.begin(self.stamp(id, slot));
             let mut bytes = Vec::new();
             for (database, keys) in slot.databases().filter(|(_, keys)| !keys.is_empty()) {
                 image.select(database);
@@ -89,7 +89,7 @@ impl SlotImages<'_> {
         loop {
             attempts += 1;
             let copy = self.slots.with(id, |slot| {
-                self.begin(id, slot, image);
+                image.begin(self.stamp(id, slot));
                 let copy = slot.begin_copy();
                 if attempts <= GIVING_WAY_MAX {
                     slot.let_copy_give_way(copy);
@@ -175,6 +175,19 @@ mod tests {
     use crate::store::testing::{open, set};
 
     #[test]
+    fn version_1_0_can_read_images_until_the_upgrade_is_finished() {
+        let slots = Slots::default();
+        let images = SlotImages { slots: &slots, shard: ShardId::default(), epoch: &|| Epoch(1) };
+        for (level, version) in
+            [(holdfast_ids::FormatLevel::FIRST, 2), (holdfast_ids::FormatLevel::DOCUMENTS, 3)]
+        {
+            slots.set_format_level(level);
+            let stamp = slots.with(SlotId::default(), |slot| images.stamp(SlotId::default(), slot));
+            assert_eq!(stamp.value_version, version);
+        }
+    }
+
+    #[test]
     fn keys_of_an_image_that_was_loaded_in_part_are_counted_neither_now_nor_later() {
         let slots = Slots::default();
         let stamp = ImageStamp {
@@ -184,7 +197,7 @@ mod tests {
             epoch: Epoch(1),
             sequence: SlotSequence(1),
             lsn: Lsn(1),
-            value_version: VALUE_FORMAT_VERSION,
+            value_version: 1,
         };
         let mut value = Vec::new();
         value_format::encode(crate::types::ValueRef::String(crate::types::StringRef::Int(5)), &mut value);

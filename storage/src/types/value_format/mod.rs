@@ -108,6 +108,12 @@ fn version_of(kind: Kind) -> u8 {
     }
 }
 
+/// The newest version of any value at this level. Images are stamped with it, and an older program refuses a
+/// stamp that it does not know.
+pub fn version_at(level: FormatLevel) -> u8 {
+    version_of(if level < FormatLevel::DOCUMENTS { Kind::Stream } else { Kind::Json })
+}
+
 /// The first format level that has the value with these bytes.
 #[inline]
 pub fn format_level(value: &[u8]) -> FormatLevel {
