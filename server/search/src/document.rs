@@ -18,12 +18,15 @@ use crate::words::{Analysed, lower_case};
 /// Most bytes in the indexed fields of one key. Every member divides them into words while it holds the slot.
 pub(crate) const SOURCE_BYTES_MAX: usize = 8 << 20;
 
+/// A tag or a word. Most are short, and are compared without a further miss of the cache.
+pub(crate) type Term = SmallVec<[u8; 16]>;
+
 /// The values of one field. A path or an array can give several.
 #[derive(PartialEq)]
 pub(crate) enum Value {
     Missing,
     /// In lower case, unless the field is case-sensitive.
-    Tags(SmallVec<[Box<[u8]>; 1]>),
+    Tags(SmallVec<[Term; 1]>),
     Numbers(SmallVec<[f64; 2]>),
     Text(Analysed),
     Places(SmallVec<[GeoPosition; 1]>),
@@ -254,7 +257,7 @@ impl Reader<'_> {
                 let tags = strings.iter().flat_map(|string| string.split(|byte| Some(*byte) == separator));
                 let tags =
                     tags.map(<[u8]>::trim_ascii).filter(|tag| !tag.is_empty() || field.has(Flag::IndexEmpty));
-                Value::Tags(tags.map(|tag| normal_tag(field, tag)).collect())
+                Value::Tags(tags.map(|tag| Term::from_slice(&normal_tag(field, tag))).collect())
             }
             Kind::Text { .. } => {
                 let mut text = Analysed::default();

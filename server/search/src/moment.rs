@@ -12,13 +12,14 @@ use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_storage::platform::sabotage::{self, Switch};
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::ValueRef;
+use holdfast_storage::types::prefetch::prefetch_all;
 use roaring::RoaringBitmap;
 
 use crate::context::SearchContext;
-use crate::document::Document;
-use crate::index::{Candidates, Finder, Index, Table};
+use crate::document::{Document, Value};
+use crate::index::{Candidates, Finder, Index, Shared};
 use crate::indexes::Entry;
-use crate::query::{Evaluator, Limit, Query, Statistics, Work};
+use crate::query::{Evaluator, Limit, Probe, Query, Statistics, Work};
 use crate::schema::Schema;
 
 /// The steps of [`Work`] for a look at a document, which is seldom in a cache, and for reading its key.
@@ -42,7 +43,7 @@ impl From<CommandError> for Stop {
 pub(crate) struct Moment<'m> {
     pub evaluator: Evaluator<'m>,
     query: &'m Query,
-    table: &'m Table,
+    table: &'m Shared,
     /// The documents that meet the condition.
     numbers: RoaringBitmap,
     statistics: Statistics,
@@ -55,9 +56,37 @@ impl<'m> Moment<'m> {
         let Some((count, probe)) = &self.query.nearest else {
             return (self.numbers.len() as usize, Box::new(documents.map(|(_, document)| document)));
         };
-        let measured = documents.filter_map(|(_, it)| Some((self.evaluator.distance(probe, it)?, it)));
-        let nearest = first_of(measured.collect(), *count, f64::total_cmp);
-        (nearest.len(), Box::new(nearest.into_iter()))
+        let nearest = self.nearest(&Vec::from_iter(documents.map(|(_, document)| document)), *count, probe);
+        (nearest.len(), Box::new(nearest.into_iter().map(|(_, document)| document)))
+    }
+
+    /// The `count` nearest of these documents, with their distances.
+    fn nearest(&self, documents: &[&'m Document], count: usize, probe: &Probe) -> Vec<(f64, &'m Document)> {
+        /// A vector is three pointers away. Each is followed so many documents before the next.
+        const AHEAD: usize = 4;
+        let (mut found, mut farthest) = (Vec::new(), None);
+        let keep_nearest = |found: &mut Vec<(f64, &Document)>| {
+            found.sort_by(|(one, _), (other, _)| one.total_cmp(other));
+            found.truncate(count);
+            found.last().map(|(distance, _)| *distance)
+        };
+        for (at, document) in documents.iter().enumerate() {
+            documents.get(at + 3 * AHEAD).inspect(|it| prefetch_all(**it));
+            documents.get(at + 2 * AHEAD).inspect(|it| prefetch_all(&it.values[probe.field]));
+            if let Some(Value::Vectors(vectors)) =
+                documents.get(at + AHEAD / 2).map(|it| &it.values[probe.field])
+            {
+                vectors.first().inspect(|vector| vector.prefetch());
+            }
+            let distance =
+                self.evaluator.distance(probe, document).filter(|it| farthest.is_none_or(|most| *it < most));
+            found.extend(distance.map(|distance| (distance, *document)));
+            if found.len() / 2 > count {
+                farthest = keep_nearest(&mut found);
+            }
+        }
+        keep_nearest(&mut found);
+        found
     }
 
     pub fn score(&self, document: &Document) -> f64 {

@@ -7,6 +7,7 @@ use half::{bf16, f16};
 use holdfast_protocol::command_table::arguments::is;
 use holdfast_protocol::command_table::errors::CommandResult;
 use holdfast_storage::platform::vectors::with_wide_vectors;
+use holdfast_storage::types::prefetch::prefetch_all;
 
 use crate::options::{Options, refused, unsupported};
 
@@ -176,6 +177,13 @@ impl Space {
 }
 
 impl Vector {
+    pub fn prefetch(&self) {
+        match self {
+            Self::Single(components) => prefetch_all(&**components),
+            Self::Double(components) => prefetch_all(&**components),
+        }
+    }
+
     pub fn bytes(&self) -> usize {
         match self {
             Self::Single(components) => size_of_val(&**components),

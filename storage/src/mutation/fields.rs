@@ -131,6 +131,7 @@ fn borrowed(bytes: &Bytes) -> Bin<'_> {
 }
 
 impl<'de> Field<'de> for Bin<'de> {
+    #[inline(always)]
     fn write(&self, out: &mut Encoder<'_>) {
         out.bin(self);
     }
@@ -301,6 +302,7 @@ impl<'de> Field<'de> for DatabaseId {
 }
 
 impl<'de> Field<'de> for Expiry {
+    #[inline(always)]
     fn write(&self, out: &mut Encoder<'_>) {
         out.int(match self {
             Self::Clear => 0,

@@ -110,7 +110,8 @@ macro_rules! mutations {
             }
 
             fn encode(&self, out: &mut Encoder<'_>) {
-                let played = if self.format_level() == FormatLevel::PLAYED { PLAYED_OPCODES } else { 0 };
+                let is_played = FormatLevel::is_later_played() && self.format_level() == FormatLevel::PLAYED;
+                let played = if is_played { PLAYED_OPCODES } else { 0 };
                 match self {
                     $(Self::$name $({ $($field),* })? => {
                         out.mutation(1 $($(+ <$type as Field<$a>>::ELEMENTS)*)?, $opcode + played);

@@ -20,6 +20,7 @@ type Sink<'o> = &'o mut dyn FnMut(&[u8]);
 pub(super) struct Encoder<'o>(pub(super) &'o mut Vec<u8>, pub(super) Option<Sink<'o>>);
 
 impl Encoder<'_> {
+    #[inline(always)]
     fn put(&mut self, bytes: &[u8]) {
         self.0.extend_from_slice(bytes);
     }

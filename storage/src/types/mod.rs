@@ -9,7 +9,7 @@ pub mod deferred_free;
 /// When a key was last used, and how often.
 pub mod last_use;
 /// Prefetch hints for the processor.
-pub(crate) mod prefetch;
+pub mod prefetch;
 /// A heap block of any length behind a pointer of eight bytes.
 pub(crate) mod heap_block;
 /// A vector in chunks: growth never moves more than one chunk of elements.

@@ -8,7 +8,7 @@
 pub(crate) const LINE: usize = 64;
 
 /// Begins to fetch the cache line of this address. Any address is allowed, mapped or not.
-pub(crate) fn prefetch<T>(address: *const T) {
+pub fn prefetch<T>(address: *const T) {
     #[cfg(all(target_arch = "x86_64", not(miri)))]
     // SAFETY: a prefetch is only a hint: it changes nothing that a program can see, and never faults. All
     // x86-64 processors have it.
@@ -26,7 +26,8 @@ pub(crate) fn prefetch<T>(address: *const T) {
 }
 
 /// Begins to fetch all cache lines of a value.
-pub(crate) fn prefetch_all<T>(value: &T) {
+#[inline]
+pub fn prefetch_all<T: ?Sized>(value: &T) {
     let first = std::ptr::from_ref(value).cast::<u8>();
-    (0..size_of::<T>()).step_by(LINE).for_each(|at| prefetch(first.wrapping_add(at)));
+    (0..size_of_val(value)).step_by(LINE).for_each(|at| prefetch(first.wrapping_add(at)));
 }

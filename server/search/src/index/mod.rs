@@ -21,7 +21,7 @@ use crate::query::Statistics;
 use crate::schema::{Flag, Schema};
 pub(crate) use candidates::{Candidates, Finder};
 use postings::Postings;
-pub(crate) use table::Table;
+pub(crate) use table::{Shared, Table};
 
 /// The keys are spread over this many tables, so that none takes long to grow.
 const KEY_TABLES: usize = 256;
@@ -72,25 +72,27 @@ impl Index {
     }
 
     /// Replaces what the index has of `key`.
-    pub fn put(&mut self, schema: &Schema, key: &[u8], new: Option<Document>) {
+    pub fn put(&mut self, schema: &Schema, key: &[u8], mut new: Option<Document>) {
         self.numbers.resize_with(KEY_TABLES, HashMap::default);
         self.fields.resize_with(schema.fields.len(), Postings::default);
         let numbers = &mut self.numbers[FixedState::default().hash_one(key) as usize % KEY_TABLES];
-        let number = match (numbers.remove(key), &new) {
-            (Some(number), _) => number,
-            (None, Some(_)) if self.next_number < u32::MAX => {
+        let number = match (numbers.get_key_value(key), &mut new) {
+            (Some((known, number)), new) => {
+                new.iter_mut().for_each(|new| new.key = known.clone());
+                *number
+            }
+            (None, Some(new)) if self.next_number < u32::MAX => {
+                numbers.insert(new.key.clone(), self.next_number);
                 self.next_number += 1;
                 self.next_number - 1
             }
             (None, _) => return,
         };
+        if new.is_none() && numbers.remove(key).is_some() && numbers.len() < numbers.capacity() / 8 {
+            numbers.shrink_to_fit();
+        }
         self.watches.get_mut().retain(|watch| watch.upgrade().map(|it| it.lock().insert(number)).is_some());
         let new = new.map(Arc::new);
-        match &new {
-            Some(new) => _ = numbers.insert(new.key.clone(), number),
-            None if numbers.len() < numbers.capacity() / 8 => numbers.shrink_to_fit(),
-            None => {}
-        }
         let old = self.table.replace(number, new.clone());
         for (position, (field, postings)) in schema.fields.iter().zip(&mut self.fields).enumerate() {
             let [old, new] = [&old, &new].map(|it| it.as_ref().map(|document| &document.values[position]));

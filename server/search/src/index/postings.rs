@@ -1,11 +1,13 @@
 //! The documents with each value of one field.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
 use roaring::RoaringBitmap;
+use smallvec::SmallVec;
 
-use crate::document::Value;
+use crate::document::{Term, Value};
 use crate::query::{Pattern, Work};
 use crate::schema::{Field, Flag};
 
@@ -14,16 +16,20 @@ const STEPS_AT_ONCE: usize = if cfg!(test) { 8 } else { 10_000 };
 /// The steps for one number in a range.
 pub(super) const ENTRY_STEPS: usize = 4;
 
-/// Most terms are in one document only.
+/// Most documents in [`Numbers::Few`].
+const FEW_MAX: usize = if cfg!(test) { 4 } else { 64 };
+
+/// Most terms are in a few documents only, and a bitmap would allocate for each of them.
 enum Numbers {
-    One(u32),
+    /// Ascending.
+    Few(SmallVec<[u32; 4]>),
     Many(Box<RoaringBitmap>),
 }
 
 /// The documents with each word or tag.
 #[derive(Default)]
 pub(super) struct Terms {
-    terms: BTreeMap<Box<[u8]>, Numbers>,
+    terms: BTreeMap<Term, Numbers>,
     bytes: usize,
 }
 
@@ -48,40 +54,46 @@ fn ordered(number: f64) -> u64 {
 }
 
 impl Terms {
-    const TERM_BYTES: usize = 64;
+    const TERM_BYTES: usize = 80;
     const BITMAP_BYTES: usize = 96;
 
     /// Adds or removes a document. Returns whether that has changed anything.
     fn change(&mut self, term: &[u8], number: u32, adds: bool) -> bool {
-        let Some(numbers) = self.terms.get_mut(term) else {
-            if adds {
-                self.terms.insert(term.into(), Numbers::One(number));
+        let mut entry = match self.terms.entry(Term::from_slice(term)) {
+            Entry::Occupied(entry) => entry,
+            Entry::Vacant(_) if !adds => return false,
+            Entry::Vacant(entry) => {
                 self.bytes += Self::TERM_BYTES + term.len();
+                entry.insert_entry(Numbers::Few(SmallVec::new()))
             }
-            return adds;
         };
-        match numbers {
-            Numbers::One(own) if (*own == number) == adds => return false,
-            Numbers::One(own) if adds => {
-                *numbers = Numbers::Many(Box::new([*own, number].into()));
-                self.bytes += Self::BITMAP_BYTES;
-            }
-            Numbers::One(_) => {
-                self.terms.remove(term);
-                self.bytes -= Self::TERM_BYTES + term.len();
-            }
-            Numbers::Many(many) if adds => return many.insert(number),
-            Numbers::Many(many) => {
-                if !many.remove(number) {
-                    return false;
+        let numbers = entry.get_mut();
+        let (is_changed, is_empty, bitmap_bytes) = match numbers {
+            Numbers::Few(few) => {
+                let place = few.binary_search(&number);
+                match place {
+                    Err(_) if adds && few.len() == FEW_MAX => {
+                        *numbers = Numbers::Many(Box::new(few.iter().copied().chain([number]).collect()));
+                        self.bytes += Self::BITMAP_BYTES;
+                        return true;
+                    }
+                    Err(place) if adds => few.insert(place, number),
+                    Ok(place) if !adds => _ = few.remove(place),
+                    _ => {}
                 }
-                if let Some(only) = many.min().filter(|least| many.max() == Some(*least)) {
-                    *numbers = Numbers::One(only);
-                    self.bytes -= Self::BITMAP_BYTES;
-                }
+                (place.is_err() == adds, few.is_empty(), 0)
             }
+            Numbers::Many(many) => (
+                if adds { many.insert(number) } else { many.remove(number) },
+                many.is_empty(),
+                Self::BITMAP_BYTES,
+            ),
+        };
+        if is_empty {
+            entry.remove();
+            self.bytes -= Self::TERM_BYTES + term.len() + bitmap_bytes;
         }
-        true
+        is_changed
     }
 
     /// Adds the documents with this term to `found`.
@@ -116,7 +128,7 @@ impl Terms {
                 numbers.add_to(found, work);
             }
             if work.left() <= end {
-                return Some(term.clone());
+                return Some(term[..].into());
             }
         }
         None
@@ -126,13 +138,12 @@ impl Terms {
 impl Numbers {
     fn add_to(&self, found: &mut RoaringBitmap, work: &Work<'_>) {
         match self {
-            Self::One(number) if work.spend(4) => _ = found.insert(*number),
-            // A union walks both sides.
-            Self::Many(many) if many.len() < 64 && work.spend(4 * many.len() as usize) => {
-                found.extend(&**many)
+            Self::Few(few) if work.spend(4 * few.len()) => {
+                few.iter().for_each(|number| _ = found.insert(*number))
             }
+            // A union walks both sides.
             Self::Many(many) if work.spend(cost_of(many) + cost_of(found)) => *found |= &**many,
-            Self::One(_) | Self::Many(_) => {}
+            Self::Few(_) | Self::Many(_) => {}
         }
     }
 }
