@@ -12,7 +12,7 @@ use hashbrown::HashTable;
 
 use crate::edit::{Edit, Misfit, Place, Step};
 use crate::scan::{Items, inner, is_container, joined, name_at, value_end};
-use crate::text::Text;
+use crate::text::{Text, TextError};
 
 /// Most bytes of a new run. A read or a change scans half of that on average.
 const RUN_BYTES: usize = if cfg!(test) { 24 } else { 2048 };
@@ -66,6 +66,21 @@ impl Json {
     /// The document with this text.
     pub fn of(text: &Text) -> Self {
         Self::read(text.as_str())
+    }
+
+    /// As [`Text::parse_stored`]. The checked copy of a large text is freed before its blocks are made.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn parse_stored(bytes: &[u8]) -> Result<Self, TextError> {
+        let text = Text::parse_stored(bytes)?;
+        match str::from_utf8(bytes) {
+            Ok(stored) if stored == text.as_str() => {
+                drop(text);
+                Ok(Self::read(stored))
+            }
+            _ => Ok(Self::of(&text)),
+        }
     }
 
     fn block(text: String) -> Self {

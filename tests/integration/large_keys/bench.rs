@@ -76,8 +76,8 @@ impl Bench {
             "json" => 62,
             _ => u64::MAX,
         });
-        // Commands and checkpoints copy an element as a whole.
-        let quarters = if kind.ends_with("-element") { 7 } else { 5 };
+        // Commands and checkpoints copy an element as a whole, and a document counts as one.
+        let quarters = if kind.ends_with("-element") || kind == "json" { 7 } else { 5 };
         let (suite, maxmemory) =
             (crate::suite("large-keys").with_medium_timers(), size.value_mib * MIB * quarters / 4 + 4 * MIB);
         let (limit, margin) = (maxmemory.to_string(), 2 * maxmemory + 128 * MIB);
@@ -199,7 +199,7 @@ impl Bench {
 
     /// What a command, a checkpoint or a start may each need for a copy of a huge element.
     pub fn element_mib(&self) -> u64 {
-        self.element_command().map_or(0, |_| self.size.value_mib)
+        if self.element_command().is_some() || self.kind == "json" { self.size.value_mib } else { 0 }
     }
 
     fn is_filled(&mut self) -> bool {

@@ -25,7 +25,6 @@
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
 use holdfast_ids::{FormatLevel, NEEDS_NEWER};
-use holdfast_json::Text;
 
 use super::entry::STRING_MAX;
 use smallvec::SmallVec;
@@ -596,7 +595,7 @@ fn item(kind: Kind, value: &mut Value, reader: &mut Reader<'_>) -> Option<bool> 
             !score.is_nan() && set.add(member, score) == Added::New
         }
         Value::Stream(stream) => stream.add_item(reader.item()?),
-        Value::Json(json) => Text::parse_stored(reader.item()?).map(|text| *json = Json::of(&text)).is_ok(),
+        Value::Json(json) => Json::parse_stored(reader.item()?).map(|read| *json = read).is_ok(),
         Value::Int(_) | Value::Bytes(_) => unreachable!("strings have no items"),
     })
 }
