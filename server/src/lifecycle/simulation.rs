@@ -83,8 +83,7 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
         let started = holdfast_replication::bus::start_task(bus, store.clone(), callbacks).await;
         cluster = Some(started.map_err(|error| error.to_string())?);
     } else {
-        let started = holdfast_replication::Standalone::start(store.clone());
-        standalone = Some(started.map_err(|error| error.to_string())?);
+        standalone = Some(start::start_standalone(&store)?);
     }
     let (checkpoint_wanted, checkpoints) = mpsc::unbounded_channel();
     let node = Node::new(store, config, cluster, standalone, parts, 1, checkpoint_wanted);

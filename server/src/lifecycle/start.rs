@@ -337,6 +337,14 @@ fn write_pidfile(config: &Config) -> Result<Option<String>, String> {
     }
 }
 
+/// Lets a node without a cluster serve. A new one begins with the newest formats.
+pub(super) fn start_standalone(store: &Arc<Store>) -> Result<Standalone, String> {
+    if store.directory().is_new() {
+        store.use_format_level(FormatLevel::newest()).map_err(|error| error.to_string())?;
+    }
+    Standalone::start(store.clone()).map_err(|error| format!("the node cannot begin to serve: {error}"))
+}
+
 /// Serves until the node is asked to stop.
 fn serve(
     store: Arc<Store>,
@@ -370,11 +378,7 @@ fn serve(
         let handle = holdfast_replication::start(bus, store.clone(), callbacks);
         cluster = Some(handle.map_err(|error| error.to_string())?);
     } else {
-        if store.directory().is_new() {
-            store.use_format_level(FormatLevel::newest()).map_err(|error| error.to_string())?;
-        }
-        let started = Standalone::start(store.clone());
-        standalone = Some(started.map_err(|error| format!("the node cannot begin to serve: {error}"))?);
+        standalone = Some(start_standalone(&store)?);
     }
     let (checkpoint_wanted, checkpoints) = mpsc::unbounded_channel();
     let node = Node::new(store, config, cluster, standalone, parts, workers, checkpoint_wanted);
