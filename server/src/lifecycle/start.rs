@@ -338,7 +338,7 @@ fn write_pidfile(config: &Config) -> Result<Option<String>, String> {
 }
 
 /// Lets a node without a cluster serve. A new one begins with the newest formats.
-pub(super) fn start_standalone(store: &Arc<Store>) -> Result<Standalone, String> {
+pub(super) fn start_standalone(store: &Arc<Store>) -> Result<Arc<Standalone>, String> {
     if store.directory().is_new() {
         store.use_format_level(FormatLevel::newest()).map_err(|error| error.to_string())?;
     }

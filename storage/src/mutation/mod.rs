@@ -91,6 +91,7 @@ macro_rules! mutations {
 
             /// The mutation's key, which is its first byte string. For `Rename` and `Copy` it is the source;
             /// `None` for mutations of whole databases.
+            #[inline]
             pub fn key(&self) -> Option<&[u8]> {
                 match self {
                     $(Self::$name $({ $($field),* })? => {

@@ -20,7 +20,6 @@ type Sink<'o> = &'o mut dyn FnMut(&[u8]);
 pub(super) struct Encoder<'o>(pub(super) &'o mut Vec<u8>, pub(super) Option<Sink<'o>>);
 
 impl Encoder<'_> {
-    #[inline(always)]
     fn put(&mut self, bytes: &[u8]) {
         self.0.extend_from_slice(bytes);
     }
@@ -38,13 +37,13 @@ impl Encoder<'_> {
 
     /// Begins a mutation: an array of this many elements, the first of which is the opcode. Both take one
     /// byte.
-    #[inline]
+    #[inline(always)]
     pub(super) fn mutation(&mut self, length: usize, opcode: u8) {
         debug_assert!(
             length <= FIX_ARRAY_MAX as usize && opcode <= 0x7f,
             "{length} elements, opcode {opcode}"
         );
-        self.put(&[FIX_ARRAY | length as u8, opcode]);
+        self.0.extend([FIX_ARRAY | length as u8, opcode]);
     }
 
     /// Begins an array of this many elements.
@@ -97,9 +96,10 @@ impl Encoder<'_> {
         self.number(0xcb, number.to_be_bytes());
     }
 
+    #[inline(always)]
     pub(super) fn bin(&mut self, bytes: &[u8]) {
         match u8::try_from(bytes.len()) {
-            Ok(length) => self.put(&[BIN_8, length]),
+            Ok(length) => self.0.extend([BIN_8, length]),
             Err(_) => return self.long_bin(bytes),
         }
         self.put(bytes);

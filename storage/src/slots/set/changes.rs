@@ -141,7 +141,11 @@ impl LockedSlots<'_> {
         change: impl FnOnce(&mut Keyspace) -> Result<Applied, ApplyError>,
     ) -> Result<Applied, ApplyError> {
         let bytes = mutation.bytes_max();
-        if RECORDS && self.awaits_upgrade(mutation.format_level()) {
+        // Nearly always the first comparison decides, which saves a look at the mutation.
+        if RECORDS
+            && self.slots.format_level() < FormatLevel::newest()
+            && self.awaits_upgrade(mutation.format_level())
+        {
             self.refused = Some(Refusal::UpgradeUnfinished);
         }
         if RECORDS && !self.admits(bytes) {
