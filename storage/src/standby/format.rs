@@ -648,7 +648,10 @@ mod tests {
             format_level: 1,
         };
         let messages = (state, read, ReadReply::Records(Head::default(), Vec::new()));
-        samples::check("standby-messages", &[("state, read, reply".to_owned(), encode(&messages))]);
+        let of_1_0 = samples::read("standby-messages").remove_entry("state, read, reply").unwrap();
+        let read = decode::<(State, Read, ReadReply)>(&of_1_0.1).map(|read| encode(&read)).unwrap();
+        assert_eq!(read, encode(&messages));
+        samples::check("standby-messages", &[of_1_0, ("state, read, reply 2".to_owned(), read)]);
         samples::check_growth(&messages, |bytes| decode(&[&[VERSION], bytes].concat()));
         assert!(decode::<Role>(&[&[VERSION + 1], &encode(&role)[1..]].concat()).is_err());
         samples::check_growth(&Needs { lsn: 900, heard_ms: 10, format_level: 1 }, message_pack::decode);
