@@ -111,13 +111,18 @@ macro_rules! mutations {
             }
 
             fn encode(&self, out: &mut Encoder<'_>) {
+                /// Among so many arms the compiler takes each for rare, and inlines nothing into it.
+                #[inline(never)]
+                fn apart(out: &mut Encoder<'_>, write: impl FnOnce(&mut Encoder<'_>)) {
+                    write(out);
+                }
                 let is_played = FormatLevel::is_later_played() && self.format_level() == FormatLevel::PLAYED;
                 let played = if is_played { PLAYED_OPCODES } else { 0 };
                 match self {
-                    $(Self::$name $({ $($field),* })? => {
+                    $(Self::$name $({ $($field),* })? => apart(out, move |out| {
                         out.mutation(1 $($(+ <$type as Field<$a>>::ELEMENTS)*)?, $opcode + played);
                         $($(<$type as Field<$a>>::write($field, out);)*)?
-                    })*
+                    }),)*
                 }
             }
 

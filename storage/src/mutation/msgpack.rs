@@ -43,7 +43,7 @@ impl Encoder<'_> {
             length <= FIX_ARRAY_MAX as usize && opcode <= 0x7f,
             "{length} elements, opcode {opcode}"
         );
-        self.0.extend([FIX_ARRAY | length as u8, opcode]);
+        self.put(&[FIX_ARRAY | length as u8, opcode]);
     }
 
     /// Begins an array of this many elements.
@@ -99,7 +99,7 @@ impl Encoder<'_> {
     #[inline(always)]
     pub(super) fn bin(&mut self, bytes: &[u8]) {
         match u8::try_from(bytes.len()) {
-            Ok(length) => self.0.extend([BIN_8, length]),
+            Ok(length) => self.put(&[BIN_8, length]),
             Err(_) => return self.long_bin(bytes),
         }
         self.put(bytes);

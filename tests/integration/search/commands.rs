@@ -1,5 +1,6 @@
 //! The FT commands beside transactions, scripts, expiry, permissions and memory limits.
 
+use holdfast_harness::client::{Client, encode};
 use holdfast_harness::process::Node;
 use holdfast_test_support::wait::wait_until;
 
@@ -218,4 +219,25 @@ fn the_estimate_for_a_new_index_counts_words_unless_they_repeat() {
     let limit = node.client().info::<u64>("used_memory") + (5 << 20);
     let dialogue = "FT.CREATE i SCHEMA rare TEXT => OOM\nFT.CREATE i SCHEMA common TEXT";
     check(&mut node.client(), &format!("CONFIG SET maxmemory {limit}\n{dialogue}"));
+}
+
+#[test]
+fn a_long_search_ends_with_its_client_unless_requests_follow_it() {
+    let node = Node::temporary(SUITE.binary, &[]);
+    let fill = "for·i=1,4000·do·local·t={}·for·j=1,20·do·t[j]='w'..i..'x'..j·end·redis.call('HSET',i,'t',table.concat(t,'·'))·end·return·1";
+    let mut client = node.client();
+    check(&mut client, &format!("EVAL {fill} 0 => 1\nFT.CREATE i SCHEMA t TEXT\nFT.INFO i => num_docs"));
+    let search =
+        encode(&["FT.SEARCH", "i", &Vec::from_iter((0..400).map(|it| format!("*y{it}*"))).join("|")]);
+    for (more, is_run) in [(Vec::new(), false), (encode(&["PING"]), true)] {
+        let mut leaver = node.client();
+        let is_there = |client: &mut Client| client.say("CLIENT LIST").contains("name=leaver");
+        check(&mut leaver, "CLIENT SETNAME leaver");
+        let before = client.info::<f64>("used_cpu_user");
+        leaver.send_raw(&[&search[..], &more].concat()).unwrap();
+        wait_until("the search to be under way", || client.info::<f64>("used_cpu_user") > before + 0.2);
+        drop(leaver);
+        wait_until("the client to be gone", || !is_there(&mut client));
+        assert_eq!(client.say("INFO commandstats").contains("ft.search"), is_run);
+    }
 }

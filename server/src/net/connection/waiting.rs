@@ -10,7 +10,6 @@ use tokio::io::AsyncReadExt;
 
 use super::unread::Unread;
 use super::{Connection, SHARED_BYTES, Then, UNAUTHENTICATED_QUERY_BYTES_MAX, disconnected};
-use crate::client::long_search::LongSearch;
 use crate::client::message_queue::must_pause;
 use crate::client::stream::FromClient;
 use crate::net::worker::Worker;
@@ -41,12 +40,23 @@ impl Connection {
 
     /// Whether a client that closes its side now has given up a request that has been retried since this
     /// time. One that has closed it earlier may still be reading replies, and the wait is bounded. The same
-    /// goes for one that closes it at once, as `nc` does, and only waits for a script or its search.
+    /// goes for one that closes it at once, as `nc` does, and only waits for a script.
     pub(super) fn does_close_end_retries(&self, since_ms: u64) -> bool {
         let is_early = platform::monotonic_ms() - since_ms < HALF_CLOSE_MS
             && self.session.retry_deadline_ms.is_some()
-            && (self.worker.node.scripts.has_long_running() || self.session.long_search.is_some());
+            && self.worker.node.scripts.has_long_running();
         !self.input_is_over && !is_early
+    }
+
+    /// Whether a client that has just closed its side still wants its long search: it has closed at once, or
+    /// has sent further requests.
+    fn awaits_search(&self, began_ms: u64) -> bool {
+        platform::monotonic_ms() - began_ms < HALF_CLOSE_MS
+            || self
+                .session
+                .long_search
+                .as_ref()
+                .is_some_and(|search| self.unread.len() > search.request_bytes)
     }
 
     /// Waits for `work`. Ends early with [`Then::Close`] if `ends_with_client` is set and the client has
@@ -55,18 +65,20 @@ impl Connection {
     pub(super) async fn while_connected<T>(
         &mut self,
         mut work: Pin<Box<dyn Future<Output = T>>>,
-        ends_with_client: bool,
+        mut ends_with_client: bool,
         ends_with_recall: bool,
     ) -> io::Result<Result<T, Then>> {
+        let search_began_ms = self.session.long_search.is_some().then(platform::monotonic_ms);
         self.session.info.is_waiting.store(true, Ordering::Relaxed);
         let done = loop {
             // After the end of input nothing more is read, so nothing else would end an unlimited wait.
-            // A search ends by itself, and the requests behind it were sent to be run.
-            let has_more = |search: &LongSearch| self.unread.len() > search.request_bytes;
             if self.input_is_over
                 && ends_with_client
-                && !self.session.long_search.as_deref().is_some_and(has_more)
+                && search_began_ms.is_some_and(|ms| self.awaits_search(ms))
             {
+                ends_with_client = false;
+            }
+            if self.input_is_over && ends_with_client {
                 break Err(Then::Close);
             }
             let info = &self.session.info;
