@@ -13,7 +13,6 @@ const LASTS_MS = 5000;
   const nodes = nodePorts.map(port => new Redis(port));
   [cluster, ...nodes].forEach(one => one.on('error', () => {}));
   const locks = new Redlock([cluster, ...nodes], { retryCount: -1, retryDelay: 20, retryJitter: 10 });
-  const held = await locks.acquire(['{lock}held'], 100000);
   const isFree = () => locks.acquire(['{lock}held'], 100000, { retryCount: 10 }).then(() => true, () => false);
 
   let [users, mostUsers, uses, end] = [0, 0, 0, Infinity];
@@ -29,6 +28,10 @@ const LASTS_MS = 5000;
   };
   const workers = [...Array(WORKERS)].map(work);
   while (uses < WORKERS * ROUNDS) await pause(5);
+  // Not earlier: each split vote above costs LASTS_MS, so this lock could have expired by now.
+  const held = await locks.acquire(['{lock}held'], 100000);
+  // Redlock has waited for only two of the three.
+  while (!await cluster.get('{lock}held')) await pause(5);
   // One of Redlock's servers may forget its locks. Then the others are needed, and the cluster is one of them.
   await nodes[0].del('{lock}held');
   await killServerOf('{lock}');
