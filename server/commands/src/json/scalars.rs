@@ -53,13 +53,7 @@ pub fn nummultby(context: &mut DataContext<'_, '_>) -> CommandResult {
 
 /// JSON.NUMPOWBY key path number
 pub fn numpowby(context: &mut DataContext<'_, '_>) -> CommandResult {
-    let power = |base: i128, exponent: i128| {
-        let exponent = u32::try_from(exponent).ok()?;
-        let exact = base.checked_pow(exponent);
-        // Clients' tests demand that a result beyond 64 bits wraps around, as in the JSON module.
-        let wrapped = || (base as i64).wrapping_pow(exponent).into();
-        Some(exact.filter(|exact| Text::number(Number::Integer(*exact)).is_some()).unwrap_or_else(wrapped))
-    };
+    let power = |base: i128, exponent: i128| base.checked_pow(u32::try_from(exponent).ok()?);
     compute(context, power, f64::powf)
 }
 

@@ -77,6 +77,7 @@ fn a_command_that_fails_for_one_value_changes_none() {
         ("JSON.DEL d $.n[?(@.a+1==2)]", "offset"),
         ("JSON.GET d $.n.length()", "offset"),
         ("JSON.NUMPOWBY d $.n[0] -1", "overflow"),
+        ("JSON.NUMPOWBY d $.n[*] 2", "overflow"),
         ("JSON.DEL long $.*[*]", "too many"),
         (&many, "changes take more"),
         (&deep, "deep"),
