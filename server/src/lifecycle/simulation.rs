@@ -91,7 +91,6 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
     tokio::task::spawn_local(housekeeping::expire_keys(node.clone()));
     tokio::task::spawn_local(crate::delivery::run(node.clone()));
     tokio::task::spawn_local(crate::node::shared_settings::follow(node.clone()));
-    tokio::task::spawn_local(crate::node::upgrade::follow(node.clone()));
     for listener in listeners {
         let accept = listener::accept(node.clone(), listener, None, workers.clone());
         tokio::task::spawn_local(async move {
@@ -103,6 +102,9 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
     tokio::task::spawn_local(crate::replica_set::service::watch_master(node.clone()));
     if snapshot.service_port != 0 {
         tokio::task::spawn_local(listener::accept_on_service_port(node.clone(), None, workers.clone()));
+        // Only here, where the founder is alone at first. Simulated nodes send no stats, so the founder of
+        // several shards could not check its members, and would be older than a replica set beside it.
+        tokio::task::spawn_local(crate::node::upgrade::follow(node.clone()));
     }
     tokio::task::spawn_local(housekeeping::once_a_second(node.clone()));
     tokio::task::spawn_local(housekeeping::take_checkpoints(node.clone(), checkpoints));

@@ -16,10 +16,6 @@ use crate::platform;
 
 /// Pause after a failure, ms.
 const AGAIN_MS: u64 = 1000;
-/// A member that has just joined may not answer yet, so a new cluster tries this often to raise its level.
-const TRIES_MAX: u32 = 30;
-/// Ends the error for a member that cannot read the newest formats.
-const IS_OLDER: &str = "runs an older holdfast: upgrade it first";
 /// How long a member may take for its stats, ms.
 const STATS_MS_MAX: u64 = 10_000;
 /// The field of INFO that has [`unready_standby`]. Each master knows only the standbys of its own shard.
@@ -53,7 +49,7 @@ async fn check_members(cluster: &Handle, level: FormatLevel) -> Result<(), Strin
         let dialed = cluster.dial_server(member.record.id, FrameKind::NodeStats).await;
         let mut connection = dialed.map_err(|error| silent(error.to_string()))?;
         if connection.common_level < level {
-            return Err(format!("{address} {IS_OLDER}"));
+            return Err(format!("{address} runs an older holdfast: upgrade it first"));
         }
         let stats = platform::within_ms(STATS_MS_MAX, member_stats::ask(&mut connection)).await.flatten();
         match stats.as_ref().and_then(|stats| stats.get(UNREADY_STANDBY_FIELD)) {
@@ -108,7 +104,6 @@ async fn use_level(node: &Node, level: FormatLevel) -> Result<(), String> {
 pub async fn follow(node: Arc<Node>) {
     let Some(cluster) = &node.cluster else { return };
     let (mut views, mut unformed, mut has_failed) = (cluster.view_changes(), None, false);
-    let mut tries = 0;
     loop {
         let (registry, slots) = (cluster.view().registry.clone(), node.store.slots());
         if registry.is_founded() && registry.format_level != slots.format_level() {
@@ -135,16 +130,9 @@ pub async fn follow(node: Arc<Node>) {
         {
             let raised = async {
                 check_members(cluster, level).await?;
-                unready_standby(&node).map_or(Ok(()), |it| Err(standby_is_not_ready(&it, "this node")))?;
                 cluster.propose(Change::RaiseFormatLevel { level }).await
             };
             if let Err(why) = raised.await {
-                tries += 1;
-                if tries < TRIES_MAX && !why.ends_with(IS_OLDER) {
-                    unformed = Some(registry.cluster);
-                    platform::sleep_ms(AGAIN_MS * u64::from(tries) / 10).await;
-                    continue;
-                }
                 tracing::warn!(why, "this new cluster has older formats until `holdfast upgrade finish`");
             }
         }
