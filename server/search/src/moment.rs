@@ -16,7 +16,7 @@ use holdfast_storage::types::prefetch::prefetch_all;
 use roaring::RoaringBitmap;
 
 use crate::context::SearchContext;
-use crate::document::Document;
+use crate::document::{Document, Value};
 use crate::index::{Candidates, Finder, Index, Shared};
 use crate::indexes::Entry;
 use crate::query::{Evaluator, Limit, Probe, Query, Statistics, Work};
@@ -62,8 +62,7 @@ impl<'m> Moment<'m> {
 
     /// The `count` nearest of these documents, with their distances.
     fn nearest(&self, documents: &[&'m Document], count: usize, probe: &Probe) -> Vec<(f64, &'m Document)> {
-        /// Each pointer on the way to a vector is followed so many documents before the next. Fetching the
-        /// vector itself ahead was slower.
+        /// A vector is three pointers away. Each is followed so many documents before the next.
         const AHEAD: usize = 4;
         let (mut found, mut farthest) = (Vec::new(), None);
         let keep_nearest = |found: &mut Vec<(f64, &Document)>| {
@@ -72,8 +71,13 @@ impl<'m> Moment<'m> {
             found.last().map(|(distance, _)| *distance)
         };
         for (at, document) in documents.iter().enumerate() {
-            documents.get(at + 2 * AHEAD).inspect(|it| prefetch_all(**it));
-            documents.get(at + AHEAD).inspect(|it| prefetch_all(&it.values[probe.field]));
+            documents.get(at + 3 * AHEAD).inspect(|it| prefetch_all(**it));
+            documents.get(at + 2 * AHEAD).inspect(|it| prefetch_all(&it.values[probe.field]));
+            if let Some(Value::Vectors(vectors)) =
+                documents.get(at + AHEAD / 2).map(|it| &it.values[probe.field])
+            {
+                vectors.first().inspect(|vector| vector.prefetch());
+            }
             let distance =
                 self.evaluator.distance(probe, document).filter(|it| farthest.is_none_or(|most| *it < most));
             found.extend(distance.map(|distance| (distance, *document)));

@@ -7,6 +7,7 @@ use half::{bf16, f16};
 use holdfast_protocol::command_table::arguments::is;
 use holdfast_protocol::command_table::errors::CommandResult;
 use holdfast_storage::platform::vectors::with_wide_vectors;
+use holdfast_storage::types::prefetch::prefetch_all;
 
 use crate::options::{Options, refused, unsupported};
 
@@ -176,6 +177,13 @@ impl Space {
 }
 
 impl Vector {
+    pub fn prefetch(&self) {
+        match self {
+            Self::Single(components) => prefetch_all(&**components),
+            Self::Double(components) => prefetch_all(&**components),
+        }
+    }
+
     pub fn bytes(&self) -> usize {
         match self {
             Self::Single(components) => size_of_val(&**components),
@@ -217,13 +225,8 @@ fn sum_of<T: Component>(one: &[T], other: &[T], term: impl Fn(T, T) -> T) -> f64
                     sums[lane] += term(one[lane], other[lane]);
                 }
             }
-            for half in [16, 8, 4] {
-                for lane in 0..half {
-                    sums[lane] += sums[lane + half];
-                }
-            }
             let rest = one_rest.iter().zip(other_rest).map(|(one, other)| term(*one, *other));
-            sums.into_iter().take(4).chain(rest).sum::<T>().into()
+            sums.into_iter().chain(rest).sum::<T>().into()
         },
     )
 }

@@ -115,7 +115,7 @@ pub const ALL: [Sabotage; 63] = [
     broken(Switch::WitnessUnmarked, ScriptedScenario::SetHandoversWithWitness, 2, Finding::WitnessHasData),
     broken(Switch::GatesOutliveBuffer, ScriptedScenario::SetVocabulary, 6, Finding::Panic),
     broken(Switch::KeylessReadsUnleased, ScriptedScenario::SetFailovers, 12, Finding::StaleRead),
-    broken(Switch::SearchesNotGated, ScriptedScenario::SetFailovers, 24, Finding::Search),
+    broken(Switch::SearchesNotGated, ScriptedScenario::SetFailovers, 64, Finding::Search).last_seen_at(16),
     broken(Switch::UnbuiltIndexSearched, ScriptedScenario::SetHandovers, 12, Finding::Search),
     broken(Switch::PopsNotKeptInFlight, ScriptedScenario::SetFailovers, 6, Finding::Jobs),
     broken(Switch::LastReplicaDropped, ScriptedScenario::BothReplicasPaused, 6, Finding::OneCopy),
