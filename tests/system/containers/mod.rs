@@ -187,11 +187,11 @@ fn compose_replica_set(podman: &Podman) {
     assert_eq!(code, "0", "{}", podman.run(&["podman", "logs", "set_create_1"]));
     wait_for_keys(&[([127, 0, 0, 1], port).into()], &[], "SET before:# kept", "OK");
     let status = ["--env=HOLDFAST_PASSWORD", "set_b_1", "holdfast", "status", "--host=c"];
-    // podman's name server can fail a lookup, and other tests can slow the disk down. Any other
-    // error fails the test at once.
+    // podman's name server reloads whenever a container ends, as `create` has just done, and a lookup then
+    // fails in one of several ways. Other tests can slow the disk down. Any other error fails the test.
     wait_for("status to say OK", TIMEOUT, || {
         let error = podman.try_run(&[&["podman", "exec"], &status[..]].concat()).err()?;
-        let passing = ["Temporary failure in name resolution", "its disk is slow"];
+        let passing = ["failed to lookup address information", "its disk is slow"];
         assert!(passing.iter().any(|cause| error.contains(cause)), "{error}");
         Some(error)
     });
