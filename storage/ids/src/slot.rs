@@ -52,23 +52,27 @@ impl fmt::Debug for SlotId {
 
 /// The part of a key that is hashed: the text between the first `{` and the first `}` after it, if it is not
 /// empty; otherwise the whole key (Redis Cluster specification, "Hash tags").
+#[inline]
 pub fn hash_tag(key: &[u8]) -> &[u8] {
-    let Some(open) = first_open_brace(key) else { return key };
-    let tail = &key[open + 1..];
-    match tail.iter().position(|&b| b == b'}') {
-        Some(0) | None => key,
-        Some(close) => &tail[..close],
-    }
+    if has_open_brace(key) { tag_after_brace(key).unwrap_or(key) } else { key }
 }
 
-/// Position of the first `{`. This runs for every command, and hardly any key has one. So it tests eight
-/// bytes at once without a branch per byte, which the compiler turns into one comparison.
-fn first_open_brace(key: &[u8]) -> Option<usize> {
+#[inline(never)]
+fn tag_after_brace(key: &[u8]) -> Option<&[u8]> {
+    let tail = &key[key.iter().position(|&byte| byte == b'{')? + 1..];
+    Some(&tail[..tail.iter().position(|&byte| byte == b'}')?]).filter(|tag| !tag.is_empty())
+}
+
+/// This runs for every command, and hardly any key has a `{`. So it tests eight bytes at once without a
+/// branch per byte, which the compiler turns into one comparison.
+#[inline]
+fn has_open_brace(key: &[u8]) -> bool {
     let is_open = |&byte: &u8| byte == b'{';
     let has_one = |step: &[u8; 8]| step.iter().fold(false, |found, byte| found | is_open(byte));
-    let (steps, _) = key.as_chunks();
-    let from = 8 * steps.iter().position(has_one).unwrap_or(steps.len());
-    key[from..].iter().position(is_open).map(|at| from + at)
+    match key.last_chunk() {
+        Some(last) => has_one(last) || key[..key.len() - 1].as_chunks().0.iter().any(has_one),
+        None => key.iter().any(is_open),
+    }
 }
 
 /// An inclusive range of slots.
