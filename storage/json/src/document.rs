@@ -279,7 +279,7 @@ impl Wide {
         let is_object = self.is_object;
         let item =
             |name: &str, value: &Text| [name, if is_object { ":" } else { "" }, value.as_str()].concat();
-        let Some((position, inner_step)) = self.locate(step) else {
+        let Some((position, inner_step)) = self.locate(step).or_else(|| self.admit(steps, edit)) else {
             let (Step::Name(name), Edit::Put(value), true) = (step, edit, is_object && is_last) else {
                 return Err(Misfit);
             };
@@ -315,6 +315,20 @@ impl Wide {
             self.replace(own, inner(&run));
         }
         Ok(())
+    }
+
+    /// Counts a new member as one of the last run, if that has room. The caller has to add it there. Dividing
+    /// the run anew would hash all its names for each new member.
+    fn admit<'n>(&mut self, steps: &[Step<'n>], edit: &Edit<'_>) -> Option<(usize, Step<'n>)> {
+        let (&[Step::Name(name)], Edit::Put(value), true) = (steps, edit, self.is_object) else {
+            return None;
+        };
+        let last = self.parts.last_mut()?;
+        last.run().filter(|run| run.len() + name.len() + value.as_str().len() < RUN_BYTES)?;
+        let hash = self.hasher.hash_one(name) as u32;
+        self.names.insert_unique(spread(hash), (hash, last.number), |(hash, _)| spread(*hash));
+        last.count += 1;
+        Some((self.parts.len() - 1, Step::Name(name)))
     }
 
     fn splice(&mut self, edit: &Edit<'_>) -> Result<(), Misfit> {
