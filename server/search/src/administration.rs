@@ -56,7 +56,9 @@ pub fn create(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     }
     let words: CommandResult<Vec<_>> =
         arguments[2..].iter().map(|word| utf8(word).map(Text::string)).collect();
-    definitions.put(context.call.data, Part::Indexes, name, Text::array(&words?));
+    let words = Text::array(&words?);
+    context.call.data.note_changes_for_indexes();
+    definitions.put(context.call.data, Part::Indexes, name, words);
     context.call.reply.ok();
     Ok(())
 }

@@ -31,6 +31,8 @@ pub struct SearchContext<'a, 'c, 's> {
     pub room_bytes: u64,
     /// Bytes of memory that a new index or cursor may take.
     pub free_bytes: u64,
+    /// Within a transaction or script: the client's id, and the time in ns. See [`Indexes::drop_cursors_of`].
+    pub origin: Option<(u64, u64)>,
     /// When a search gives up.
     pub limit: Limit<'a>,
     /// Checks that the client may read all keys with a prefix, and also write them if the flag is set.

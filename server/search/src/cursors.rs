@@ -36,6 +36,8 @@ pub(crate) struct Rows {
 
 pub(crate) struct Cursor {
     pub schema: Arc<Schema>,
+    /// See [`SearchContext::origin`](crate::SearchContext::origin).
+    pub origin: Option<(u64, u64)>,
     pub rows: Rows,
     /// Rows in one reply.
     pub count: usize,
@@ -58,9 +60,10 @@ impl Row {
 }
 
 impl Rows {
-    /// Writes and removes up to `count` rows.
-    pub fn write(&mut self, reply: &mut ReplyWriter<'_>, count: usize) {
-        let count = count.min(self.rows.len());
+    /// Writes and removes up to `most` rows. Returns whether there were that many: as in the search module, a
+    /// cursor ends only with a page that is not full.
+    pub fn write(&mut self, reply: &mut ReplyWriter<'_>, most: usize) -> bool {
+        let count = most.min(self.rows.len());
         let written = write_results(reply, [self.total, count, count], |reply| {
             for row in self.rows.by_ref().take(count) {
                 let is_shown = |(_, cell): &(_, &Cell)| self.shows_missing || !cell.is_missing();
@@ -83,6 +86,7 @@ impl Rows {
             Ok::<_, std::convert::Infallible>(())
         });
         let Ok(()) = written;
+        count == most
     }
 }
 
@@ -114,14 +118,19 @@ impl Cursors {
         self.open.remove(&number).map(|(_, cursor)| cursor).inspect(|cursor| self.bytes -= cursor.bytes)
     }
 
-    /// Returns the cursors that were not read in time, so that they are freed without the lock.
-    pub fn take_idle(&mut self, now_ms: u64) -> Vec<Cursor> {
-        let idle =
-            self.open.extract_if(.., |_, (end_ms, _)| *end_ms <= now_ms).map(|(_, (_, cursor))| cursor);
-        idle.inspect(|cursor| self.bytes -= cursor.bytes).collect()
+    /// Returns the cursors that `goes` chooses, so that they are freed without the lock. It also gets the
+    /// time until which each has to be read.
+    pub fn take_all(&mut self, goes: impl Fn(&Cursor, u64) -> bool) -> Vec<Cursor> {
+        let taken = self.open.extract_if(.., |_, (end_ms, cursor)| goes(cursor, *end_ms));
+        taken.map(|(_, (_, cursor))| cursor).inspect(|cursor| self.bytes -= cursor.bytes).collect()
     }
 
-    pub fn count(&self) -> usize {
-        self.open.len()
+    /// Lets the time of an index's cursors run out.
+    pub fn end_those_of(&mut self, schema: &Arc<Schema>) {
+        self.open.values_mut().filter(|(_, it)| Arc::ptr_eq(&it.schema, schema)).for_each(|it| it.0 = 0);
+    }
+
+    pub fn count(&self, now_ms: u64) -> usize {
+        self.open.values().filter(|(end_ms, _)| *end_ms > now_ms).count()
     }
 }

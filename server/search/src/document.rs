@@ -180,7 +180,7 @@ impl Document {
             Value::Numbers(numbers) => size_of_val(&numbers[..]),
             Value::Text(text) => text.bytes(),
             Value::Places(places) => size_of_val(&places[..]),
-            Value::Vectors(vectors) => vectors.iter().map(|vector| vector.bytes() + BLOCK_BYTES).sum(),
+            Value::Vectors(vectors) => vectors.iter().map(|vector| vector.bytes() + 2 * BLOCK_BYTES).sum(),
         };
         let of_values: usize = self.values.iter().map(|value| size_of::<Value>() + of_value(value)).sum();
         let of_sorting: usize = self.sort_keys.iter().map(|(_, key)| key.len() + 2 * BLOCK_BYTES).sum();

@@ -15,7 +15,7 @@ use holdfast_storage::platform::locks::{Mutex, RwLock};
 use holdfast_storage::slots::{Indexer, LockedSlots, Slot, SlotChanges};
 use holdfast_storage::types::deferred_free::free_later;
 
-use crate::cursors::Cursors;
+use crate::cursors::{Cursor, Cursors};
 use crate::definitions::{Definitions, FIRST_SLOT, Part};
 use crate::document::{Document, SOURCE_BYTES_MAX};
 use crate::index::Index;
@@ -175,8 +175,17 @@ impl Indexes {
 
     /// Frees the cursors that were not read in time.
     pub fn drop_idle_cursors(&self, now_ms: u64) {
+        self.drop_cursors(|_, end_ms| end_ms <= now_ms);
+    }
+
+    /// Frees the cursors of a request that is going to be run again. Its client never learns their numbers.
+    pub fn drop_cursors_of(&self, client: u64, since_ns: u64) {
+        self.drop_cursors(|it, _| it.origin.is_some_and(|(own, at_ns)| own == client && at_ns >= since_ns));
+    }
+
+    fn drop_cursors(&self, goes: impl Fn(&Cursor, u64) -> bool) {
         if self.cursor_bytes.load(Relaxed) > 0 {
-            drop(self.with_cursors(|cursors| cursors.take_idle(now_ms)));
+            drop(self.with_cursors(|cursors| cursors.take_all(goes)));
         }
     }
 
@@ -202,6 +211,7 @@ impl Indexes {
             let [old, new] = [&before, &*definitions].map(|it| it.get(Part::Indexes, name));
             let stays = old.zip(new).is_some_and(|(old, new)| old.is_same(new));
             if !stays {
+                self.cursors.lock().end_those_of(&entry.schema);
                 self.counting(entry, |entry| entry.begin_anew(Stage::FIRST, generations));
             }
             stays
@@ -389,6 +399,10 @@ impl Indexer for Indexes {
         for (schema, key, read) in read {
             let entry = entries.get_mut(&schema.name).filter(|entry| Arc::ptr_eq(&entry.schema, schema));
             if let Some(entry) = entry.filter(|entry| !matches!(entry.stage, Stage::TooLarge(_))) {
+                // A flaw counts once, when the builder gets to the key.
+                let is_unread =
+                    matches!(entry.stage, Stage::Building(next, _) if next < SlotId::from_key(key));
+                let read = read.filter(|read| read.is_ok() || !is_unread);
                 self.counting(entry, |entry| entry.put(key, read));
                 entry.lsn = entry.lsn.max(lsn.unwrap_or_default());
                 if entry.index.is_exhausted() {

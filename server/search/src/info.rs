@@ -157,8 +157,8 @@ pub fn info(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     let schema = context
         .schema(context.call.arguments[1])?
         .ok_or_else(|| refused_in_known_words("Unknown index name"))?;
-    let (now_ms, cursors) =
-        (context.call.data.now_ms(), context.indexes.with_cursors(|cursors| cursors.count()));
+    let now_ms = context.call.data.now_ms();
+    let cursors = context.indexes.with_cursors(|cursors| cursors.count(now_ms));
     let described = context
         .with_index(&schema, |it| it.check(now_ms).map(|()| describe(&schema, it, cursors, now_ms)))?;
     described?.write(&mut context.call.reply);

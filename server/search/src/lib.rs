@@ -8,6 +8,8 @@
 mod options;
 /// Divides a text into words and stems.
 mod words;
+/// Short forms of vectors, which rule most of them out.
+mod sketch;
 /// Vectors and their distances.
 mod vector;
 /// What FT.CREATE defines.

@@ -1,8 +1,9 @@
 //! Finds the documents that match at one moment, and reads their keys as they were then.
 //!
 //! The index's lock is held only for short pieces of the search for candidates. The moment is the end of
-//! that. Keys are read later, one slot at a time. If one has changed by then, the search begins again; the
-//! third time it keeps all other commands out.
+//! that. Keys are read later, one slot at a time. If one has changed by then, the search moves on to a later
+//! moment, for which it tests only the documents that have changed. The third time it keeps all other
+//! commands out.
 
 use std::sync::Arc;
 
@@ -12,14 +13,13 @@ use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_storage::platform::sabotage::{self, Switch};
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::ValueRef;
-use holdfast_storage::types::prefetch::prefetch_all;
 use roaring::RoaringBitmap;
 
 use crate::context::SearchContext;
-use crate::document::{Document, Value};
+use crate::document::Document;
 use crate::index::{Candidates, Finder, Index, Shared};
 use crate::indexes::Entry;
-use crate::query::{Evaluator, Limit, Probe, Query, Statistics, Work};
+use crate::query::{Evaluator, Limit, Query, Statistics, Work};
 use crate::schema::Schema;
 
 /// The steps of [`Work`] for a look at a document, which is seldom in a cache, and for reading its key.
@@ -56,37 +56,9 @@ impl<'m> Moment<'m> {
         let Some((count, probe)) = &self.query.nearest else {
             return (self.numbers.len() as usize, Box::new(documents.map(|(_, document)| document)));
         };
-        let nearest = self.nearest(&Vec::from_iter(documents.map(|(_, document)| document)), *count, probe);
-        (nearest.len(), Box::new(nearest.into_iter().map(|(_, document)| document)))
-    }
-
-    /// The `count` nearest of these documents, with their distances.
-    fn nearest(&self, documents: &[&'m Document], count: usize, probe: &Probe) -> Vec<(f64, &'m Document)> {
-        /// A vector is three pointers away. Each is followed so many documents before the next.
-        const AHEAD: usize = 4;
-        let (mut found, mut farthest) = (Vec::new(), None);
-        let keep_nearest = |found: &mut Vec<(f64, &Document)>| {
-            found.sort_by(|(one, _), (other, _)| one.total_cmp(other));
-            found.truncate(count);
-            found.last().map(|(distance, _)| *distance)
-        };
-        for (at, document) in documents.iter().enumerate() {
-            documents.get(at + 3 * AHEAD).inspect(|it| prefetch_all(**it));
-            documents.get(at + 2 * AHEAD).inspect(|it| prefetch_all(&it.values[probe.field]));
-            if let Some(Value::Vectors(vectors)) =
-                documents.get(at + AHEAD / 2).map(|it| &it.values[probe.field])
-            {
-                vectors.first().inspect(|vector| vector.prefetch());
-            }
-            let distance =
-                self.evaluator.distance(probe, document).filter(|it| farthest.is_none_or(|most| *it < most));
-            found.extend(distance.map(|distance| (distance, *document)));
-            if found.len() / 2 > count {
-                farthest = keep_nearest(&mut found);
-            }
-        }
-        keep_nearest(&mut found);
-        found
+        let documents = Vec::from_iter(documents.map(|(_, document)| document));
+        let nearest = self.evaluator.nearest(&documents, *count, probe);
+        (nearest.len(), Box::new(nearest.into_iter()))
     }
 
     pub fn score(&self, document: &Document) -> f64 {
@@ -142,6 +114,8 @@ impl SearchContext<'_, '_, '_> {
         mut work: impl FnMut(&Moment<'_>, &mut DataContext<'_, '_>) -> Result<R, Stop>,
     ) -> CommandResult<R> {
         let (start, now_ms, limit) = (self.call.reply.position(), self.call.data.now_ms(), self.limit);
+        // The generation of the index, its matches at the last moment, and what has changed since.
+        let mut earlier = None;
         for is_alone in [false, false, true] {
             if is_alone {
                 if let Limit::Apart { before_excluding, .. } = limit {
@@ -149,7 +123,7 @@ impl SearchContext<'_, '_, '_> {
                 }
                 self.call.data.exclude_others();
             }
-            let (watch, generation, bytes, is_empty) =
+            let (mut watch, generation, bytes, is_empty) =
                 self.with_index(schema, |Entry { index, generation, .. }| {
                     (index.watch(), *generation, index.memory_bytes(), index.statistics().documents == 0)
                 })?;
@@ -162,9 +136,13 @@ impl SearchContext<'_, '_, '_> {
                     .filter(|it| it.generation == generation)
                     .inspect(|it| read(&it.index));
             };
-            let Candidates { mut numbers, unchecked } = match is_empty {
-                true => Candidates::default(),
-                false => Finder { schema, access: &access, work: &budget }.candidates(&query.condition),
+            let Candidates { mut numbers, unchecked } = match earlier.take() {
+                Some((own, numbers, changed)) if own == generation => {
+                    watch = changed;
+                    Candidates { numbers, unchecked: Vec::new() }
+                }
+                _ if is_empty => Candidates::default(),
+                _ => Finder { schema, access: &access, work: &budget }.candidates(&query.condition),
             };
             let settled = self.with_index(schema, |entry| {
                 entry.check(now_ms)?;
@@ -181,7 +159,6 @@ impl SearchContext<'_, '_, '_> {
                     entry.index.statistics(),
                 )))
             })??;
-            drop(watch);
             let Some((due, table, statistics)) = settled else { continue };
             let evaluator = Evaluator { schema, now_ms, work: &budget };
             let doubtful = table.documents(if unchecked.is_empty() { due.iter() } else { numbers.iter() });
@@ -193,9 +170,11 @@ impl SearchContext<'_, '_, '_> {
             let wrong: RoaringBitmap = wrong.map(|(number, _)| number).collect();
             numbers -= wrong;
             let scanned =
-                query.nearest.as_ref().map(|(_, probe)| DOCUMENT_STEPS + probe.vector.bytes() / 256);
+                query.nearest.as_ref().map(|(_, probe)| DOCUMENT_STEPS + probe.vector.sketch.bytes() / 256);
             budget.afford(numbers.len() as usize, scanned.unwrap_or(0))?;
-            let result = work(&Moment { evaluator, query, table: &table, numbers, statistics }, self.call);
+            let moment = Moment { evaluator, query, table: &table, numbers, statistics };
+            let result = work(&moment, self.call);
+            earlier = Some((generation, moment.numbers, watch));
             budget.check()?;
             let mut is_current = false;
             access(&mut |_| is_current = true);

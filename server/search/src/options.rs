@@ -63,8 +63,13 @@ impl<'a> Options<'a> {
     /// A count, and that many arguments.
     pub fn list(&mut self, option: &str) -> CommandResult<Self> {
         let count = self.count(option)?;
-        let list = self.0.split_off(..count).map(Self);
-        list.ok_or_else(|| refused(format_args!("{option} has fewer than {count} arguments")))
+        self.several(option, count).map(Self)
+    }
+
+    pub fn several(&mut self, option: &str, count: usize) -> CommandResult<&'a [&'a [u8]]> {
+        self.0
+            .split_off(..count)
+            .ok_or_else(|| refused(format_args!("{option} has fewer than {count} arguments")))
     }
 
     /// The name after AS, if that comes next.

@@ -5,7 +5,7 @@ use holdfast_protocol::command_table::errors::CommandResult;
 
 use crate::options::{Options, refused, unsupported, utf8};
 use crate::vector::Space;
-use crate::words::Stopwords;
+use crate::words::{Stopwords, folded};
 
 const FIELDS_MAX: usize = 256;
 /// Each write of a hash or a document is compared with all prefixes.
@@ -101,7 +101,7 @@ impl Schema {
                 b"PREFIX" => schema.prefixes = texts(options.list("PREFIX")?)?,
                 b"STOPWORDS" => {
                     let words = texts(options.list("STOPWORDS")?)?;
-                    schema.stopwords = Stopwords::new(words.iter().map(|word| word.to_lowercase()));
+                    schema.stopwords = Stopwords::new(words.iter().map(|word| folded(word)));
                 }
                 b"SCORE" => schema.score = options.weight("SCORE")?,
                 b"LANGUAGE" => options.english()?,

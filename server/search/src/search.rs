@@ -62,6 +62,9 @@ impl<'a> Request<'a> {
                 // The count is always exact.
                 b"WITHCOUNT" | b"WITHOUTCOUNT" => {}
                 b"RETURN" => returned = Some(options.list("RETURN")?),
+                b"FILTER" => settings.filters.push(options.several("FILTER", 3)?),
+                b"GEOFILTER" => settings.filters.push(options.several("GEOFILTER", 5)?),
+                b"INFIELDS" => settings.text_fields = options.list("INFIELDS")?.0,
                 b"SORTBY" => {
                     sorted_by =
                         Some((options.value("SORTBY")?, !options.takes("ASC") && options.takes("DESC")))
@@ -96,7 +99,11 @@ impl<'a> Request<'a> {
                 }
             }
             None => {
-                let sorted = sorted_by.map(|(name, _)| name).filter(|_| schema.is_of_json);
+                // A hash has the field already, unless the index calls it by another name.
+                let is_alias =
+                    |name| schema.field(name).is_some_and(|it| schema.fields[it].source.as_bytes() != name);
+                let sorted =
+                    sorted_by.map(|(name, _)| name).filter(|name| schema.is_of_json || is_alias(*name));
                 names.extend(
                     query.distances.iter().map(|(name, _)| &name[..]).chain(sorted).map(|name| (name, name)),
                 );

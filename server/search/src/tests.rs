@@ -11,8 +11,8 @@ use holdfast_storage::types::ValueRef;
 use crate::document::Document;
 use crate::index::{Candidates, Finder, Index};
 use crate::options::Options;
-use crate::query::{Evaluator, Limit, Query, Settings, Work};
-use crate::schema::Schema;
+use crate::query::{Evaluator, Limit, Probe, Query, Settings, Work};
+use crate::schema::{Kind, Schema};
 
 const SCHEMA: &str = "ON JSON SCHEMA $.t AS t TAG INDEXMISSING $.n AS n NUMERIC $.x AS x TEXT $.y AS y TEXT NOSTEM \
                       $.g AS g GEO $.v AS v VECTOR FLAT 6 TYPE INT8 DIM 2 DISTANCE_METRIC L2";
@@ -213,4 +213,28 @@ fn a_word_is_counted_once_however_it_matches() {
     let counts =
         [("running", Some("run")), ("run", Some("run")), ("running", None), ("ru", None), ("\x03", None)];
     assert_eq!(counts.map(|(word, stem)| text.count(word, stem)), [4, 4, 2, 0, 0]);
+}
+
+#[test]
+fn the_nearest_are_those_that_all_distances_give() {
+    const CREATE: &str = "ON JSON SCHEMA $.v[*] AS v VECTOR FLAT 6 TYPE FLOAT32 DIM 8 DISTANCE_METRIC";
+    let mut rng = Rng::with_seed(4);
+    for (metric, count) in ["L2", "IP", "COSINE"].into_iter().flat_map(|it| [0, 1, 7, 400].map(|n| (it, n))) {
+        let words = Vec::from_iter(CREATE.split(' ').chain([metric]).map(str::as_bytes));
+        let (schema, work) = (Schema::parse("index", &words).unwrap(), Work::new(Limit::Usual, 0));
+        // The sketches of these hardly differ, and many vectors are equal.
+        let mut vector = || [(); 8].map(|()| 50.0 + f32::from(rng.u8(..2)) / 4.0);
+        let documents = Vec::from_iter((0..300).map(|key| {
+            let vectors = Vec::from_iter((0..key % 3).map(|_| vector()));
+            document(&schema, &key.to_string(), &format!("{{\"v\":{vectors:?}}}"))
+        }));
+        let Kind::Vector(space) = &schema.fields[0].kind else { unreachable!() };
+        let probe = Probe { field: 0, vector: space.of_numbers(vector().map(f64::from).into()).unwrap() };
+        let evaluator = Evaluator { schema: &schema, now_ms: 1, work: &work };
+        let all = documents.iter().filter_map(|it| Some((evaluator.distance(&probe, it)?, &it.key)));
+        let mut all = Vec::from_iter(all);
+        all.sort_by(|one, other| one.0.total_cmp(&other.0));
+        let found = evaluator.nearest(&Vec::from_iter(&documents), count, &probe);
+        assert!(found.iter().map(|it| &it.key).eq(all.iter().take(count).map(|it| it.1)), "{metric} {count}");
+    }
 }

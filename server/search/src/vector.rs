@@ -7,9 +7,9 @@ use half::{bf16, f16};
 use holdfast_protocol::command_table::arguments::is;
 use holdfast_protocol::command_table::errors::CommandResult;
 use holdfast_storage::platform::vectors::with_wide_vectors;
-use holdfast_storage::types::prefetch::prefetch_all;
 
 use crate::options::{Options, refused, unsupported};
+use crate::sketch::{QuerySketch, ROUNDING, Sketch};
 
 const DIMENSIONS_MAX: usize = 32_768;
 
@@ -71,7 +71,13 @@ pub(crate) struct Space {
 
 /// Under the cosine metric it has the length 1, unless all components are 0.
 #[derive(PartialEq)]
-pub(crate) enum Vector {
+pub(crate) struct Vector {
+    pub sketch: Sketch,
+    components: Box<Components>,
+}
+
+#[derive(PartialEq)]
+enum Components {
     Single(Box<[f32]>),
     Double(Box<[f64]>),
 }
@@ -159,36 +165,55 @@ impl Space {
         if self.metric.1 == Metric::Cosine && length > 0.0 {
             numbers.iter_mut().for_each(|number| *number /= length);
         }
-        Ok(match self.encoding.1 {
-            Encoding::Float64 => Vector::Double(numbers.into()),
-            _ => Vector::Single(numbers.iter().map(|number| *number as f32).collect()),
-        })
+        let components = Box::new(match self.encoding.1 {
+            Encoding::Float64 => Components::Double(numbers[..].into()),
+            _ => Components::Single(numbers.iter().map(|number| *number as f32).collect()),
+        });
+        Ok(Vector { sketch: Sketch::of(components.numbers()), components })
+    }
+
+    /// [`Self::distance`] is at least this.
+    pub fn least_distance(&self, one: &QuerySketch, other: &Sketch) -> f64 {
+        let (product, squares) = one.product_max_and_squares(other);
+        let least = match self.metric.1 {
+            Metric::InnerProduct => 1.0 - product,
+            Metric::L2 => (squares - 2.0 * product) * (1.0 - ROUNDING),
+            Metric::Cosine => (squares / 2.0 - product) * (1.0 - ROUNDING),
+        };
+        if least.is_finite() { least } else { f64::NEG_INFINITY }
     }
 
     /// The distance by the field's metric. It is infinite if it overflows.
     pub fn distance(&self, one: &Vector, other: &Vector) -> f64 {
-        let distance = match (one, other) {
-            (Vector::Single(one), Vector::Single(other)) => distance(self.metric.1, one, other),
-            (Vector::Double(one), Vector::Double(other)) => distance(self.metric.1, one, other),
+        let distance = match (&*one.components, &*other.components) {
+            (Components::Single(one), Components::Single(other)) => distance(self.metric.1, one, other),
+            (Components::Double(one), Components::Double(other)) => distance(self.metric.1, one, other),
             _ => unreachable!("the vectors of a field have one encoding"),
         };
         if distance.is_nan() { f64::INFINITY } else { distance }
     }
 }
 
-impl Vector {
-    pub fn prefetch(&self) {
+impl Components {
+    fn numbers(&self) -> Vec<f64> {
         match self {
-            Self::Single(components) => prefetch_all(&**components),
-            Self::Double(components) => prefetch_all(&**components),
+            Self::Single(components) => components.iter().map(|it| f64::from(*it)).collect(),
+            Self::Double(components) => components.to_vec(),
         }
+    }
+}
+
+impl Vector {
+    pub fn query_sketch(&self) -> QuerySketch {
+        QuerySketch::of(&self.components.numbers())
     }
 
     pub fn bytes(&self) -> usize {
-        match self {
-            Self::Single(components) => size_of_val(&**components),
-            Self::Double(components) => size_of_val(&**components),
-        }
+        let of_components = match &*self.components {
+            Components::Single(components) => size_of_val(&**components),
+            Components::Double(components) => size_of_val(&**components),
+        };
+        self.sketch.bytes() + size_of::<Components>() + of_components
     }
 }
 
@@ -229,4 +254,54 @@ fn sum_of<T: Component>(one: &[T], other: &[T], term: impl Fn(T, T) -> T) -> f64
             sums.into_iter().chain(rest).sum::<T>().into()
         },
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use fastrand::Rng;
+
+    use super::*;
+
+    fn space(encoding: Named<Encoding>, metric: Named<Metric>, dimensions: usize) -> Space {
+        Space { algorithm: "FLAT", encoding, metric, dimensions, hints: [0; 2] }
+    }
+
+    #[test]
+    fn no_distance_is_below_what_the_sketches_promise() {
+        let mut rng = Rng::with_seed(1);
+        for round in 0..20_000 {
+            let dimensions = if round % 500 == 0 { DIMENSIONS_MAX } else { rng.usize(1..40) };
+            let space = space(rng.choice(ENCODINGS).unwrap(), rng.choice(METRICS).unwrap(), dimensions);
+            let mut numbers = || {
+                let size = rng.choice([0.0, 1e-170, 1e-42, 1e-20, 1.0, 1.0, -1.0, 100.0, 1e14, 1e25, 1e100]);
+                let (size, spread) = (size.unwrap(), rng.choice([0.0, 1e-6, 2.0, 2.0]).unwrap());
+                Vec::from_iter((0..dimensions).map(|_| size * (1.0 - spread * rng.f64())))
+            };
+            let first = numbers();
+            let second = if round % 3 == 0 { first.clone() } else { numbers() };
+            if let (Ok(one), Ok(other)) = (space.of_numbers(first), space.of_numbers(second)) {
+                let least = space.least_distance(&one.query_sketch(), &other.sketch);
+                assert!(least <= space.distance(&one, &other), "round {round}: {least}");
+            }
+        }
+    }
+
+    #[test]
+    fn sketches_rule_out_most_vectors_also_if_a_few_components_are_far_larger_than_the_rest() {
+        let mut rng = Rng::with_seed(2);
+        for (metric, outlier) in METRICS.into_iter().flat_map(|metric| [(metric, 0.0), (metric, -20.0)]) {
+            let space = space(ENCODINGS[0], metric, 768);
+            let vector = |_| {
+                let number = |at| if at % 300 == 7 { outlier } else { rng.f64() - 0.5 };
+                space.of_numbers((0..768).map(number).collect()).unwrap()
+            };
+            let mut vectors = Vec::from_iter((0..300).map(vector));
+            let query = vectors.remove(0);
+            vectors
+                .sort_by(|one, other| space.distance(&query, one).total_cmp(&space.distance(&query, other)));
+            let (tenth, sketch) = (space.distance(&query, &vectors[9]), query.query_sketch());
+            let left = vectors.iter().filter(|it| space.least_distance(&sketch, &it.sketch) <= tenth).count();
+            assert!((10..50).contains(&left), "{} with {outlier}: {left}", metric.0);
+        }
+    }
 }

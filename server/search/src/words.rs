@@ -39,10 +39,16 @@ pub(crate) fn is_in_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
 }
 
+/// In lower case. Greek has a sigma of its own for the end of a word, which a prefix must not get.
+pub(crate) fn folded(text: &str) -> String {
+    let lower = text.to_lowercase();
+    if lower.contains('ς') { lower.replace('ς', "σ") } else { lower }
+}
+
 /// Bytes that are not UTF-8 stay as they are, so that binary tags differ.
 pub(crate) fn lower_case(bytes: &[u8]) -> Box<[u8]> {
     match str::from_utf8(bytes) {
-        Ok(text) if !text.is_ascii() => text.to_lowercase().into_bytes().into(),
+        Ok(text) if !text.is_ascii() => folded(text).into_bytes().into(),
         _ => bytes.to_ascii_lowercase().into(),
     }
 }
@@ -56,7 +62,7 @@ pub(crate) fn words(mut text: &[u8]) -> impl Iterator<Item = String> {
                 [b'\\', byte, rest @ ..] if !byte.is_ascii_control() => (text, ()) = (rest, word.push(*byte)),
                 [byte, rest @ ..] if is_in_word(*byte) => (text, ()) = (rest, word.push(*byte)),
                 [_, rest @ ..] if word.is_empty() => text = rest,
-                _ => return (!word.is_empty()).then(|| String::from_utf8_lossy(&word).to_lowercase()),
+                _ => return (!word.is_empty()).then(|| folded(&String::from_utf8_lossy(&word))),
             }
         }
     })

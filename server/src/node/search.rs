@@ -65,7 +65,8 @@ impl Node {
         run: SearchHandler,
     ) -> CommandResult {
         let check_prefix = self.prefix_check(session, call.arguments, call.data.database())?;
-        self.run_search(call, run, Limit::Usual, &check_prefix)
+        let origin = (session.info.id, platform::monotonic_ns());
+        self.run_search(call, run, Some(origin), Limit::Usual, &check_prefix)
     }
 
     /// As [`Self::search`], for a request of its own. A long search goes on in another thread.
@@ -96,7 +97,7 @@ impl Node {
         } else {
             Limit::Brief(BRIEF_STEPS)
         };
-        let done = self.run_search(call, run, limit, &check_prefix);
+        let done = self.run_search(call, run, None, limit, &check_prefix);
         drop(check_prefix);
         if !done.as_ref().is_err_and(needs_more_steps) {
             return done;
@@ -155,6 +156,7 @@ impl Node {
         let done = self.run_search(
             call,
             run,
+            None,
             Limit::Apart { has_left: is_cancelled, before_excluding: &before_excluding },
             &|prefix, _| {
                 prefixes.borrow_mut().push(prefix.to_owned());
@@ -185,6 +187,7 @@ impl Node {
         &self,
         call: &mut DataContext<'_, '_>,
         run: SearchHandler,
+        origin: Option<(u64, u64)>,
         limit: Limit<'_>,
         check_prefix: &dyn Fn(&str, bool) -> CommandResult,
     ) -> CommandResult {
@@ -200,7 +203,7 @@ impl Node {
             most => most.saturating_sub(self.all_memory_bytes()),
         };
         let (indexes, room_bytes) = (&*self.indexes, self.room_for_indexes());
-        run(&mut SearchContext { call, indexes, room_bytes, free_bytes, limit, check_prefix })
+        run(&mut SearchContext { call, indexes, room_bytes, free_bytes, origin, limit, check_prefix })
     }
 
     /// Builds indexes for about `budget_us`, and frees idle cursors. Returns whether there is more to build.
@@ -258,6 +261,16 @@ mod tests {
         assert!(matches!(reader.request(LONG), Outcome::Done));
         assert_eq!(reader.output.first_held_lsn(), Some(test.node.store.log().end().lsn));
         assert!(reader.reply().to_short_text().contains("2999"));
+        // No request of this process can have taken that long on its worker.
+        let took_ns = crate::platform::monotonic_ns();
+        writer.call(&format!("CONFIG SET slowlog-log-slower-than {}", took_ns / 1000));
+        writer.call("SLOWLOG RESET");
+        search_at_length(&mut reader);
+        let (sender, found) = super::oneshot::channel();
+        let mut done = std::mem::replace(&mut reader.session.long_search.as_mut().unwrap().found, found);
+        _ = sender.send(super::Found { took_ns, ..done.try_recv().unwrap() });
+        reader.call(LONG);
+        assert!(writer.call("SLOWLOG GET").contains("FT.AGGREGATE"), "the other thread's time counts");
         for (harm, repair) in [("resetkeys", "~key*"), ("-@search", "+@search")] {
             search_at_length(&mut reader);
             writer.call(&format!("ACL SETUSER reader {harm}"));
@@ -290,6 +303,23 @@ mod tests {
             assert!(matches!(reader.request(command), Outcome::Done));
             assert_eq!(reader.output.first_held_lsn(), Some(test.node.store.log().end().lsn), "{command}");
         }
+    }
+
+    #[test]
+    fn a_transaction_that_is_run_again_leaves_no_cursor_behind() {
+        const OPEN: &str = "FT.AGGREGATE few * LOAD 1 kind WITHCURSOR COUNT 1";
+        let test = TestNode::standalone();
+        let mut client = test.client();
+        (0..20_000).for_each(|number| drop(client.call(&format!("HSET key{number} kind tea"))));
+        client.call("FT.CREATE few PREFIX 1 key1999 SCHEMA kind TAG");
+        while test.node.tend_indexes(&mut Default::default(), 1000) {}
+        for command in ["FT.CREATE all SCHEMA kind TAG", "MULTI", OPEN, "EXEC"] {
+            client.call(command);
+        }
+        ["MULTI", OPEN, "FT.INFO all"].iter().for_each(|command| drop(client.call(command)));
+        assert!(matches!(client.request("EXEC"), Outcome::RetryAfter(_)));
+        let info = test.client().call("FT.INFO few");
+        assert!(info.contains("global_total 1"), "only the first is left: {info}");
     }
 
     #[test]

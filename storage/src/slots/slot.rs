@@ -63,7 +63,7 @@ pub struct Slot {
     pub(crate) joiner: Joiner,
     /// Bytes of memory that the totals count for this slot.
     counted_bytes: usize,
-    /// An index has read the slot, so changes of its keys are noted in `touched`.
+    /// An index follows the slot, so changes of its keys are noted in `touched`.
     pub(super) is_indexed: bool,
     pub(super) touched: Option<Box<Touched>>,
 }

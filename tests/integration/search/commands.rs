@@ -241,3 +241,43 @@ fn a_long_search_ends_with_its_client_unless_requests_follow_it() {
         assert_eq!(client.say("INFO commandstats").contains("ft.search"), is_run);
     }
 }
+
+#[test]
+fn older_forms_and_corners_of_queries_are_answered_as_by_the_search_module() {
+    let node = Node::temporary(SUITE.binary, &[]);
+    let dialogue = r#"
+        FT.CREATE i SCHEMA n AS number NUMERIC g GEO t TAG x TEXT y TEXT
+        HSET a n 1 g 13,52 t a-b x ΟΔΟΣΤΡΩΜΑ => 4
+        HSET b n 2 g 14,52 t a-b y tea => 4
+        HSET c x tea·οδος => 1
+        FT.SEARCH i * FILTER number (1 +inf NOCONTENT => = 1 b
+        FT.SEARCH i * FILTER number 0 5 GEOFILTER g 13 52 5 km NOCONTENT => = 1 a
+        FT.SEARCH i * FILTER number 0 => fewer than 3
+        FT.SEARCH i tea INFIELDS 1 y NOCONTENT => = 1 b
+        FT.SEARCH i @t:{"a-"*}·@t:{*"-b"} LIMIT 0 0 DIALECT 2 => = 2
+        FT.SEARCH i ΟΔΟΣ* LIMIT 0 0 => = 2
+        FT.SEARCH i ΟΔΟΣ NOCONTENT => = 1 c
+        FT.SEARCH i @y:tea SORTBY number => = 1 b number 2 n 2 g 14,52 t a-b y tea
+        FT.AGGREGATE i * LOAD 1 __key FILTER !exists(@t) => = 1 __key c
+        FT.AGGREGATE i * GROUPBY 0 REDUCE COUNT_DISTINCT 1 @t AS tags => = 1 tags 1"#;
+    let mut client = node.client();
+    check(&mut client, dialogue);
+    let [ended, dropped] =
+        [(); 2].map(|()| client.call_line("FT.AGGREGATE i * WITHCURSOR COUNT 3").array()[1].integer());
+    assert_ne!(dropped, 0, "a full page does not end a cursor");
+    let dialogue = "FT.DROPINDEX i\nFT.CREATE j SCHEMA t TAG\nFT.INFO j => global_total 0";
+    check(&mut client, &format!("FT.CURSOR READ i {ended} => = 3 0\n{dialogue}"));
+}
+
+#[test]
+fn keys_that_are_written_just_after_the_first_index_is_made_keep_their_order_and_count_once() {
+    let node = Node::temporary(SUITE.binary, &[]);
+    let (mut client, keys) = (node.client(), Vec::from_iter((0..20).map(|key| key.to_string())));
+    let mut requests = vec![encode(&["FT.CREATE", "i", "SCHEMA", "n", "NUMERIC"])];
+    requests.extend(keys.iter().map(|key| encode(&["HSET", key, "n", "1"])));
+    requests.push(encode(&["HSET", "flawed", "n", "text"]));
+    client.send_raw(&requests.concat()).unwrap();
+    requests.iter().for_each(|_| drop(client.read().unwrap()));
+    let search = format!("FT.SEARCH i * NOCONTENT LIMIT 0 20 => = 20 {}", keys.join(" "));
+    check(&mut client, &format!("{search}\nFT.INFO i => hash_indexing_failures 1 "));
+}

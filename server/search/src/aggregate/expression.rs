@@ -25,6 +25,8 @@ const OPERATORS: [&[&str]; 6] =
 pub(super) enum Expression {
     Constant(Cell),
     Column(usize),
+    /// Whether the column has a value.
+    Exists(usize),
     Not(Box<Expression>),
     Binary(&'static str, Box<[Expression; 2]>),
 }
@@ -63,6 +65,7 @@ impl Expression {
         let (sign, [left, right]) = match self {
             Self::Constant(cell) => return Ok(cell.clone()),
             Self::Column(number) => return Ok(cells[*number].clone()),
+            Self::Exists(number) => return Ok(Cell::of_truth(!cells[*number].is_missing())),
             Self::Not(inner) => return Ok(Cell::of_truth(!inner.is_true(cells, work)?)),
             Self::Binary(sign, sides) => (*sign, &**sides),
         };
@@ -106,7 +109,7 @@ impl<'a> Reader<'_, 'a> {
     fn syntax(&self) -> CommandError {
         let (offset, near) = (self.text.len() - self.rest.len(), shown(self.rest));
         refused(format_args!(
-            "Syntax error at offset {offset} near '{near}'. Functions are not supported in expressions"
+            "Syntax error at offset {offset} near '{near}'. Functions are not supported in expressions, except exists(@field)"
         ))
     }
 
@@ -137,6 +140,10 @@ impl<'a> Reader<'_, 'a> {
         let digits = alt(((take_while(1.., (b'0'..=b'9', b'.')), opt(exponent)).take(), &b"inf"[..]));
         if let Some(name) = self.read(name(b'@')) {
             (self.column)(name).map(Expression::Column)
+        } else if let Some(name) =
+            self.read(delimited((&b"exists("[..], multispace0), name(b'@'), (multispace0, b')')))
+        {
+            (self.column)(name).map(Expression::Exists)
         } else if let Some(name) = self.read(name(b'$')) {
             let value = self.settings.parameter(name)?;
             self.parameter_bytes += value.len();

@@ -59,8 +59,7 @@ pub fn aggregate(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
         return Ok(());
     };
     reply.array(2);
-    rows.write(reply, count);
-    if rows.rows.len() == 0 {
+    if !rows.write(reply, count) {
         reply.integer(0);
         return Ok(());
     }
@@ -70,7 +69,14 @@ pub fn aggregate(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     }
     // Numbers that JavaScript keeps exact. They are random, so that a new master does not know an old cursor.
     let (number, now_ms) = (context.call.rng.i64(1..1 << 53), context.call.data.now_ms());
-    let cursor = Cursor { schema: schema.clone(), rows, count, idle_ms: idle_ms as u64, bytes };
+    let cursor = Cursor {
+        schema: schema.clone(),
+        origin: context.origin,
+        rows,
+        count,
+        idle_ms: idle_ms as u64,
+        bytes,
+    };
     context.indexes.with_cursors(|cursors| cursors.open(number, cursor, now_ms))?;
     reply.integer(number);
     Ok(())
@@ -160,8 +166,7 @@ pub fn cursor(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     }
     cursor.count = count.filter(|count| *count > 0).unwrap_or(cursor.count);
     reply.array(2);
-    cursor.rows.write(reply, cursor.count);
-    let has_more = cursor.rows.rows.len() > 0;
+    let has_more = cursor.rows.write(reply, cursor.count);
     reply.integer(if has_more { number } else { 0 });
     if has_more {
         context.indexes.with_cursors(|cursors| cursors.put(number, cursor, now_ms));

@@ -229,6 +229,7 @@ impl<'a> Plan<'a> {
                     let mut column = || self.input(field.unwrap_or_default());
                     reducers.push(match (&function.to_ascii_uppercase()[..], arguments.len()) {
                         (b"COUNT", 0) => Reducer::Count,
+                        (b"COUNT_DISTINCT", 1) => Reducer::Distinct(column()?),
                         (b"SUM", 1) => Reducer::Sum(column()?),
                         (b"AVG", 1) => Reducer::Average(column()?),
                         (b"MIN", 1) => Reducer::Least(column()?),
@@ -236,7 +237,7 @@ impl<'a> Plan<'a> {
                         _ => {
                             return Err(unsupported(
                                 function,
-                                "here: REDUCE takes COUNT 0, or SUM, AVG, MIN or MAX with 1 field",
+                                "here: REDUCE takes COUNT 0, or COUNT_DISTINCT, SUM, AVG, MIN or MAX with 1 field",
                             ));
                         }
                     });

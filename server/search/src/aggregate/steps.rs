@@ -1,6 +1,6 @@
 //! The steps of an aggregation. Each turns rows into rows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_protocol::command_table::errors::CommandResult;
 
@@ -24,6 +24,7 @@ pub(super) enum Step {
 #[derive(Clone, Copy)]
 pub(super) enum Reducer {
     Count,
+    Distinct(usize),
     Sum(usize),
     Average(usize),
     Least(usize),
@@ -35,17 +36,23 @@ impl Reducer {
     fn column(self) -> usize {
         match self {
             Self::Count => usize::MAX,
-            Self::Sum(column) | Self::Average(column) | Self::Least(column) | Self::Greatest(column) => {
-                column
-            }
+            Self::Distinct(column)
+            | Self::Sum(column)
+            | Self::Average(column)
+            | Self::Least(column)
+            | Self::Greatest(column) => column,
         }
     }
 
-    /// Values that are not numbers are left out.
+    /// Arithmetic leaves out values that are not numbers.
     fn reduce(self, rows: &[&Row]) -> Cell {
         let numbers = |column: usize| rows.iter().filter_map(move |row| row.cells[column].number());
         let number = match self {
             Self::Count => Some(rows.len() as f64),
+            Self::Distinct(column) => {
+                let cells = rows.iter().map(|row| &row.cells[column]).filter(|cell| !cell.is_missing());
+                Some(BTreeSet::from_iter(cells).len() as f64)
+            }
             Self::Sum(column) => Some(numbers(column).sum()),
             Self::Average(column) => numbers(column)
                 .reduce(|sum, number| sum + number)

@@ -34,6 +34,10 @@ pub(crate) struct Settings<'a> {
     is_verbatim: bool,
     /// A scorer that is not supported. redis-py names one also when it wants no scores.
     other_scorer: Option<&'a [u8]>,
+    /// Further conditions: each is a field's name, and what the query would have in brackets.
+    pub filters: Vec<&'a [&'a [u8]]>,
+    /// Words without a field are searched only in these, if there are any.
+    pub text_fields: &'a [&'a [u8]],
 }
 
 impl<'a> Settings<'a> {
@@ -92,9 +96,18 @@ impl<'a> Settings<'a> {
             depth: 0,
             bytes: 0,
         };
-        parser.fields = parser.indexed((0..schema.fields.len()).filter(is_text));
+        parser.count(self.text_fields.len() * schema.fields.len())?;
+        let named = Vec::from_iter(self.text_fields.iter().map(|name| schema.field(name)));
+        let is_wanted = |number: &usize| named.is_empty() || named.contains(&Some(*number));
+        parser.fields = parser.indexed((0..schema.fields.len()).filter(is_text).filter(is_wanted));
         parser.count(text.len())?;
-        let condition = parser.expression()?.unwrap_or(Condition::NOTHING);
+        let mut parts = vec![parser.expression()?.unwrap_or(Condition::NOTHING)];
+        for filter in &self.filters {
+            parser.count(filter.iter().map(|word| 1 + word.len()).sum())?;
+            let field = parser.field_named(filter[0])?;
+            parts.push(parser.in_brackets(field, &filter[1..])?);
+        }
+        let condition = joined(parts, Condition::All).expect("there is a part");
         let nearest =
             (self.is_dialect_2 && parser.tokens.takes("=>")).then(|| parser.nearest()).transpose()?;
         match parser.tokens.0.trim_ascii() {
@@ -404,7 +417,8 @@ impl<'a> Parser<'_, 'a> {
             return self.tags(fields[0]).map(Some);
         }
         if is_one && self.tokens.takes("[") {
-            return Ok(Some(self.in_brackets(fields[0])?.unwrap_or(Condition::NOTHING)));
+            let words = self.tokens.words_until(b']').unwrap_or_default();
+            return self.in_brackets(fields[0], &words).map(Some);
         }
         fields.sort_unstable();
         fields.dedup();
@@ -419,9 +433,13 @@ impl<'a> Parser<'_, 'a> {
     fn tags(&mut self, field: Option<usize>) -> CommandResult<Condition> {
         let (field, mut any) = (self.of_kind(field, "TAG")?, Vec::new());
         loop {
+            let (start, before) = (self.tokens.0, self.tokens.takes("*"));
             let (before, tag, after) = match self.quoted() {
-                Some(quoted) => (false, unescaped(quoted), false),
-                None => self.tag()?,
+                Some(quoted) => (before, unescaped(quoted), self.tokens.takes_at_once("*")),
+                None => {
+                    self.tokens.0 = start;
+                    self.tag()?
+                }
             };
             if let Some(field) = field {
                 if tag.is_empty() && !before {
@@ -477,10 +495,9 @@ impl<'a> Parser<'_, 'a> {
         }
     }
 
-    /// A range of numbers, a circle, or a range of distances. `None` if the field has no such values.
-    fn in_brackets(&mut self, field: Option<usize>) -> Parsed {
-        let words = self.tokens.words_until(b']').unwrap_or_default();
-        Ok(match words[..] {
+    /// A range of numbers, a circle, or a range of distances.
+    fn in_brackets(&mut self, field: Option<usize>, words: &[&'a [u8]]) -> CommandResult<Condition> {
+        let condition = match *words {
             [from] | [from, _] => {
                 let range = (self.bound(from)?, self.bound(words[words.len() - 1])?);
                 self.of_kind(field, "NUMERIC")?.map(|field| Condition::Range(field, range))
@@ -506,7 +523,8 @@ impl<'a> Parser<'_, 'a> {
                     self.syntax("brackets hold [from to], [longitude latitude radius unit] or VECTOR_RANGE")
                 );
             }
-        })
+        };
+        Ok(condition.unwrap_or(Condition::NOTHING))
     }
 
     fn probe(&mut self, field: Option<usize>, word: &'a [u8]) -> CommandResult<Rc<Probe>> {

@@ -28,6 +28,13 @@ impl LockedSlots<'_> {
         Some(work(slot))
     }
 
+    /// Has the indexer told of all changes from now on, so that a new index gets keys in the order in which
+    /// they are written, and not in that of their slots. It stops at a slot that is held for long.
+    pub fn note_changes_for_indexes(&mut self) {
+        _ = SlotId::all()
+            .all(|id| self.has_changes && self.holds(id) || self.visit_for_index(id, |_| ()).is_some());
+    }
+
     /// Puts the uncommitted changes into the indexes. Call [`Self::exclude_others`] first.
     pub fn show_changes_to_indexes(&mut self) {
         if self.has_changes {

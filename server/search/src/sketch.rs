@@ -1,0 +1,101 @@
+//! A vector with one byte for each component, and a bound on what that has lost. A scan waits for memory, so
+//! it reads these, and only the few vectors that they cannot rule out. Its result stays exact.
+//!
+//! The idea is that of the VA-file (Weber, Schek and Blott, 1998).
+
+use holdfast_storage::platform::vectors::with_wide_vectors;
+use holdfast_storage::types::prefetch::prefetch_all;
+
+/// So many of the largest components are kept as floats. Many models make a few of them far larger than the
+/// rest, which would leave the rest hardly any bits.
+const OUTLIERS: usize = 4;
+/// [`Measures`], and the position and the value of each outlier.
+const HEAD_FLOATS: usize = 3 + 2 * OUTLIERS;
+/// At most this share of a distance or product is lost when it is summed in 32-bit floats.
+pub(crate) const ROUNDING: f64 = 1e-4;
+/// More than is lost where floats underflow.
+const UNDERFLOW: f64 = 1e-25;
+/// The products of longer vectors may overflow.
+const LENGTH_MAX: f64 = 1e15;
+
+/// [`HEAD_FLOATS`] floats, and then the components. It is one block, so it takes one miss of the cache.
+#[derive(PartialEq)]
+pub(crate) struct Sketch(Box<[u8]>);
+
+/// The same for a query's vector, with two bytes for each component.
+pub(crate) struct QuerySketch(Measures, Box<[i16]>);
+
+struct Measures {
+    /// What 1 in a component stands for.
+    scale: f64,
+    /// The length of the vector.
+    length: f64,
+    /// Its distance from the sketch.
+    error: f64,
+}
+
+fn length_of(numbers: impl Iterator<Item = f64>) -> f64 {
+    numbers.map(|number| number * number).sum::<f64>().sqrt()
+}
+
+/// Rounds the numbers to integers up to `most`. They are a part of a vector with this length.
+fn round(numbers: &[f64], most: i16, length: f64) -> (Measures, Vec<i16>) {
+    let most = f64::from(most);
+    let scale = f64::from((numbers.iter().fold(0.0, |largest, it| it.abs().max(largest)) / most) as f32);
+    let integer = |number: &f64| (number / scale + 0.5_f64.copysign(*number)).clamp(-most, most) as i16;
+    let integers = Vec::from_iter(numbers.iter().map(integer));
+    let error = length_of(numbers.iter().zip(&integers).map(|(number, it)| number - scale * f64::from(*it)));
+    (Measures { scale, length, error: if length > LENGTH_MAX { f64::INFINITY } else { error } }, integers)
+}
+
+impl Sketch {
+    pub fn of(mut numbers: Vec<f64>) -> Self {
+        let length = length_of(numbers.iter().copied());
+        let outliers = [(); OUTLIERS].map(|()| {
+            let largest = numbers.iter().enumerate().max_by_key(|(_, number)| number.abs().to_bits());
+            let (position, _) = largest.expect("a vector has a component");
+            [position as f64, std::mem::take(&mut numbers[position])]
+        });
+        let (Measures { scale, error, .. }, integers) = round(&numbers, i8::MAX.into(), length);
+        let head = [scale, length, error].into_iter().chain(outliers.into_iter().flatten());
+        let mut bytes = Vec::with_capacity(4 * HEAD_FLOATS + integers.len());
+        bytes.extend(head.flat_map(|number| (number as f32).to_ne_bytes()));
+        bytes.extend(integers.iter().map(|integer| *integer as u8));
+        Self(bytes.into())
+    }
+
+    pub fn prefetch(&self) {
+        prefetch_all(&*self.0);
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.0.len()
+    }
+}
+
+impl QuerySketch {
+    pub fn of(numbers: &[f64]) -> Self {
+        // The sum of all products has to fit into 32 bits.
+        let most = i16::try_from(i32::MAX as usize / i8::MAX as usize / numbers.len()).unwrap_or(i16::MAX);
+        let (measures, integers) = round(numbers, most, length_of(numbers.iter().copied()));
+        Self(measures, integers.into())
+    }
+
+    /// At least the inner product of the two vectors, and the sum of their squared lengths. The first is
+    /// infinite or no number if nothing is known.
+    pub fn product_max_and_squares(&self, other: &Sketch) -> (f64, f64) {
+        let (Self(own, integers), (head, bytes)) = (self, other.0.split_at(4 * HEAD_FLOATS));
+        let float = |at: usize| f64::from(f32::from_ne_bytes(head.as_chunks().0[at]));
+        let other = Measures { scale: float(0), length: float(1), error: float(2) };
+        let sum: i32 = with_wide_vectors(
+            #[inline(always)]
+            || integers.iter().zip(bytes).map(|(one, other)| i32::from(*one) * i32::from(*other as i8)).sum(),
+        );
+        let of_outlier = |at: usize| f64::from(integers[float(3 + 2 * at) as usize]) * float(4 + 2 * at);
+        let product = own.scale * (other.scale * f64::from(sum) + (0..OUTLIERS).map(of_outlier).sum::<f64>());
+        // By the Cauchy-Schwarz inequality.
+        let lost = (own.length + own.error) * other.error + own.error * other.length;
+        let rounded = ROUNDING * (own.length + own.error) * other.length + UNDERFLOW;
+        (product + lost + rounded, own.length * own.length + other.length * other.length)
+    }
+}
