@@ -30,7 +30,16 @@ pub(crate) enum Value {
     Numbers(SmallVec<[f64; 2]>),
     Text(Analysed),
     Places(SmallVec<[GeoPosition; 1]>),
-    Vectors(SmallVec<[Vector; 1]>),
+    /// With their sketches, one after the other.
+    Vectors(Box<[Vector]>, Box<[u8]>),
+}
+
+impl Value {
+    fn of_vectors(vectors: Box<[Vector]>) -> Self {
+        let mut sketches = Vec::new();
+        vectors.iter().for_each(|vector| vector.add_sketch_to(&mut sketches));
+        Self::Vectors(vectors, sketches.into())
+    }
 }
 
 /// One version of a key. Each change of the key makes a new one.
@@ -180,7 +189,10 @@ impl Document {
             Value::Numbers(numbers) => size_of_val(&numbers[..]),
             Value::Text(text) => text.bytes(),
             Value::Places(places) => size_of_val(&places[..]),
-            Value::Vectors(vectors) => vectors.iter().map(|vector| vector.bytes() + 2 * BLOCK_BYTES).sum(),
+            Value::Vectors(vectors, sketches) => {
+                let of_vectors: usize = vectors.iter().map(|vector| vector.bytes() + BLOCK_BYTES).sum();
+                of_vectors + sketches.len() + 2 * BLOCK_BYTES
+            }
         };
         let of_values: usize = self.values.iter().map(|value| size_of::<Value>() + of_value(value)).sum();
         let of_sorting: usize = self.sort_keys.iter().map(|(_, key)| key.len() + 2 * BLOCK_BYTES).sum();
@@ -203,7 +215,7 @@ impl Reader<'_> {
             Kind::Numeric => {
                 Ok(Value::Numbers([parse_f64(bytes).ok_or("the value is not a number")?][..].into()))
             }
-            Kind::Vector(space) => Ok(Value::Vectors([space.decode(bytes)?].into())),
+            Kind::Vector(space) => Ok(Value::of_vectors([space.decode(bytes)?].into())),
             _ => self.of_strings(number, &[bytes]),
         }
     }
@@ -222,7 +234,7 @@ impl Reader<'_> {
                 let numbers: Result<_, _> = array.items().map(|(_, value)| as_number(value)).collect();
                 Ok(space.of_numbers(numbers?)?)
             });
-            return vectors.collect::<Result<_, Flaw>>().map(Value::Vectors);
+            return vectors.collect::<Result<_, Flaw>>().map(Value::of_vectors);
         }
         let mut values = SmallVec::<[JsonRef<'_>; 2]>::new();
         for value in found {

@@ -52,12 +52,11 @@ pub(crate) struct Moment<'m> {
 impl<'m> Moment<'m> {
     /// Number of matches, and the matches: the nearest first, or else in the order of the index.
     pub fn matches(&self) -> (usize, Box<dyn Iterator<Item = &'m Document> + '_>) {
-        let documents = self.table.documents(self.numbers.iter());
         let Some((count, probe)) = &self.query.nearest else {
-            return (self.numbers.len() as usize, Box::new(documents.map(|(_, document)| document)));
+            let documents = self.table.documents(self.numbers.iter()).map(|(_, document)| document);
+            return (self.numbers.len() as usize, Box::new(documents));
         };
-        let documents = Vec::from_iter(documents.map(|(_, document)| document));
-        let nearest = self.evaluator.nearest(&documents, *count, probe);
+        let nearest = self.evaluator.nearest(&self.table.all_documents(&self.numbers), *count, probe);
         (nearest.len(), Box::new(nearest.into_iter()))
     }
 
@@ -170,7 +169,7 @@ impl SearchContext<'_, '_, '_> {
             let wrong: RoaringBitmap = wrong.map(|(number, _)| number).collect();
             numbers -= wrong;
             let scanned =
-                query.nearest.as_ref().map(|(_, probe)| DOCUMENT_STEPS + probe.vector.sketch.bytes() / 256);
+                query.nearest.as_ref().map(|(_, probe)| DOCUMENT_STEPS + probe.vector.bytes() / 1024);
             budget.afford(numbers.len() as usize, scanned.unwrap_or(0))?;
             let moment = Moment { evaluator, query, table: &table, numbers, statistics };
             let result = work(&moment, self.call);

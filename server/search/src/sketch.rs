@@ -3,14 +3,13 @@
 //!
 //! The idea is that of the VA-file (Weber, Schek and Blott, 1998).
 
-use holdfast_storage::platform::vectors::with_wide_vectors;
-use holdfast_storage::types::prefetch::prefetch_all;
+use holdfast_storage::platform::vectors::sum_of_products;
 
 /// So many of the largest components are kept as floats. Many models make a few of them far larger than the
 /// rest, which would leave the rest hardly any bits.
 const OUTLIERS: usize = 4;
-/// [`Measures`], and the position and the value of each outlier.
-const HEAD_FLOATS: usize = 3 + 2 * OUTLIERS;
+/// Four bytes for each of the [`Measures`], then for the value of each outlier, then for its position.
+const HEAD_BYTES: usize = 4 * (3 + 2 * OUTLIERS);
 /// At most this share of a distance or product is lost when it is summed in 32-bit floats.
 pub(crate) const ROUNDING: f64 = 1e-4;
 /// More than is lost where floats underflow.
@@ -18,11 +17,7 @@ const UNDERFLOW: f64 = 1e-25;
 /// The products of longer vectors may overflow.
 const LENGTH_MAX: f64 = 1e15;
 
-/// [`HEAD_FLOATS`] floats, and then the components. It is one block, so it takes one miss of the cache.
-#[derive(PartialEq)]
-pub(crate) struct Sketch(Box<[u8]>);
-
-/// The same for a query's vector, with two bytes for each component.
+/// The sketch of a query's vector, with two bytes for each component.
 pub(crate) struct QuerySketch(Measures, Box<[i16]>);
 
 struct Measures {
@@ -48,29 +43,21 @@ fn round(numbers: &[f64], most: i16, length: f64) -> (Measures, Vec<i16>) {
     (Measures { scale, length, error: if length > LENGTH_MAX { f64::INFINITY } else { error } }, integers)
 }
 
-impl Sketch {
-    pub fn of(mut numbers: Vec<f64>) -> Self {
-        let length = length_of(numbers.iter().copied());
-        let outliers = [(); OUTLIERS].map(|()| {
-            let largest = numbers.iter().enumerate().max_by_key(|(_, number)| number.abs().to_bits());
-            let (position, _) = largest.expect("a vector has a component");
-            [position as f64, std::mem::take(&mut numbers[position])]
-        });
-        let (Measures { scale, error, .. }, integers) = round(&numbers, i8::MAX.into(), length);
-        let head = [scale, length, error].into_iter().chain(outliers.into_iter().flatten());
-        let mut bytes = Vec::with_capacity(4 * HEAD_FLOATS + integers.len());
-        bytes.extend(head.flat_map(|number| (number as f32).to_ne_bytes()));
-        bytes.extend(integers.iter().map(|integer| *integer as u8));
-        Self(bytes.into())
-    }
-
-    pub fn prefetch(&self) {
-        prefetch_all(&*self.0);
-    }
-
-    pub fn bytes(&self) -> usize {
-        self.0.len()
-    }
+/// Appends a sketch: [`HEAD_BYTES`], and then the components.
+pub(crate) fn add_sketch(mut numbers: Vec<f64>, bytes: &mut Vec<u8>) {
+    let length = length_of(numbers.iter().copied());
+    let outliers = [(); OUTLIERS].map(|()| {
+        let largest = numbers.iter().enumerate().max_by_key(|(_, number)| number.abs().to_bits());
+        let (position, _) = largest.expect("a vector has a component");
+        (position as u32, std::mem::take(&mut numbers[position]))
+    });
+    let (Measures { scale, error, .. }, integers) = round(&numbers, i8::MAX.into(), length);
+    let floats = [scale, length, error].into_iter().chain(outliers.map(|(_, value)| value));
+    let floats = floats.flat_map(|number| (number as f32).to_ne_bytes());
+    let positions = outliers.iter().flat_map(|(position, _)| position.to_ne_bytes());
+    bytes.reserve(HEAD_BYTES + integers.len());
+    bytes.extend(floats.chain(positions));
+    bytes.extend(integers.iter().map(|integer| *integer as u8));
 }
 
 impl QuerySketch {
@@ -81,17 +68,22 @@ impl QuerySketch {
         Self(measures, integers.into())
     }
 
+    /// Bytes of the sketch of a document's vector.
+    pub fn other_bytes(&self) -> usize {
+        HEAD_BYTES + self.1.len()
+    }
+
     /// At least the inner product of the two vectors, and the sum of their squared lengths. The first is
     /// infinite or no number if nothing is known.
-    pub fn product_max_and_squares(&self, other: &Sketch) -> (f64, f64) {
-        let (Self(own, integers), (head, bytes)) = (self, other.0.split_at(4 * HEAD_FLOATS));
-        let float = |at: usize| f64::from(f32::from_ne_bytes(head.as_chunks().0[at]));
+    #[inline(always)]
+    pub fn product_max_and_squares(&self, other: &[u8]) -> (f64, f64) {
+        let Self(own, integers) = self;
+        let (head, bytes) = other.split_first_chunk::<HEAD_BYTES>().expect("it has a head");
+        let word = |at: usize| u32::from_ne_bytes(head.as_chunks().0[at]);
+        let float = |at: usize| f64::from(f32::from_bits(word(at)));
         let other = Measures { scale: float(0), length: float(1), error: float(2) };
-        let sum: i32 = with_wide_vectors(
-            #[inline(always)]
-            || integers.iter().zip(bytes).map(|(one, other)| i32::from(*one) * i32::from(*other as i8)).sum(),
-        );
-        let of_outlier = |at: usize| f64::from(integers[float(3 + 2 * at) as usize]) * float(4 + 2 * at);
+        let sum = sum_of_products(integers, bytes);
+        let of_outlier = |at: usize| f64::from(integers[word(3 + OUTLIERS + at) as usize]) * float(3 + at);
         let product = own.scale * (other.scale * f64::from(sum) + (0..OUTLIERS).map(of_outlier).sum::<f64>());
         // By the Cauchy-Schwarz inequality.
         let lost = (own.length + own.error) * other.error + own.error * other.length;

@@ -8,7 +8,7 @@ use holdfast_ids::SlotId;
 use holdfast_json::{Json, Text};
 use holdfast_storage::types::ValueRef;
 
-use crate::document::Document;
+use crate::document::{Document, Value};
 use crate::index::{Candidates, Finder, Index};
 use crate::options::Options;
 use crate::query::{Evaluator, Limit, Probe, Query, Settings, Work};
@@ -236,5 +236,29 @@ fn the_nearest_are_those_that_all_distances_give() {
         all.sort_by(|one, other| one.0.total_cmp(&other.0));
         let found = evaluator.nearest(&Vec::from_iter(&documents), count, &probe);
         assert!(found.iter().map(|it| &it.key).eq(all.iter().take(count).map(|it| it.1)), "{metric} {count}");
+    }
+}
+
+#[test]
+fn a_shared_table_stays_as_it_was() {
+    let (schema, mut index, mut rng) = (schema(), Index::default(), Rng::with_seed(5));
+    let (mut model, mut shares) = (BTreeMap::new(), Vec::new());
+    for round in 0..600 {
+        let (key, stays) = (rng.u8(..80).to_string(), rng.u32(..600) > round);
+        model.entry(key.clone()).or_insert((index.next_number, 0)).1 = round;
+        model.retain(|own, _| stays || *own != key);
+        index.put(
+            &schema,
+            key.as_bytes(),
+            stays.then(|| document(&schema, &key, &format!("{{\"n\":{round}}}"))),
+        );
+        let versions = BTreeMap::from_iter(model.values().copied());
+        shares.push((index.table.share(&versions.keys().collect(), usize::MAX), versions));
+    }
+    for (shared, versions) in shares {
+        let is_as_then = |(number, it): (u32, &Document)| {
+            it.values[1] == Value::Numbers([f64::from(versions[&number])][..].into())
+        };
+        assert!(shared.documents(versions.keys().copied()).all(is_as_then));
     }
 }

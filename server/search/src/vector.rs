@@ -9,7 +9,7 @@ use holdfast_protocol::command_table::errors::CommandResult;
 use holdfast_storage::platform::vectors::with_wide_vectors;
 
 use crate::options::{Options, refused, unsupported};
-use crate::sketch::{QuerySketch, ROUNDING, Sketch};
+use crate::sketch::{QuerySketch, ROUNDING, add_sketch};
 
 const DIMENSIONS_MAX: usize = 32_768;
 
@@ -71,13 +71,7 @@ pub(crate) struct Space {
 
 /// Under the cosine metric it has the length 1, unless all components are 0.
 #[derive(PartialEq)]
-pub(crate) struct Vector {
-    pub sketch: Sketch,
-    components: Box<Components>,
-}
-
-#[derive(PartialEq)]
-enum Components {
+pub(crate) enum Vector {
     Single(Box<[f32]>),
     Double(Box<[f64]>),
 }
@@ -165,15 +159,15 @@ impl Space {
         if self.metric.1 == Metric::Cosine && length > 0.0 {
             numbers.iter_mut().for_each(|number| *number /= length);
         }
-        let components = Box::new(match self.encoding.1 {
-            Encoding::Float64 => Components::Double(numbers[..].into()),
-            _ => Components::Single(numbers.iter().map(|number| *number as f32).collect()),
-        });
-        Ok(Vector { sketch: Sketch::of(components.numbers()), components })
+        Ok(match self.encoding.1 {
+            Encoding::Float64 => Vector::Double(numbers.into()),
+            _ => Vector::Single(numbers.iter().map(|number| *number as f32).collect()),
+        })
     }
 
     /// [`Self::distance`] is at least this.
-    pub fn least_distance(&self, one: &QuerySketch, other: &Sketch) -> f64 {
+    #[inline(always)]
+    pub fn least_distance(&self, one: &QuerySketch, other: &[u8]) -> f64 {
         let (product, squares) = one.product_max_and_squares(other);
         let least = match self.metric.1 {
             Metric::InnerProduct => 1.0 - product,
@@ -185,35 +179,36 @@ impl Space {
 
     /// The distance by the field's metric. It is infinite if it overflows.
     pub fn distance(&self, one: &Vector, other: &Vector) -> f64 {
-        let distance = match (&*one.components, &*other.components) {
-            (Components::Single(one), Components::Single(other)) => distance(self.metric.1, one, other),
-            (Components::Double(one), Components::Double(other)) => distance(self.metric.1, one, other),
+        let distance = match (one, other) {
+            (Vector::Single(one), Vector::Single(other)) => distance(self.metric.1, one, other),
+            (Vector::Double(one), Vector::Double(other)) => distance(self.metric.1, one, other),
             _ => unreachable!("the vectors of a field have one encoding"),
         };
         if distance.is_nan() { f64::INFINITY } else { distance }
     }
 }
 
-impl Components {
+impl Vector {
     fn numbers(&self) -> Vec<f64> {
         match self {
             Self::Single(components) => components.iter().map(|it| f64::from(*it)).collect(),
             Self::Double(components) => components.to_vec(),
         }
     }
-}
 
-impl Vector {
+    pub fn add_sketch_to(&self, bytes: &mut Vec<u8>) {
+        add_sketch(self.numbers(), bytes);
+    }
+
     pub fn query_sketch(&self) -> QuerySketch {
-        QuerySketch::of(&self.components.numbers())
+        QuerySketch::of(&self.numbers())
     }
 
     pub fn bytes(&self) -> usize {
-        let of_components = match &*self.components {
-            Components::Single(components) => size_of_val(&**components),
-            Components::Double(components) => size_of_val(&**components),
-        };
-        self.sketch.bytes() + size_of::<Components>() + of_components
+        match self {
+            Self::Single(components) => size_of_val(&**components),
+            Self::Double(components) => size_of_val(&**components),
+        }
     }
 }
 
@@ -266,6 +261,12 @@ mod tests {
         Space { algorithm: "FLAT", encoding, metric, dimensions, hints: [0; 2] }
     }
 
+    fn sketch(vector: &Vector) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        vector.add_sketch_to(&mut bytes);
+        bytes
+    }
+
     #[test]
     fn no_distance_is_below_what_the_sketches_promise() {
         let mut rng = Rng::with_seed(1);
@@ -280,7 +281,7 @@ mod tests {
             let first = numbers();
             let second = if round % 3 == 0 { first.clone() } else { numbers() };
             if let (Ok(one), Ok(other)) = (space.of_numbers(first), space.of_numbers(second)) {
-                let least = space.least_distance(&one.query_sketch(), &other.sketch);
+                let least = space.least_distance(&one.query_sketch(), &sketch(&other));
                 assert!(least <= space.distance(&one, &other), "round {round}: {least}");
             }
         }
@@ -299,8 +300,8 @@ mod tests {
             let query = vectors.remove(0);
             vectors
                 .sort_by(|one, other| space.distance(&query, one).total_cmp(&space.distance(&query, other)));
-            let (tenth, sketch) = (space.distance(&query, &vectors[9]), query.query_sketch());
-            let left = vectors.iter().filter(|it| space.least_distance(&sketch, &it.sketch) <= tenth).count();
+            let (tenth, own) = (space.distance(&query, &vectors[9]), query.query_sketch());
+            let left = vectors.iter().filter(|it| space.least_distance(&own, &sketch(it)) <= tenth).count();
             assert!((10..50).contains(&left), "{} with {outlier}: {left}", metric.0);
         }
     }

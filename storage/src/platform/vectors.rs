@@ -21,3 +21,35 @@ pub fn with_wide_vectors<R>(work: impl FnOnce() -> R) -> R {
     }
     work()
 }
+
+/// The sum of the products of `words` and as many signed `bytes`. It must fit into 32 bits.
+#[inline]
+pub fn sum_of_products(words: &[i16], bytes: &[u8]) -> i32 {
+    let plain = |words: &[i16], bytes: &[u8]| -> i32 {
+        words.iter().zip(bytes).map(|(word, byte)| i32::from(*word) * i32::from(*byte as i8)).sum()
+    };
+    #[cfg(target_arch = "x86_64")]
+    if is_x86_feature_detected!("avx2") {
+        let ((words, last_words), (bytes, last_bytes)) = (words.as_chunks(), bytes.as_chunks());
+        // SAFETY: the processor has the feature.
+        return unsafe { wide_sum_of_products(words, bytes) } + plain(last_words, last_bytes);
+    }
+    plain(words, bytes)
+}
+
+/// The compiler makes this loop only half as wide: 768 products then take 35 ns instead of 20.
+#[cfg(target_arch = "x86_64")]
+#[target_feature(enable = "avx2")]
+fn wide_sum_of_products(words: &[[i16; 16]], bytes: &[[u8; 16]]) -> i32 {
+    use std::arch::x86_64::{__m128i, __m256i, _mm256_add_epi32, _mm256_cvtepi8_epi16, _mm256_madd_epi16};
+    use std::mem::transmute;
+    // SAFETY: each array has the size of its vector, and any bits are valid for both.
+    unsafe {
+        let mut sums = transmute::<[i32; 8], __m256i>([0; 8]);
+        for (words, bytes) in words.iter().zip(bytes) {
+            let bytes = _mm256_cvtepi8_epi16(transmute::<[u8; 16], __m128i>(*bytes));
+            sums = _mm256_add_epi32(sums, _mm256_madd_epi16(transmute::<[i16; 16], __m256i>(*words), bytes));
+        }
+        transmute::<__m256i, [i32; 8]>(sums).iter().sum()
+    }
+}

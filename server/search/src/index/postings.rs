@@ -8,7 +8,7 @@ use roaring::RoaringBitmap;
 use smallvec::SmallVec;
 
 use crate::document::{Term, Value};
-use crate::query::{Pattern, Work};
+use crate::query::{Pattern, Work, ordered};
 use crate::schema::{Field, Flag};
 
 /// A search holds the index's lock for about so many steps of [`Work`]. Writers wait meanwhile.
@@ -44,13 +44,6 @@ pub(super) struct Postings {
     pub missing: RoaringBitmap,
     /// Number of pairs of a value and a document.
     pub entries: usize,
-}
-
-/// Bits that are in the same order as the numbers.
-fn ordered(number: f64) -> u64 {
-    // The sum turns -0 into 0.
-    let bits = (number + 0.0).to_bits();
-    if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }
 }
 
 impl Terms {
@@ -176,7 +169,7 @@ impl Postings {
                 .sum(),
             Value::Numbers(numbers) => numbers.iter().filter(|value| of_number(**value)).count(),
             Value::Places(places) => places.iter().filter(|place| of_number(place.latitude)).count(),
-            Value::Vectors(_) => 0,
+            Value::Vectors(..) => 0,
         };
         self.entries = if adds { self.entries + changed } else { self.entries - changed };
     }

@@ -1,28 +1,30 @@
-//! Documents by number, in chunks. A search shares the chunks that it needs, and ranks without the index's
-//! lock. A write copies a chunk that is shared.
+//! Documents by number: chunks of them, and pages of chunks. A search shares the pages that it needs, and
+//! ranks without the index's lock. A write copies a page and a chunk that are shared.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use holdfast_storage::types::prefetch::prefetch;
 use roaring::RoaringBitmap;
 
 use crate::document::Document;
 
 /// A chunk has the numbers that differ only in so many of their lowest bits.
-const CHUNK_BITS: u32 = 6;
+const CHUNK_BITS: u32 = if cfg!(test) { 2 } else { 6 };
+const PAGE_BITS: u32 = 2 * CHUNK_BITS;
 
 /// In the order of the numbers.
-type Chunk = Vec<(u32, Arc<Document>)>;
+type Chunk<T> = Vec<(u32, Arc<T>)>;
+/// A chunk's number is that of its documents without [`CHUNK_BITS`].
+type Page = Chunk<Chunk<Document>>;
 
 #[derive(Default)]
-pub(crate) struct Table(BTreeMap<u32, Arc<Chunk>>);
+pub(crate) struct Table(BTreeMap<u32, Arc<Page>>);
 
-/// Some chunks of a table in their order, which no later write changes.
-pub(crate) struct Shared(Vec<(u32, Arc<Chunk>)>);
+/// Some pages of a table in their order, which no later write changes.
+pub(crate) struct Shared(Vec<(u32, Arc<Page>)>);
 
 /// As a binary search, but most chunks have no gaps.
-fn place_in(chunk: &Chunk, number: u32) -> Result<usize, usize> {
+fn place_in<T>(chunk: &Chunk<T>, number: u32) -> Result<usize, usize> {
     let usual = number as usize % (1 << CHUNK_BITS);
     match chunk.get(usual) {
         Some((own, _)) if *own == number => Ok(usual),
@@ -30,65 +32,81 @@ fn place_in(chunk: &Chunk, number: u32) -> Result<usize, usize> {
     }
 }
 
-fn document_in(chunk: &Chunk, number: u32) -> (u32, &Document) {
-    (number, &chunk[place_in(chunk, number).expect("the document exists")].1)
+fn item_in<T>(chunk: &Chunk<T>, number: u32) -> &T {
+    &chunk[place_in(chunk, number).expect("the document exists")].1
+}
+
+fn remove_from<T>(chunk: &mut Chunk<T>, position: usize) -> Arc<T> {
+    let (_, old) = chunk.remove(position);
+    if chunk.len() < chunk.capacity() / 4 {
+        chunk.shrink_to_fit();
+    }
+    old
 }
 
 impl Shared {
-    /// As [`Table::documents`]. The numbers must ascend.
-    pub fn documents(&self, numbers: impl Iterator<Item = u32>) -> impl Iterator<Item = (u32, &Document)> {
+    fn chunks(&self, numbers: impl Iterator<Item = u32>) -> impl Iterator<Item = (u32, &Chunk<Document>)> {
         let mut at = 0;
         numbers.map(move |number| {
-            while self.0[at].0 < number >> CHUNK_BITS {
+            while self.0[at].0 < number >> PAGE_BITS {
                 at += 1;
             }
-            document_in(&self.0[at].1, number)
+            (number, item_in(&self.0[at].1, number >> CHUNK_BITS))
         })
+    }
+
+    /// As [`Table::documents`]. The numbers must ascend.
+    pub fn documents(&self, numbers: impl Iterator<Item = u32>) -> impl Iterator<Item = (u32, &Document)> {
+        self.chunks(numbers).map(|(number, chunk)| (number, item_in(chunk, number)))
+    }
+
+    /// The same in two short loops, so that their misses of the cache overlap.
+    pub fn all_documents(&self, numbers: &RoaringBitmap) -> Vec<&Document> {
+        let chunks = Vec::from_iter(self.chunks(numbers.iter()));
+        chunks.into_iter().map(|(number, chunk)| item_in(chunk, number)).collect()
     }
 }
 
 impl Table {
     /// Returns the document that had this number.
     pub(super) fn replace(&mut self, number: u32, new: Option<Arc<Document>>) -> Option<Arc<Document>> {
-        let chunk = Arc::make_mut(self.0.entry(number >> CHUNK_BITS).or_default());
+        let page = Arc::make_mut(self.0.entry(number >> PAGE_BITS).or_default());
+        let at = place_in(page, number >> CHUNK_BITS).unwrap_or_else(|at| {
+            page.insert(at, (number >> CHUNK_BITS, Arc::default()));
+            at
+        });
+        let chunk = Arc::make_mut(&mut page[at].1);
         let old = match (place_in(chunk, number), new) {
             (Ok(position), Some(new)) => Some(std::mem::replace(&mut chunk[position].1, new)),
-            (Ok(position), None) => Some(chunk.remove(position).1),
+            (Ok(position), None) => Some(remove_from(chunk, position)),
             (Err(position), new) => {
                 chunk.splice(position..position, new.map(|new| (number, new)));
                 None
             }
         };
         if chunk.is_empty() {
-            self.0.remove(&(number >> CHUNK_BITS));
-        } else if chunk.len() < chunk.capacity() / 4 {
-            chunk.shrink_to_fit();
+            remove_from(page, at);
+        }
+        if page.is_empty() {
+            self.0.remove(&(number >> PAGE_BITS));
         }
         old
     }
 
-    /// The chunks with at least the first `count` of these documents.
+    /// The pages with at least the first `count` of these documents.
     pub fn share(&self, numbers: &RoaringBitmap, count: usize) -> Shared {
-        let (mut chunks, mut numbers, mut rest) = (Vec::new(), numbers.iter(), self.0.range(..));
-        // Each chunk has at least one of them.
-        while let Some(number) = numbers.next().filter(|_| chunks.len() < count) {
-            let high = number >> CHUNK_BITS;
-            // A step through the tree costs less than a search in it.
-            let near = rest.by_ref().take(4).find(|(own, _)| **own >= high);
-            let (_, chunk) = near.unwrap_or_else(|| {
-                rest = self.0.range(high..);
-                rest.next().expect("the document exists")
-            });
-            chunks.push((high, chunk));
-            numbers.advance_to((number | ((1 << CHUNK_BITS) - 1)).saturating_add(1));
+        let (mut pages, mut numbers) = (Vec::new(), numbers.iter());
+        // Each page has at least one of them.
+        while let Some(number) = numbers.next().filter(|_| pages.len() < count) {
+            pages.push((number >> PAGE_BITS, self.0[&(number >> PAGE_BITS)].clone()));
+            numbers.advance_to((number | ((1 << PAGE_BITS) - 1)).saturating_add(1));
         }
-        // Counting a reference waits for its memory, so all of that is asked for first.
-        chunks.iter().for_each(|(_, chunk)| prefetch(Arc::as_ptr(chunk)));
-        Shared(chunks.into_iter().map(|(high, chunk)| (high, chunk.clone())).collect())
+        Shared(pages)
     }
 
     /// The documents with these numbers, which must exist.
     pub fn documents(&self, numbers: impl Iterator<Item = u32>) -> impl Iterator<Item = (u32, &Document)> {
-        numbers.map(|number| document_in(&self.0[&(number >> CHUNK_BITS)], number))
+        let chunk = |number: u32| item_in(&self.0[&(number >> PAGE_BITS)], number >> CHUNK_BITS);
+        numbers.map(move |number| (number, item_in(chunk(number), number)))
     }
 }

@@ -142,7 +142,7 @@ impl Evaluator<'_> {
 
     /// The distance of the document's nearest vector.
     pub fn distance(self, probe: &Probe, document: &Document) -> Option<f64> {
-        let (Kind::Vector(space), Value::Vectors(vectors)) =
+        let (Kind::Vector(space), Value::Vectors(vectors, _)) =
             (&self.schema.fields[probe.field].kind, document.value(probe.field, self.now_ms))
         else {
             return None;
