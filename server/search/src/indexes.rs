@@ -371,24 +371,21 @@ impl Indexer for Indexes {
         let (schemas, mut read) = (self.schemas.load(), Vec::new());
         let [is_replaced, were_shown] =
             [changes.iter().any(|it| it.is_replaced), changes.iter().any(|it| it.were_shown)];
-        for changed in changes.iter().filter(|_| !is_replaced) {
-            let keyspace = changed.slot.keyspace(DatabaseId::ZERO);
-            let mut keys = smallvec::SmallVec::<[&[u8]; 2]>::from_iter(changed.keys.iter().map(|key| &**key));
-            // The order stays, because it numbers the documents.
-            let mut seen = foldhash::HashSet::default();
-            keys.retain(|key| changed.keys.len() == 1 || seen.insert(*key));
-            for (key, schema) in
-                keys.into_iter().flat_map(|key| schemas.iter().map(move |schema| (key, schema)))
-            {
-                if schema.covers(key) {
-                    // Expired keys stay until they are deleted, so that no clock decides what an index has.
-                    let value = keyspace.peek(key, 0);
-                    read.push((
-                        schema,
-                        key,
-                        value.and_then(|it| Document::read(schema, key, it, keyspace.expiry_ms(key))),
-                    ));
-                }
+        let keys = changes.iter().filter(|_| !is_replaced).flat_map(|changed| {
+            changed.keys.iter().map(|(order, key)| (*order, &**key, changed.slot.keyspace(DatabaseId::ZERO)))
+        });
+        let (mut keys, mut seen) =
+            (smallvec::SmallVec::<[_; 2]>::from_iter(keys), foldhash::HashSet::default());
+        if keys.len() > 1 {
+            // Their order numbers the documents.
+            keys.sort_unstable_by_key(|(order, ..)| *order);
+            keys.retain(|(_, key, _)| seen.insert(*key));
+        }
+        for (_, key, keyspace) in keys {
+            for schema in schemas.iter().filter(|schema| schema.covers(key)) {
+                // Expired keys stay until they are deleted, so that no clock decides what an index has.
+                let document = |value| Document::read(schema, key, value, keyspace.expiry_ms(key));
+                read.push((schema, key, keyspace.peek(key, 0).and_then(document)));
             }
         }
         if redefined.is_none() && read.is_empty() && !is_replaced && !were_shown {

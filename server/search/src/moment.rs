@@ -10,6 +10,7 @@ use std::sync::Arc;
 use holdfast_commands::context::{CommandResult, DataContext};
 use holdfast_ids::SlotId;
 use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_storage::platform::clock;
 use holdfast_storage::platform::sabotage::{self, Switch};
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::ValueRef;
@@ -112,7 +113,9 @@ impl SearchContext<'_, '_, '_> {
         wanted: usize,
         mut work: impl FnMut(&Moment<'_>, &mut DataContext<'_, '_>) -> Result<R, Stop>,
     ) -> CommandResult<R> {
-        let (start, now_ms, limit) = (self.call.reply.position(), self.call.data.now_ms(), self.limit);
+        let (start, mut now_ms, limit) = (self.call.reply.position(), self.call.data.now_ms(), self.limit);
+        // The time stands still in a transaction or script, and for a command that writes.
+        let is_frozen = self.origin.is_some() || self.call.data.holds_any();
         // The generation of the index, its matches at the last moment, and what has changed since.
         let mut earlier = None;
         for is_alone in [false, false, true] {
@@ -144,6 +147,8 @@ impl SearchContext<'_, '_, '_> {
                 _ => Finder { schema, access: &access, work: &budget }.candidates(&query.condition),
             };
             let settled = self.with_index(schema, |entry| {
+                // An earlier time could show a key beside a write that was made after it had expired.
+                now_ms = if is_frozen { now_ms } else { now_ms.max(clock::wall_clock_ms()) };
                 entry.check(now_ms)?;
                 if entry.generation != generation {
                     return Ok(None);

@@ -11,7 +11,7 @@ use holdfast_storage::types::ValueRef;
 use crate::document::{Document, Value};
 use crate::index::{Candidates, Finder, Index};
 use crate::options::Options;
-use crate::query::{Evaluator, Limit, Probe, Query, Settings, Work};
+use crate::query::{Condition, Evaluator, Limit, Probe, Query, Settings, Statistics, Work};
 use crate::schema::{Kind, Schema};
 
 const SCHEMA: &str = "ON JSON SCHEMA $.t AS t TAG INDEXMISSING $.n AS n NUMERIC $.x AS x TEXT $.y AS y TEXT NOSTEM \
@@ -261,4 +261,15 @@ fn a_shared_table_stays_as_it_was() {
         };
         assert!(shared.documents(versions.keys().copied()).all(is_as_then));
     }
+}
+
+#[test]
+fn a_score_is_positive_although_documents_have_gone_since_its_word_was_counted() {
+    let (schema, work) = (schema(), Work::new(Limit::Usual, 0));
+    let condition = parse(&schema, "2", b"dog").unwrap().condition;
+    let Condition::Text { frequency, .. } = &condition else { unreachable!() };
+    frequency.set(12);
+    let (document, all) =
+        (document(&schema, "key", r#"{"x":"dog"}"#), Statistics { documents: 10, words: 10 });
+    assert!(Evaluator { schema: &schema, now_ms: 1, work: &work }.score(&condition, &document, all) > 0.0);
 }

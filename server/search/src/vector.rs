@@ -7,6 +7,7 @@ use half::{bf16, f16};
 use holdfast_protocol::command_table::arguments::is;
 use holdfast_protocol::command_table::errors::CommandResult;
 use holdfast_storage::platform::vectors::with_wide_vectors;
+use holdfast_storage::types::prefetch::prefetch_all;
 
 use crate::options::{Options, refused, unsupported};
 use crate::sketch::{QuerySketch, ROUNDING, add_sketch};
@@ -154,7 +155,7 @@ impl Space {
     fn vector(&self, mut numbers: Vec<f64>) -> Result<Vector, String> {
         let length = numbers.iter().map(|number| number * number).sum::<f64>().sqrt();
         if !length.is_finite() {
-            return Err("the vector has a component that is not a finite number".to_owned());
+            return Err("the length of the vector is not a finite number".to_owned());
         }
         if self.metric.1 == Metric::Cosine && length > 0.0 {
             numbers.iter_mut().for_each(|number| *number /= length);
@@ -202,6 +203,13 @@ impl Vector {
 
     pub fn query_sketch(&self) -> QuerySketch {
         QuerySketch::of(&self.numbers())
+    }
+
+    pub fn prefetch(&self) {
+        match self {
+            Self::Single(components) => prefetch_all(&**components),
+            Self::Double(components) => prefetch_all(&**components),
+        }
     }
 
     pub fn bytes(&self) -> usize {

@@ -35,7 +35,7 @@ pub fn check_not_moving(data: &LockedSlots<'_>) -> CommandResult {
 /// Checks that a master which takes writes may become a target. All slots are held.
 pub fn check_may_begin(node: &Node, data: &mut LockedSlots<'_>) -> CommandResult {
     if node.store.slots().key_count() > 0 || !libraries(data).is_empty() {
-        return Err(text("ERR This node is not empty: it has keys or functions"));
+        return Err(text("ERR This node is not empty: it has keys, functions or search indexes"));
     }
     check_not_moving(data)
 }

@@ -292,6 +292,35 @@ mod tests {
     }
 
     #[test]
+    fn the_clock_of_a_search_is_that_of_its_moment_unless_it_is_part_of_a_group() {
+        let test = TestNode::standalone();
+        let mut client = test.client();
+        for command in
+            ["FT.CREATE index SCHEMA kind TAG", "HSET key kind tea", "FT.INFO index", "PEXPIRE key 200"]
+        {
+            client.call(command);
+        }
+        let began_ms = crate::platform::wall_clock_ms() - 100_000;
+        holdfast_test_support::wait::wait_until("the key to expire", || {
+            test.client().call("FT.SEARCH index * LIMIT 0 0").contains('0')
+        });
+        for (origin, reply) in [(None, "*1\r\n:0\r\n"), (Some((1, 1)), "*1\r\n:1\r\n")] {
+            let (mut scratch, mut bytes) = (super::Scratch::default(), Vec::new());
+            let call = &mut super::DataContext {
+                arguments: &["FT.SEARCH", "index", "*", "LIMIT", "0", "0"].map(str::as_bytes),
+                data: &mut test.node.store.lock(&[], began_ms, &mut scratch),
+                reply: super::ReplyWriter::new(&mut bytes, super::Protocol::Resp2),
+                rng: &mut crate::platform::rng(),
+                databases: test.node.databases,
+            };
+            test.node
+                .run_search(call, holdfast_search::search, origin, super::Limit::Usual, &|_, _| Ok(()))
+                .unwrap();
+            assert_eq!(bytes, reply.as_bytes());
+        }
+    }
+
+    #[test]
     fn an_empty_result_waits_until_the_deletion_behind_it_is_committed() {
         let test = TestNode::standalone();
         let mut writer = test.client();

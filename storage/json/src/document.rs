@@ -290,6 +290,21 @@ impl Wide {
         let (part, own) = (&mut self.parts[position], position..position + 1);
         let before = part.sizes();
         match (&part.name, edit) {
+            // Dividing the run anew would hash all its names, so that waits until it is short.
+            (None, Edit::Remove) if is_last && part.count > 1 && before[0] > RUN_BYTES / 4 => {
+                let Node::Block(run) = Arc::make_mut(&mut part.json.0) else { unreachable!("it is a run") };
+                edit.apply_to(run, steps)?;
+                let (number, after) = (part.number, part.sizes());
+                part.count -= 1;
+                if let Step::Name(name) = step {
+                    let hash = self.hasher.hash_one(name) as u32;
+                    let entry = self.names.find_entry(spread(hash), |known| *known == (hash, number));
+                    entry.expect("every name is in the table").remove();
+                }
+                self.parts[own.end..].iter_mut().for_each(|later| later.first -= 1);
+                self.sizes = [0, 1].map(|index| self.sizes[index] + after[index] - before[index]);
+                return Ok(());
+            }
             (_, Edit::Remove) if is_last => {
                 let mut run = part.run().unwrap_or("[]").to_owned();
                 if part.name.is_none() {

@@ -101,6 +101,8 @@ pub enum Item {
     ForeignKey(String, Vec<u8>),
     /// The name of a module that has stored data besides keys.
     ModuleData(String),
+    /// The number of indexes that the search module has defined. Their form is the module's own.
+    SearchIndexes(u64),
     /// The text of a library of functions.
     Library(Vec<u8>),
     /// An auxiliary field (name, value), in which the server describes itself.
@@ -224,7 +226,12 @@ impl<R: Read> FileReader<R> {
             SLOT_SIZES => return ignore(reader, 3),
             FACT => Item::Fact(reader.string()?.into_owned(), reader.string()?.into_owned()),
             LIBRARY => Item::Library(reader.string()?.into_owned()),
-            MODULE_DATA => Item::ModuleData(skip_module(reader)?),
+            MODULE_DATA => match skip_module(reader)? {
+                module if module == "ft_index0" => {
+                    Item::SearchIndexes(first_number(&bytes[1..]).unwrap_or(0))
+                }
+                module => Item::ModuleData(module),
+            },
             MODULE_VALUE if !is_json(Reader::from_file(&bytes[1..])) => {
                 let name = reader.string()?.into_owned();
                 Item::ForeignKey(skip_module(reader)?, name)
@@ -256,6 +263,13 @@ impl<R: Read> FileReader<R> {
 /// known, they end for [`skip_module`], too.
 fn is_json(mut reader: Reader<'_>) -> bool {
     reader.string().is_some() && reader.number() == Some(JSON_MODULE)
+}
+
+/// The number that a module's data begin with. They follow its id, and a number for when to load them.
+fn first_number(bytes: &[u8]) -> Option<u64> {
+    let mut reader = Reader::from_file(bytes);
+    let [_id, _, _when, kind, number] = [(); 5].map(|()| reader.number());
+    number.filter(|_| kind == Some(2))
 }
 
 /// Skips a module's data, and returns the name stored with them.

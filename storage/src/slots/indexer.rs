@@ -21,8 +21,8 @@ pub trait Indexer: Send + Sync {
 pub struct SlotChanges<'s> {
     /// The slot as it is now.
     pub slot: &'s Slot,
-    /// The keys of database 0 that may have changed, some more than once.
-    pub keys: &'s [Box<[u8]>],
+    /// The keys of database 0 that may have changed, some more than once. A later change has a greater number.
+    pub keys: &'s [(u64, Box<[u8]>)],
     /// Any key may have changed.
     pub is_replaced: bool,
     /// The definitions of the indexes may have changed.

@@ -1,16 +1,23 @@
 //! The changes of a slot that indexes have yet to follow. Indexes cover hashes and documents in database 0.
 
+use std::cell::Cell;
+
 use holdfast_ids::DatabaseId;
 
 use crate::apply::{Applied, ApplyError};
 use crate::mutation::Mutation;
 use crate::mutations_of;
 
+thread_local! {
+    /// How many keys this thread has noted.
+    static NOTED: Cell<u64> = const { Cell::new(0) };
+}
+
 /// What has changed in a slot since the last commit. Only names are kept: the indexer reads the values.
 #[derive(Default)]
 pub(super) struct Touched {
-    /// A key may be here several times.
-    pub keys: Vec<Box<[u8]>>,
+    /// A key may be here several times. The numbers give the order of one command's changes in all its slots.
+    pub keys: Vec<(u64, Box<[u8]>)>,
     /// Any key may have changed.
     pub is_replaced: bool,
     /// [`DatabaseId::INDEXES`] has changed.
@@ -48,8 +55,11 @@ impl Touched {
                 for key in
                     mutation.key().into_iter().chain(mutation.destination(database).map(|(_, key)| key))
                 {
-                    if keys[shown.map_or(0, |shown| shown.keys)..].last().is_none_or(|last| **last != *key) {
-                        keys.push(key.into());
+                    if keys[shown.map_or(0, |shown| shown.keys)..]
+                        .last()
+                        .is_none_or(|(_, last)| **last != *key)
+                    {
+                        keys.push((NOTED.replace(NOTED.get() + 1), key.into()));
                     }
                 }
             }

@@ -38,6 +38,10 @@ fn a_file_that_is_damaged_or_has_keys_of_modules_leaves_the_target_empty_and_ope
         (&b"\x00\x01k\x01v"[..], &b"\x07\x01j\x81\x45\xe2\x52\x38\xdf\x91\x30\x03\x05\x02{}\x00"[..]);
     let many = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n".repeat(20_000);
     let with_module = [b"REDIS0011", key, of_module, b"\xff", &[0; 8]].concat();
+    let with_indexes = |count: u8| {
+        let of_search = b"\xf7\x81\x7e\xdf\xe2\x9d\xd7\xb1\xd0\x18\x02\x01\x02";
+        [b"REDIS0011", &of_search[..], &[count, 0], key, b"\xff", &[0; 8]].concat()
+    };
     let path = target.directory().join("file");
     let run = |bytes: &[u8], options: &[&str]| {
         std::fs::write(&path, bytes).unwrap();
@@ -46,6 +50,7 @@ fn a_file_that_is_damaged_or_has_keys_of_modules_leaves_the_target_empty_and_ope
     };
     for (bytes, complaint) in [
         (with_module.clone(), "1 of type ReJSON-RM, such as \"j\" (--without ReJSON-RM"),
+        (with_indexes(3), "3 search indexes"),
         ([b"REDIS0011", key].concat(), "cut short"),
         ([b"REDIS0011", key, b"\xff", &[1; 8]].concat(), "checksum is wrong"),
         (b"REDIS0099".to_vec(), "not an RDB file of Redis up to"),
@@ -76,6 +81,11 @@ fn a_file_that_is_damaged_or_has_keys_of_modules_leaves_the_target_empty_and_ope
     }
     let (succeeds, text) = run(&many, &["--from", path.to_str().unwrap()]);
     assert!(!succeeds && text.contains("an earlier source has the key \"k\""), "{text}");
+    for (count, options) in [(0, &[][..]), (3, &["--without", "FT.*"])] {
+        let (succeeds, text) = run(&with_indexes(count), options);
+        assert!(succeeds && text.contains("left out: search indexes: 3") == (count > 0), "{text}");
+        assert_eq!(target.say("DEL k"), "1");
+    }
     let (succeeds, text) = run(&with_module, &["--without", "rejson*"]);
     assert!(
         succeeds && text.contains("left out: keys of type ReJSON-RM: 1") && target.say("GET k") == "v",

@@ -275,7 +275,8 @@ fn keys_that_are_written_just_after_the_first_index_is_made_keep_their_order_and
     let (mut client, keys) = (node.client(), Vec::from_iter((0..20).map(|key| key.to_string())));
     let mut requests = vec![encode(&["FT.CREATE", "i", "SCHEMA", "n", "NUMERIC"])];
     requests.extend(keys.iter().map(|key| encode(&["HSET", key, "n", "1"])));
-    requests.push(encode(&["HSET", "flawed", "n", "text"]));
+    requests.insert(10, encode(&["MULTI"]));
+    requests.extend([encode(&["EXEC"]), encode(&["HSET", "flawed", "n", "text"])]);
     client.send_raw(&requests.concat()).unwrap();
     requests.iter().for_each(|_| drop(client.read().unwrap()));
     let search = format!("FT.SEARCH i * NOCONTENT LIMIT 0 20 => = 20 {}", keys.join(" "));

@@ -5,9 +5,10 @@ use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::thread::spawn;
 
 use holdfast_harness::process::Node;
+use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_test_support::wait::{TIMEOUT, wait_for, wait_until};
 
-use super::{SUITE, check};
+use super::{SUITE, check, wait_for_search};
 use crate::import::support::Import;
 use crate::standby::support::{Service, lone_node};
 use crate::tool::{assert_has, tool};
@@ -95,4 +96,22 @@ fn a_node_that_cannot_search_is_not_ok_and_does_not_take_over() {
         });
     }
     assert_has(&tool(&format!("standby switch --to {to}")).unwrap_err(), &["answers no search"]);
+}
+
+#[test]
+fn a_replica_set_has_the_indexes_of_a_live_import_when_that_is_ready_and_after_the_source_is_lost() {
+    let (mut redis, module) = (Node::redis_server(), Node::temporary(SUITE.binary, &[]));
+    let set = ReplicaSet::formed(SUITE, "import", &[]);
+    wait_for_search(&set);
+    check(&mut redis.client(), "CONFIG SET repl-diskless-sync-delay 0\nHSET item kind tea => 1");
+    check(&mut module.client(), "FT.CREATE shop SCHEMA kind TAG");
+    let mut import = Import::start(&with_search_module(&redis, &module).to_string(), &set.nodes[1], &[]);
+    import.wait_for("ready:");
+    let search = "FT.SEARCH shop @kind:{tea} NOCONTENT => = 1 item";
+    check(&mut set.client(0), search);
+    redis.kill();
+    let promote = format!("standby promote --to {}", set.nodes[0].address());
+    assert!(crate::tool::tool(&format!("{promote} --dry-run")).unwrap_err().contains("target of an import"));
+    crate::tool::tool(&format!("{promote} --yes")).unwrap();
+    check(&mut set.client(0), &format!("SET more 1\n{search}"));
 }

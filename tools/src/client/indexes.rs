@@ -21,7 +21,11 @@ pub(crate) fn create(target: &Servers, commands: &[Command]) -> Result<String> {
         match through_failovers(run) {
             Err(error) if format!("{error:#}").contains("already exists") => kept.push(words[1]),
             done => {
-                done.with_context(|| format!("the keys are there, but this has failed: {}", words.join(" ")))?
+                let taken = format!("; these names were taken already: {}", kept.join(" "));
+                let taken = if kept.is_empty() { "" } else { &taken };
+                done.with_context(|| {
+                    format!("the keys are there, but this has failed: {}{taken}", words.join(" "))
+                })?
             }
         }
     }

@@ -26,6 +26,8 @@ use crate::print::{counted, grouped, human_bytes, print_line};
 const TICK: Duration = Duration::from_millis(100);
 /// Time between two lines about the progress, when they go to a file.
 const LINE_PERIOD: Duration = Duration::from_secs(5);
+/// How often the target's search indexes are made like the source's.
+const INDEX_PERIOD: Duration = Duration::from_secs(5);
 /// An idle master sends PING every 10 s. A longer silence is shown.
 const SILENCE: Duration = Duration::from_secs(11);
 /// How often `--follow --switch` tries.
@@ -225,7 +227,10 @@ impl Follow {
         for master in &layout.masters {
             all.extend(self.tally.indexes(&mut self.source.connect(master)?)?);
         }
-        let is_sharded = || self.target.servers.connect(&self.target.layout.masters[0])?.is_in_cluster_mode();
+        let is_sharded = || {
+            let mut master = self.target.servers.connect(&self.target.layout.masters[0])?;
+            anyhow::Ok(master.is_in_cluster_mode()? && master.replica_set()?.is_none())
+        };
         ensure!(
             all.is_empty() || !is_sharded()?,
             "the source has search indexes, and a sharded cluster has no search (--without 'FT.*' leaves them out)"
@@ -343,6 +348,8 @@ impl Follow {
         let mut comparison = Comparison::new(self.source.clone(), target.clone(), is_old);
         let mut first = target.masters().remove(0);
         let (mut has_been_ready, mut attempts, mut said, mut indexes) = (false, 0, None, BTreeSet::new());
+        // When the indexes were last made like the source's, and why that has failed.
+        let mut prepared: Option<(Instant, Option<String>)> = None;
         loop {
             live.tend(source)?;
             let statuses = live.statuses();
@@ -358,6 +365,15 @@ impl Follow {
                     Err(error) => trouble = Some(format!("the comparison has failed: {error:#}")),
                 }
             }
+            // A rehearsal needs them, and so does a target whose source is lost.
+            let is_due = |(at, why): &(Instant, Option<_>)| {
+                at.elapsed() > if why.is_some() { 5 * TICK } else { INDEX_PERIOD }
+            };
+            if is_copied && trouble.is_none() && !self.switches && prepared.as_ref().is_none_or(is_due) {
+                let why = self.prepare_indexes(&live.layout, &mut indexes).err().map(|it| format!("{it:#}"));
+                prepared = Some((Instant::now(), why));
+            }
+            trouble = trouble.or_else(|| prepared.as_ref()?.1.clone());
             std::thread::sleep(tick_end.saturating_duration_since(Instant::now()));
             let not_ready = match () {
                 () if trouble.is_some() => trouble.clone(),

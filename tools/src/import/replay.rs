@@ -162,6 +162,15 @@ impl Replay {
                 Item::ModuleData(module) => {
                     self.tally.count_left_out(format!("settings of the module {module}"))
                 }
+                Item::SearchIndexes(count) if count == 0 || self.tally.reads_indexes => {}
+                Item::SearchIndexes(count) => {
+                    ensure!(
+                        self.tally.may_leave_out("FT.CREATE"),
+                        "it defines {count} search indexes, which only an import from a running server can copy \
+                         (--without 'FT.*' leaves them out; repeat your FT.CREATE afterwards)"
+                    );
+                    self.tally.left_out.lock().insert("search indexes".to_owned(), count);
+                }
                 Item::Fact(name, value) if name == b"repl-stream-db" => {
                     selected = parse_i64(&value).unwrap_or(0).max(0) as u64
                 }

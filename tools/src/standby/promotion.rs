@@ -112,10 +112,15 @@ pub fn promote(mut side: Side, yes: bool, partial: bool, is_dry: bool) -> Result
     };
     look(&mut side)?;
     let Some(closed) = side.masters.iter().find(|it| !it.standing().takes_writes()).cloned() else {
+        let is_closed = side.masters.iter().any(|it| it.state.is_closed);
+        ensure!(
+            !is_dry || !is_closed,
+            "{name} is the target of an import, and --dry-run is only for a standby. Without it, and without --yes, promote asks first"
+        );
         ensure!(!is_dry, "{name} is not a standby");
         let ask = |is_complete| check(is_complete).and_then(|()| ask("yes"));
-        let is_import = side.masters.iter().any(|it| it.state.is_closed)
-            && open_without_source(Servers::parse(&name, side.login.clone(), None)?, ask)?;
+        let is_import =
+            is_closed && open_without_source(Servers::parse(&name, side.login.clone(), None)?, ask)?;
         ensure!(
             is_import || side.masters.iter().any(|it| it.standing().term > 0),
             "{name} is not a standby, and takes writes"

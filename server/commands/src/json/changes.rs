@@ -64,6 +64,19 @@ impl<'t> Changes<'t> {
         }
     }
 
+    /// Whether these changes exist, and are the same after the earlier ones: no place is within another, and
+    /// all fit into the document.
+    pub fn is_apart_from<'e>(&self, earlier: impl Iterator<Item = &'e Changes<'e>> + Clone) -> bool {
+        let is_within = |inner: &Place, outer: &Place| {
+            inner.as_str().starts_with(outer.as_str().strip_suffix(']').expect("it is an array"))
+        };
+        let is_apart =
+            |other| self.edits.iter().all(|(own, _)| !is_within(own, other) && !is_within(other, own));
+        !self.is_empty()
+            && self.text_bytes + earlier.clone().map(|it| it.added_bytes).sum::<usize>() <= BYTES_MAX
+            && earlier.flat_map(|it| &it.edits).map(|(place, _)| place).all(is_apart)
+    }
+
     /// Makes the changes in a copy of the document.
     pub fn rehearse(&self, json: &mut Json) {
         for (place, edit) in &self.edits {

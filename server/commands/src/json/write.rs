@@ -81,33 +81,48 @@ pub fn set(context: &mut DataContext<'_, '_>) -> CommandResult {
 
 /// JSON.MSET key path value [key path value …]
 pub fn mset(context: &mut DataContext<'_, '_>) -> CommandResult {
+    /// Most earlier changes of a document with which a change is compared.
+    const COMPARED_MAX: usize = 64;
     let DataContext { arguments, data, reply, .. } = context;
     let (triples, []) = arguments[1..].as_chunks::<3>() else {
         return Err(CommandError::wrong_arity(arguments));
     };
     let values: Vec<Text> = triples.iter().map(|[.., value]| text(value)).collect::<Result<_, _>>()?;
-    let last_uses = HashMap::from_iter(triples.iter().enumerate().map(|(number, [key, ..])| (*key, number)));
     let (mut budget, request_bytes) = (Budget::default(), arguments.iter().map(|word| word.len()).sum());
-    // A later path into the same document sees the earlier changes.
-    let (mut drafts, mut all, mut bytes) = (HashMap::<&[u8], Json>::default(), Vec::new(), 0);
-    for (number, (&[key, text, _], value)) in triples.iter().zip(&values).enumerate() {
-        let root = drafts.get(key).map(Json::root).or(document(data, key)?);
-        root.filter(|_| !drafts.contains_key(key)).inspect(|root| budget.grant(*root));
-        let changes = putting(root, &path(text)?, Cow::Borrowed(value), Only::Any, &mut budget)?;
+    // A later path into the same document sees the earlier changes. They are made in a draft only if it may
+    // meet one, because that copies the large containers on their way.
+    let (mut drafts, mut bytes) = (HashMap::<&[u8], Json>::default(), 0);
+    let (mut all, mut undrafted) =
+        (Vec::<(&[u8], Changes<'_>)>::new(), HashMap::<&[u8], Vec<usize>>::default());
+    for (&[key, text, _], value) in triples.iter().zip(&values) {
+        let (stored, path, earlier) = (document(data, key)?, path(text)?, undrafted.entry(key).or_default());
+        stored.filter(|_| earlier.is_empty()).inspect(|root| budget.grant(*root));
+        let mut put =
+            |root: Option<JsonRef<'_>>| putting(root, &path, Cow::Borrowed(value), Only::Any, &mut budget);
+        let may_be_apart = path.is_singular() && earlier.len() < COMPARED_MAX && !drafts.contains_key(key);
+        let changes = if earlier.is_empty() {
+            put(stored)?
+        } else if may_be_apart
+            && let Ok(changes) = put(stored)
+            && changes.is_apart_from(earlier.iter().map(|number| &all[*number].1))
+        {
+            changes
+        } else {
+            let draft =
+                drafts.entry(key).or_insert_with(|| match data.keyspace(key).peek(key, data.now_ms()) {
+                    Some(ValueRef::Json(json)) => json.clone(),
+                    _ => Json::default(),
+                });
+            earlier.drain(..).for_each(|number| all[number].1.rehearse(draft));
+            put(Some(draft.root()))?
+        };
+        earlier.push(all.len());
         if changes.is_empty() {
             return Err(no_value(text, ""));
         }
         bytes += changes.check_size()?;
         check_total(bytes.saturating_sub(request_bytes))?;
         check_memory(data, 2 * bytes)?;
-        if last_uses[key] > number {
-            changes.rehearse(drafts.entry(key).or_insert_with(|| {
-                match data.keyspace(key).peek(key, data.now_ms()) {
-                    Some(ValueRef::Json(json)) => json.clone(),
-                    _ => Json::default(),
-                }
-            }));
-        }
         all.push((key, changes));
     }
     drop(drafts);

@@ -199,8 +199,9 @@ impl Evaluator<'_> {
                     Kind::Text { weight } => weight * self.count(*field, words, document) as f64,
                     _ => 0.0,
                 };
-                let (count, with_words): (f64, _) =
-                    (fields.iter().map(weighted).sum(), frequency.get() as f64);
+                // Documents may have gone since the count. A negative rarity would reverse the order.
+                let with_words = frequency.get().min(all.documents) as f64;
+                let count: f64 = fields.iter().map(weighted).sum();
                 let rarity = (1.0 + (all.documents as f64 - with_words + 0.5) / (with_words + 0.5)).ln();
                 let length = document.words as f64 * all.documents as f64 / all.words.max(1) as f64;
                 rarity * count * (K1 + 1.0) / (count + K1 * (1.0 - B + B * length))

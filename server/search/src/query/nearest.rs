@@ -1,6 +1,5 @@
 //! Finds the documents with the nearest vectors, as if it had computed all distances.
 
-use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use holdfast_storage::types::prefetch::prefetch_all;
@@ -8,6 +7,7 @@ use holdfast_storage::types::prefetch::prefetch_all;
 use super::{Evaluator, Probe};
 use crate::document::{Document, Value};
 use crate::schema::Kind;
+use crate::vector::Vector;
 
 /// A distance as [`ordered`] gives it, and the position of its document.
 type Ranked = (u64, usize);
@@ -22,38 +22,62 @@ pub(crate) fn ordered(number: f64) -> u64 {
 impl Evaluator<'_> {
     /// The `count` nearest of these documents, the nearest first. Equally near ones keep their order.
     pub fn nearest<'d>(self, documents: &[&'d Document], count: usize, probe: &Probe) -> Vec<&'d Document> {
-        let (mut bounds, mut found) = (self.least_distances(documents, probe), BinaryHeap::new());
-        while let Some(Reverse(least @ (_, at))) = bounds.pop()
-            && (found.len() < count || found.peek() > Some(&least))
-        {
-            found.extend(self.distance(probe, documents[at]).map(|distance| (ordered(distance), at)));
-            if found.len() > count {
-                found.pop();
+        let (bounds, mut found) = (self.least_distances(documents, probe), BinaryHeap::new());
+        // The likeliest come first, and then rule out nearly all others. If they do not, the others are still
+        // read in their order, which is that of their memory.
+        let (mut ranked, likely) = (bounds.clone(), count.saturating_mul(2));
+        let limit = (likely < ranked.len()).then(|| *ranked.select_nth_unstable(likely).1);
+        let may_be_near =
+            |found: &BinaryHeap<Ranked>, least| found.len() < count || found.peek() > Some(&least);
+        for is_likely in [true, false] {
+            ranked.clone_from(&bounds);
+            ranked.retain(|least| {
+                limit.is_none_or(|it| *least < it) == is_likely && may_be_near(&found, *least)
+            });
+            for (number, &(least, at)) in ranked.iter().enumerate() {
+                let ahead = |steps: usize| Some(documents[ranked.get(number + steps)?.1]);
+                if let Some(([vector, ..], _)) = fetch_ahead(ahead, probe.field, 2) {
+                    vector.prefetch();
+                }
+                if may_be_near(&found, (least, at)) {
+                    found.extend(self.distance(probe, documents[at]).map(|distance| (ordered(distance), at)));
+                }
+                if found.len() > count {
+                    found.pop();
+                }
             }
         }
         found.into_sorted_vec().into_iter().map(|(_, at)| documents[at]).collect()
     }
 
     /// For each document with a vector, a distance that it has at least.
-    fn least_distances(self, documents: &[&Document], probe: &Probe) -> BinaryHeap<Reverse<Ranked>> {
-        /// A sketch is three pointers away. Each is followed so many documents before the next.
-        const AHEAD: usize = 8;
-        let Kind::Vector(space) = &self.schema.fields[probe.field].kind else { return BinaryHeap::new() };
+    fn least_distances(self, documents: &[&Document], probe: &Probe) -> Vec<Ranked> {
+        let Kind::Vector(space) = &self.schema.fields[probe.field].kind else { return Vec::new() };
         let (query, mut bounds) = (probe.vector.query_sketch(), Vec::with_capacity(documents.len()));
-        let value = |at: usize| documents.get(at).map(|document| &document.values[probe.field]);
-        for at in 0..documents.len() {
-            documents.get(at + 3 * AHEAD).inspect(|it| prefetch_all(**it));
-            value(at + 2 * AHEAD).inspect(|it| prefetch_all(*it));
-            if let Some(Value::Vectors(_, sketches)) = value(at + AHEAD) {
-                prefetch_all(&**sketches);
-            }
-            if let Some(Value::Vectors(vectors, sketches)) = value(at)
+        for (at, document) in documents.iter().enumerate() {
+            let ahead = |steps: usize| documents.get(at + steps).copied();
+            fetch_ahead(ahead, probe.field, 8).inspect(|(_, sketches)| prefetch_all(*sketches));
+            if let Value::Vectors(vectors, sketches) = &document.values[probe.field]
                 && self.work.spend(vectors.len() + sketches.len() / 128)
             {
                 let each = sketches.chunks(query.other_bytes()).map(|it| space.least_distance(&query, it));
-                bounds.extend(each.reduce(f64::min).map(|least| Reverse((ordered(least), at))));
+                bounds.extend(each.reduce(f64::min).map(|least| (ordered(least), at)));
             }
         }
-        bounds.into()
+        bounds
     }
+}
+
+/// Returns the vectors and sketches of the document that is `steps` ahead. They are two pointers away, so it
+/// also fetches what later calls will need.
+#[inline(always)]
+fn fetch_ahead<'d>(
+    ahead: impl Fn(usize) -> Option<&'d Document>,
+    field: usize,
+    steps: usize,
+) -> Option<(&'d [Vector], &'d [u8])> {
+    ahead(3 * steps).inspect(|document| prefetch_all(*document));
+    ahead(2 * steps).inspect(|document| prefetch_all(&document.values[field]));
+    let Value::Vectors(vectors, sketches) = &ahead(steps)?.values[field] else { return None };
+    Some((vectors, sketches))
 }

@@ -97,7 +97,8 @@ impl<'a> Settings<'a> {
             bytes: 0,
         };
         parser.count(self.text_fields.len() * schema.fields.len())?;
-        let named = Vec::from_iter(self.text_fields.iter().map(|name| schema.field(name)));
+        let named =
+            self.text_fields.iter().map(|name| parser.field_named(name)).collect::<Result<Vec<_>, _>>()?;
         let is_wanted = |number: &usize| named.is_empty() || named.contains(&Some(*number));
         parser.fields = parser.indexed((0..schema.fields.len()).filter(is_text).filter(is_wanted));
         parser.count(text.len())?;
