@@ -82,7 +82,7 @@ type Step = (Vec<Vec<String>>, Documents);
 fn next_step(rng: &mut Rng, number: u64, mut documents: Documents) -> Step {
     let mut commands = match number {
         1 => vec![words(CREATE)],
-        _ if rng.u8(..30) == 0 => vec![words("FT.DROPINDEX documents"), words(CREATE)],
+        _ if rng.u8(..15) == 0 => vec![words("FT.DROPINDEX documents"), words(CREATE)],
         _ => Vec::new(),
     };
     for n in (4 * number..).take(rng.usize(1..4)) {
@@ -164,7 +164,9 @@ impl Searches {
         }
         let (mut commands, documents) = self.steps.borrow()[done].clone();
         commands.push(words(&format!("SET {STEP_KEY} {}", done + 1)));
-        let search = (client.rng.u8(..4) == 0).then(|| Search::pick(&mut client.rng));
+        // An index that is not built yet is rare otherwise.
+        let is_new = commands.iter().any(|command| command[0] == "FT.CREATE");
+        let search = (is_new || client.rng.u8(..4) == 0).then(|| Search::pick(&mut client.rng));
         client.expect(&["MULTI"], "OK").await?;
         for command in commands.into_iter().chain(search.as_ref().map(Search::command)) {
             call(client, &command).await?;
