@@ -38,8 +38,8 @@ const LEFT_OUT: [(&str, &str); 11] = [
     ("cluster", "it needs a cluster"),
 ];
 
-/// Arguments that the documentation does not give in a usable form. `K` is a key, and `SAME` the first again.
-const WRITTEN_OUT: [(&str, &str); 19] = [
+/// Arguments that the documentation does not give in a usable form. `K` is a key.
+const WRITTEN_OUT: [(&str, &str); 18] = [
     ("bitfield", "K INCRBY u8 0 1"),
     ("geosearch", "K FROMLONLAT 1 1 BYRADIUS 1 M"),
     ("geosearchstore", "destination K FROMLONLAT 1 1 BYRADIUS 1 M"),
@@ -47,7 +47,6 @@ const WRITTEN_OUT: [(&str, &str); 19] = [
     ("json.arrpop", "K $.array"),
     ("json.arrtrim", "K $.array 1 -1"),
     ("json.merge", "K $ {\"new\":1}"),
-    ("json.mset", "K $.number 1 SAME $.new 2"),
     ("json.strappend", "K $.text \"more\""),
     ("json.strlen", "K $.text"),
     ("pfadd", "K element"),
@@ -96,7 +95,6 @@ impl CallMaker {
         match WRITTEN_OUT.iter().find(|(name, _)| *name == self.spec.name) {
             Some((_, words)) => words.split(' ').for_each(|word| match word {
                 "K" | "destination" => self.add_key(word),
-                "SAME" => self.words.push(self.words[1].clone()),
                 word => self.words.push(word.to_owned()),
             }),
             None => self.add_required(self.spec.documentation.arguments, 1),

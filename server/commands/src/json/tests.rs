@@ -135,3 +135,17 @@ fn members_are_found_in_any_order_and_one_that_is_missing_is_unequal() {
         JSON.GET d $[?(@.z!=1)] => [{{}}]"
     ));
 }
+
+#[test]
+fn changes_at_separate_places_need_no_draft() {
+    use holdfast_json::{Edit, Step, Text};
+    let put = |steps: &[Step<'_>]| {
+        let mut changes = super::changes::Changes::default();
+        changes.add(steps, None, Edit::Put(std::borrow::Cow::Owned(Text::boolean(true)))).unwrap();
+        changes
+    };
+    let (a, b) = (Step::Name("\"a\""), Step::Name("\"ab\""));
+    let are_apart =
+        [&[b][..], &[a, a], &[a], &[a, b, a], &[]].map(|it| put(it).is_apart_from([put(&[a, b])].iter()));
+    assert_eq!(are_apart, [true, true, false, false, false]);
+}
