@@ -21,7 +21,7 @@ pub trait Indexer: Send + Sync {
 pub struct SlotChanges<'s> {
     /// The slot as it is now.
     pub slot: &'s Slot,
-    /// The keys of database 0 that may have changed, some more than once. A later change has a greater number.
+    /// The keys of database 0 that may have changed, some more than once. Their numbers give the order.
     pub keys: &'s [(u64, Box<[u8]>)],
     /// Any key may have changed.
     pub is_replaced: bool,

@@ -32,7 +32,7 @@ fn a_path_names_values_to_read_replace_and_add() {
         JSON.MSET d $.f {} d $.f.g 1 other $ 2 => OK
         JSON.SET twice $ {"a":{"b":1},"n":[1,2]} => OK
         JSON.MSET twice $.x 1 twice $.n[-1] 3 twice $.x 2 twice $.y {} twice $.y.z 4 twice $.a.b 5 => OK
-        JSON.MSET twice $.w 6 twice $.a 7 twice $.a.b 8 => ERR
+        JSON.MSET twice $.w 6 twice $.a 7 twice $.a.b 8 => ERR Path '$.a.b' does not exist
         JSON.GET twice => {"a":{"b":5},"n":[1,3],"x":2,"y":{"z":4}}
         JSON.DEL d $..* => 4
         JSON.GET d => {}
