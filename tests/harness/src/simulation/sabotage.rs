@@ -113,7 +113,7 @@ pub const ALL: [Sabotage; 63] = [
     broken(Switch::ArrivalsNotAwaited, ScriptedScenario::SetHandovers, 6, Finding::Subscriber),
     broken(Switch::SilentLinkKept, ScriptedScenario::SetInterruptedLinks, 3, Finding::WritesHang),
     broken(Switch::WitnessUnmarked, ScriptedScenario::SetHandoversWithWitness, 2, Finding::WitnessHasData),
-    broken(Switch::GatesOutliveBuffer, ScriptedScenario::SetVocabulary, 48, Finding::Panic),
+    broken(Switch::GatesOutliveBuffer, ScriptedScenario::SetVocabulary, 48, Finding::Panic).last_seen_at(8),
     broken(Switch::KeylessReadsUnleased, ScriptedScenario::SetFailovers, 12, Finding::StaleRead),
     broken(Switch::SearchesNotGated, ScriptedScenario::SetFailovers, 64, Finding::Search).last_seen_at(16),
     broken(Switch::UnbuiltIndexSearched, ScriptedScenario::SetHandovers, 12, Finding::Search),

@@ -82,7 +82,10 @@ type Step = (Vec<Vec<String>>, Documents);
 fn next_step(rng: &mut Rng, number: u64, mut documents: Documents) -> Step {
     let mut commands = match number {
         1 => vec![words(CREATE)],
-        _ if rng.u8(..15) == 0 => vec![words("FT.DROPINDEX documents"), words(CREATE)],
+        // With the same definition the index would stay as it is.
+        _ if rng.u8(..15) == 0 => {
+            vec![words("FT.DROPINDEX documents"), words(&format!("{CREATE} $.unused{number} TAG"))]
+        }
         _ => Vec::new(),
     };
     for n in (4 * number..).take(rng.usize(1..4)) {
