@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use holdfast_storage::platform::simulation::disk::Faults;
 
+use super::connection::Connection;
 use super::directories::Original;
 use super::gray_failures::GrayFailure;
 use super::layout::{Layout, NODES};
 use super::operator_errors::OperatorError;
-use super::operators::{args, ask};
+use super::operators::{TIMEOUT, args, ask};
 use super::run::Simulation;
 use super::trace::note;
 
@@ -444,7 +445,7 @@ impl Simulation {
             Fault::PowerCut(machine) => {
                 self.layout.on(*machine).into_iter().for_each(|node| self.restart(node));
             }
-            Fault::Stop(node) if is_on => self.send_without_waiting(*node, "SHUTDOWN"),
+            Fault::Stop(node) if is_on => self.ask_to_stop(*node),
             Fault::Stop(node) => {
                 // A supervisor kills a node that takes too long.
                 if self.nodes[*node].is_up() {
@@ -568,6 +569,19 @@ impl Simulation {
         note(format_args!("{command} at n{node}"));
         let (address, args) = (self.nodes[node].address(), args(command));
         self.start_client(0, async move { drop(ask(address, args).await) });
+    }
+
+    /// Sends SHUTDOWN to the node's present process. Nothing would start a later one again that got it.
+    fn ask_to_stop(&mut self, node: usize) {
+        note(format_args!("SHUTDOWN at n{node}"));
+        let (host, restarts) = (self.nodes[node].clone(), self.nodes[node].restarts.get());
+        self.start_client(0, async move {
+            if let Ok(mut connection) = Connection::open(host.address(), TIMEOUT).await
+                && host.restarts.get() == restarts
+            {
+                drop(connection.call(&["SHUTDOWN"]).await);
+            }
+        });
     }
 
     /// Lets a replica take over, moves it to another shard, or removes it.

@@ -43,6 +43,8 @@ pub struct NodeHost {
     waker: RefCell<Option<Waker>>,
     /// Whether it was started, and has neither ended nor been killed.
     up: Cell<bool>,
+    /// How often it was started again.
+    pub restarts: Cell<u64>,
     /// Why it last ended by itself, or did not start.
     ended: RefCell<Option<String>>,
 }
@@ -57,6 +59,7 @@ impl NodeHost {
             ip: Cell::new(None),
             options: RefCell::new(options.to_vec()),
             paused: Cell::new(false),
+            restarts: Cell::new(0),
             starved_until: Cell::new(None),
             stutter: Cell::new(None),
             waker: RefCell::new(None),

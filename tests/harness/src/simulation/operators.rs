@@ -14,7 +14,7 @@ use super::trace::note;
 use crate::client::Reply;
 
 /// How long one command may take.
-const TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 /// How long forming the cluster may take.
 const FORMING: Duration = Duration::from_secs(60);
 

@@ -407,6 +407,7 @@ impl Simulation {
             self.set_isolated(node, false);
         }
         let host = self.nodes[node].clone();
+        host.restarts.update(|count| count + 1);
         // A node that ended by itself still has its files open.
         self.disk(node).kill(&host.directory());
         self.world.end_process(node);
