@@ -16,7 +16,7 @@ use holdfast_cluster::registry::change::{Change, Outcome, Refusal};
 use holdfast_cluster::registry::shard_config::Pending;
 use holdfast_cluster::registry::stored_users::UsersChange;
 use holdfast_cluster::slots::migration_queue::{MigrationQueue, SlotRequest};
-use holdfast_ids::{NodeId, SlotId, SlotRange};
+use holdfast_ids::{Lsn, NodeId, SlotId, SlotRange};
 use holdfast_net::links::address_book::AddressBook;
 use holdfast_net::links::connect::{BusConnection, connect};
 use holdfast_net::links::connection_list::Link;
@@ -280,6 +280,12 @@ impl Handle {
     /// Sets the free memory for incoming slots. A migration whose keys need more is refused.
     pub fn note_memory_left(&self, bytes: u64) {
         self.status.set_memory_left(bytes);
+    }
+
+    /// Whether a client whose earlier request waits for the log up to `awaited` must run no further request
+    /// yet, because the replicas are too far behind. Ask again after a moment.
+    pub fn must_pipeline_wait(&self, awaited: Lsn) -> bool {
+        self.cluster.replicas.must_pipeline_wait(awaited)
     }
 
     /// CONFIG SET of a directive that the cluster core uses. It takes effect with the driver's next step.

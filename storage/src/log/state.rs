@@ -124,6 +124,12 @@ impl Log {
         self.commit.slow_sync_ms(self.syncing.running_ms())
     }
 
+    /// How long the last sync took, in ms. Unlike [`Self::stats`], this never waits for the disk.
+    pub fn last_sync_ms(&self) -> u64 {
+        let (_, last_sync_us) = self.commit.sync_stats();
+        last_sync_us / 1000
+    }
+
     /// How far the log is written, durable and committed.
     pub fn positions(&self) -> &Positions {
         &self.positions

@@ -151,6 +151,8 @@ pub enum Switch {
     PopsNotKeptInFlight,
     /// A master with several replicas goes on alone without waiting for `last-replica-wait`.
     LastReplicaDropped,
+    /// Clients may pipeline writes faster than the replicas can take them.
+    WritersNotSlowed,
     /// A replica leads before it has applied all records of its log.
     PromotedBeforeApply,
     /// A newer program logs its new mutations before the upgrade is finished.

@@ -8,6 +8,8 @@ pub mod keeper;
 pub mod steadiness;
 /// Whether a replica is slow beside the other replicas.
 pub mod pace;
+/// Back-pressure: how much of the log may be uncommitted.
+pub mod backlog;
 
 use alloc::collections::BTreeSet;
 

@@ -47,6 +47,11 @@ impl Pace {
         self.grace.map_or(0, |(_, until_ms)| until_ms)
     }
 
+    /// The shortest round trip that was measured; `None` before the first.
+    pub fn shortest_trip_ms(&self) -> Option<u64> {
+        self.shortest_trip_ms
+    }
+
     /// Notes an acknowledgement.
     pub fn on_ack(&mut self, acked: Lsn, now_ms: u64) {
         self.grace.take_if(|(end, _)| *end <= acked);

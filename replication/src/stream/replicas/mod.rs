@@ -3,8 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use holdfast_cluster::in_sync::backlog::BacklogLimit;
 use holdfast_cluster::in_sync::keeper::{CommitTerms, InSyncChange, InSyncKeeper};
 use holdfast_cluster::in_sync::pace::Pace;
 use holdfast_cluster::in_sync::steadiness::{Drops, ReplicaFacts};
@@ -22,6 +23,8 @@ use tokio::sync::{Notify, watch};
 use crate::status::Status;
 use crate::status::replication::ReplicaInfo;
 
+/// Back-pressure: tells pipelining clients when to wait.
+mod backlog;
 /// Finds out, while writes wait, whom they wait for.
 mod waits;
 /// Status of the replicas and the in-sync set, for clients.
@@ -135,6 +138,7 @@ struct State {
     /// Replicas that were dropped since this node became master, why, and when (wall clock, ms).
     absent: BTreeMap<NodeId, (OutOfSyncReason, u64)>,
     drops: Drops,
+    backlog_limit: BacklogLimit,
     /// `slow-replica-wait` at the last plan.
     slow_wait_ms: u64,
     /// Writes wait for some replica, even if none is in the in-sync set: the shard has several, and
@@ -172,6 +176,8 @@ pub struct Replicas {
     sync_requests: watch::Sender<()>,
     /// Notified when a write may be waiting.
     writes_wait: Notify,
+    /// A copy of [`BacklogLimit::bytes`], which workers read without the lock.
+    backlog_bytes_max: AtomicU64,
 }
 
 impl Replicas {
@@ -187,6 +193,7 @@ impl Replicas {
             leaving: BTreeMap::new(),
             absent: BTreeMap::new(),
             drops: Drops::default(),
+            backlog_limit: BacklogLimit::default(),
             slow_wait_ms: u64::MAX,
             keeps_two_copies: false,
             waited_ms: BTreeMap::new(),
@@ -195,9 +202,16 @@ impl Replicas {
             next_connection: 0,
             migrations_need: BTreeMap::new(),
         };
-        let (sockets, sync_requests, writes_wait) = Default::default();
-        let this =
-            Self { sockets, store, status, book, state: Mutex::new(state), sync_requests, writes_wait };
+        let this = Self {
+            sockets: platform::SharedSockets::default(),
+            store,
+            status,
+            book,
+            backlog_bytes_max: AtomicU64::new(state.backlog_limit.bytes()),
+            state: Mutex::new(state),
+            sync_requests: watch::Sender::default(),
+            writes_wait: Notify::new(),
+        };
         this.update(&mut this.state.lock());
         Arc::new(this)
     }
@@ -276,6 +290,7 @@ impl Replicas {
             state.keeper.begin_epoch(if is_forgotten { Lsn::ZERO } else { self.store.log().end().lsn });
             state.leaving.clear();
             state.absent.clear();
+            state.backlog_limit = BacklogLimit::default();
         }
         self.update(&mut state);
     }
@@ -663,7 +678,9 @@ impl Replicas {
 
     /// Re-evaluates the state after outside changes: the log's `appendfsync`, and the passing of time.
     pub fn refresh(&self) {
-        self.update(&mut self.state.lock());
+        let mut state = self.state.lock();
+        self.update(&mut state);
+        self.measure_backlog(&mut state);
     }
 }
 

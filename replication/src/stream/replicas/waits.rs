@@ -45,6 +45,7 @@ impl Replicas {
                     // A much longer step was this node's own pause.
                     self.count_wait(&mut state, committed, (platform::now_ms() - began_ms).min(2 * STEP_MS));
                 }
+                self.measure_backlog(&mut state);
                 if self.compare(&mut state) {
                     plan.notify_one();
                 }

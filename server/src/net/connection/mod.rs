@@ -4,7 +4,7 @@
 //! A connection that waits (for its output to be sent, for replicas, for the end of a pause) notices when its
 //! client disconnects. Its unsent output is bounded: above a limit no more of its commands are run. Its input
 //! is still read then, up to `client-query-buffer-limit`, because many clients send a whole pipeline before
-//! they read the first reply.
+//! they read the first reply. Only a client that is ahead of the replicas is not read (`back_pressure.rs`).
 
 use std::future::poll_fn;
 use std::io;
@@ -35,6 +35,8 @@ mod unread;
 mod turn;
 /// Waits, and notices when the client disconnects.
 mod waiting;
+/// Slows a pipelining client down to what the replicas can take.
+mod back_pressure;
 /// A blocked request, until its reply is on its way.
 mod blocked;
 /// Sends the psync stream to a psync replica.
@@ -283,6 +285,9 @@ impl Connection {
     async fn run_unread(&mut self) -> io::Result<Then> {
         let mut first_retry_ms = None;
         loop {
+            if self.is_ahead_of_replicas() {
+                Box::pin(self.wait_for_replicas()).await?;
+            }
             let reason = self.run_requests();
             self.widen_after_login();
             self.submit();

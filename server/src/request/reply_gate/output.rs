@@ -223,7 +223,7 @@ impl Output {
     }
 
     /// The highest LSN that a held reply waits for.
-    pub(super) fn last_held_lsn(&self) -> Option<Lsn> {
+    pub fn last_held_lsn(&self) -> Option<Lsn> {
         self.gates.back().map(|&(_, lsn)| lsn)
     }
 

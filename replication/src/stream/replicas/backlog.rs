@@ -1,0 +1,48 @@
+//! Back-pressure: tells pipelining clients to wait while too much of the log is uncommitted. The limit comes
+//! from [`holdfast_cluster::in_sync::backlog`].
+
+use std::sync::atomic::Ordering;
+
+use holdfast_cluster::in_sync::backlog::QUEUE_MS;
+use holdfast_ids::Lsn;
+use holdfast_net::platform;
+use holdfast_net::platform::sabotage::{self, Switch};
+
+use super::{Replicas, ReplicationRole, State};
+
+impl Replicas {
+    /// Whether a client whose earlier request waits for the log up to `awaited` must run no further request
+    /// yet. Once that request is committed, the client may always continue. So a client that sends one request
+    /// at a time never waits here, and no bulk load can starve it.
+    pub fn must_pipeline_wait(&self, awaited: Lsn) -> bool {
+        let positions = self.store.log().positions();
+        let committed = positions.committed_lsn();
+        if awaited <= committed {
+            return false;
+        }
+        let backlog_bytes = positions.written_lsn().max(awaited).since(committed);
+        let must_wait = backlog_bytes > self.backlog_bytes_max.load(Ordering::Relaxed)
+            && !positions.commits_nothing()
+            && !sabotage::is_on(Switch::WritersNotSlowed);
+        if must_wait {
+            // Without a connected replica, nothing else starts the measurements.
+            self.writes_wait.notify_one();
+        }
+        must_wait
+    }
+
+    /// Adjusts the limit of the backlog to the speed at which the log is being committed.
+    pub(super) fn measure_backlog(&self, state: &mut State) {
+        let ReplicationRole::Master(me) = state.role else { return };
+        let log = self.store.log();
+        let awaited = state.replicas.iter().filter(|(node, _)| state.keeper.waits_for(**node));
+        let round_trip_ms = awaited.filter_map(|(_, replica)| replica.pace.shortest_trip_ms()).max();
+        let waits_for_sync = self.is_durable() || state.keeper.is_alone(me);
+        let sync_ms = if waits_for_sync { log.last_sync_ms() } else { 0 };
+        // Twice the time of one commit, so that the link and the disk never run idle.
+        let target_ms = QUEUE_MS + 2 * (round_trip_ms.unwrap_or(0) + sync_ms);
+        let (committed, written) = (log.positions().committed_lsn(), log.positions().written_lsn());
+        state.backlog_limit.observe(platform::now_ms(), committed, written, target_ms);
+        self.backlog_bytes_max.store(state.backlog_limit.bytes(), Ordering::Relaxed);
+    }
+}
