@@ -358,8 +358,10 @@ impl RoleKeeper {
         let role = Role::Replica { master: target.master };
         self.pending_role = Some((target.shard, target.epoch, role, TokenBase::default()));
         let log = self.context.member.store.log().clone();
-        if self.last_handover.take() != Some((target.epoch, log.end())) {
-            // The new master's log may lack records of this one. Replies that wait for them are never sent.
+        let is_handed_over = self.last_handover.take() == Some((target.epoch, log.end()));
+        if !is_handed_over || !self.replicas.is_successor_enough_for(log.end().lsn) {
+            // The new master's log may lack records of this one, or too few other logs may have them. Replies
+            // that wait for these records are never sent.
             if !sabotage::is_on(Switch::RepliesSentAfterDemotion) {
                 log.positions().drop_waiting_replies();
             }

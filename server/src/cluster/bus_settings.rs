@@ -72,7 +72,12 @@ pub fn core_settings(config: &Config) -> Settings {
         } else {
             config.last_replica_wait
         },
-        replicas_min: config.min_replicas_to_write,
+        // As in Redis, `min-replicas-max-lag 0` switches the rule off.
+        replicas_min: if config.min_replicas_max_lag == 0 || sabotage::is_on(Switch::MinimumOnlyAtAdmission) {
+            0
+        } else {
+            config.min_replicas_to_write
+        },
         keeps_last_copy: !sabotage::is_on(Switch::LastCopyLeaves),
         compares_logs: ![
             Switch::BootIdIgnored,

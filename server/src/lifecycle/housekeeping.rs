@@ -204,6 +204,7 @@ fn keep_to_maxmemory(node: &Node) {
     let (mut scratch, mut rng) = (Scratch::default(), platform::rng());
     while node.is_over_memory(&config)
         && !node.is_replica()
+        && !node.store.log().positions().lacks_replicas()
         && config.maxmemory_policy != MaxmemoryPolicy::Noeviction
         && platform::monotonic_ms().saturating_sub(began_ms) < BUDGET_MS
     {

@@ -426,12 +426,13 @@ impl Node {
         self.cluster.as_ref()
     }
 
-    /// Whether this node deletes expired keys. A master does, while its log accepts records. A replica or an
-    /// import target only hides them until its master has deleted them.
+    /// Whether this node deletes expired keys. A master does, while its log accepts records and can commit
+    /// them. A replica or an import target only hides them until its master has deleted them.
     pub fn may_expire(&self) -> bool {
         !self.is_replica()
             && !self.store.slots().refuses_writes()
             && matches!(self.store.log().health(), LogHealth::Good)
+            && !self.store.log().positions().lacks_replicas()
     }
 
     /// WAITAOF: has the log synced soon, whatever `appendfsync` says.

@@ -72,6 +72,7 @@ impl Node {
                 | "slow-replica-wait"
                 | "last-replica-wait"
                 | "min-replicas-to-write"
+                | "min-replicas-max-lag"
                 | "unclean-failover"
                 | "write-ack" => {
                     if let Some(cluster) = &self.cluster {

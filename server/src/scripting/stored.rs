@@ -63,7 +63,9 @@ fn hold(node: &Node, session: &Session, data: &mut LockedSlots<'_>) -> CommandRe
     };
     let stores = match node.may_write(&node.config.snapshot()) {
         Err(_) if node.store.slots().refuses_writes() => false,
-        // Redis loads scripts whatever `min-replicas-to-write` says.
+        // Redis loads scripts whatever `min-replicas-to-write` says. A record could not be committed now, so
+        // the script is only cached.
+        Err(CommandError::NoReplicas) if node.store.log().positions().lacks_replicas() => false,
         Ok(()) | Err(CommandError::NoReplicas) => {
             session.info.is_of_service_port || node.cluster.as_ref().is_none_or(serves)
         }

@@ -61,6 +61,7 @@ pub struct Positions {
     written: AtomicU64,
     durable: AtomicU64,
     commit_limit: RwLock<CommitLimit>,
+    lacks_replicas: AtomicBool,
     era: AtomicU64,
     /// Number of senders that stream the log to a replica.
     streams: AtomicUsize,
@@ -102,6 +103,18 @@ impl Positions {
     /// Whether nothing is committed because the shard's master is not known.
     pub fn commits_nothing(&self) -> bool {
         *self.commit_limit.read() == CommitLimit::Nothing
+    }
+
+    /// Whether new records cannot be committed, because too few replicas follow (`min-replicas-to-write`).
+    /// The node then appends nothing that can wait, such as the deletion of an expired key: all reads of that
+    /// key would wait for the record.
+    pub fn lacks_replicas(&self) -> bool {
+        self.lacks_replicas.load(Ordering::Relaxed)
+    }
+
+    /// Sets the answer of [`Self::lacks_replicas`]. Called by replication.
+    pub fn set_lacks_replicas(&self, lacks_replicas: bool) {
+        self.lacks_replicas.store(lacks_replicas, Ordering::Relaxed);
     }
 
     fn committed_by(&self, limit: &CommitLimit) -> Lsn {

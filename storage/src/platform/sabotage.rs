@@ -153,6 +153,8 @@ pub enum Switch {
     LastReplicaDropped,
     /// Clients may pipeline writes faster than the replicas can take them.
     WritersNotSlowed,
+    /// `min-replicas-to-write` is checked when a write is admitted, but not when it is acknowledged.
+    MinimumOnlyAtAdmission,
     /// A replica leads before it has applied all records of its log.
     PromotedBeforeApply,
     /// A newer program logs its new mutations before the upgrade is finished.

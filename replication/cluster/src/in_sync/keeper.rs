@@ -18,6 +18,10 @@ pub struct CommitTerms {
     pub has_replicas: bool,
     /// `appendfsync always`: a member has a write only when it is on its disk.
     pub durable: bool,
+    /// How many replicas the in-sync set must have before a write is acknowledged.
+    pub replicas_min: usize,
+    /// The log up to here stays committed while the set has too few replicas, so that it can still be read.
+    pub released_lsn: Lsn,
 }
 
 /// A change of the in-sync set to propose to the metadata group.
@@ -95,6 +99,12 @@ impl InSyncKeeper {
         self.may_be_alone || self.in_sync.iter().all(|node| *node == me)
     }
 
+    /// How many replicas the in-sync set has. A replica that is only about to be added does not count, because
+    /// no election could promote it.
+    pub fn replica_count(&self, me: NodeId) -> usize {
+        self.in_sync.iter().filter(|node| **node != me).count()
+    }
+
     /// Up to where `write-ack in-sync` lets writes be acknowledged. `acked` returns what a member has
     /// acknowledged in the master's present epoch.
     pub fn commit_limit(&self, terms: &CommitTerms, acked: impl Fn(NodeId) -> Ack) -> CommitLimit {
@@ -102,7 +112,10 @@ impl InSyncKeeper {
             return CommitLimit::Written { others: Lsn::ZERO };
         }
         let others = self.in_sync.union(&self.joining).filter(|member| **member != terms.me);
-        let others = others.map(|member| acked(*member).at(terms.durable)).fold(Lsn(u64::MAX), Lsn::min);
+        let mut others = others.map(|member| acked(*member).at(terms.durable)).fold(Lsn(u64::MAX), Lsn::min);
+        if self.replica_count(terms.me) < terms.replicas_min {
+            others = others.min(terms.released_lsn);
+        }
         // Without a replica in the set, a write that is not on the disk would be in the memory of one machine
         // only.
         if terms.durable || (terms.has_replicas && self.is_alone(terms.me)) {
@@ -199,7 +212,7 @@ mod tests {
     }
 
     fn rule(keeper: &InSyncKeeper, has_replicas: bool, durable: bool) -> CommitLimit {
-        let terms = CommitTerms { me: node_id(1), has_replicas, durable };
+        let terms = CommitTerms { me: node_id(1), has_replicas, durable, replicas_min: 0, released_lsn: Lsn(0) };
         keeper.commit_limit(&terms, |node| if node == node_id(2) { ack(80, 40) } else { ack(90, 30) })
     }
 
@@ -223,6 +236,18 @@ mod tests {
         assert_eq!(rule(&all, true, false), CommitLimit::Written { others: Lsn(80) });
         assert_eq!(rule(&all, true, true), CommitLimit::Durable { others: Lsn(30) });
         assert_eq!(rule(&keeper(&[1, 3]), true, false), CommitLimit::Written { others: Lsn(90) });
+    }
+
+    #[test]
+    fn nothing_new_is_committed_until_the_set_has_the_minimum_of_replicas() {
+        let terms = CommitTerms { me: node_id(1), has_replicas: true, durable: false, replicas_min: 1, released_lsn: Lsn(20) };
+        let limit = |keeper: &InSyncKeeper| keeper.commit_limit(&terms, |_| ack(80, 80));
+        let mut keeper = keeper(&[1]);
+        assert_eq!(limit(&keeper), CommitLimit::Durable { others: Lsn(20) });
+        keeper.plan(&[replica(2, 0, true)], LIMITS);
+        assert_eq!(limit(&keeper), CommitLimit::Durable { others: Lsn(20) }, "2 could not be promoted yet");
+        keeper.follow(&set(&[1, 2]), WriteAck::InSync, 8);
+        assert_eq!(limit(&keeper), CommitLimit::Written { others: Lsn(80) });
     }
 
     #[test]

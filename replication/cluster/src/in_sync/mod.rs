@@ -197,7 +197,8 @@ pub fn next_set(
         let others = || members().filter(|other| keeps_up(other));
         let is_spare = others().count() >= limits.replicas_min
             && others().any(|other| !other.no_failover || replica.no_failover);
-        if is_given_up || !needs_all && replica.lag_ms > lag_max_ms || replica.is_slow && is_spare {
+        let is_needed = smaller.len() <= limits.replicas_min + 1 && replica.lag_ms != u64::MAX;
+        if !is_needed && (is_given_up || !needs_all && replica.lag_ms > lag_max_ms || replica.is_slow && is_spare) {
             smaller.remove(&replica.node);
         }
     }
@@ -312,6 +313,21 @@ mod tests {
             next_set(&set(&[1, 2]), &set(&[]), &replicas, &LagLimits { replicas_min, ..*LIMITS })
         };
         assert_eq!([0, 1].map(with), [None, Some(SetChange::Grow(set(&[1, 2, 3])))]);
+    }
+
+    #[test]
+    fn a_replica_that_min_replicas_to_write_needs_stays_in_the_set_unless_it_leaves() {
+        let next_with_minimum = |replicas_min, members: &[u8], replicas: &[ReplicaState]| {
+            next_set(&set(members), &set(&[]), replicas, &LagLimits { replicas_min, ..*LIMITS })
+        };
+        let (dead, leaving) = (replica(2, 60_000, false), replica(2, u64::MAX, false));
+        assert_eq!(next_with_minimum(1, &[1, 2], &[dead]), None);
+        assert_eq!(next_with_minimum(1, &[1, 2], &[leaving]), Some(SetChange::Shrink(set(&[1]))));
+        let beside_healthy = [dead, replica(3, 0, true)];
+        assert_eq!(next_with_minimum(2, &[1, 2, 3], &beside_healthy), None);
+        assert_eq!(next_with_minimum(1, &[1, 2, 3], &beside_healthy), Some(SetChange::Shrink(set(&[1, 3]))));
+        let both_dead = [dead, replica(3, 60_000, false)];
+        assert_eq!(next_with_minimum(1, &[1, 2, 3], &both_dead), Some(SetChange::Shrink(set(&[1, 3]))));
     }
 
     #[test]

@@ -44,6 +44,7 @@ const fn limits(members: u8, epochs: u8, budget: [u8; 5]) -> Model {
         budget,
         is_always_synced: false,
         allows_unclean: false,
+        replicas_min: 0,
         forces: false,
         is_stalled: false,
         without: None,
@@ -161,6 +162,15 @@ fn what_is_acknowledged_after_a_change_to_in_sync_is_not_lost() {
 }
 
 #[test]
+fn with_min_replicas_to_write_no_write_is_acknowledged_that_only_the_master_could_lead_with() {
+    let with_minimum = |model| Model { replicas_min: 1, ..model };
+    assert_no_loss(with_minimum(limits(2, 3, [1, 2, 1, 0, 1])), usize::MAX);
+    assert_no_loss(with_minimum(limits(3, 2, [1, 2, 0, 0, 0])), usize::MAX);
+    // An election leaves its winner alone in the set.
+    assert_needed(Protection::MinimumAtCommit, with_minimum(limits(2, 2, [1, 1, 0, 0, 0])));
+}
+
+#[test]
 fn a_member_that_is_replaced_by_an_empty_node_never_had_the_only_copy() {
     assert_no_loss(with_replacement(limits(2, 3, [1, 2, 0, 1, 0])), usize::MAX);
     assert_no_loss(with_replacement(limits(3, 2, [1, 1, 0, 0, 1])), usize::MAX);
@@ -197,7 +207,7 @@ fn a_shard_answers_again_when_a_replica_dies_while_it_is_added() {
 
 /// Searches within the limits that `HOLDFAST_MODEL` gives as `name=number`:
 /// `members epochs writes proposals crashes losses handovers switches fsyncs replacements always unclean
-/// forces`. `states=` limits the number of states, and `without=` takes the name of a protection to switch
+/// forces minimum`. `states=` limits the number of states, and `without=` takes the name of a protection to switch
 /// off.
 #[test]
 #[ignore = "a tool: it needs HOLDFAST_MODEL"]
@@ -222,6 +232,7 @@ fn search_within_given_limits() {
         is_always_synced: number("always", 0) > 0,
         allows_unclean: number("unclean", 0) > 0,
         forces: number("forces", 0) > 0,
+        replicas_min: small("minimum", 0),
         without,
         ..limits(small("members", 3), small("epochs", 3), budget)
     };

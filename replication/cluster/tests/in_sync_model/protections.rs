@@ -47,11 +47,13 @@ pub enum Protection {
     MarkedAcksDurable,
     /// A successor with that mark syncs the held writes before it leads.
     MarkedSuccessorDurable,
+    /// Nothing is acknowledged while the in-sync set has fewer replicas than `min-replicas-to-write`.
+    MinimumAtCommit,
 }
 
 impl Protection {
     /// All protections.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 22] = [
         Self::AskedFirst,
         Self::AddedIsComplete,
         Self::DistrustEmptied,
@@ -73,5 +75,6 @@ impl Protection {
         Self::SyncedBeforeMark,
         Self::MarkedAcksDurable,
         Self::MarkedSuccessorDurable,
+        Self::MinimumAtCommit,
     ];
 }

@@ -148,11 +148,11 @@ impl MasterState {
     }
 
     /// How much of this master's log may be acknowledged.
-    pub fn committed(&self, me: u8, node: &Node, is_always_synced: bool) -> u8 {
+    pub fn committed(&self, me: u8, node: &Node, is_always_synced: bool, replicas_min: u8) -> u8 {
         if node.is_local {
             return node.log.len();
         }
-        let terms = CommitTerms { me: id(me), has_replicas: true, durable: is_always_synced };
+        let terms = CommitTerms { me: id(me), has_replicas: true, durable: is_always_synced, replicas_min: replicas_min.into(), released_lsn: Lsn(self.answered.into()) };
         let acked = |node: NodeId| {
             let lsn = Lsn(self.acked[usize::from(node.0[0])].into());
             Ack { written_lsn: lsn, durable_lsn: lsn }
@@ -179,12 +179,12 @@ impl MasterState {
     }
 
     /// The change that this master plans when `late` lags and `ready` streams steadily.
-    pub fn plan(&mut self, late: Option<u8>, ready: Option<u8>, is_local: bool) -> Option<SetChange> {
+    pub fn plan(&mut self, late: Option<u8>, ready: Option<u8>, is_local: bool, replicas_min: u8) -> Option<SetChange> {
         let late = late.map(|member| self.replica(member, LAG_MAX_MS + 1, false));
         let ready = ready.map(|member| self.replica(member, 0, true));
         let replicas: Vec<ReplicaState> = late.into_iter().chain(ready).collect();
         let mut keeper = self.keeper();
-        let limits = LagLimits { lag_max_ms: LAG_MAX_MS, ..LagLimits::default() };
+        let limits = LagLimits { lag_max_ms: LAG_MAX_MS, replicas_min: replicas_min.into(), ..LagLimits::default() };
         let change = if is_local { keeper.plan_local() } else { keeper.plan(&replicas, &limits) };
         self.keep(&keeper);
         change

@@ -226,6 +226,9 @@ pub struct State {
     pub acked: Log,
     /// Two diverging logs were both acknowledged to clients.
     pub has_diverged: bool,
+    /// A write was acknowledged while fewer than `min-replicas-to-write` other members of the in-sync set had
+    /// it.
+    pub has_missed_minimum: bool,
     pub left: Budget,
 }
 

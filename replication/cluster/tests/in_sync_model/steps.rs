@@ -22,6 +22,8 @@ pub struct Model {
     pub is_always_synced: bool,
     /// `unclean-failover yes`.
     pub allows_unclean: bool,
+    /// `min-replicas-to-write`.
+    pub replicas_min: u8,
     /// CLUSTER FAILOVER FORCE may happen.
     pub forces: bool,
     /// Begin in a state where member 1 died while it was being added, and the proposal got lost.
@@ -171,6 +173,9 @@ impl Model {
         if state.has_diverged {
             return Some("clients were told of writes in two logs that diverge");
         }
+        if state.has_missed_minimum {
+            return Some("a write was acknowledged that too few replicas could take over with");
+        }
         let is_kept = state.nodes.iter().any(|node| node.log.starts_with(&state.acked));
         if !is_kept && state.left.replacements < self.budget.replacements {
             return Some("no member has an acknowledged write any more");
@@ -195,7 +200,8 @@ impl Model {
         lead.may_be_local &=
             ![Protection::WriteAckRecorded, Protection::LocalMayBeRecorded].map(Some).contains(&self.without);
         let node = &state.nodes[usize::from(n)];
-        lead.committed(n, node, self.waits_for_sync(node))
+        let replicas_min = if self.is_off(Protection::MinimumAtCommit) { 0 } else { self.replicas_min };
+        lead.committed(n, node, self.waits_for_sync(node), replicas_min)
     }
 
     fn waits_for_sync(&self, node: &Node) -> bool {
@@ -220,6 +226,13 @@ impl Model {
     fn note_acknowledged(&self, state: &mut State, n: u8, upto: u8) {
         let writes = state.nodes[usize::from(n)].log.writes_below(upto);
         if writes.starts_with(&state.acked) {
+            let has_writes = |other: &u8| {
+                *other != n
+                    && state.shard_config.in_sync & bit(*other) != 0
+                    && state.nodes[usize::from(*other)].log.starts_with(&writes)
+            };
+            let copies = (0..self.members).filter(has_writes).count();
+            state.has_missed_minimum |= writes != state.acked && copies < self.replicas_min.into();
             state.acked = writes;
         } else if !state.acked.starts_with(&writes) {
             state.has_diverged = true;
@@ -466,7 +479,7 @@ impl Model {
             lead.acknowledged = self.committed(s, n, &lead);
         }
         let before = lead;
-        let change = lead.plan(late, ready, node.is_local)?;
+        let change = lead.plan(late, ready, node.is_local, self.replicas_min)?;
         if self.is_off(Protection::WaitForProposed) && lead.joining != before.joining {
             lead.joining &= !before.joining;
         }

@@ -98,6 +98,7 @@ impl Driver {
         let (stream, done) =
             stream_thread.enter(|| ShardStream::start(store.clone(), stream_config, hold_writes));
         stream.replicas.set_write_ack(config.settings.write_ack);
+        stream.replicas.set_replicas_min(config.settings.replicas_min);
         let dialer = Dialer { me: me.clone(), book: book.clone(), node_timeout_ms };
         let pubsub = stream_thread.enter(|| PubSub::start(dialer, status.clone(), deliver));
 

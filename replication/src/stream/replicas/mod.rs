@@ -25,6 +25,8 @@ use crate::status::replication::ReplicaInfo;
 
 /// Back-pressure: tells pipelining clients when to wait.
 mod backlog;
+/// How many replicas must have a write before it is acknowledged.
+mod minimum;
 /// Finds out, while writes wait, whom they wait for.
 mod waits;
 /// Status of the replicas and the in-sync set, for clients.
@@ -79,6 +81,8 @@ struct Replica {
     connection: u64,
     /// The replica announced its departure, and counts as leaving until this time.
     leaves_until_ms: u64,
+    /// At the last plan it had owed an acknowledgement for more than `replica-lag-max`.
+    is_late: bool,
 }
 
 impl Replica {
@@ -98,6 +102,7 @@ impl Replica {
             truncates_at: None,
             connection: 0,
             leaves_until_ms: 0,
+            is_late: false,
         }
     }
 
@@ -141,7 +146,11 @@ struct State {
     backlog_limit: BacklogLimit,
     /// `slow-replica-wait` at the last plan.
     slow_wait_ms: u64,
-    /// Writes wait for some replica, even if none is in the in-sync set: the shard has several, and
+    /// `min-replicas-to-write`.
+    replicas_min: usize,
+    /// See [`CommitTerms::released_lsn`]. `None` until this node leads, and again once it follows another.
+    released_lsn: Option<Lsn>,
+    /// Writes wait until the in-sync set has a replica, whatever `replicas_min` is: the shard has several, and
     /// `last-replica-wait` has not run out since one was in sync, or since this node began to lead.
     keeps_two_copies: bool,
     /// For how long writes have waited for each replica, and for this node's own log.
@@ -195,6 +204,8 @@ impl Replicas {
             drops: Drops::default(),
             backlog_limit: BacklogLimit::default(),
             slow_wait_ms: u64::MAX,
+            replicas_min: 0,
+            released_lsn: None,
             keeps_two_copies: false,
             waited_ms: BTreeMap::new(),
             waited_for_disk_ms: 0,
@@ -284,10 +295,17 @@ impl Replicas {
             // Clients that still wait never get an answer, so there is nothing to protect.
             state.write_ack = WriteAck::Local;
         }
+        let end = self.store.log().end().lsn;
+        state.released_lsn = match role {
+            // A master that is elected again may still hold the replies to uncommitted writes.
+            ReplicationRole::Master(_) => Some(state.released_lsn.map_or(end, |released| released.min(end))),
+            ReplicationRole::Undecided => state.released_lsn,
+            ReplicationRole::Replica => None,
+        };
         if role != ReplicationRole::Undecided {
             state.replicas.clear();
             let is_forgotten = sabotage::is_on(Switch::EarlierEpochsForgotten);
-            state.keeper.begin_epoch(if is_forgotten { Lsn::ZERO } else { self.store.log().end().lsn });
+            state.keeper.begin_epoch(if is_forgotten { Lsn::ZERO } else { end });
             state.leaving.clear();
             state.absent.clear();
             state.backlog_limit = BacklogLimit::default();
@@ -357,11 +375,16 @@ impl Replicas {
             state.members.iter().filter_map(|node| Some(self.facts(*node, state.replicas.get(node)?)));
         let is_wait_over = facts.clone().all(|facts| facts.missed_ms() >= limits.last_wait_ms);
         let replicas: Vec<ReplicaState> = facts.map(|facts| state.drops.judge(&facts, limits)).collect();
-        if is_wait_over && state.keeper.in_sync.len() == 1 && std::mem::take(&mut state.keeps_two_copies) {
+        if is_wait_over && state.replicas_min == 0 && state.keeper.in_sync.len() == 1 && std::mem::take(&mut state.keeps_two_copies) {
             tracing::warn!(
                 waited_ms = limits.last_wait_ms,
                 "no replica has followed within last-replica-wait: this master goes on alone, and new writes are only on its disk"
             );
+        }
+        for judged in &replicas {
+            if let Some(replica) = state.replicas.get_mut(&judged.node) {
+                replica.is_late = judged.lag_ms > limits.lag_max_ms;
+            }
         }
         state.slow_wait_ms = limits.slow_wait_ms;
         let positions = self.store.log().positions();
@@ -473,6 +496,7 @@ impl Replicas {
             completes_copy_at,
             truncates_at,
             connection,
+            is_late: before.is_some_and(|replica| replica.is_late),
             known_ms: before.map_or(now_ms, |replica| replica.known_ms),
             ..Replica::away(now_ms)
         };
@@ -604,6 +628,7 @@ impl Replicas {
                 node,
                 address: self.book.of(node)?.data,
                 online: replica.stage == Stage::Streaming,
+                is_late: replica.is_late,
                 written_lsn: replica.progress.written,
                 durable_lsn: replica.progress.durable,
                 applied_lsn: replica.progress.applied,
@@ -629,6 +654,7 @@ impl Replicas {
                 *since_ms = replica.pace.grace_until_ms().min(now_ms).max(*since_ms);
             }
             if acked >= end {
+                replica.is_late &= replica.stage == Stage::Away;
                 (replica.unacked, replica.last_ack_took_ms) = (None, Some(0));
             } else if replica.unacked.is_none_or(|(target, _)| acked >= target) {
                 if let Some((_, since_ms)) = replica.unacked {
@@ -642,6 +668,9 @@ impl Replicas {
     fn update_commit(&self, state: &mut State) {
         let log = self.store.log();
         let everything = Lsn(u64::MAX);
+        if state.lacks_copies() {
+            state.release_up_to(log.positions().committed_lsn());
+        }
         let (commit, by_disk) = match (state.role, state.write_ack) {
             (ReplicationRole::Undecided, _) => (CommitLimit::Nothing, false),
             (ReplicationRole::Master(_), WriteAck::Local) if self.is_durable() => {
@@ -652,14 +681,15 @@ impl Replicas {
             }
             (ReplicationRole::Master(me), WriteAck::InSync) => {
                 let has_replicas = !state.members.is_empty();
-                let terms = CommitTerms { me, has_replicas, durable: self.is_durable() };
+                let terms = CommitTerms {
+                    me,
+                    has_replicas,
+                    durable: self.is_durable(),
+                    replicas_min: state.replicas_needed(),
+                    released_lsn: state.released_lsn.unwrap_or_default(),
+                };
                 let acked = |node| state.replicas.get(&node).map(Replica::acked).unwrap_or_default();
-                let mut limit = state.keeper.commit_limit(&terms, acked);
-                if let CommitLimit::Durable { others } = &mut limit
-                    && let Some((_, acked)) = state.second_copy(terms.durable)
-                {
-                    *others = acked.min(*others);
-                }
+                let limit = state.keeper.commit_limit(&terms, acked);
                 (limit, matches!(limit, CommitLimit::Durable { .. }) && state.keeper.is_alone(me))
             }
         };
@@ -674,6 +704,8 @@ impl Replicas {
         log.set_sync_at_once(by_disk || self.store.directory().acks_wait_for_sync());
         let told = log.positions().set_commit_limit(commit);
         state.keeper.note_acknowledged(told);
+        state.release_up_to(told);
+        log.positions().set_lacks_replicas(state.lacks_good_replicas());
     }
 
     /// Re-evaluates the state after outside changes: the log's `appendfsync`, and the passing of time.

@@ -85,7 +85,9 @@ impl Replicas {
         let mut state = self.state.lock();
         self.note_unacked(&mut state);
         let waits = state.write_ack == WriteAck::InSync && matches!(state.role, ReplicationRole::Master(_));
-        let is_needed = |node: &NodeId| waits && state.waits_for(*node, self.is_durable());
+        let has_held_writes = self.store.log().positions().committed_lsn() < self.store.log().end().lsn;
+        let is_awaited = |node| has_held_writes && state.waits_for(node, self.is_durable());
+        let is_needed = |node: &NodeId| waits && (state.keeper.waits_for(*node) || is_awaited(*node));
         let is_alone = |me| waits && !state.members.is_empty() && state.keeper.is_alone(me);
         let own = match state.role {
             ReplicationRole::Master(me) if self.is_durable() || is_alone(me) => Some(OwnPart::Disk),

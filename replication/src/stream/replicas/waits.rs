@@ -10,20 +10,19 @@ use tokio::sync::Notify;
 use super::{Replica, Replicas, ReplicationRole, Stage, State, acked_lsn};
 
 impl State {
-    /// The replica outside the in-sync set that writes wait for, and how far it is. It is the freshest one.
-    pub(super) fn second_copy(&self, is_durable: bool) -> Option<(NodeId, Lsn)> {
-        let is_alone = matches!(self.role, ReplicationRole::Master(me) if self.keeper.is_alone(me));
-        let candidates = self.replicas.iter().filter(|_| self.keeps_two_copies && is_alone);
+    /// The freshest replica outside the in-sync set, if writes wait until the set has more replicas.
+    fn awaited_replica(&self, is_durable: bool) -> Option<NodeId> {
+        let outside = self.replicas.iter().filter(|(node, _)| !self.keeper.in_sync.contains(node));
         // A log without complete data is no copy.
         let copied = |it: &Replica| it.completes_copy_at.map_or(acked_lsn(it, is_durable), |_| Lsn::ZERO);
-        candidates.map(|(node, replica)| (*node, copied(replica))).max_by_key(|(_, lsn)| *lsn)
+        let (node, _) = outside.max_by_key(|(_, replica)| copied(replica))?;
+        self.lacks_copies().then_some(*node)
     }
 
     /// Whether writes wait for this replica.
     pub(super) fn waits_for(&self, node: NodeId, is_durable: bool) -> bool {
         self.write_ack == WriteAck::InSync
-            && (self.keeper.waits_for(node)
-                || self.second_copy(is_durable).is_some_and(|(copy, _)| copy == node))
+            && (self.keeper.waits_for(node) || self.awaited_replica(is_durable) == Some(node))
     }
 }
 

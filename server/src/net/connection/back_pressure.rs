@@ -33,6 +33,7 @@ impl Connection {
             self.unread.keep(&shared);
             shared.clear();
         }
+        self.submit();
         let began_ms = platform::monotonic_ms();
         while self.is_ahead_of_replicas() {
             let waited_ms = platform::monotonic_ms() - began_ms;
