@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use arc_swap::{ArcSwap, Cache};
 use holdfast_cluster::gossip::view::{Routes, View};
 use holdfast_cluster::interface::Settings;
-use holdfast_cluster::interface::events::Event;
+use holdfast_cluster::interface::events::{Event, SlowWrites};
 use holdfast_cluster::interface::requests::{AdminRequest, Failover};
 use holdfast_cluster::membership::join::Target;
 use holdfast_cluster::registry::change::{Change, Outcome, Refusal};
@@ -280,6 +280,11 @@ impl Handle {
     /// Sets the free memory for incoming slots. A migration whose keys need more is refused.
     pub fn note_memory_left(&self, bytes: u64) {
         self.status.set_memory_left(bytes);
+    }
+
+    /// Why this master's writes have been slow lately; `None` if they have not.
+    pub fn slow_writes(&self) -> Option<SlowWrites> {
+        self.status.slow_writes()
     }
 
     /// Whether a client whose earlier request waits for the log up to `awaited` must run no further request

@@ -22,7 +22,7 @@
 //! 2. Pass in `Tick` every 100 ms, [`Input::Received`] for each gossip message, [`Input::Registry`] whenever
 //!    the metadata state machine has applied something, and [`Input::Leader`] when Raft's leader changes.
 //!    Pass in the [`Input::Log`] of this node's log every 100 ms, and at once after a fence or role was
-//!    carried out. Pass in [`Input::HoldsKeys`] when it changes, and [`Input::OwnRecord`] when this node
+//!    carried out. Pass in [`Input::Delays`] before each tick, [`Input::HoldsKeys`] when it changes, and [`Input::OwnRecord`] when this node
 //!    learns its own address (the local address of a bus connection will do). `now_ms` is a monotonic clock
 //!    that starts well above 0 (0 means "never" in [`Liveness`]).
 //! 3. Act on [`Outputs`] field by field: publish the view, log the events, carry out the [`Action`]s,
@@ -41,6 +41,7 @@
 //! | May this node serve now? | [`election::lease`] |
 //! | Are this node's ACL users current? When is an ACL change answered? | [`machine::users_lease`] |
 //! | Who is in sync? | [`in_sync::steadiness`], [`in_sync`], [`in_sync::keeper`]; when it is proposed: `machine/in_sync_set.rs` |
+//! | Whose fault are slow writes? What does a sick node give up? | `machine/diagnosis.rs`, `machine/retreat.rs` |
 //! | Who may leave, or be forgotten? | [`membership::departure`], step by step in `machine/departures.rs` |
 //! | Who may join? | [`membership::join`] |
 //! | Is this process the node that it claims to be? | [`membership::starts`] |

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use arc_swap::{ArcSwap, Cache};
 use holdfast_cluster::gossip::view::{Routes, View};
-use holdfast_cluster::interface::events::Event;
+use holdfast_cluster::interface::events::{Event, SlowWrites};
 use holdfast_cluster::slots::migration_queue::MigrationQueue;
 use holdfast_ids::NodeId;
 use holdfast_net::links::connection_list::Link;
@@ -42,6 +42,7 @@ pub struct Status {
     hangs: AtomicBool,
     memory_left: AtomicU64,
     replicas: Mutex<Vec<ReplicaInfo>>,
+    slow_writes: Mutex<Option<SlowWrites>>,
     catch_ups: Mutex<CatchUps>,
     /// Bytes of the messages that this node has sent to its replicas, and received from its master.
     pub(crate) stream_sent_bytes: AtomicU64,
@@ -78,6 +79,7 @@ impl Status {
             hangs: AtomicBool::new(false),
             memory_left: AtomicU64::new(u64::MAX),
             replicas: Mutex::default(),
+            slow_writes: Mutex::default(),
             catch_ups: Mutex::default(),
             stream_sent_bytes: AtomicU64::new(0),
             stream_received_bytes: AtomicU64::new(0),
@@ -244,6 +246,16 @@ impl Status {
     pub fn set_replicas(&self, replicas: Vec<ReplicaInfo>) {
         *self.replicas.lock() = replicas;
         self.replicas_changed.notify_waiters();
+    }
+
+    /// Why this master's writes have been slow lately; `None` if they have not.
+    pub fn slow_writes(&self) -> Option<SlowWrites> {
+        *self.slow_writes.lock()
+    }
+
+    /// Sets the answer of [`Self::slow_writes`].
+    pub fn set_slow_writes(&self, slow_writes: Option<SlowWrites>) {
+        *self.slow_writes.lock() = slow_writes;
     }
 
     /// Waits for the next update of the replicas' positions.

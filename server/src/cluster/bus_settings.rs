@@ -79,6 +79,9 @@ pub fn core_settings(config: &Config) -> Settings {
             config.min_replicas_to_write
         },
         keeps_last_copy: !sabotage::is_on(Switch::LastCopyLeaves),
+        needs_evidence: ![Switch::AloneWithoutEvidence, Switch::LastReplicaDropped]
+            .into_iter()
+            .any(sabotage::is_on),
         compares_logs: ![
             Switch::BootIdIgnored,
             Switch::IncarnationIgnored,

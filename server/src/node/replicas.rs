@@ -72,7 +72,7 @@ impl Node {
     /// How many replicas are good, and how many must be (`min-replicas-to-write`). `None`: there is no such
     /// rule, as in Redis when either setting is 0. A good replica receives the log and was heard within
     /// `min-replicas-max-lag`. With `write-ack in-sync` it must also be in the in-sync set, and
-    /// must not have owed an acknowledgement for more than `replica-lag-max`.
+    /// must not have held writes up without any progress for more than `replica-lag-max`.
     #[inline]
     pub fn good_replicas(&self, config: &Config) -> Option<(usize, usize)> {
         let wanted = config.min_replicas_to_write;
@@ -100,7 +100,9 @@ impl Node {
         let lag_max_ms = config.min_replicas_max_lag * 1000;
         let view = (config.write_ack == WriteAck::InSync).then(|| peers.view());
         let counts = |replica: &ReplicaInfo| {
-            view.as_ref().is_none_or(|view| !replica.is_late && view.node(replica.node).is_some_and(|node| node.in_sync))
+            view.as_ref().is_none_or(|view| {
+                !replica.is_late && view.node(replica.node).is_some_and(|node| node.in_sync)
+            })
         };
         peers
             .replicas()

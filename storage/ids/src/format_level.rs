@@ -20,6 +20,8 @@ impl FormatLevel {
     pub const FIRST: Self = Self(1);
     /// Version 1.1: JSON documents, and with them the definitions of indexes.
     pub const DOCUMENTS: Self = Self(2);
+    /// Version 1.1: echoes on the bus.
+    pub const ECHOES: Self = Self(2);
     const NEWEST: Self = Self::DOCUMENTS;
     /// The level of the later version that tests play.
     pub const PLAYED: Self = Self(Self::NEWEST.0 + 1);

@@ -92,5 +92,5 @@ pub use positions::{AckLevel, Positions, ReplyPoint, Waiter};
 pub use recovery::RecordVisitor;
 pub use reserve::LentReserve;
 pub use state::{Log, LogConfig, LogStats};
-pub use sync_state::FsyncPolicy;
+pub use sync_state::{FsyncPolicy, SLOW_OPERATION_MS};
 pub use truncate::QUARANTINE;

@@ -114,6 +114,17 @@ impl Log {
         self.writing.running_ms().max(self.syncing.running_ms())
     }
 
+    /// For how long the present write has been running, in ms; 0 without one.
+    pub fn running_write_ms(&self) -> u64 {
+        self.writing.running_ms()
+    }
+
+    /// The total time of the slow syncs that acknowledgements have waited for since the log was opened, in ms.
+    /// The syncs of `appendfsync everysec` do not count, because they delay no write.
+    pub fn awaited_slow_syncs_ms(&self) -> u64 {
+        self.commit.awaited_slow_syncs_ms.load(Ordering::Relaxed)
+    }
+
     /// For how long the present sync has been running, in ms; 0 without one.
     pub fn running_sync_ms(&self) -> u64 {
         self.syncing.running_ms()

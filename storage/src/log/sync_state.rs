@@ -15,6 +15,9 @@ const SLOW_DISK_MS_MAX: u64 = 5000;
 /// A slow disk is measured again when the log has not been synced for this time.
 const MEASURE_AGAIN_MS: u64 = 5000;
 
+/// A write or a sync that takes longer than this many ms counts as a pause of the disk.
+pub const SLOW_OPERATION_MS: u64 = 150;
+
 /// When written records are made durable (`appendfsync`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum FsyncPolicy {
@@ -44,6 +47,8 @@ pub(super) struct SyncState {
     /// See [`super::LogConfig::measures_slow_disk`].
     measures_slow_disk: bool,
     slow_fsyncs: AtomicU64,
+    /// See [`super::Log::awaited_slow_syncs_ms`].
+    pub(super) awaited_slow_syncs_ms: AtomicU64,
     /// When the durable watermark was last written, on the monotonic clock.
     pub(super) watermark_at_us: AtomicU64,
 }
@@ -61,6 +66,7 @@ impl SyncState {
             synced_at_ms: AtomicU64::new(0),
             measures_slow_disk,
             slow_fsyncs: AtomicU64::new(0),
+            awaited_slow_syncs_ms: AtomicU64::new(0),
             watermark_at_us: AtomicU64::new(0),
         }
     }
@@ -114,6 +120,10 @@ impl SyncState {
         self.previous_fsync_us.store(previous_us, Ordering::Relaxed);
         self.synced_at_ms.store(clock::monotonic_ms(), Ordering::Relaxed);
         self.fsyncs.fetch_add(1, Ordering::Relaxed);
+        let is_awaited = self.policy() == FsyncPolicy::Always || self.syncs_at_once();
+        if is_awaited && took_us / 1000 > SLOW_OPERATION_MS {
+            self.awaited_slow_syncs_ms.fetch_add(took_us / 1000, Ordering::Relaxed);
+        }
         self.slow_fsyncs.fetch_add(u64::from(took_us > SLOW_US), Ordering::Relaxed);
     }
 

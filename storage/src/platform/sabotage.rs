@@ -155,6 +155,8 @@ pub enum Switch {
     WritersNotSlowed,
     /// `min-replicas-to-write` is checked when a write is admitted, but not when it is acknowledged.
     MinimumOnlyAtAdmission,
+    /// A master blames its late replicas without evidence, and drops them when their time has run out.
+    AloneWithoutEvidence,
     /// A replica leads before it has applied all records of its log.
     PromotedBeforeApply,
     /// A newer program logs its new mutations before the upgrade is finished.

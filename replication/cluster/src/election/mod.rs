@@ -12,3 +12,5 @@ pub mod handover;
 pub(crate) mod rebalance;
 /// Whether this node stands still too often to be master.
 pub mod stalls;
+/// Tests of this node's own link.
+pub mod echoes;

@@ -1,12 +1,9 @@
-//! Whether this node's process stands still so often that it should not be master. The measure is how late
-//! the core's ticks come. Their thread runs no commands, so load and long commands do not count.
+//! Whether this node's process or disk stands still so often that the node should not be master, and when it
+//! tries to hand over. The measure for the process is how late the core's ticks come. Their thread runs no
+//! commands, so load and long commands do not count.
 
-use alloc::collections::VecDeque;
+use crate::in_sync::pauses::{FREQUENT_MS, Pauses};
 
-/// Pauses are remembered for this long.
-const WINDOW_MS: u64 = 20_000;
-/// A longer pause counts as this much, so that three pauses are never enough for a handover.
-const PAUSE_MS_MAX: u64 = 3000;
 /// A handover is proposed for this long.
 const PROPOSE_MS: u64 = 10_000;
 /// The time from one attempt to the next. One that fails holds writes for seconds.
@@ -17,51 +14,107 @@ const REST_MS: u64 = 300_000;
 /// The recent pauses of this node.
 #[derive(Clone, Default, Debug)]
 pub struct Stalls {
-    /// The end and the length of each pause, ms.
-    pauses: VecDeque<(u64, u64)>,
-    /// When the latest attempt to hand over began, and whether the shard config has shown it.
-    attempt: Option<(u64, bool)>,
-    rests_until_ms: u64,
+    /// The pauses of the process and of the disk.
+    all: Pauses,
+    of_disk: Pauses,
 }
 
 impl Stalls {
     /// Notes a tick that came `gap_ms` after the previous one, and was due after `period_ms`. A pause up to
     /// `tolerated_ms` does not count.
     pub fn on_tick(&mut self, now_ms: u64, gap_ms: u64, period_ms: u64, tolerated_ms: u64) {
-        while self.pauses.pop_front_if(|(end_ms, _)| *end_ms + WINDOW_MS < now_ms).is_some() {}
         // On average a pause begins in the middle of a period.
         let pause_ms = gap_ms.saturating_sub(period_ms / 2);
         if pause_ms > period_ms.max(tolerated_ms) {
-            self.pauses.push_back((now_ms, pause_ms.min(PAUSE_MS_MAX)));
+            self.all.note(now_ms, pause_ms);
         }
     }
 
-    fn total_ms(&self) -> u64 {
-        self.pauses.iter().map(|(_, pause_ms)| pause_ms).sum()
+    /// Notes that writes or acknowledgements have waited `pause_ms` for this node's disk. A pause up to
+    /// `tolerated_ms` does not count.
+    pub fn on_disk_pause(&mut self, now_ms: u64, pause_ms: u64, tolerated_ms: u64) {
+        if pause_ms > tolerated_ms {
+            self.all.note(now_ms, pause_ms);
+            self.of_disk.note(now_ms, pause_ms);
+        }
+    }
+
+    /// For how long the process or the disk has stood still lately.
+    pub fn total_ms(&self, now_ms: u64) -> u64 {
+        self.all.total_ms(now_ms)
+    }
+
+    /// Whether the disk has caused most of [`Self::total_ms`].
+    pub fn are_of_disk(&self, now_ms: u64) -> bool {
+        2 * self.of_disk.total_ms(now_ms) > self.total_ms(now_ms)
     }
 
     /// Whether the node would be a poor successor.
-    pub fn are_frequent(&self) -> bool {
-        self.total_ms() > WINDOW_MS / 5
+    pub fn are_frequent(&self, now_ms: u64) -> bool {
+        self.total_ms(now_ms) > FREQUENT_MS
     }
+}
 
-    /// Whether to propose a handover now. `is_pending`: the shard config shows a handover or an election.
-    pub fn should_hand_over(&mut self, now_ms: u64, is_master: bool, is_pending: bool) -> bool {
+/// How far a sick master has come with handing over.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    Proposed,
+    /// The shard config shows the handover.
+    Begun,
+    /// The handover was aborted.
+    Failed,
+    /// An election has replaced the failed handover.
+    Escalated,
+}
+
+/// What a sick master does now.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Retreat {
+    /// It stays, or waits for a handover or an election that is under way.
+    Wait,
+    /// It proposes a handover.
+    HandOver,
+    /// Its handover has failed. It may propose an election instead, which needs nothing more of this node.
+    StepDown,
+}
+
+/// The attempts of a sick master to hand over.
+#[derive(Clone, Default, Debug)]
+pub struct RetreatAttempts {
+    /// When the latest attempt began, and its stage.
+    attempt: Option<(u64, Stage)>,
+    rests_until_ms: u64,
+}
+
+impl RetreatAttempts {
+    /// What this node does now if it is sick. Call it at each tick, also while it is well. `is_pending`: the
+    /// shard config shows a handover or an election.
+    pub fn step(&mut self, now_ms: u64, is_master: bool, is_pending: bool) -> Retreat {
         self.attempt.take_if(|(since_ms, _)| now_ms >= *since_ms + RETRY_MS);
         if self.attempt.take_if(|_| !is_master).is_some() {
             self.rests_until_ms = now_ms + REST_MS;
         }
-        self.attempt.iter_mut().for_each(|(_, has_begun)| *has_begun |= is_pending);
-        self.total_ms() > WINDOW_MS / 2
-            && is_master
-            && now_ms >= self.rests_until_ms
-            && self.attempt.is_none_or(|(since_ms, has_begun)| !has_begun && now_ms < since_ms + PROPOSE_MS)
+        if !is_master || now_ms < self.rests_until_ms {
+            return Retreat::Wait;
+        }
+        let Some((since_ms, stage)) = &mut self.attempt else { return Retreat::HandOver };
+        *stage = match *stage {
+            Stage::Proposed if is_pending => Stage::Begun,
+            Stage::Begun if !is_pending => Stage::Failed,
+            Stage::Failed if is_pending => Stage::Escalated,
+            unchanged => unchanged,
+        };
+        match *stage {
+            Stage::Proposed if now_ms < *since_ms + PROPOSE_MS => Retreat::HandOver,
+            Stage::Failed => Retreat::StepDown,
+            Stage::Proposed | Stage::Begun | Stage::Escalated => Retreat::Wait,
+        }
     }
 
     /// Notes that a handover is proposed. Returns whether that begins an attempt.
     pub fn note_proposal(&mut self, now_ms: u64) -> bool {
         let is_first = self.attempt.is_none();
-        self.attempt.get_or_insert((now_ms, false));
+        self.attempt.get_or_insert((now_ms, Stage::Proposed));
         is_first
     }
 }
@@ -71,17 +124,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sick_node_waits_after_a_failed_handover_and_longer_after_one_that_succeeded() {
+    fn only_pauses_above_the_tolerance_count() {
         let mut stalls = Stalls::default();
-        (0..4).for_each(|_| stalls.on_tick(0, PAUSE_MS_MAX, 100, PAUSE_MS_MAX));
-        assert!(!stalls.should_hand_over(0, true, false));
-        (0..4).for_each(|_| stalls.on_tick(0, PAUSE_MS_MAX, 100, 50));
-        assert!(stalls.should_hand_over(0, true, false) && stalls.note_proposal(0));
-        stalls.should_hand_over(1, true, true);
-        assert!(!stalls.should_hand_over(2, true, false));
-        assert!(stalls.should_hand_over(RETRY_MS, true, false) && stalls.note_proposal(RETRY_MS));
-        stalls.should_hand_over(RETRY_MS, false, false);
-        assert!(!stalls.should_hand_over(RETRY_MS + REST_MS - 1, true, false));
-        assert!(stalls.should_hand_over(RETRY_MS + REST_MS, true, false));
+        stalls.on_tick(10_000, 3000, 100, 3000);
+        stalls.on_disk_pause(20_000, 3000, 3000);
+        assert_eq!(stalls.total_ms(20_000), 0);
+        stalls.on_tick(21_000, 550, 100, 50);
+        stalls.on_disk_pause(22_000, 1000, 50);
+        assert!(stalls.total_ms(22_000) == 1500 && stalls.are_of_disk(22_000));
+    }
+
+    #[test]
+    fn a_sick_node_waits_after_a_failed_handover_and_longer_after_one_that_succeeded() {
+        let mut attempts = RetreatAttempts::default();
+        assert!(attempts.step(0, true, false) == Retreat::HandOver && attempts.note_proposal(0));
+        assert_eq!(attempts.step(1, true, true), Retreat::Wait);
+        assert_eq!(attempts.step(2, true, false), Retreat::StepDown);
+        assert_eq!(attempts.step(3, true, true), Retreat::Wait);
+        assert_eq!(attempts.step(4, true, false), Retreat::Wait, "it has won its own election");
+        assert!(
+            attempts.step(RETRY_MS, true, false) == Retreat::HandOver && attempts.note_proposal(RETRY_MS)
+        );
+        attempts.step(RETRY_MS, false, false);
+        assert_eq!(attempts.step(RETRY_MS + REST_MS - 1, true, false), Retreat::Wait);
+        assert_eq!(attempts.step(RETRY_MS + REST_MS, true, false), Retreat::HandOver);
     }
 }

@@ -47,7 +47,8 @@ pub struct LogReport {
     /// Every acknowledgement of this node has waited for its disk. So its log has them all, even if a power
     /// cut has ended `trusted`.
     pub synced: bool,
-    /// The node's process has often stood still lately.
+    /// The node would be a poor master: its process or its disk has often stood still lately, or its link has
+    /// held up writes.
     pub stalls: bool,
     /// Its disk is full, has failed or hangs. That is one of several reasons for `can_write` to be false.
     pub disk_fails: bool,

@@ -7,6 +7,8 @@ pub mod message;
 pub mod view;
 /// Random numbers from a seed.
 pub mod random;
+/// The usual round trip to another node.
+pub mod round_trip;
 /// When each other member was last heard, and what it reported.
 pub mod node_table;
 /// PFAIL, reports and how long they stay valid, FAIL by a majority of voters, and how these are cleared.

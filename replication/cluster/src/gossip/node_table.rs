@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use holdfast_ids::{Epoch, LogPoint, NodeId, ShardId};
 
 use super::message::{Header, SyncedLog};
+use super::round_trip::UsualRoundTrip;
 use super::view::Health;
 use crate::registry::Registry;
 
@@ -31,6 +32,8 @@ pub struct Peer {
     pub users_confirmed_ms: Option<u64>,
     /// When this node last granted the member a lease.
     pub grant_given_ms: Option<u64>,
+    /// How long its answers take. Only known of voters.
+    pub round_trip: UsualRoundTrip,
     /// When it last answered a ping.
     pub pong_ms: Option<u64>,
     /// When a message of any kind last came from it.
@@ -77,6 +80,7 @@ impl Peer {
             lease_since_ms: None,
             users_confirmed_ms: None,
             grant_given_ms: None,
+            round_trip: UsualRoundTrip::default(),
             pong_ms: None,
             heard_ms: None,
             passed_on_ms: None,

@@ -195,6 +195,7 @@ impl InSyncKeeper {
 mod tests {
     use super::*;
     use crate::in_sync::LIMITS;
+    use crate::in_sync::evidence::Blame;
     use crate::testing::node_id;
 
     fn set(members: &[u8]) -> BTreeSet<NodeId> {
@@ -212,7 +213,8 @@ mod tests {
     }
 
     fn rule(keeper: &InSyncKeeper, has_replicas: bool, durable: bool) -> CommitLimit {
-        let terms = CommitTerms { me: node_id(1), has_replicas, durable, replicas_min: 0, released_lsn: Lsn(0) };
+        let terms =
+            CommitTerms { me: node_id(1), has_replicas, durable, replicas_min: 0, released_lsn: Lsn(0) };
         keeper.commit_limit(&terms, |node| if node == node_id(2) { ack(80, 40) } else { ack(90, 30) })
     }
 
@@ -220,6 +222,8 @@ mod tests {
         ReplicaState {
             node: node_id(n),
             lag_ms,
+            stalled_ms: lag_ms,
+            blame: Blame::Proven,
             is_slow: false,
             is_fit: is_steady,
             no_failover: false,
@@ -240,7 +244,13 @@ mod tests {
 
     #[test]
     fn nothing_new_is_committed_until_the_set_has_the_minimum_of_replicas() {
-        let terms = CommitTerms { me: node_id(1), has_replicas: true, durable: false, replicas_min: 1, released_lsn: Lsn(20) };
+        let terms = CommitTerms {
+            me: node_id(1),
+            has_replicas: true,
+            durable: false,
+            replicas_min: 1,
+            released_lsn: Lsn(20),
+        };
         let limit = |keeper: &InSyncKeeper| keeper.commit_limit(&terms, |_| ack(80, 80));
         let mut keeper = keeper(&[1]);
         assert_eq!(limit(&keeper), CommitLimit::Durable { others: Lsn(20) });

@@ -10,10 +10,16 @@ pub mod steadiness;
 pub mod pace;
 /// Back-pressure: how much of the log may be uncommitted.
 pub mod backlog;
+/// How much of the recent past something has stood still.
+pub mod pauses;
+/// What the log stream and the core tell each other about late replicas.
+pub mod evidence;
 
 use alloc::collections::BTreeSet;
 
 use holdfast_ids::{Cause, Lsn, NodeId};
+
+use evidence::Blame;
 
 /// When a write is acknowledged (`write-ack`).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
@@ -64,6 +70,11 @@ pub struct ReplicaState {
     /// For how long it has owed an acknowledgement of records that the master has written, or has been away
     /// if that is too long; `u64::MAX` when it leaves.
     pub lag_ms: u64,
+    /// Like `lag_ms`, but counted from the replica's last progress. A replica that works through a backlog
+    /// lags without being stalled.
+    pub stalled_ms: u64,
+    /// Whose fault it is if the replica is late.
+    pub blame: Blame,
     /// It stays behind another replica ([`pace`]).
     pub is_slow: bool,
     /// The replica could be promoted, is streaming, is not slow, and cleared its last backlog in time.
@@ -74,6 +85,18 @@ pub struct ReplicaState {
     pub no_failover: bool,
     /// Up to where it has acknowledged the log in the master's present epoch.
     pub acked_lsn: Lsn,
+}
+
+impl ReplicaState {
+    /// Whether it has announced that it leaves.
+    pub fn is_leaving(&self) -> bool {
+        self.lag_ms == u64::MAX
+    }
+
+    /// Whether there is evidence that the fault is on the replica's side, if it is late.
+    pub fn is_to_blame(&self) -> bool {
+        self.is_leaving() || self.blame != Blame::Unproven
+    }
 }
 
 /// Why a replica is out of the in-sync set, or about to leave it.
@@ -162,8 +185,17 @@ pub enum SetChange {
 /// wait for it. A replica is ready if it is steady and lags by at most half of `lag_max_ms`. Replicas in
 /// `joining`, for which writes already wait, may lag by the full `lag_max_ms`, like members of the set.
 ///
-/// Of several replicas one is dropped only while another one in the set keeps up, or after `last_wait_ms`. If
-/// all in the set are late, or too few for `replicas_min`, any fit replica is added first.
+/// A replica that leaves is always dropped. Any other one is dropped only if `replicas_min` others remain, and
+/// then by the first row that applies:
+///
+/// | the rest of the set | the replica is dropped |
+/// |---|---|
+/// | has a replica that keeps up | when it is slow, or after `lag_max_ms` |
+/// | has a replica that makes progress | after `last_wait_ms` |
+/// | has none, and the shard has other replicas | when all replicas are to blame, after `last_wait_ms` without progress |
+/// | has none, and it is the shard's only replica | when it is to blame, after `lag_max_ms` without progress; at once if that is chronic |
+///
+/// If all in the set are late, or too few for `replicas_min`, any fit replica is added first.
 pub fn next_set(
     current: &BTreeSet<NodeId>,
     joining: &BTreeSet<NodeId>,
@@ -190,15 +222,30 @@ pub fn next_set(
     {
         return Some(change);
     }
+    let given_up_ms = lag_max_ms.max(last_wait_ms);
+    let makes_progress =
+        |replica: &ReplicaState| replica.blame == Blame::Unproven && replica.stalled_ms <= lag_max_ms / 2;
     let mut smaller = current.clone();
     for replica in members() {
-        let is_given_up = replica.lag_ms > lag_max_ms.max(last_wait_ms);
-        // A hiccup must neither cause NOREPLICAS nor cost the only replica that could take over.
-        let others = || members().filter(|other| keeps_up(other));
-        let is_spare = others().count() >= limits.replicas_min
-            && others().any(|other| !other.no_failover || replica.no_failover);
-        let is_needed = smaller.len() <= limits.replicas_min + 1 && replica.lag_ms != u64::MAX;
-        if !is_needed && (is_given_up || !needs_all && replica.lag_ms > lag_max_ms || replica.is_slow && is_spare) {
+        let others = || members().filter(|other| other.node != replica.node && smaller.contains(&other.node));
+        let is_dropped = if replica.is_leaving() {
+            true
+        } else if others().count() < limits.replicas_min && replica.blame != Blame::DiskLost {
+            false
+        } else if others().any(keeps_up) {
+            // A hiccup must neither cause NOREPLICAS nor cost the only replica that could take over.
+            let fast = || others().filter(|other| keeps_up(other));
+            let is_spare = fast().count() >= limits.replicas_min
+                && fast().any(|other| !other.no_failover || replica.no_failover);
+            replica.lag_ms > lag_max_ms || replica.is_slow && is_spare
+        } else if others().any(makes_progress) {
+            replica.lag_ms > given_up_ms
+        } else if replicas.len() > 1 {
+            replicas.iter().all(ReplicaState::is_to_blame) && replica.stalled_ms > given_up_ms
+        } else {
+            replica.blame == Blame::Chronic || replica.is_to_blame() && replica.stalled_ms > lag_max_ms
+        };
+        if is_dropped {
             smaller.remove(&replica.node);
         }
     }
@@ -253,6 +300,8 @@ mod tests {
         ReplicaState {
             node: node_id(n),
             lag_ms,
+            stalled_ms: lag_ms,
+            blame: Blame::Proven,
             is_slow: false,
             is_fit: true,
             no_failover: false,
@@ -328,6 +377,34 @@ mod tests {
         assert_eq!(next_with_minimum(1, &[1, 2, 3], &beside_healthy), Some(SetChange::Shrink(set(&[1, 3]))));
         let both_dead = [dead, replica(3, 60_000, false)];
         assert_eq!(next_with_minimum(1, &[1, 2, 3], &both_dead), Some(SetChange::Shrink(set(&[1, 3]))));
+    }
+
+    #[test]
+    fn the_only_replica_is_dropped_only_if_it_is_to_blame_and_makes_no_progress() {
+        let alone = Some(SetChange::Shrink(set(&[1])));
+        let late = replica(2, 60_000, false);
+        assert_eq!(next(&[1, 2], &[late]), alone);
+        assert_eq!(next(&[1, 2], &[ReplicaState { blame: Blame::Unproven, ..late }]), None);
+        assert_eq!(next(&[1, 2], &[ReplicaState { stalled_ms: 10, ..late }]), None);
+        assert_eq!(next(&[1, 2], &[ReplicaState { blame: Blame::Chronic, ..replica(2, 0, true) }]), alone);
+    }
+
+    #[test]
+    fn the_last_of_several_replicas_is_dropped_only_if_all_are_to_blame() {
+        let dead = |n| replica(n, 60_000, false);
+        let unproven = |n| ReplicaState { blame: Blame::Unproven, ..dead(n) };
+        assert_eq!(next(&[1, 2, 3], &[unproven(2), unproven(3)]), None);
+        assert_eq!(next(&[1, 2], &[dead(2), unproven(3)]), None, "3 may yet catch up");
+        assert_eq!(next(&[1, 2], &[dead(2), dead(3)]), Some(SetChange::Shrink(set(&[1]))));
+        let catching_up = ReplicaState { stalled_ms: 10, lag_ms: 900, ..unproven(3) };
+        assert_eq!(next(&[1, 2, 3], &[unproven(2), catching_up]), Some(SetChange::Shrink(set(&[1, 3]))));
+    }
+
+    #[test]
+    fn a_replica_whose_disk_is_lost_is_dropped_although_min_replicas_to_write_needs_it() {
+        let lost = ReplicaState { blame: Blame::DiskLost, ..replica(2, 60_000, false) };
+        let limits = LagLimits { replicas_min: 1, ..*LIMITS };
+        assert_eq!(next_set(&set(&[1, 2]), &set(&[]), &[lost], &limits), Some(SetChange::Shrink(set(&[1]))));
     }
 
     #[test]

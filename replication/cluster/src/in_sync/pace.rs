@@ -19,6 +19,8 @@ pub struct Pace {
     probe: Option<(Lsn, u64)>,
     /// Not an average, which a sick replica would raise until it seems well.
     shortest_trip_ms: Option<u64>,
+    /// See [`Self::note_usual_trip`].
+    usual_trip_ms: Option<u64>,
     /// The latest round trip.
     pub last_trip_ms: u64,
     /// A position that another replica has reached first, and the ms that this one has left to reach it.
@@ -47,9 +49,15 @@ impl Pace {
         self.grace.map_or(0, |(_, until_ms)| until_ms)
     }
 
-    /// The shortest round trip that was measured; `None` before the first.
+    /// Notes a round trip that was measured outside this connection. A replica whose link was slow from the
+    /// beginning of the connection would otherwise seem to be merely far away.
+    pub fn note_usual_trip(&mut self, trip_ms: u64) {
+        self.usual_trip_ms = Some(trip_ms);
+    }
+
+    /// The shortest round trip that is known; `None` before the first.
     pub fn shortest_trip_ms(&self) -> Option<u64> {
-        self.shortest_trip_ms
+        self.shortest_trip_ms.into_iter().chain(self.usual_trip_ms).min()
     }
 
     /// Notes an acknowledgement.
@@ -67,7 +75,7 @@ impl Pace {
     /// Compares the replica with the fastest one, which has reached `lead`. Call it every [`STEP_MS`] while
     /// [`Self::is_undecided`]. `wait_ms` is `None` if the connection has closed.
     pub fn step(&mut self, acked: Lsn, lead: Lsn, wait_ms: Option<u64>) {
-        let trip_ms = self.shortest_trip_ms.unwrap_or(UNKNOWN_TRIP_MS);
+        let trip_ms = self.shortest_trip_ms().unwrap_or(UNKNOWN_TRIP_MS);
         self.behind = match (self.behind, wait_ms) {
             _ if acked >= lead => None,
             (_, None) => Some((lead, 0)),
@@ -111,6 +119,16 @@ mod tests {
         assert_eq!(allowed_ms(&[200, 0, 200, 200], Some(50)), Some(50));
         assert_eq!(allowed_ms(&[], Some(50)), Some(550));
         assert_eq!(allowed_ms(&[60], None), Some(0));
+    }
+
+    #[test]
+    fn a_replica_that_connects_over_a_slowed_link_is_judged_by_its_usual_round_trip() {
+        let mut pace = Pace::default();
+        pace.on_send(Lsn(1), 0);
+        pace.on_ack(Lsn(1), 300);
+        pace.note_usual_trip(1);
+        (0..7).for_each(|_| pace.step(Lsn(1), Lsn(2), Some(50)));
+        assert!(pace.is_slow());
     }
 
     #[test]

@@ -4,6 +4,7 @@ use alloc::collections::BTreeMap;
 
 use holdfast_ids::{Lsn, NodeId};
 
+use crate::in_sync::evidence::Blame;
 use crate::in_sync::{LagLimits, ReplicaState};
 
 /// A replica may join the in-sync set when it has been streaming for this long, or longer if it has been
@@ -11,6 +12,10 @@ use crate::in_sync::{LagLimits, ReplicaState};
 const STEADY_MS: u64 = 300;
 /// For a flapping replica `STEADY_MS` doubles at most this many times. Each drop makes writes wait.
 const STEADY_DOUBLED_MAX: u32 = 4;
+/// A replica that was dropped for being slow again and again may return when none of its acknowledgements has
+/// been slow for this long. Its relapses double the time, at most `PROBATION_DOUBLED_MAX` times.
+const PROBATION_MS: u64 = 10_000;
+const PROBATION_DOUBLED_MAX: u32 = 2;
 /// A drop is forgotten when the replica was not dropped again for this long.
 const DROPS_MS: u64 = 60_000;
 /// A replica may join the in-sync set if its last acknowledgement took at most this fraction of
@@ -34,6 +39,12 @@ pub struct ReplicaFacts {
     pub is_slow: bool,
     /// For how long it has owed an acknowledgement; 0 if it owes none.
     pub owes_ms: u64,
+    /// For how much of `owes_ms` it has made no progress.
+    pub stalled_ms: u64,
+    /// Whose fault it is if the replica is late.
+    pub blame: Blame,
+    /// If it was dropped for being slow again and again: the time since its last slow acknowledgement.
+    pub probation_ms: Option<u64>,
     /// How long its last outstanding acknowledgement took; `None` before the first on this connection.
     pub last_ack_took_ms: Option<u64>,
     /// The replica could win an election. If not, adding it to the set would not make the data safer.
@@ -66,7 +77,7 @@ impl Drops {
     /// Computes a replica's state. One that is away for over `away_max_ms` lags even if it owes nothing.
     pub fn judge(&self, replica: &ReplicaFacts, limits: &LagLimits) -> ReplicaState {
         let LagLimits { lag_max_ms, away_max_ms, .. } = *limits;
-        let ReplicaFacts { node, acked_lsn, is_slow, no_failover, .. } = *replica;
+        let ReplicaFacts { node, blame, acked_lsn, is_slow, no_failover, .. } = *replica;
         let drops = self.0.get(&node).map_or(0, |(count, _)| *count);
         let steady_ms = STEADY_MS << drops.saturating_sub(2).min(STEADY_DOUBLED_MAX);
         let is_in_time = |ms| ms * ACK_SHARE_OF_LAG_MAX.1 <= lag_max_ms * ACK_SHARE_OF_LAG_MAX.0;
@@ -74,13 +85,18 @@ impl Drops {
             && replica.streaming_ms.is_some()
             && !is_slow
             && replica.last_ack_took_ms.is_some_and(is_in_time);
-        let is_steady = is_fit && replica.streaming_ms >= Some(steady_ms);
-        let lag_ms = match replica.away_ms {
-            _ if replica.is_leaving => u64::MAX,
-            Some(away_ms) if away_ms > away_max_ms => replica.missed_ms().max(lag_max_ms + 1),
-            _ => replica.owes_ms,
+        let probation_ms = PROBATION_MS << drops.saturating_sub(1).min(PROBATION_DOUBLED_MAX);
+        let is_steady = is_fit
+            && replica.streaming_ms >= Some(steady_ms)
+            && replica.probation_ms.is_none_or(|ms| ms >= probation_ms);
+        let absence_ms = match replica.away_ms {
+            _ if replica.is_leaving => Some(u64::MAX),
+            Some(away_ms) if away_ms > away_max_ms => Some(replica.missed_ms().max(lag_max_ms + 1)),
+            _ => None,
         };
-        ReplicaState { node, lag_ms, is_slow, is_fit, is_steady, no_failover, acked_lsn }
+        let lag_ms = absence_ms.unwrap_or(replica.owes_ms);
+        let stalled_ms = absence_ms.unwrap_or(replica.stalled_ms);
+        ReplicaState { node, lag_ms, stalled_ms, blame, is_slow, is_fit, is_steady, no_failover, acked_lsn }
     }
 }
 
@@ -98,6 +114,9 @@ mod tests {
             streaming_ms: Some(STEADY_MS),
             is_slow: false,
             owes_ms: 5,
+            stalled_ms: 5,
+            blame: Blame::Unproven,
+            probation_ms: None,
             last_ack_took_ms: Some(750),
             may_be_promoted: true,
             no_failover: false,
@@ -113,6 +132,8 @@ mod tests {
         assert!(!is_steady(ReplicaFacts { streaming_ms: Some(STEADY_MS - 1), ..steady() }));
         assert!(!is_steady(ReplicaFacts { last_ack_took_ms: Some(751), ..steady() }));
         assert!(!is_steady(ReplicaFacts { may_be_promoted: false, ..steady() }));
+        assert!(!is_steady(ReplicaFacts { probation_ms: Some(PROBATION_MS - 1), ..steady() }));
+        assert!(is_steady(ReplicaFacts { probation_ms: Some(PROBATION_MS), ..steady() }));
     }
 
     #[test]

@@ -8,7 +8,9 @@ use core::fmt;
 use holdfast_ids::{ClusterId, Epoch, Incarnation, NodeId, ShardId, SlotRange};
 
 use super::requests::ProposalError;
+use crate::election::echoes::{Echo, EchoOutcome};
 use crate::in_sync::LagLimits;
+use crate::in_sync::evidence::Verdicts;
 use crate::registry::change::{Change, NodeRecord, Outcome};
 use crate::registry::slot_table::range_len;
 
@@ -96,7 +98,7 @@ pub enum Action {
     Found,
     /// Let the log stream plan the next change of the in-sync set. If there is one, pass in
     /// [`crate::Input::InSyncPlan`].
-    PlanInSyncSet(LagLimits),
+    PlanInSyncSet(LagLimits, Verdicts),
     /// Tell the master that this replica wants to be dropped from the in-sync set.
     AskToLeaveInSyncSet,
     /// Undo [`Work::CloseSlots`]. The slots of a node that does not lead stay closed.
@@ -116,6 +118,8 @@ pub enum Work {
     Propose(Change),
     /// Make a new connection to this node: [`Done::Probed`].
     Probe(NodeId),
+    /// Send an echo, from the thread that sends the log: [`Done::Echoed`].
+    Echo(Echo),
     /// Close the slots to commands until [`Action::OpenSlots`] or [`Action::StartAgain`], whatever role is
     /// requested meanwhile: [`Done::SlotsClosed`], or [`Done::Failed`].
     CloseSlots,
@@ -130,6 +134,8 @@ pub enum Done {
     Decided(Result<Outcome, ProposalError>),
     /// The incarnation of the node that answered; `None` if it did not answer.
     Probed(Option<Incarnation>),
+    /// What has become of the echo.
+    Echoed(EchoOutcome),
     /// The slots are closed.
     SlotsClosed(SlotContents),
     /// Whether a member says that this node was forgotten.

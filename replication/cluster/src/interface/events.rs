@@ -14,6 +14,40 @@ use crate::registry::change::Refusal;
 use crate::registry::durations::Durations;
 use crate::registry::obstacle::Obstacle;
 
+/// What holds up a master's writes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Culprit {
+    /// The master's process stands still.
+    OwnProcess,
+    /// The master's disk stands still.
+    OwnDisk,
+    /// The master's link loses or delays large messages.
+    OwnLink,
+    /// This replica, or the link to it.
+    Replica(NodeId),
+}
+
+impl Culprit {
+    /// What an operator should examine, on the machine of the master or of the replica.
+    pub const fn remedy(self) -> &'static str {
+        match self {
+            Self::OwnProcess => "this machine's CPU limit, steal time and swap",
+            Self::OwnDisk => "what else uses this machine's disk, and whether its provider throttles it",
+            Self::OwnLink => "this machine's network for packet loss, delay and a wrong MTU",
+            Self::Replica(_) => "that replica's processor, disk and network",
+        }
+    }
+}
+
+/// Why a master's writes have been slow lately.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SlowWrites {
+    /// What holds them up.
+    pub culprit: Culprit,
+    /// For how much of the last 20 s they have waited.
+    pub percent: u64,
+}
+
 /// A cluster event. The driver logs it and keeps it for the status, but does not act on it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
@@ -71,8 +105,18 @@ pub enum Event {
         /// The replica that is to take over.
         to: NodeId,
     },
-    /// This node is a master that has stood still most of the time. It asks for a handover.
-    StandsStill {
+    /// This node is a master that is slow for reasons of its own. It asks for a handover.
+    HandsOverWhenSlow {
+        /// The shard.
+        shard: ShardId,
+        /// The replica that is to take over.
+        to: NodeId,
+        /// The part of this node that is slow.
+        culprit: Culprit,
+    },
+    /// This node is a master whose log does not reach its replicas in time, although they are healthy. It asks
+    /// for an election with the in-sync replica `to` as the only candidate.
+    StepsDown {
         /// The shard.
         shard: ShardId,
         /// The replica that is to take over.
@@ -170,7 +214,8 @@ impl Event {
             | Self::UncleanPromotion { .. }
             | Self::LeaseExpired
             | Self::CannotWriteLog { .. }
-            | Self::StandsStill { .. }
+            | Self::HandsOverWhenSlow { .. }
+            | Self::StepsDown { .. }
             | Self::MeetFailed { .. }
             | Self::HandoverFailed { .. }
             | Self::ForgottenWhileAway
@@ -233,9 +278,14 @@ impl fmt::Display for Event {
                     "This node cannot write its log: handing shard {shard} over to {to}, which is in sync"
                 )
             }
-            Self::StandsStill { shard, to } => write!(
+            Self::HandsOverWhenSlow { shard, to, culprit } => write!(
                 f,
-                "This node has stood still for most of the last 20 s: handing shard {shard} over to {to}. Check this machine's CPU limit, steal time and swap"
+                "Handing shard {shard} over to {to}: this node has held up its writes during the last 20 s. Check {}",
+                culprit.remedy()
+            ),
+            Self::StepsDown { shard, to } => write!(
+                f,
+                "Stepping down as the master of shard {shard} in favour of {to}: the log does not reach the replicas in time, although they are healthy. Check this machine's network (packet loss, MTU), disk and processor"
             ),
             Self::RebalanceHandover { shard, to } => write!(
                 f,

@@ -18,6 +18,7 @@ use holdfast_ids::{Epoch, Incarnation, LogPoint, NodeId, Zone};
 use crate::gossip::message::{LogReport, Message, SyncedLog, Whereabouts};
 use crate::gossip::view::View;
 use crate::in_sync::WriteAck;
+use crate::in_sync::evidence::CommitDelays;
 use crate::in_sync::keeper::InSyncChange;
 use crate::membership::join::Target;
 use crate::registry::Registry;
@@ -72,6 +73,9 @@ pub struct Settings {
     /// Whether the last living in-sync member of a shard with slots is refused when it wants to leave. Only
     /// simulations turn this off, to show that the rule is needed.
     pub keeps_last_copy: bool,
+    /// Whether a master needs evidence before it continues without replicas. Only simulations turn this off, to
+    /// show that the rule is needed.
+    pub needs_evidence: bool,
 }
 
 impl Default for Settings {
@@ -94,6 +98,7 @@ impl Default for Settings {
             is_open: false,
             compares_logs: true,
             keeps_last_copy: true,
+            needs_evidence: true,
         }
     }
 }
@@ -190,6 +195,8 @@ pub enum Input {
     /// Where this node's own log stands. Passed in after a fence or role was carried out, before each
     /// registry, and every 100 ms or so.
     Log(LogReport),
+    /// What has held up this node's writes. Passed in before each tick.
+    Delays(CommitDelays),
     /// Writes are held for the handover at `epoch`: the log ends at `end` and stays there.
     WritesPaused {
         /// The handover's epoch, from [`Action::PauseWrites`].

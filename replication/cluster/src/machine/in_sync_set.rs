@@ -20,7 +20,7 @@ const ENDLESS_MS: u64 = u64::MAX - 1;
 impl Cluster {
     /// Asks the log stream to plan the next change, if this node may propose one.
     pub(super) fn keep_in_sync_set(&mut self, now_ms: u64, out: &mut Outputs) {
-        let Some((_, shard_config)) = self.registry.shard_of(self.me) else { return };
+        let Some((shard, shard_config)) = self.registry.shard_of(self.me) else { return };
         let lacks_lease = now_ms >= self.lease_until_ms(now_ms) && self.registry.serves_slots(self.me);
         let (state, wait_ms) = (&mut self.in_sync_set, self.settings.last_replica_wait_ms);
         let passed_ms = now_ms.saturating_sub(core::mem::replace(&mut state.checked_ms, now_ms));
@@ -35,13 +35,14 @@ impl Cluster {
             && shard_config.master == self.me
             && shard_config.pending.is_none()
         {
-            out.actions.push(Action::PlanInSyncSet(LagLimits {
+            let limits = LagLimits {
                 lag_max_ms: self.settings.replica_lag_max_ms,
                 away_max_ms: self.settings.node_timeout_ms,
                 slow_wait_ms: self.settings.slow_replica_wait_ms,
                 last_wait_ms,
                 replicas_min: self.settings.replicas_min,
-            }));
+            };
+            out.actions.push(Action::PlanInSyncSet(limits, self.verdicts(now_ms, shard, shard_config)));
         }
     }
 
@@ -137,7 +138,7 @@ mod tests {
             Arc::make_mut(&mut master.registry).voters = [node_id(voter)].into();
             let mut out = Outputs::default();
             master.keep_in_sync_set(now_ms, &mut out);
-            let [Action::PlanInSyncSet(limits)] = &out.actions[..] else { panic!("no plan") };
+            let [Action::PlanInSyncSet(limits, _)] = &out.actions[..] else { panic!("no plan") };
             assert_eq!(limits.last_wait_ms == 10_000, may_end, "at {now_ms}");
         }
     }

@@ -10,7 +10,7 @@ use holdfast_ids::{Epoch, NodeId, ShardId};
 use crate::election::handover::{ForcedFailover, MasterSide, ReplicaSide};
 use crate::election::lease::{self, Lease, VoterChange, WithheldLeases};
 use crate::election::rebalance::Rebalance;
-use crate::election::stalls::Stalls;
+use crate::election::stalls::{RetreatAttempts, Stalls};
 use crate::gossip::failure_detector::Detector;
 use crate::gossip::message::{
     Body, Header, LogReport, Message, MessageCounts, NodeReport, SyncedLog, Whereabouts,
@@ -29,7 +29,7 @@ use crate::registry::Registry;
 use crate::registry::change::{Change, Refusal};
 use crate::registry::durations::Durations;
 use crate::slots::slot_balance::SlotBalance;
-use under_way::{AutoJoin, ClosedSlots, Departure, InSyncSet, Membership};
+use under_way::{AutoJoin, ClosedSlots, Departure, Diagnosis, InSyncSet, Membership};
 use users_lease::{UsersLease, UsersWait};
 
 mod addresses;
@@ -48,6 +48,8 @@ mod leader_duties;
 mod older_directories;
 mod on_registry;
 mod own_shard;
+mod diagnosis;
+mod retreat;
 mod on_message;
 
 /// The driver passes in a tick at least this often.
@@ -141,6 +143,8 @@ pub struct Cluster {
     had_lease: bool,
     ticked_ms: Option<u64>,
     stalls: Stalls,
+    diagnosis: Diagnosis,
+    retreat_attempts: RetreatAttempts,
     sent: MessageCounts,
     received: MessageCounts,
     view: Arc<View>,
@@ -218,6 +222,8 @@ impl Cluster {
             had_lease: false,
             ticked_ms: None,
             stalls: Stalls::default(),
+            diagnosis: Diagnosis::default(),
+            retreat_attempts: RetreatAttempts::default(),
             sent: MessageCounts::default(),
             received: MessageCounts::default(),
             routes_are_stale: true,
@@ -279,6 +285,7 @@ impl Cluster {
                 self.on_positions(now_ms, positions, &mut out);
                 self.keep_in_sync_set(now_ms, &mut out);
             }
+            Input::Delays(delays) => self.on_delays(now_ms, delays, &mut out),
             Input::InSyncPlan(plan) => self.on_in_sync_plan(now_ms, plan, &mut out),
             Input::WritesPaused { epoch, end } => self.master_side.on_paused(epoch, end),
             Input::Remembered(remembered) => self.remembered = remembered,
@@ -306,7 +313,7 @@ impl Cluster {
         self.step_users(now_ms, &mut out);
         out.lease_until_ms = self.lease_until_ms(now_ms);
         out.is_cut_off = self.is_cut_off(now_ms);
-        out.wants_lead = self.wants_lead();
+        out.wants_lead = self.wants_lead(now_ms);
         if self.is_copy {
             out.propose.clear();
             out.reconnect.clear();
@@ -405,7 +412,8 @@ impl Cluster {
         self.report_withheld_leases(now_ms, out);
         self.pass_on_reports(now_ms, out);
         self.do_leader_duties(now_ms, out);
-        self.hand_over_if_sick(now_ms, out);
+        self.retreat_if_sick(now_ms, out);
+        self.watch_leader(now_ms);
         self.migrate_replica(now_ms, out);
         self.step_departures(now_ms, None, out);
         self.watch_membership(now_ms, out);
@@ -577,6 +585,9 @@ impl Cluster {
             |sent_ms: &u64| self.started_ms.is_some_and(|started| (started..=now_ms).contains(sent_ms));
         let sent_ms = |token: Option<u64>| Some(token?.wrapping_sub(self.token_base)).filter(is_mine);
         if let Some(peer) = self.table.get_mut(pong.sender) {
+            if let Some(sent_ms) = sent_ms(pong.grants.or(pong.confirms_users)) {
+                peer.round_trip.note(now_ms, now_ms - sent_ms);
+            }
             peer.lease_since_ms = peer.lease_since_ms.max(sent_ms(pong.grants));
             peer.users_confirmed_ms = peer.users_confirmed_ms.max(sent_ms(pong.confirms_users));
         }

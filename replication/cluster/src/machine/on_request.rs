@@ -68,6 +68,8 @@ impl Cluster {
             out.answer(Some(ticket), decided.clone().map_err(AdminError::NotMade));
         } else if self.in_sync_set.proposal.take_if(is_this).is_some() {
             // The registry shows the outcome.
+        } else if self.diagnosis.echo_job.take_if(is_this).is_some() {
+            self.on_echo_done(now_ms, &done);
         } else if self.membership.question.take_if(is_this).is_some() {
             self.on_forgotten(done == Done::Forgotten(true), out);
         } else if self.closed_slots.is_closing_to_join(job) {

@@ -170,7 +170,7 @@ impl Cluster {
 
     /// The positions of a member that may have everything this node acknowledged. Under `write-ack local` the
     /// in-sync set is not kept up to date, so the member must have everything that is written here.
-    fn positions_of_successor(&self, now_ms: u64, node: NodeId) -> Option<LogReport> {
+    pub(super) fn positions_of_successor(&self, now_ms: u64, node: NodeId) -> Option<LogReport> {
         let written = self.positions.map(|at| at.written);
         let is_kept = self.settings.write_ack == WriteAck::InSync;
         self.positions_if_healthy(now_ms, node).filter(|at| is_kept || Some(at.written) >= written)
@@ -192,45 +192,6 @@ impl Cluster {
             }
             self.propose(now_ms, begin, out);
         }
-    }
-
-    /// A master that stands still most of the time hands over to an in-sync replica that does not.
-    pub(super) fn hand_over_if_sick(&mut self, now_ms: u64, out: &mut Outputs) {
-        let registry = self.registry.clone();
-        let Some((_, shard_config)) = registry.shard_of(self.me) else { return };
-        if !self.stalls.should_hand_over(
-            now_ms,
-            shard_config.master == self.me,
-            shard_config.pending.is_some(),
-        ) {
-            return;
-        }
-        let successor = |node| {
-            self.positions_if_healthy(now_ms, node)
-                .filter(|at| !at.stalls && shard_config.counts_as_in_sync(node))
-        };
-        if let Ok(begin @ Change::BeginHandover { shard, to, .. }) =
-            handover_to_best_replica(&registry, self.me, successor)
-        {
-            if self.stalls.note_proposal(now_ms) {
-                out.events.push(Event::StandsStill { shard, to });
-            }
-            self.propose(now_ms, begin, out);
-        }
-    }
-
-    /// Whether this master should take the lead of the metadata group from one of its replicas. Dropping a
-    /// slow replica needs a decision of the group, which must not wait for that same replica.
-    pub(super) fn wants_lead(&self) -> bool {
-        let Some(((_, own), leader)) = self.registry.shard_of(self.me).zip(self.leader) else { return false };
-        own.master == self.me
-            && own.pending.is_none()
-            && own.replicas.len() > 1
-            && own.replicas.contains(&leader)
-            && self.can_vote
-            && !self.stalls.are_frequent()
-            // The present leader may reach a voter that this node does not.
-            && self.registry.other_voters(self.me).all(|voter| matches!(self.table.health(voter), Health::Fine | Health::Failed))
     }
 
     /// A master proposes to copy its own `unclean-failover` to the shard config. While a shard has no running
@@ -276,7 +237,7 @@ impl Cluster {
     pub(super) fn my_positions(&self, now_ms: u64) -> Option<LogReport> {
         let mut positions = self.positions?;
         positions.can_write &= !self.is_cut_off(now_ms);
-        positions.stalls = self.stalls.are_frequent();
+        positions.stalls = self.is_poor_master(now_ms);
         if positions.whole && self.is_older_than_remembered() {
             (positions.whole, positions.outdated) = (false, true);
         }

@@ -6,6 +6,8 @@ use alloc::vec::Vec;
 
 use holdfast_ids::NodeId;
 
+use crate::election::echoes::Echoes;
+use crate::in_sync::evidence::CommitDelays;
 use crate::interface::GroupPart;
 use crate::interface::actions::Job;
 use crate::interface::requests::{AdminError, Ticket};
@@ -119,6 +121,18 @@ pub struct InSyncSet {
     pub outage_ms: u64,
     /// When `outage_ms` was updated.
     pub checked_ms: u64,
+}
+
+/// What a node knows about the cause of slow writes.
+#[derive(Clone, Default, Debug)]
+pub struct Diagnosis {
+    /// The log stream's latest report.
+    pub delays: CommitDelays,
+    pub echoes: Echoes,
+    /// The driver's job for the running echo.
+    pub echo_job: Option<Job>,
+    /// The metadata leader, if it is on a sick machine and this node is the one to take over from it.
+    pub relieves_leader: Option<NodeId>,
 }
 
 /// What a node remembers about automatic joins, its own and those of others.

@@ -54,6 +54,8 @@ mod older_data;
 mod one_master;
 /// Gray failures: nodes that do not receive, do not send, reach only some others, or lose many messages.
 mod gray_failures;
+/// A master finds out whose fault its slow writes are, and a sick one gives up its shard.
+mod sick_machines;
 /// When a node is suspected, when it counts as failed, and how that ends.
 mod suspicions;
 /// Planned and forced failovers.

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use holdfast_cluster::election::may_begin::may_begin_epoch;
 use holdfast_cluster::election::promotion::{Decision, Election, MemberState, Rules};
 use holdfast_cluster::gossip::message::LogReport;
+use holdfast_cluster::in_sync::evidence::Blame;
 use holdfast_cluster::in_sync::keeper::{CommitTerms, InSyncKeeper};
 use holdfast_cluster::in_sync::{Ack, LagLimits, ReplicaState, SetChange, WriteAck};
 use holdfast_cluster::registry::shard_config::{self, ShardConfig};
@@ -152,7 +153,13 @@ impl MasterState {
         if node.is_local {
             return node.log.len();
         }
-        let terms = CommitTerms { me: id(me), has_replicas: true, durable: is_always_synced, replicas_min: replicas_min.into(), released_lsn: Lsn(self.answered.into()) };
+        let terms = CommitTerms {
+            me: id(me),
+            has_replicas: true,
+            durable: is_always_synced,
+            replicas_min: replicas_min.into(),
+            released_lsn: Lsn(self.answered.into()),
+        };
         let acked = |node: NodeId| {
             let lsn = Lsn(self.acked[usize::from(node.0[0])].into());
             Ack { written_lsn: lsn, durable_lsn: lsn }
@@ -170,6 +177,9 @@ impl MasterState {
         ReplicaState {
             node: id(member),
             lag_ms,
+            stalled_ms: lag_ms,
+            // Safety must not depend on the evidence being right.
+            blame: Blame::Proven,
             is_slow: !is_steady,
             is_fit: is_steady,
             no_failover: false,
@@ -179,12 +189,19 @@ impl MasterState {
     }
 
     /// The change that this master plans when `late` lags and `ready` streams steadily.
-    pub fn plan(&mut self, late: Option<u8>, ready: Option<u8>, is_local: bool, replicas_min: u8) -> Option<SetChange> {
+    pub fn plan(
+        &mut self,
+        late: Option<u8>,
+        ready: Option<u8>,
+        is_local: bool,
+        replicas_min: u8,
+    ) -> Option<SetChange> {
         let late = late.map(|member| self.replica(member, LAG_MAX_MS + 1, false));
         let ready = ready.map(|member| self.replica(member, 0, true));
         let replicas: Vec<ReplicaState> = late.into_iter().chain(ready).collect();
         let mut keeper = self.keeper();
-        let limits = LagLimits { lag_max_ms: LAG_MAX_MS, replicas_min: replicas_min.into(), ..LagLimits::default() };
+        let limits =
+            LagLimits { lag_max_ms: LAG_MAX_MS, replicas_min: replicas_min.into(), ..LagLimits::default() };
         let change = if is_local { keeper.plan_local() } else { keeper.plan(&replicas, &limits) };
         self.keep(&keeper);
         change

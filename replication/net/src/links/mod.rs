@@ -11,6 +11,8 @@ pub mod address_book;
 pub(crate) mod identity;
 /// Dials one node for one purpose.
 pub mod connect;
+/// Tests whether a link carries large messages.
+pub mod echo;
 /// The errors that all kinds of connections have in common.
 pub mod peer_error;
 /// Lists the connections that are up, for CLUSTER LINKS.

@@ -53,10 +53,13 @@ pub enum FrameKind {
     Clients,
     /// One introduction in each direction, between nodes whose clusters may be related.
     Relatives,
+    /// A test of the dialer's link: one frame of the longest size, whose contents mean nothing, is answered by
+    /// one empty frame. From format level 2 on.
+    Echo,
 }
 
 impl FrameKind {
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 11] = [
         Self::Hello,
         Self::Gossip,
         Self::Metadata,
@@ -67,6 +70,7 @@ impl FrameKind {
         Self::NodeStats,
         Self::Clients,
         Self::Relatives,
+        Self::Echo,
     ];
 
     /// Its number on the wire.
@@ -82,6 +86,7 @@ impl FrameKind {
             Self::NodeStats => 8,
             Self::Clients => 9,
             Self::Relatives => 10,
+            Self::Echo => 11,
         }
     }
 
@@ -94,6 +99,7 @@ impl FrameKind {
     pub const fn body_max(self) -> usize {
         match self {
             Self::Hello => 1 << 10,
+            Self::Echo => 64 << 10,
             Self::Gossip | Self::NodeStats | Self::Relatives => 1 << 20,
             Self::Metadata => 64 << 20,
             Self::LogStream | Self::SlotMigration | Self::Messages | Self::Commands | Self::Clients => {

@@ -1,9 +1,11 @@
 //! Carries out the actions of the cluster core.
 
+use holdfast_cluster::election::echoes::EchoOutcome;
 use holdfast_cluster::interface::Input;
 use holdfast_cluster::interface::actions::{Action, Done, Job, SlotContents, Work};
 use holdfast_ids::SlotId;
 use holdfast_net::links::connect::connect;
+use holdfast_net::links::echo;
 use holdfast_net::platform;
 use holdfast_net::wire::frame::FrameKind;
 use holdfast_storage::log::FsyncPolicy;
@@ -35,7 +37,7 @@ impl Driver {
             Action::ResumeWrites { .. } => self.pass_on(RoleAction::Resume),
             Action::OpenSlots => self.pass_on(RoleAction::Reopen),
             Action::AskToLeaveInSyncSet => self.stream.member.leave_requested.notify_waiters(),
-            Action::PlanInSyncSet(mut limits) => {
+            Action::PlanInSyncSet(mut limits, verdicts) => {
                 // Allow for slow disks: dropping the replica would gain nothing, because a write would still
                 // wait for this node's equally slow disk. A record may just miss one sync of the replica, and
                 // then has to wait for the next.
@@ -44,7 +46,7 @@ impl Driver {
                 let syncs_ms = if waits_for_disks { 3 * log.slow_sync_ms() } else { 0 };
                 limits.lag_max_ms += syncs_ms;
                 limits.slow_wait_ms += syncs_ms;
-                return self.stream.replicas.plan_in_sync_change(&limits).map(Input::InSyncPlan);
+                return self.stream.replicas.plan_in_sync_change(&limits, &verdicts).map(Input::InSyncPlan);
             }
             // No answer is needed: the core learns from the registry whether the slots have moved.
             Action::MoveSlots { slots, to } => {
@@ -83,6 +85,15 @@ impl Driver {
                     let connected = platform::within_ms(within_ms, connecting).await;
                     Done::Probed(connected.and_then(Result::ok).map(|(connection, _)| connection.start))
                 });
+            }
+            Work::Echo(wanted) => {
+                let (me, bus) = (self.me.identity(), self.book.bus_of(wanted.to));
+                let sending = async move {
+                    let Some(bus) = bus else { return Done::Echoed(EchoOutcome::Refused) };
+                    Done::Echoed(echo::send(&me, bus, wanted).await)
+                };
+                // If the thread that sends the log is stuck, the echo must fail, too.
+                self.services.thread.enter(|| self.report(job, sending));
             }
             Work::CloseSlots => {
                 let ((done, are_closed), store) = (oneshot::channel(), self.store.clone());

@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering;
 use holdfast_cluster::WriteAck;
 use holdfast_cluster::gossip::message::Whereabouts;
 use holdfast_cluster::gossip::view::View;
+use holdfast_cluster::in_sync::evidence::CommitDelays;
 use holdfast_cluster::interface::actions::{Done, Job};
 use holdfast_cluster::interface::{Destination, GroupPart, Input, Outputs};
 use holdfast_cluster::machine::Cluster;
@@ -20,7 +21,7 @@ use holdfast_cluster::registry::Registry;
 use holdfast_cluster::registry::change::{Change, Outcome};
 use holdfast_ids::{Incarnation, NodeId};
 use holdfast_net::links::address_book::AddressBook;
-use holdfast_net::links::{ConnectionEvent, Links, SharedIdentity};
+use holdfast_net::links::{ConnectionEvent, Links, SharedIdentity, echo};
 use holdfast_net::platform;
 use holdfast_net::platform::sabotage::{self, Switch};
 use holdfast_net::wire::frame::FrameKind;
@@ -39,6 +40,8 @@ use crate::status::Status;
 use crate::stream::role::{RoleAction, RoleDone};
 use crate::stream::shard_stream::ShardStream;
 
+/// Notices when writes wait for this node's disk.
+mod disk_pauses;
 /// Opens the node's part in its cluster, and connects all parts.
 mod open;
 /// Handles requests from the server and from other nodes' slot migrations.
@@ -112,6 +115,7 @@ pub struct Driver {
     /// Set when the data directory turns out to be outdated: the incarnations that wrote its data.
     starts_of_data: Vec<Incarnation>,
     look_ups: LookUps,
+    disk_pauses: disk_pauses::DiskPauses,
     last_slow_tick_ms: u64,
     /// At most `TICK_MS` after the last tick; earlier when the core asks for it.
     next_tick_ms: u64,
@@ -178,10 +182,14 @@ impl Driver {
         self.stream.sync_mark.follow_policy(self.cluster.view());
         self.stream.member.acknowledged.note(&self.store, self.cluster.view());
         self.feed(Input::HoldsKeys(self.store.slots().key_count() > 0)).await;
+        let disk_pause_ms = self.disk_pauses.take_ms(self.store.log());
+        self.feed(Input::Delays(CommitDelays { disk_pause_ms, replicas: self.stream.replicas.delays() }))
+            .await;
         self.feed_positions().await;
         self.feed(Input::CanVote(self.can_vote())).await;
         self.feed(Input::Group(self.group_part())).await;
         self.feed(Input::Tick).await;
+        self.status.set_slow_writes(self.cluster.slow_writes(platform::now_ms()));
         self.ask_nodes_in_doubt();
         let now_ms = platform::now_ms();
         if !self.cluster.is_copy() && now_ms.saturating_sub(self.last_slow_tick_ms) >= SLOW_TICK_MS {
@@ -282,6 +290,9 @@ impl Driver {
             }
             ConnectionEvent::Connected { kind: FrameKind::SlotMigration, connection, .. } => {
                 self.services.receive_slots(*connection);
+            }
+            ConnectionEvent::Connected { kind: FrameKind::Echo, connection, .. } => {
+                platform::spawn(echo::answer(*connection));
             }
             ConnectionEvent::Connected { kind, connection, from } => {
                 tracing::warn!(peer = %connection.peer, %from, ?kind, "this version does not know this kind of connection");

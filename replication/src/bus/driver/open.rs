@@ -157,6 +157,7 @@ impl Driver {
             is_start_noted: false,
             starts_of_data: Vec::new(),
             look_ups: Default::default(),
+            disk_pauses: Default::default(),
             last_slow_tick_ms: 0,
             next_tick_ms: 0,
         };

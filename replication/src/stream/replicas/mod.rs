@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use holdfast_cluster::in_sync::backlog::BacklogLimit;
+use holdfast_cluster::in_sync::evidence::{Blame, Verdicts};
 use holdfast_cluster::in_sync::keeper::{CommitTerms, InSyncChange, InSyncKeeper};
 use holdfast_cluster::in_sync::pace::Pace;
 use holdfast_cluster::in_sync::steadiness::{Drops, ReplicaFacts};
@@ -25,12 +26,16 @@ use crate::status::replication::ReplicaInfo;
 
 /// Back-pressure: tells pipelining clients when to wait.
 mod backlog;
+/// Measures how long each replica takes for its acknowledgements.
+mod delays;
 /// How many replicas must have a write before it is acknowledged.
 mod minimum;
 /// Finds out, while writes wait, whom they wait for.
 mod waits;
 /// Status of the replicas and the in-sync set, for clients.
 mod status;
+
+use delays::Delays;
 
 /// A replica that announces its departure counts as leaving for this long.
 const LEAVES_MS: u64 = 10_000;
@@ -62,6 +67,7 @@ struct Replica {
     /// How much of the written log counts as a copy ([`ReplicaProgress::waits_for_sync`]).
     counted: Lsn,
     pace: Pace,
+    delays: Delays,
     heard_ms: u64,
     /// When this master first knew of the replica.
     known_ms: u64,
@@ -81,7 +87,7 @@ struct Replica {
     connection: u64,
     /// The replica announced its departure, and counts as leaving until this time.
     leaves_until_ms: u64,
-    /// At the last plan it had owed an acknowledgement for more than `replica-lag-max`.
+    /// At the last plan it had made no progress for more than `replica-lag-max`.
     is_late: bool,
 }
 
@@ -93,6 +99,7 @@ impl Replica {
             progress,
             counted: Lsn::ZERO,
             pace: Pace::default(),
+            delays: Delays::default(),
             heard_ms: now_ms,
             known_ms: now_ms,
             since_ms: now_ms,
@@ -104,6 +111,12 @@ impl Replica {
             leaves_until_ms: 0,
             is_late: false,
         }
+    }
+
+    /// Notes that the replica has to acknowledge the log up to `end` from now on.
+    fn begin_to_owe(&mut self, end: Lsn, now_ms: u64) {
+        self.unacked = Some((end, now_ms));
+        self.delays.owed_bytes = end.since(self.counted);
     }
 
     fn is_leaving(&self, now_ms: u64) -> bool {
@@ -254,7 +267,13 @@ impl Replicas {
             // set.
             if let Some(replica) = state.replicas.get_mut(&node) {
                 replica.pace.slow_at_ms = platform::now_ms();
+                if replica.delays.blame == Blame::Chronic && members.len() == 1 {
+                    replica.delays.begin_probation(platform::now_ms());
+                }
             }
+        }
+        for (_, replica) in state.replicas.iter_mut().filter(|(node, _)| in_sync.contains(node)) {
+            replica.delays.is_on_probation = false;
         }
         state.in_sync_flags.retain(|node, flag| {
             flag.store(in_sync.contains(node), Ordering::SeqCst);
@@ -339,7 +358,11 @@ impl Replicas {
     pub fn on_send(&self, node: NodeId, end: Lsn) -> Lsn {
         let mut state = self.state.lock();
         if let Some(replica) = state.replicas.get_mut(&node) {
-            replica.pace.on_send(end, platform::now_ms());
+            let now_ms = platform::now_ms();
+            replica.pace.on_send(end, now_ms);
+            if replica.unacked.is_none() {
+                replica.begin_to_owe(end, now_ms);
+            }
         }
         self.writes_wait.notify_one();
         state.keeper.acknowledged_lsn.max(self.store.log().positions().committed_lsn())
@@ -361,7 +384,7 @@ impl Replicas {
     /// The change of the in-sync set to propose now, if any. From this call on, writes wait for a replica
     /// that is to be added, until [`Replicas::set_members`] brings a newer generation of the shard config.
     /// Under `write-ack local` the set is not maintained, and the change records that in the shard config.
-    pub fn plan_in_sync_change(&self, limits: &LagLimits) -> Option<InSyncChange> {
+    pub fn plan_in_sync_change(&self, limits: &LagLimits, verdicts: &Verdicts) -> Option<InSyncChange> {
         let mut state = self.state.lock();
         if !matches!(state.role, ReplicationRole::Master(_)) {
             return None;
@@ -371,11 +394,20 @@ impl Replicas {
             return Some(state.keeper.proposal(change));
         }
         self.update(&mut state);
+        for (node, replica) in &mut state.replicas {
+            let verdict = verdicts.get(node).copied().unwrap_or_default();
+            replica.delays.blame = verdict.blame;
+            if let Some(trip_ms) = verdict.usual_round_trip_ms {
+                replica.pace.note_usual_trip(trip_ms);
+            }
+        }
         let facts =
             state.members.iter().filter_map(|node| Some(self.facts(*node, state.replicas.get(node)?)));
         let is_wait_over = facts.clone().all(|facts| facts.missed_ms() >= limits.last_wait_ms);
         let replicas: Vec<ReplicaState> = facts.map(|facts| state.drops.judge(&facts, limits)).collect();
-        if is_wait_over && state.replicas_min == 0 && state.keeper.in_sync.len() == 1 && std::mem::take(&mut state.keeps_two_copies) {
+        let may_go_alone =
+            is_wait_over && replicas.iter().all(ReplicaState::is_to_blame) && state.replicas_min == 0;
+        if may_go_alone && state.keeper.in_sync.len() == 1 && std::mem::take(&mut state.keeps_two_copies) {
             tracing::warn!(
                 waited_ms = limits.last_wait_ms,
                 "no replica has followed within last-replica-wait: this master goes on alone, and new writes are only on its disk"
@@ -383,7 +415,7 @@ impl Replicas {
         }
         for judged in &replicas {
             if let Some(replica) = state.replicas.get_mut(&judged.node) {
-                replica.is_late = judged.lag_ms > limits.lag_max_ms;
+                replica.is_late = judged.stalled_ms > limits.lag_max_ms;
             }
         }
         state.slow_wait_ms = limits.slow_wait_ms;
@@ -434,6 +466,12 @@ impl Replicas {
             streaming_ms: is_streaming.then(|| stage_ms.min(now_ms.saturating_sub(replica.pace.slow_at_ms))),
             is_slow: replica.pace.is_slow() && !is_forgotten,
             owes_ms: replica.unacked.map_or(0, |(_, since_ms)| now_ms.saturating_sub(since_ms)),
+            stalled_ms: replica.stalled_ms(now_ms),
+            blame: replica.delays.blame,
+            probation_ms: replica
+                .delays
+                .is_on_probation
+                .then(|| now_ms.saturating_sub(replica.delays.slow_at_ms)),
             last_ack_took_ms: if is_forgotten { Some(0) } else { replica.last_ack_took_ms },
             no_failover: self.status.view().node(node).is_some_and(|it| it.record.no_failover),
             may_be_promoted: self.status.may_be_promoted(node),
@@ -496,6 +534,7 @@ impl Replicas {
             completes_copy_at,
             truncates_at,
             connection,
+            delays: before.map(|replica| replica.delays.clone()).unwrap_or_default(),
             is_late: before.is_some_and(|replica| replica.is_late),
             known_ms: before.map_or(now_ms, |replica| replica.known_ms),
             ..Replica::away(now_ms)
@@ -535,7 +574,9 @@ impl Replicas {
             replica.progress = progress;
             let synced = progress.durable.max(replica.counted).min(progress.written);
             replica.counted = if progress.waits_for_sync { synced } else { progress.written };
-            replica.pace.on_ack(acked_lsn(replica, is_durable), replica.heard_ms);
+            let acked = acked_lsn(replica, is_durable);
+            replica.pace.on_ack(acked, replica.heard_ms);
+            replica.delays.on_ack(acked, replica.heard_ms);
         });
     }
 
@@ -648,19 +689,21 @@ impl Replicas {
             state.replicas.entry(node).or_insert_with(|| Replica::away(now_ms));
         }
         let (end, is_durable) = (self.store.log().positions().written_lsn(), self.is_durable());
-        for replica in state.replicas.values_mut() {
+        for (node, replica) in &mut state.replicas {
             let acked = acked_lsn(replica, is_durable);
             if let Some((_, since_ms)) = replica.unacked.as_mut().filter(|_| replica.stage != Stage::Away) {
                 *since_ms = replica.pace.grace_until_ms().min(now_ms).max(*since_ms);
+            }
+            if let Some((_, since_ms)) = replica.unacked.filter(|(target, _)| acked >= *target) {
+                let took_ms = now_ms.saturating_sub(since_ms);
+                replica.last_ack_took_ms = Some(took_ms);
+                replica.note_ack_time(now_ms, took_ms, state.slow_wait_ms, state.keeper.waits_for(*node));
             }
             if acked >= end {
                 replica.is_late &= replica.stage == Stage::Away;
                 (replica.unacked, replica.last_ack_took_ms) = (None, Some(0));
             } else if replica.unacked.is_none_or(|(target, _)| acked >= target) {
-                if let Some((_, since_ms)) = replica.unacked {
-                    replica.last_ack_took_ms = Some(now_ms.saturating_sub(since_ms));
-                }
-                replica.unacked = Some((end, now_ms));
+                replica.begin_to_owe(end, now_ms);
             }
         }
     }

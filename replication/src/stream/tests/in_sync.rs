@@ -2,6 +2,8 @@
 //! group for. The test plays the replicas.
 
 use holdfast_cluster::in_sync::LagLimits;
+use holdfast_cluster::in_sync::evidence::{Blame, Verdict};
+use holdfast_cluster::in_sync::keeper::InSyncChange;
 use holdfast_cluster::registry::shard_config::ShardConfig;
 use holdfast_ids::SlotSequence;
 use holdfast_storage::slots::Slot;
@@ -50,6 +52,23 @@ async fn master_and_replica() -> (Node, Node) {
 }
 
 impl Node {
+    /// Plans the next change of the in-sync set, with evidence against every replica that is late.
+    fn plan(&self, limits: &LagLimits) -> Option<InSyncChange> {
+        self.plan_with(limits, Blame::Proven)
+    }
+
+    fn plan_with(&self, limits: &LagLimits, blame: Blame) -> Option<InSyncChange> {
+        let verdict = Verdict { blame, usual_round_trip_ms: None };
+        self.replicas.plan_in_sync_change(limits, &ids(&[2, 3]).into_iter().map(|id| (id, verdict)).collect())
+    }
+
+    /// Writes a key and syncs it. Returns whether the write still waits.
+    fn does_write_wait(&self) -> bool {
+        self.set("key", "value");
+        self.store.log().sync().unwrap();
+        self.committed() < self.end()
+    }
+
     fn committed(&self) -> Lsn {
         self.store.log().positions().committed_lsn()
     }
@@ -75,9 +94,9 @@ async fn at_the_start_of_an_epoch_no_replica_that_lacks_acknowledged_writes_join
     let connection = master.replicas.begin_streaming(late, Lsn(200));
     platform::sleep_ms(STEADY_MS).await;
     assert_eq!(master.committed(), Lsn::ZERO, "2 is waited for");
-    assert_eq!(master.replicas.plan_in_sync_change(&limits(60_000, 60_000)), None);
+    assert_eq!(master.plan(&limits(60_000, 60_000)), None);
     master.replicas.on_ack(late, connection, progress_at(master.end()));
-    let wanted = master.replicas.plan_in_sync_change(&limits(60_000, 60_000)).expect("it has caught up");
+    let wanted = master.plan(&limits(60_000, 60_000)).expect("it has caught up");
     assert_eq!((wanted.from, wanted.to), (ids(&[1, 2]), ids(&[1, 2, 3])));
 }
 
@@ -92,7 +111,7 @@ async fn a_replica_is_not_late_while_it_gets_a_long_group_and_keeps_none_of_that
             .filter(|_| is_long)
             .for_each(|_| master.replicas.on_send_piece(slow, Lsn::ZERO..master.end()));
         platform::sleep_ms(2 * LAG_MAX_MS).await;
-        assert_eq!(master.replicas.plan_in_sync_change(&limits(LAG_MAX_MS, 60_000)).is_none(), is_long);
+        assert_eq!(master.plan(&limits(LAG_MAX_MS, 60_000)).is_none(), is_long);
         master.replicas.on_ack(slow, connections[1], progress_at(master.end()));
     }
 }
@@ -113,8 +132,7 @@ async fn acknowledgements_before_the_replica_truncated_its_log_are_ignored() {
 #[tokio::test(flavor = "current_thread")]
 async fn after_a_change_to_in_sync_nothing_is_acknowledged_before_the_shard_config_says_so() {
     let (master, _replica) = master_and_replica().await;
-    let wanted =
-        || master.replicas.plan_in_sync_change(&limits(60_000, 60_000)).map(|wanted| wanted.write_ack);
+    let wanted = || master.plan(&limits(60_000, 60_000)).map(|wanted| wanted.write_ack);
     wait_until("the replica has everything", || master.committed() == master.end()).await;
     master.replicas.set_write_ack(WriteAck::Local);
     assert_eq!(wanted(), Some(Some(WriteAck::Local)), "any member may lead from then on");
@@ -138,9 +156,9 @@ async fn a_disconnected_replica_is_dropped_from_the_set_without_any_write() {
     let connection = master.replicas.begin_streaming(replica, master.end());
     master.replicas.on_ack(replica, connection, progress_at(master.end()));
     master.replicas.on_disconnect(replica, connection);
-    assert_eq!(master.replicas.plan_in_sync_change(&limits(60_000, 200)), None);
+    assert_eq!(master.plan(&limits(60_000, 200)), None);
     wait_until("the set without it is asked for", || {
-        master.replicas.plan_in_sync_change(&limits(60_000, 200)).is_some_and(|wanted| wanted.to == ids(&[1]))
+        master.plan(&limits(60_000, 200)).is_some_and(|wanted| wanted.to == ids(&[1]))
     })
     .await;
 }
@@ -152,17 +170,14 @@ async fn a_write_does_not_wait_for_ever_for_a_replica_that_died_while_joining_th
     let connection = master.replicas.begin_streaming(replica, master.end());
     master.replicas.on_ack(replica, connection, progress_at(master.end()));
     platform::sleep_ms(STEADY_MS).await;
-    let wanted = master.replicas.plan_in_sync_change(&limits(LAG_MAX_MS, 60_000)).expect("it has caught up");
+    let wanted = master.plan(&limits(LAG_MAX_MS, 60_000)).expect("it has caught up");
     assert_eq!(wanted.to, ids(&[1, 2]));
     // The outcome of the change is not known, and the replica has disconnected.
     master.replicas.on_disconnect(replica, connection);
     master.set("key", "waits");
     platform::sleep_ms(2 * LAG_MAX_MS).await;
     assert!(master.committed() < master.end(), "it may be in the set");
-    let wanted = master
-        .replicas
-        .plan_in_sync_change(&limits(LAG_MAX_MS, 60_000))
-        .expect("the same set again, so that it is known");
+    let wanted = master.plan(&limits(LAG_MAX_MS, 60_000)).expect("the same set again, so that it is known");
     assert_eq!((wanted.from, wanted.to), (ids(&[1]), ids(&[1])));
     master.replicas.set_members(ids(&[2]), &shard_config(&[1], 2));
     wait_until("the write is on the disk", || master.committed() == master.end()).await;
@@ -181,7 +196,7 @@ async fn a_master_asks_to_be_alone_in_sync_only_when_all_acknowledged_writes_are
     master.replicas.on_disconnect(replica, connection);
     master.set("key", "waits");
     wait_until("it asks to be alone", || {
-        let wanted = master.replicas.plan_in_sync_change(&limits(LAG_MAX_MS, 60_000));
+        let wanted = master.plan(&limits(LAG_MAX_MS, 60_000));
         assert!(
             wanted.is_none() || master.durable() >= acknowledged,
             "it would vouch for what a power cut takes"
@@ -241,13 +256,10 @@ async fn a_member_that_an_election_fences_syncs_its_log_at_once() {
 async fn a_leaving_replica_is_dropped_as_soon_as_the_masters_disk_has_all_acknowledged_writes() {
     let (master, replica) = master_and_replica().await;
     let acknowledged = master.end();
-    assert_eq!(
-        (master.committed(), master.replicas.plan_in_sync_change(&limits(60_000, 60_000))),
-        (acknowledged, None)
-    );
+    assert_eq!((master.committed(), master.plan(&limits(60_000, 60_000))), (acknowledged, None));
     replica.member.leave_requested.notify_waiters();
     wait_until("the master asks for the set without it", || {
-        let wanted = master.replicas.plan_in_sync_change(&limits(60_000, 60_000));
+        let wanted = master.plan(&limits(60_000, 60_000));
         assert!(wanted.is_none() || master.durable() >= acknowledged);
         wanted.is_some_and(|wanted| wanted.to == ids(&[1]))
     })
@@ -444,23 +456,71 @@ async fn a_replica_that_began_empty_is_too_stale_for_an_election_until_it_has_ca
 }
 
 #[tokio::test(flavor = "current_thread")]
-async fn a_master_that_has_lost_its_in_sync_replicas_waits_for_any_replica_and_then_goes_on_alone() {
+async fn a_master_that_has_lost_its_in_sync_replicas_waits_until_one_is_in_the_set_again() {
     let (master, replica) = (master_of(&[2, 3], &[1, 2]).await, NodeId([3; 20]));
     master.replicas.set_members(ids(&[2, 3]), &shard_config(&[1], 2));
-    let write_waits = || {
-        master.set("key", "value");
-        master.store.log().sync().unwrap();
-        master.committed() < master.end()
-    };
-    assert_eq!(master.replicas.plan_in_sync_change(&limits(0, 0)), None);
-    assert!(write_waits());
+    assert_eq!(master.plan(&limits(0, 0)), None);
+    assert!(master.does_write_wait());
     let connection = master.replicas.begin_streaming(replica, master.end());
     master.replicas.on_ack(replica, connection, progress_at(master.end()));
+    assert_eq!(master.plan(&limits(60_000, 60_000)).map(|change| change.to), Some(ids(&[1, 3])));
+    assert!(master.committed() < master.end(), "no election could promote 3 yet");
+    master.replicas.set_members(ids(&[2, 3]), &shard_config(&[1, 3], 3));
     assert_eq!(master.committed(), master.end());
-    master.replicas.on_disconnect(replica, connection);
-    assert!(write_waits());
-    master.replicas.plan_in_sync_change(&LagLimits::default());
-    assert!(!write_waits());
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn a_master_with_several_replicas_goes_on_alone_only_when_all_are_to_blame() {
+    let master = master_of(&[2, 3], &[1]).await;
+    master.plan_with(&LagLimits::default(), Blame::Unproven);
+    assert!(master.does_write_wait());
+    master.plan_with(&LagLimits::default(), Blame::Proven);
+    assert!(!master.does_write_wait());
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn min_replicas_to_write_holds_a_write_through_an_election_and_keeps_older_data_readable() {
+    let (mut master, replica) = (master_of(&[2], &[1, 2]).await, NodeId([2; 20]));
+    master.replicas.set_replicas_min(1);
+    master.fill(0..10);
+    let connection = master.replicas.begin_streaming(replica, master.end());
+    master.replicas.on_ack(replica, connection, progress_at(master.end()));
+    let acknowledged = master.end();
+    assert!(master.does_write_wait());
+    master.replicas.set_members(ids(&[2]), &shard_config(&[1], 2));
+    assert!(master.does_write_wait() && master.store.log().positions().lacks_replicas());
+    master.leads(2).await;
+    assert!(master.does_write_wait());
+    assert_eq!(master.committed(), acknowledged);
+    master.replicas.set_replicas_min(0);
+    assert_eq!(master.committed(), master.end());
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn a_higher_min_replicas_to_write_does_not_hold_writes_that_were_admitted_before() {
+    let (master, replica) = (master_of(&[2], &[1, 2]).await, NodeId([2; 20]));
+    let connection = master.replicas.begin_streaming(replica, master.end());
+    assert!(master.does_write_wait());
+    master.replicas.set_replicas_min(2);
+    master.replicas.on_ack(replica, connection, progress_at(master.end()));
+    assert_eq!(master.committed(), master.end());
+    master.fill(0..1);
+    master.replicas.on_ack(replica, connection, progress_at(master.end()));
+    assert!(master.committed() < master.end());
+    assert!(!master.replicas.is_successor_enough_for(master.end()), "a handover gives only one copy");
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn only_a_client_with_an_uncommitted_request_waits_for_a_large_backlog() {
+    let (master, replica) = (master_of(&[2], &[1, 2]).await, NodeId([2; 20]));
+    let connection = master.replicas.begin_streaming(replica, master.end());
+    master.fill(0..1);
+    let first = master.end();
+    assert!(!master.replicas.must_pipeline_wait(first));
+    master.set("large", &"x".repeat(2 << 20));
+    assert!(master.replicas.must_pipeline_wait(first));
+    master.replicas.on_ack(replica, connection, progress_at(first));
+    assert!(!master.replicas.must_pipeline_wait(first) && master.replicas.must_pipeline_wait(master.end()));
 }
 
 #[tokio::test(flavor = "current_thread")]
@@ -476,7 +536,7 @@ async fn a_replica_whose_log_is_marked_as_synced_counts_only_with_what_is_on_its
 }
 
 #[tokio::test(flavor = "current_thread")]
-async fn a_master_that_starts_alone_in_the_set_waits_for_a_replica_with_complete_data() {
+async fn a_master_that_starts_alone_in_the_set_adds_only_a_replica_with_complete_data() {
     let (master, replica) = (master_of(&[2, 3], &[1]).await, NodeId([2; 20]));
     let connection = master.replicas.begin_copying(replica, master.end());
     master.fill(0..5);
@@ -484,10 +544,11 @@ async fn a_master_that_starts_alone_in_the_set_waits_for_a_replica_with_complete
     master.fill(5..10);
     master.store.log().sync().unwrap();
     for acked in [Lsn::ZERO, middle, master.end()] {
-        assert_eq!(master.committed(), Lsn::ZERO);
+        assert_eq!(master.plan(&limits(60_000, 60_000)), None);
         master.replicas.on_ack(replica, connection, progress_at(acked));
     }
-    assert_eq!(master.committed(), master.end());
+    assert!(master.committed() < middle);
+    assert_eq!(master.plan(&limits(60_000, 60_000)).map(|change| change.to), Some(ids(&[1, 2])));
 }
 
 #[tokio::test(flavor = "current_thread")]

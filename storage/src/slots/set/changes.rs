@@ -201,7 +201,10 @@ impl LockedSlots<'_> {
     /// Whether a command that only reads may store a result that it has computed: commands may change these
     /// slots, and the log accepts records and can commit them.
     pub fn may_store_results(&self) -> bool {
-        self.may_change && !self.slots.refuses_writes() && self.log.health() == LogHealth::Good && !self.log.positions().lacks_replicas()
+        self.may_change
+            && !self.slots.refuses_writes()
+            && self.log.health() == LogHealth::Good
+            && !self.log.positions().lacks_replicas()
     }
 
     /// Why a change was refused since the last call. The command must then be answered with an error.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use holdfast_ids::{ClusterId, Incarnation, LogPoint, NodeId, ShardId};
 
 use super::{Delivery, World};
+use crate::election::echoes::EchoOutcome;
 use crate::testing::{node_number, record};
 use crate::*;
 
@@ -61,7 +62,8 @@ impl World {
                 self.deliver(Delivery::Done { to: id, job, done });
             }
             // Scenarios change the in-sync set themselves, and the logs have no slots.
-            Action::PlanInSyncSet { .. } | Action::AskToLeaveInSyncSet | Action::OpenSlots => {}
+            Action::PlanInSyncSet(_, verdicts) => node.verdicts = verdicts,
+            Action::AskToLeaveInSyncSet | Action::OpenSlots => {}
         }
     }
 
@@ -79,6 +81,12 @@ impl World {
             Work::Probe(other) => {
                 let answers = self.is_up(other) && self.connected(id, other);
                 Done::Probed(answers.then(|| Incarnation(self.nodes[&other].incarnation)))
+            }
+            Work::Echo(echo) => {
+                let passes = self.is_up(echo.to)
+                    && self.connected(id, echo.to)
+                    && !self.nodes[&id].loses_large_packets;
+                Done::Echoed(if passes { EchoOutcome::Answered } else { EchoOutcome::Lost })
             }
             Work::CloseSlots => Done::SlotsClosed(self.nodes[&id].contents),
             Work::AskWhetherForgotten => {

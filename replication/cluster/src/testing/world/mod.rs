@@ -18,6 +18,7 @@ use std::vec::Vec;
 use holdfast_ids::{ClusterId, Epoch, LogPoint, NodeId, ShardId};
 
 use crate::gossip::random::Random;
+use crate::in_sync::evidence::{CommitDelays, Verdicts};
 use crate::testing::node_number;
 use crate::*;
 
@@ -47,6 +48,12 @@ pub struct Node {
     paused_writes: bool,
     /// It receives nothing from its master's stream.
     pub stalled: bool,
+    /// Its pings pass, but its echoes are lost.
+    pub loses_large_packets: bool,
+    /// What its log stream reports at each tick.
+    pub delays: CommitDelays,
+    /// What its core last told its log stream about the replicas.
+    pub verdicts: Verdicts,
     /// Its log accepts no records.
     disk_is_full: bool,
     stream_up_ms: u64,
@@ -191,6 +198,9 @@ impl World {
             fence: Epoch::ZERO,
             paused_writes: false,
             stalled: false,
+            loses_large_packets: false,
+            delays: CommitDelays::default(),
+            verdicts: Verdicts::new(),
             disk_is_full: false,
             stream_up_ms: self.now_ms,
             frozen: false,
@@ -245,6 +255,7 @@ impl World {
             self.nodes.get_mut(&id).unwrap().next_tick_ms = self.now_ms + TICK_MS;
             self.catch_up(id);
             self.report_refused_connections(id);
+            self.feed(id, Input::Delays(self.nodes[&id].delays.clone()));
             self.report_positions(id);
             self.feed(id, Input::Tick);
         }

@@ -1,0 +1,209 @@
+//! Tests of this node's own link. In an *echo* the node sends 64 KB to a voter on another machine, which
+//! confirms that they have arrived. Pings cannot replace that: they are small, and pass through a link that
+//! drops large packets or has hardly any bandwidth left.
+//!
+//! A master sends echoes while its replicas are slow. If the echoes pass, the fault is on the replicas' side.
+//! If they fail, it is on this node's side.
+
+use alloc::collections::VecDeque;
+
+use holdfast_ids::NodeId;
+
+use crate::in_sync::pauses::WINDOW_MS;
+
+/// An echo passes if it takes no more than this time, plus [`ROUND_TRIPS`] usual round trips.
+const PASS_MS: u64 = 300;
+/// An echo uses a new connection: TCP, TLS and the hello need five round trips, and TCP's slow start three.
+const ROUND_TRIPS: u64 = 8;
+/// An echo that has not passed counts as lost after this much more time.
+const LOST_AFTER_MS: u64 = 1200;
+/// The least time between the beginnings of two echoes while replicas are slow.
+const INTERVAL_MS: u64 = 300;
+/// The same while this node only watches whether its link has recovered.
+const WATCH_INTERVAL_MS: u64 = 5000;
+/// The result of an echo describes the link for this long. After a longer break a new series begins.
+const VALID_MS: u64 = 1000;
+/// A link that was faulty is distrusted until its echoes have passed for this long.
+const DISTRUST_MS: u64 = 300_000;
+/// A link is unreliable if this many echoes have failed within [`WINDOW_MS`].
+const FAILURES_MIN: usize = 3;
+/// A link is broken if this many echoes in a row were lost. They go to different voters, if there are several.
+const LOSSES_MIN: u32 = 2;
+
+/// An echo to send.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Echo {
+    /// The node that is to answer.
+    pub to: NodeId,
+    /// The echo is lost if it has no answer after this time.
+    pub timeout_ms: u64,
+}
+
+/// What has become of an echo.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum EchoOutcome {
+    /// The other node has confirmed it.
+    Answered,
+    /// It had no answer in time, or its connection broke.
+    Lost,
+    /// The other node's process does not run, so the echo says nothing about the link.
+    Refused,
+}
+
+/// This node's recent echoes.
+#[derive(Clone, Default, Debug)]
+pub struct Echoes {
+    /// The time until which the running echo can still pass.
+    passes_until_ms: Option<u64>,
+    began_ms: u64,
+    ended_ms: u64,
+    sent: usize,
+    passes_in_a_row: u32,
+    losses_in_a_row: u32,
+    /// When echoes were late or lost.
+    failures_ms: VecDeque<u64>,
+    has_last_failed: bool,
+    distrusted_until_ms: u64,
+}
+
+impl Echoes {
+    /// Whether to send an echo now.
+    pub fn is_due(&self, now_ms: u64, are_replicas_slow: bool) -> bool {
+        let interval_ms = if are_replicas_slow { INTERVAL_MS } else { WATCH_INTERVAL_MS };
+        (are_replicas_slow || self.is_distrusted(now_ms))
+            && self.passes_until_ms.is_none()
+            && now_ms >= self.began_ms + interval_ms
+    }
+
+    /// Begins an echo to the next of `voters`. Returns `None` if there is no voter.
+    pub fn begin(
+        &mut self,
+        now_ms: u64,
+        voters: &[NodeId],
+        usual_round_trip_ms: impl Fn(NodeId) -> u64,
+    ) -> Option<Echo> {
+        let to = voters[self.sent.checked_rem(voters.len())?];
+        if !self.is_recent(now_ms) {
+            self.passes_in_a_row = 0;
+            self.losses_in_a_row = 0;
+        }
+        let pass_ms = PASS_MS + ROUND_TRIPS * usual_round_trip_ms(to);
+        self.sent += 1;
+        self.began_ms = now_ms;
+        self.passes_until_ms = Some(now_ms + pass_ms);
+        Some(Echo { to, timeout_ms: pass_ms + LOST_AFTER_MS })
+    }
+
+    /// Notes the outcome of the running echo.
+    pub fn end(&mut self, now_ms: u64, outcome: EchoOutcome) {
+        let Some(passes_until_ms) = self.passes_until_ms.take() else { return };
+        if outcome == EchoOutcome::Refused {
+            return;
+        }
+        self.ended_ms = now_ms;
+        self.losses_in_a_row = if outcome == EchoOutcome::Lost { self.losses_in_a_row + 1 } else { 0 };
+        if outcome == EchoOutcome::Answered && now_ms <= passes_until_ms {
+            self.passes_in_a_row += 1;
+            self.has_last_failed = false;
+            return;
+        }
+        self.passes_in_a_row = 0;
+        while self.failures_ms.pop_front_if(|failed_ms| *failed_ms + WINDOW_MS < now_ms).is_some() {}
+        self.failures_ms.push_back(now_ms);
+        // A single failure may be the other node's fault.
+        if self.has_last_failed && self.is_distrusted(now_ms) {
+            self.distrust(now_ms);
+        }
+        self.has_last_failed = true;
+    }
+
+    fn is_recent(&self, now_ms: u64) -> bool {
+        self.passes_until_ms.is_some() || now_ms <= self.ended_ms + VALID_MS
+    }
+
+    fn recent_failures(&self, now_ms: u64) -> usize {
+        self.failures_ms.iter().filter(|failed_ms| **failed_ms + WINDOW_MS >= now_ms).count()
+    }
+
+    /// Whether the last `count` echoes have passed, and none has failed lately. On a link that flaps, a few
+    /// echoes in a row can pass by luck.
+    pub fn have_passed(&self, now_ms: u64, count: u32) -> bool {
+        self.passes_in_a_row >= count
+            && self.is_recent(now_ms)
+            && self.passes_until_ms.is_none_or(|until_ms| now_ms <= until_ms)
+            && self.recent_failures(now_ms) == 0
+    }
+
+    /// Whether several echoes were late or lost lately.
+    pub fn is_link_unreliable(&self, now_ms: u64) -> bool {
+        self.recent_failures(now_ms) >= FAILURES_MIN
+    }
+
+    /// Whether no echo gets through at all.
+    pub fn is_link_broken(&self, now_ms: u64) -> bool {
+        self.losses_in_a_row >= LOSSES_MIN && self.is_recent(now_ms)
+    }
+
+    /// Notes that this node's link has held up its shard's writes.
+    pub fn distrust(&mut self, now_ms: u64) {
+        self.distrusted_until_ms = now_ms + DISTRUST_MS;
+    }
+
+    /// Whether this node's link has held up writes, and has not been well for long enough since.
+    pub fn is_distrusted(&self, now_ms: u64) -> bool {
+        now_ms < self.distrusted_until_ms
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::node_id;
+
+    /// Sends echoes that take these times, one after the other. `None` is an echo that is lost.
+    fn send(echoes: &mut Echoes, now_ms: &mut u64, times_ms: &[Option<u64>]) {
+        for took_ms in times_ms {
+            *now_ms += INTERVAL_MS;
+            assert!(echoes.is_due(*now_ms, true));
+            let echo = echoes.begin(*now_ms, &[node_id(3)], |_| 1).unwrap();
+            *now_ms += took_ms.unwrap_or(echo.timeout_ms);
+            echoes.end(*now_ms, if took_ms.is_some() { EchoOutcome::Answered } else { EchoOutcome::Lost });
+        }
+    }
+
+    #[test]
+    fn echoes_prove_the_link_only_while_they_are_recent_and_none_has_failed() {
+        let (mut echoes, mut now_ms) = (Echoes::default(), 100_000);
+        send(&mut echoes, &mut now_ms, &[Some(5); 3]);
+        assert!(echoes.have_passed(now_ms, 3) && !echoes.have_passed(now_ms, 4));
+        assert!(!echoes.have_passed(now_ms + VALID_MS + 1, 3));
+        send(&mut echoes, &mut now_ms, &[Some(900), Some(5), Some(5), Some(5)]);
+        assert!(!echoes.have_passed(now_ms, 3), "the link may flap");
+        send(&mut echoes, &mut now_ms, &[Some(5); 70]);
+        assert!(echoes.have_passed(now_ms, 3));
+        echoes.begin(now_ms, &[node_id(3)], |_| 1);
+        assert!(!echoes.have_passed(now_ms + 2 * PASS_MS, 3), "the running echo is late already");
+    }
+
+    #[test]
+    fn a_slow_link_is_unreliable_and_only_one_that_loses_echoes_is_broken() {
+        let (mut echoes, mut now_ms) = (Echoes::default(), 100_000);
+        send(&mut echoes, &mut now_ms, &[Some(900), Some(900), None]);
+        assert!(echoes.is_link_unreliable(now_ms) && !echoes.is_link_broken(now_ms));
+        send(&mut echoes, &mut now_ms, &[None]);
+        assert!(echoes.is_link_broken(now_ms));
+    }
+
+    #[test]
+    fn a_link_is_distrusted_until_its_echoes_have_passed_for_five_minutes() {
+        let (mut echoes, mut now_ms) = (Echoes::default(), 100_000);
+        assert!(!echoes.is_due(now_ms, false));
+        echoes.distrust(now_ms);
+        now_ms += DISTRUST_MS / 2;
+        assert!(echoes.is_due(now_ms, false));
+        send(&mut echoes, &mut now_ms, &[None, None]);
+        assert!(
+            echoes.is_distrusted(now_ms + DISTRUST_MS - 1) && !echoes.is_distrusted(now_ms + DISTRUST_MS)
+        );
+    }
+}

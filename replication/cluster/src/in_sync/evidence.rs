@@ -1,0 +1,87 @@
+//! What a master's log stream and its cluster core tell each other about late replicas.
+//!
+//! The log stream sees only that acknowledgements are late ([`CommitDelays`]). That does not show on which
+//! machine the fault is. The core knows more: the voters' verdicts, each replica's own reports, and the echoes
+//! that test this node's link. From these it decides whom to blame ([`Verdict`]).
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use holdfast_ids::NodeId;
+
+use super::backlog::LIMIT_BYTES_MIN;
+
+/// An acknowledgement is slow if it takes this much longer than two usual round trips. This is more than one
+/// retransmission by TCP (200 ms), so that a single lost packet does not count.
+const SLOW_MS: u64 = 250;
+/// This much backlog gives a replica no extra time. Back-pressure reduces the backlog to less than this when
+/// acknowledgements are slow.
+const SMALL_BACKLOG_BYTES: u64 = 4 * LIMIT_BYTES_MIN;
+/// A larger backlog gives a replica as much extra time as a link of 1 MB/s needs for it.
+const SLOWEST_BYTES_PER_MS: u64 = 1000;
+
+/// How long a healthy replica may take to acknowledge `owed_bytes`. `tolerated_ms` is `slow-replica-wait`.
+pub fn slow_after_ms(usual_round_trip_ms: u64, owed_bytes: u64, tolerated_ms: u64) -> u64 {
+    let for_backlog_ms = owed_bytes.saturating_sub(SMALL_BACKLOG_BYTES) / SLOWEST_BYTES_PER_MS;
+    SLOW_MS.max(tolerated_ms).saturating_add(2 * usual_round_trip_ms + for_backlog_ms)
+}
+
+/// How one replica of the in-sync set has held up its master's writes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ReplicaDelay {
+    /// The replica.
+    pub node: NodeId,
+    /// For how long it has owed an acknowledgement without making any progress; 0 unless that is slow.
+    pub stalled_ms: u64,
+    /// The total time of its slow acknowledgements within [`super::pauses::WINDOW_MS`].
+    pub waited_ms: u64,
+}
+
+/// What has held up this node's writes and acknowledgements.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct CommitDelays {
+    /// The time of slow disk operations that have ended since the last report.
+    pub disk_pause_ms: u64,
+    /// On a master: the replicas of the in-sync set.
+    pub replicas: Vec<ReplicaDelay>,
+}
+
+impl CommitDelays {
+    /// For how long all replicas of the in-sync set have made no progress.
+    pub fn all_stalled_ms(&self) -> u64 {
+        self.replicas.iter().map(|replica| replica.stalled_ms).min().unwrap_or(0)
+    }
+
+    /// For how long even the fastest replica of the in-sync set has held writes up lately.
+    pub fn all_waited_ms(&self) -> u64 {
+        self.replicas.iter().map(|replica| replica.waited_ms).min().unwrap_or(0)
+    }
+}
+
+/// Whose fault it is if a replica is late.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum Blame {
+    /// The fault may be the master's own, so the master must not continue without a replica.
+    #[default]
+    Unproven,
+    /// The fault is on the replica's side. The replica may be dropped when its time has run out.
+    Proven,
+    /// The fault is on the replica's side, and has held writes up again and again. The replica is dropped at
+    /// once, and stays out of the in-sync set until it is well.
+    Chronic,
+    /// The replica has lost its disk, and an empty node waits to take its place. It is dropped even if
+    /// `min-replicas-to-write` needs it, because only then can it be replaced.
+    DiskLost,
+}
+
+/// What the core knows about one replica.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Verdict {
+    /// Whose fault it is if the replica is late.
+    pub blame: Blame,
+    /// The round trip to the replica when all is well; `None` if it is not known.
+    pub usual_round_trip_ms: Option<u64>,
+}
+
+/// The verdict on each replica of a shard.
+pub type Verdicts = BTreeMap<NodeId, Verdict>;

@@ -1,0 +1,187 @@
+//! Finds out on which machine the fault is when a master's writes are slow.
+//!
+//! Late acknowledgements alone do not show that: the master's own link may be the cause. If the master
+//! dropped its last replica then, the only copy of new writes would be on the sick machine. So the master
+//! needs evidence. The first row that applies decides:
+//!
+//! | what the master knows | blame |
+//! |---|---|
+//! | An empty node waits to take the replica's place | [`Blame::DiskLost`] |
+//! | The voters have marked the replica FAIL, or it reports a failed disk or incomplete data | [`Blame::Proven`] |
+//! | Writes often wait for the replica while the master runs well, and either the replica reports that it stalls, or many echoes have passed | [`Blame::Chronic`] |
+//! | It is the only replica, and the last echoes to a third machine have passed | [`Blame::Proven`] |
+//! | It is the only replica, and no echo is possible | [`Blame::Proven`] |
+//! | anything else | [`Blame::Unproven`] |
+//!
+//! Echoes count only for a shard's only replica. Several replicas that are late at once point to the master,
+//! whatever its echoes do. `retreat.rs` has what a master does when the fault is its own.
+
+use alloc::vec::Vec;
+
+use holdfast_ids::{FormatLevel, NodeId, ShardId, Zone};
+
+use super::Cluster;
+use crate::election::echoes::EchoOutcome;
+use crate::gossip::view::Health;
+use crate::in_sync::evidence::{Blame, CommitDelays, Verdict, Verdicts};
+use crate::in_sync::pauses::{FREQUENT_MS, MOSTLY_MS, WINDOW_MS};
+use crate::interface::Outputs;
+use crate::interface::actions::{Done, Work};
+use crate::interface::events::{Culprit, SlowWrites};
+use crate::registry::obstacle::Obstacle;
+use crate::registry::shard_config::ShardConfig;
+
+/// This many echoes must pass while a replica makes no progress at all.
+const ECHOES_FOR_STALL: u32 = 3;
+/// This many echoes must pass while a replica is slow again and again. It is more, because a link that loses
+/// some packets lets most echoes pass.
+const ECHOES_FOR_RELAPSES: u32 = 8;
+/// Echoes are sent while writes have waited at least this long for all replicas lately.
+const ECHO_FROM_WAITED_MS: u64 = FREQUENT_MS / 4;
+
+impl Cluster {
+    /// Takes the log stream's report, and tests this node's link if the report gives a reason.
+    pub(super) fn on_delays(&mut self, now_ms: u64, delays: CommitDelays, out: &mut Outputs) {
+        self.stalls.on_disk_pause(now_ms, delays.disk_pause_ms, self.settings.slow_replica_wait_ms);
+        let are_replicas_slow = delays.all_stalled_ms() > 0 || delays.all_waited_ms() >= ECHO_FROM_WAITED_MS;
+        self.diagnosis.delays = delays;
+        if self.is_own_link_at_fault(now_ms) {
+            self.diagnosis.echoes.distrust(now_ms);
+        }
+        if !self.diagnosis.echoes.is_due(now_ms, are_replicas_slow) {
+            return;
+        }
+        let mut voters = self.echo_voters();
+        voters.retain(|voter| self.table.health(*voter) == Health::Fine);
+        let table = &self.table;
+        let usual_ms = |voter| table.get(voter).and_then(|peer| peer.round_trip.ms()).unwrap_or(0);
+        if let Some(echo) = self.diagnosis.echoes.begin(now_ms, &voters, usual_ms) {
+            self.diagnosis.echo_job = Some(self.start_work(Work::Echo(echo), out));
+        }
+    }
+
+    pub(super) fn on_echo_done(&mut self, now_ms: u64, done: &Done) {
+        let outcome = if let Done::Echoed(outcome) = done { *outcome } else { EchoOutcome::Refused };
+        self.diagnosis.echoes.end(now_ms, outcome);
+    }
+
+    pub(super) fn zone_of(&self, node: NodeId) -> Option<&Zone> {
+        self.registry.nodes.get(&node).map(|record| &record.zone)
+    }
+
+    /// The voters whose answer to an echo would show that this node's link works. They are on other machines
+    /// than this node, and than its only replica.
+    fn echo_voters(&self) -> Vec<NodeId> {
+        if self.registry.format_level < FormatLevel::ECHOES {
+            return Vec::new();
+        }
+        let own = self.registry.shard_of(self.me).map(|(_, shard_config)| shard_config);
+        let with_one_replica = own.filter(|own| own.master == self.me && own.replicas.len() == 1);
+        let only_replica = with_one_replica.and_then(|own| own.replicas.first().copied());
+        let is_elsewhere = |voter: &NodeId| {
+            [self.me].into_iter().chain(only_replica).all(|node| self.zone_of(node) != self.zone_of(*voter))
+        };
+        self.registry.other_voters(self.me).filter(is_elsewhere).collect()
+    }
+
+    /// The verdict on each replica of this master.
+    pub(super) fn verdicts(&self, now_ms: u64, shard: ShardId, shard_config: &ShardConfig) -> Verdicts {
+        let verdict = |replica| Verdict {
+            blame: self.blame(now_ms, shard, shard_config, replica),
+            usual_round_trip_ms: self.usual_round_trip_ms(replica),
+        };
+        shard_config.replicas.iter().map(|replica| (*replica, verdict(*replica))).collect()
+    }
+
+    /// Decides by the table at the head of this file.
+    pub(super) fn blame(
+        &self,
+        now_ms: u64,
+        shard: ShardId,
+        shard_config: &ShardConfig,
+        replica: NodeId,
+    ) -> Blame {
+        if self.obstacle_of(now_ms, replica) == Some(Obstacle::OnlyCopy) {
+            return Blame::DiskLost;
+        }
+        let report = self.positions_if_healthy(now_ms, replica);
+        let is_no_copy =
+            report.is_some_and(|report| report.disk_fails || !report.whole || report.shard != shard);
+        if self.table.health(replica) == Health::Failed || is_no_copy || !self.settings.needs_evidence {
+            return Blame::Proven;
+        }
+        let is_only_replica = shard_config.replicas.len() == 1;
+        let have_echoes_passed = |count| is_only_replica && self.diagnosis.echoes.have_passed(now_ms, count);
+        let delay = self.diagnosis.delays.replicas.iter().find(|delay| delay.node == replica);
+        let holds_writes_up = self.are_waits_caused_outside(now_ms, delay.map_or(0, |delay| delay.waited_ms));
+        let admits_stalls =
+            report.is_some_and(|report| report.stalls) && !self.diagnosis.echoes.is_link_unreliable(now_ms);
+        if holds_writes_up && (admits_stalls || have_echoes_passed(ECHOES_FOR_RELAPSES)) {
+            return Blame::Chronic;
+        }
+        let is_own_side_proven = have_echoes_passed(ECHOES_FOR_STALL) && !self.stalls.are_frequent(now_ms);
+        if is_own_side_proven || is_only_replica && self.echo_voters().is_empty() {
+            return Blame::Proven;
+        }
+        Blame::Unproven
+    }
+
+    /// Whether waits of `waited_ms` in all are frequent, and this node's own pauses do not explain them.
+    /// Equally slow disks must not cost a shard its second copy.
+    fn are_waits_caused_outside(&self, now_ms: u64, waited_ms: u64) -> bool {
+        waited_ms > FREQUENT_MS && 2 * self.stalls.total_ms(now_ms) < waited_ms
+    }
+
+    /// Only voters' answers show to which ping they belong. So for any other replica, the round trip to a voter
+    /// on its machine is used.
+    fn usual_round_trip_ms(&self, replica: NodeId) -> Option<u64> {
+        let measured_ms = |node| self.table.get(node)?.round_trip.ms();
+        let zone = self.zone_of(replica).filter(|zone| Some(*zone) != self.zone_of(self.me));
+        let neighbours =
+            self.registry.voters.iter().filter(|voter| zone.is_some() && self.zone_of(**voter) == zone);
+        measured_ms(replica).or_else(|| neighbours.filter_map(|voter| measured_ms(*voter)).max())
+    }
+
+    /// Whether all replicas are slow, and the echoes show that this node's link is the cause.
+    pub(super) fn is_own_link_at_fault(&self, now_ms: u64) -> bool {
+        let (delays, echoes) = (&self.diagnosis.delays, &self.diagnosis.echoes);
+        delays.all_stalled_ms() > 0 && echoes.is_link_broken(now_ms)
+            || self.are_waits_caused_outside(now_ms, delays.all_waited_ms())
+                && echoes.is_link_unreliable(now_ms)
+    }
+
+    /// Whether this node would be a poor master: it stands still often, or its link has been faulty.
+    pub(super) fn is_poor_master(&self, now_ms: u64) -> bool {
+        self.stalls.are_frequent(now_ms) || self.diagnosis.echoes.is_distrusted(now_ms)
+    }
+
+    /// The part of this node that is so slow that it should not be master.
+    pub(super) fn own_fault(&self, now_ms: u64) -> Option<Culprit> {
+        if self.stalls.total_ms(now_ms) > MOSTLY_MS {
+            return Some(if self.stalls.are_of_disk(now_ms) {
+                Culprit::OwnDisk
+            } else {
+                Culprit::OwnProcess
+            });
+        }
+        self.is_own_link_at_fault(now_ms).then_some(Culprit::OwnLink)
+    }
+
+    /// On a master whose writes have waited most of the time lately, or whose link is faulty: the cause.
+    pub fn slow_writes(&self, now_ms: u64) -> Option<SlowWrites> {
+        if !self.registry.serves_slots(self.me) {
+            return None;
+        }
+        let waits = self
+            .diagnosis
+            .delays
+            .replicas
+            .iter()
+            .map(|delay| (delay.waited_ms + delay.stalled_ms, delay.node));
+        let longest = waits.max();
+        let waited_ms = longest.map_or(0, |(ms, _)| ms).max(self.stalls.total_ms(now_ms));
+        let of_replica = longest.filter(|(ms, _)| *ms > MOSTLY_MS).map(|(_, node)| Culprit::Replica(node));
+        let culprit = self.own_fault(now_ms).or(of_replica)?;
+        Some(SlowWrites { culprit, percent: (100 * waited_ms / WINDOW_MS).min(100) })
+    }
+}

@@ -1,0 +1,143 @@
+//! What a node gives up when its own process, disk or link is sick: its shard, and the lead of the metadata
+//! group. `diagnosis.rs` finds out whether that is the case.
+
+use holdfast_ids::{NodeId, ShardId};
+
+use super::{Cluster, detector};
+use crate::election::handover::{election_when_log_fails, handover_to_best_replica};
+use crate::election::stalls::Retreat;
+use crate::gossip::message::LogReport;
+use crate::gossip::view::Health;
+use crate::in_sync::evidence::Blame;
+use crate::interface::Outputs;
+use crate::interface::events::{Culprit, Event};
+use crate::registry::change::Change;
+use crate::registry::shard_config::ShardConfig;
+
+/// A successor must have been heard within this time. Replicas answer the pings that renew a lease, or send
+/// their own, several times a second.
+const SUCCESSOR_HEARD_MS: u64 = 1000;
+
+impl Cluster {
+    /// A master that is slow for reasons of its own hands over to an in-sync replica that is not. A master
+    /// whose log reaches no replica at all steps down.
+    pub(super) fn retreat_if_sick(&mut self, now_ms: u64, out: &mut Outputs) {
+        let registry = self.registry.clone();
+        let Some((shard, shard_config)) = registry.shard_of(self.me) else { return };
+        let is_master = shard_config.master == self.me;
+        let retreat = self.retreat_attempts.step(now_ms, is_master, shard_config.pending.is_some());
+        if !is_master || !self.settings.needs_evidence && self.is_own_link_at_fault(now_ms) {
+            return;
+        }
+        if self.is_unable_to_replicate(now_ms, shard_config) {
+            return self.step_down(now_ms, shard, shard_config, out);
+        }
+        let Some(culprit) = self.own_fault(now_ms) else { return };
+        match retreat {
+            // A handover cannot finish while the log does not reach the successor.
+            Retreat::HandOver if self.diagnosis.echoes.is_link_broken(now_ms) => {}
+            Retreat::HandOver => self.hand_over(now_ms, shard_config, culprit, out),
+            Retreat::StepDown => self.step_down(now_ms, shard, shard_config, out),
+            Retreat::Wait => {}
+        }
+    }
+
+    /// Whether no replica of the in-sync set has made progress for so long that this master gives up. With
+    /// several replicas it needs no echo for that: one fault on this side is likelier than one at each replica.
+    fn is_unable_to_replicate(&self, now_ms: u64, shard_config: &ShardConfig) -> bool {
+        let stalled_ms = self.diagnosis.delays.all_stalled_ms();
+        let have_all_failed =
+            shard_config.replicas.len() > 1 && stalled_ms > self.settings.last_replica_wait_ms;
+        stalled_ms > self.settings.replica_lag_max_ms
+            && (self.diagnosis.echoes.is_link_broken(now_ms) || have_all_failed)
+    }
+
+    fn hand_over(&mut self, now_ms: u64, shard_config: &ShardConfig, culprit: Culprit, out: &mut Outputs) {
+        let successor = |node| {
+            self.positions_if_healthy(now_ms, node)
+                .filter(|at| !at.stalls && shard_config.counts_as_in_sync(node))
+        };
+        if let Ok(begin @ Change::BeginHandover { shard, to, .. }) =
+            handover_to_best_replica(&self.registry, self.me, successor)
+        {
+            if self.retreat_attempts.note_proposal(now_ms) {
+                out.events.push(Event::HandsOverWhenSlow { shard, to, culprit });
+            }
+            self.propose(now_ms, begin, out);
+        }
+    }
+
+    /// Proposes an election of an in-sync replica. That replica has every acknowledged write already, so the
+    /// election needs nothing more of this node.
+    fn step_down(&mut self, now_ms: u64, shard: ShardId, shard_config: &ShardConfig, out: &mut Outputs) {
+        let is_stalled = self.diagnosis.delays.all_stalled_ms() > self.settings.replica_lag_max_ms;
+        let successor = |node| -> Option<LogReport> {
+            let is_heard = self.table.get(node)?.heard_within(now_ms, SUCCESSOR_HEARD_MS)
+                && !detector(&self.registry, self, now_ms).liveness(&self.table, node).is_overdue(now_ms);
+            let is_blameless =
+                self.blame(now_ms, shard, shard_config, node) == Blame::Unproven || !is_stalled;
+            // While nothing is committed, even a poor master is better than this one.
+            self.positions_of_successor(now_ms, node)
+                .filter(|at| is_heard && is_blameless && (is_stalled || !at.stalls))
+        };
+        let Ok(begin) = election_when_log_fails(&self.registry, self.me, successor) else { return };
+        let is_news = self.proposed.iter().all(|(proposed, _)| *proposed != begin);
+        if is_news && let Change::BeginElection { candidate: Some(to), .. } = begin {
+            out.events.push(Event::StepsDown { shard, to });
+        }
+        self.propose(now_ms, begin, out);
+    }
+
+    /// Whether this node should take the lead of the metadata group. Dropping a slow replica and replacing a
+    /// slow master need a decision of the group, which must not wait for that same machine.
+    pub(crate) fn wants_lead(&self, now_ms: u64) -> bool {
+        let Some(leader) = self.leader.filter(|leader| *leader != self.me) else { return false };
+        let may_want =
+            self.is_master_of_several_with(leader) || self.diagnosis.relieves_leader == Some(leader);
+        // The present leader may reach a voter that this node does not.
+        let reaches = |voter| matches!(self.table.health(voter), Health::Fine | Health::Failed);
+        may_want
+            && self.can_vote
+            && !self.is_on_sick_machine(now_ms, self.me)
+            && self.registry.other_voters(self.me).all(reaches)
+    }
+
+    fn is_master_of_several_with(&self, replica: NodeId) -> bool {
+        self.registry.shard_of(self.me).is_some_and(|(_, own)| {
+            own.master == self.me
+                && own.pending.is_none()
+                && own.replicas.len() > 1
+                && own.replicas.contains(&replica)
+        })
+    }
+
+    /// Notes whether the metadata leader is on a sick machine, and this node is the one to relieve it. That is
+    /// the first voter on a healthy machine: several candidates would unseat each other.
+    pub(super) fn watch_leader(&mut self, now_ms: u64) {
+        let is_well = |voter: &&NodeId| {
+            self.table.health(**voter) == Health::Fine && !self.is_on_sick_machine(now_ms, **voter)
+        };
+        self.diagnosis.relieves_leader = self.leader.filter(|leader| {
+            self.table.i_vote()
+                && self.is_on_sick_machine(now_ms, *leader)
+                && self.registry.voters.iter().find(is_well) == Some(&self.me)
+        });
+    }
+
+    /// Whether `node` reports that it would be a poor master, or another node on its machine does. Only a
+    /// master notices a bad link, but the link is shared by the whole machine. If all voters have the same
+    /// `cluster-zone`, that says nothing about machines.
+    fn is_on_sick_machine(&self, now_ms: u64, node: NodeId) -> bool {
+        let reports_stalls = |node| {
+            if node == self.me {
+                return self.is_poor_master(now_ms);
+            }
+            self.positions_if_healthy(now_ms, node).is_some_and(|at| at.stalls)
+        };
+        let zone = self.zone_of(node);
+        let has_other_zones = self.registry.voters.iter().any(|voter| self.zone_of(*voter) != zone);
+        let mut neighbours =
+            self.registry.nodes.values().filter(|record| has_other_zones && Some(&record.zone) == zone);
+        reports_stalls(node) || neighbours.any(|record| reports_stalls(record.id))
+    }
+}

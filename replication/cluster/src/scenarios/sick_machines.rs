@@ -1,0 +1,153 @@
+//! A master finds out whose fault its slow writes are, and a sick one gives up its shard.
+
+use holdfast_ids::FormatLevel;
+
+use super::*;
+use crate::in_sync::evidence::{Blame, ReplicaDelay};
+use crate::interface::events::Culprit;
+
+/// Three shards on the machines a, b and c, with all replicas in sync. Master 1 is on a. Its replica 4 is on b,
+/// and its replica 7, if there are two, is on c.
+fn on_three_machines(replicas: u8, level: FormatLevel) -> World {
+    let mut registry = cluster(3, replicas);
+    registry.format_level = level;
+    for (record, zone) in registry.nodes.values_mut().zip("abcbcacab".chars()) {
+        record.zone = Zone(zone.to_string());
+    }
+    for shard_config in registry.shards.values_mut() {
+        shard_config.in_sync = shard_config.members().collect();
+    }
+    let mut w = World::with(registry, 1);
+    for n in 1..=3 * (replicas + 1) {
+        let settings = Settings { write_ack: WriteAck::InSync, ..w.nodes[&node_id(n)].settings };
+        w.command(n, Input::Settings(settings));
+    }
+    w.run(3000);
+    w
+}
+
+/// Lets the log stream of master 1 report this of each replica.
+fn delay_replicas(w: &mut World, stalled_ms: u64, waited_ms: u64) {
+    let replicas = w.registry(1).shards[&shard_id(1)].replicas.clone();
+    let delays = replicas.into_iter().map(|node| ReplicaDelay { node, stalled_ms, waited_ms });
+    w.nodes.get_mut(&node_id(1)).unwrap().delays.replicas = delays.collect();
+}
+
+fn break_link_of_master(w: &mut World) {
+    w.nodes.get_mut(&node_id(1)).unwrap().loses_large_packets = true;
+}
+
+fn blame_of_replica_4(w: &World) -> Blame {
+    w.nodes[&node_id(1)].verdicts[&node_id(4)].blame
+}
+
+#[test]
+fn the_only_replica_is_blamed_for_a_stall_when_echoes_to_a_third_machine_pass() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    assert_eq!(blame_of_replica_4(&w), Blame::Unproven);
+    delay_replicas(&mut w, 3000, 0);
+    w.run(400);
+    assert_eq!(blame_of_replica_4(&w), Blame::Unproven, "two echoes may pass by luck");
+    w.run(1000);
+    assert_eq!((blame_of_replica_4(&w), w.master_of(1, 2)), (Blame::Proven, 1));
+}
+
+#[test]
+fn a_master_whose_echoes_are_lost_blames_no_replica_steps_down_and_gets_no_shard_back() {
+    for replicas in [1, 2] {
+        let mut w = on_three_machines(replicas, FormatLevel::ECHOES);
+        for n in 1..=3 * (replicas + 1) {
+            let settings = Settings { rebalance_masters: true, ..w.nodes[&node_id(n)].settings };
+            w.command(n, Input::Settings(settings));
+        }
+        break_link_of_master(&mut w);
+        delay_replicas(&mut w, 3000, 0);
+        let has_stepped_down = |w: &World| {
+            assert_eq!(blame_of_replica_4(w), Blame::Unproven);
+            w.master_of(1, 2) != 1
+        };
+        assert!(w.run_until(2000, has_stepped_down).is_some());
+        w.nodes.get_mut(&node_id(1)).unwrap().delays.replicas.clear();
+        let own = &w.registry(2).shards[&shard_id(1)];
+        let (expected, from, to) = (own.expected(), own.in_sync.clone(), own.members().collect());
+        w.propose(2, Change::SetInSync { shard: shard_id(1), expected, from, to });
+        assert_eq!(w.run_until(30_000, |w| w.master_of(1, 2) == 1), None);
+    }
+}
+
+#[test]
+fn several_stalled_replicas_are_not_blamed_and_their_master_steps_down_even_without_echoes() {
+    for level in [FormatLevel::FIRST, FormatLevel::ECHOES] {
+        let mut w = on_three_machines(2, level);
+        delay_replicas(&mut w, 9000, 0);
+        w.run(3000);
+        assert_eq!((blame_of_replica_4(&w), w.master_of(1, 2)), (Blame::Unproven, 1));
+        delay_replicas(&mut w, 11_000, 0);
+        assert!(w.run_until(2000, |w| w.master_of(1, 2) != 1).is_some());
+    }
+}
+
+#[test]
+fn a_replica_is_to_blame_when_the_voters_say_so_or_when_no_echo_is_possible() {
+    let mut w = on_three_machines(2, FormatLevel::ECHOES);
+    w.kill(4);
+    w.run(2 * TIMEOUT_MS);
+    assert_eq!(blame_of_replica_4(&w), Blame::Proven);
+    assert_eq!(blame_of_replica_4(&on_three_machines(1, FormatLevel::FIRST)), Blame::Proven);
+}
+
+#[test]
+fn frequent_waits_are_the_replicas_fault_if_echoes_pass_and_the_masters_if_they_fail() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    delay_replicas(&mut w, 0, 12_000);
+    w.run(4000);
+    assert_eq!((blame_of_replica_4(&w), w.master_of(1, 2)), (Blame::Chronic, 1));
+    let culprit = |w: &World| w.core(1).slow_writes(w.now_ms).map(|slow| slow.culprit);
+    assert_eq!(culprit(&w), Some(Culprit::Replica(node_id(4))));
+
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    delay_replicas(&mut w, 0, 12_000);
+    for is_lost in [true, false].repeat(6) {
+        w.nodes.get_mut(&node_id(1)).unwrap().loses_large_packets = is_lost;
+        w.run(400);
+        assert_eq!(blame_of_replica_4(&w), Blame::Unproven);
+    }
+    assert_eq!(w.master_of(1, 2), 4);
+    assert!(
+        w.first(|event| matches!(event, Event::HandsOverWhenSlow { culprit: Culprit::OwnLink, .. }))
+            .is_some()
+    );
+}
+
+/// Lets the disks of these nodes stand still all the time, for 15 s.
+fn stall_disks(w: &mut World, nodes: &[u8]) {
+    for n in nodes {
+        w.nodes.get_mut(&node_id(*n)).unwrap().delays.disk_pause_ms = 200;
+    }
+    w.run(15_000);
+}
+
+#[test]
+fn a_master_with_a_stalling_disk_hands_over_but_equally_slow_disks_change_nothing() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    stall_disks(&mut w, &[1]);
+    assert_eq!(w.master_of(1, 2), 4);
+
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    stall_disks(&mut w, &[1, 4]);
+    delay_replicas(&mut w, 3000, 15_000);
+    w.run(4000);
+    assert_eq!((blame_of_replica_4(&w), w.master_of(1, 2)), (Blame::Unproven, 1));
+    assert_eq!(w.core(1).slow_writes(w.now_ms).map(|slow| slow.culprit), Some(Culprit::OwnDisk));
+}
+
+#[test]
+fn one_voter_on_a_healthy_machine_wants_the_lead_when_the_leaders_machine_is_sick() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    assert_eq!(w.leader(1), 1);
+    let wanting = |w: &World| (1..=6).filter(|n| w.core(*n).wants_lead(w.now_ms)).collect::<Vec<u8>>();
+    assert_eq!(wanting(&w), [0; 0]);
+    // Node 6 shares the leader's machine.
+    stall_disks(&mut w, &[6]);
+    assert_eq!(wanting(&w), [2]);
+}
