@@ -445,6 +445,9 @@ fn safety(node: &Node, text: &mut String) {
         let remedy = format!("restart it with {directive} {}", highest + 1);
         line(text, format_args!("{PROBLEM_PREFIX}hidden_keys:{what}{BEFORE_REMEDY}{remedy}"));
     }
+    if let Some((what, remedy)) = super::info_replication::slow_writes_problem(node) {
+        line(text, format_args!("{PROBLEM_PREFIX}slow_writes:{what}{BEFORE_REMEDY}{remedy}"));
+    }
     for name in crate::health::differences::COMPARED {
         line(text, format_args!("setting_{name}:{}", node.config.value(name).unwrap_or_default()));
     }

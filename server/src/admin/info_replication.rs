@@ -4,6 +4,8 @@
 use std::fmt::Arguments;
 
 use holdfast_cluster::gossip::view::View;
+use holdfast_cluster::interface::events::{Culprit, SlowWrites};
+use holdfast_protocol::node_line::address_text;
 use holdfast_replication::{LinkState, OwnPart, SyncState};
 use holdfast_storage::STANDBY_MARK;
 
@@ -106,7 +108,38 @@ pub fn write(node: &Node, mut field: impl FnMut(&str, Arguments<'_>)) {
     if let Some(cluster) = &node.cluster {
         let is_in_sync = config.write_ack == WriteAck::InSync;
         write_in_sync(&cluster.view(), &cluster.sync_state(), is_in_sync, &mut field);
+        if let Some(SlowWrites { culprit, percent }) = cluster.slow_writes() {
+            field("slow_writes_percent", format_args!("{percent}"));
+            field("slow_writes_cause", format_args!("{}", culprit_name(culprit)));
+        }
     }
+}
+
+fn culprit_name(culprit: Culprit) -> &'static str {
+    match culprit {
+        Culprit::OwnProcess => "own_process",
+        Culprit::OwnDisk => "own_disk",
+        Culprit::OwnLink => "own_link",
+        Culprit::Replica(_) => "replica",
+    }
+}
+
+/// What `holdfast status` says of a master whose writes are slow: the problem, and its remedy.
+pub fn slow_writes_problem(node: &Node) -> Option<(String, String)> {
+    let cluster = node.cluster.as_ref()?;
+    let SlowWrites { culprit, percent } = cluster.slow_writes()?;
+    let cause = match culprit {
+        Culprit::OwnProcess => "its process stands still".to_owned(),
+        Culprit::OwnDisk => "its disk stands still".to_owned(),
+        Culprit::OwnLink => "its own network loses or delays large packets".to_owned(),
+        Culprit::Replica(replica) => {
+            let view = cluster.view();
+            let address = &view.node(replica)?.record.address;
+            format!("{} acknowledges them late", address_text(&address.ip, address.port))
+        }
+    };
+    let what = format!("its writes have waited for {percent} % of the last 20 s, because {cause}");
+    Some((what, format!("check {} (docs/operations/runbook/slow.md)", culprit.remedy())))
 }
 
 /// Writes holdfast's own fields. `is_in_sync`: whether `write-ack` is `in-sync`.

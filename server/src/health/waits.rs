@@ -1,5 +1,6 @@
 //! Names the replica or the disk that a master's writes wait for, from the master's INFO. A wait does not
-//! count as a problem, because healthy members on a busy machine cause waits, too.
+//! count as a problem, because healthy members on a busy machine cause waits, too. A master whose writes wait
+//! most of the time reports that as a problem itself.
 
 use holdfast_protocol::node_line::{Fields, address_text, parse_parts};
 
@@ -45,6 +46,9 @@ pub fn present(own: &Fields) -> Option<String> {
         .filter(|replica| !is(replica, "in_sync", "no"))
         .filter_map(|replica| Some((shown_seconds(&replica, "owes_ms")?, replica)))
         .max_by_key(|(seconds, _)| *seconds)?;
+    if is(own, "slow_writes_cause", "own_link") {
+        return Some(format!("writes have waited {seconds} s for its own network"));
+    }
     let in_sync = replicas(own).filter(|replica| is(replica, "in_sync", "yes")).count();
     let last = if in_sync == 1 && is(&late, "in_sync", "yes") { ", the last replica in sync" } else { "" };
     Some(format!("writes have waited {seconds} s for {}{last}", address(&late)?))
@@ -77,6 +81,13 @@ mod tests {
         assert_eq!(present(&master("in_sync=yes,owes_ms=999", out)), None);
         assert_eq!(present(&master("in_sync=yes", late)).unwrap(), "writes have waited 2 s for b:1");
         assert!(present(&master(late, out)).unwrap().ends_with("a:1, the last replica in sync"));
+    }
+
+    #[test]
+    fn no_replica_is_named_when_the_masters_own_link_is_the_cause() {
+        let mut own = master("in_sync=yes,owes_ms=2500", "in_sync=yes,owes_ms=2500");
+        own.insert("slow_writes_cause".into(), "own_link".into());
+        assert_eq!(present(&own).unwrap(), "writes have waited 2 s for its own network");
     }
 
     #[test]
