@@ -79,9 +79,7 @@ pub fn core_settings(config: &Config) -> Settings {
             config.min_replicas_to_write
         },
         keeps_last_copy: !sabotage::is_on(Switch::LastCopyLeaves),
-        needs_evidence: ![Switch::AloneWithoutEvidence, Switch::LastReplicaDropped]
-            .into_iter()
-            .any(sabotage::is_on),
+        needs_evidence: !sabotage::is_on(Switch::AloneWithoutEvidence),
         compares_logs: ![
             Switch::BootIdIgnored,
             Switch::IncarnationIgnored,

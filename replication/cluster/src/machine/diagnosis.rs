@@ -8,6 +8,7 @@
 //! |---|---|
 //! | An empty node waits to take the replica's place | [`Blame::DiskLost`] |
 //! | The voters have marked the replica FAIL, or it reports a failed disk or incomplete data | [`Blame::Proven`] |
+//! | The shard has several replicas, and the operator accepts one copy (`last-replica-wait 0`) | [`Blame::Proven`] |
 //! | Writes often wait for the replica while the master runs well, and either the replica reports that it stalls, or many echoes have passed | [`Blame::Chronic`] |
 //! | It is the only replica, and the last echoes to a third machine have passed | [`Blame::Proven`] |
 //! | It is the only replica, and no echo is possible | [`Blame::Proven`] |
@@ -111,6 +112,9 @@ impl Cluster {
             return Blame::Proven;
         }
         let is_only_replica = shard_config.replicas.len() == 1;
+        if !is_only_replica && self.settings.last_replica_wait_ms == 0 {
+            return Blame::Proven;
+        }
         let have_echoes_passed = |count| is_only_replica && self.diagnosis.echoes.have_passed(now_ms, count);
         let delay = self.diagnosis.delays.replicas.iter().find(|delay| delay.node == replica);
         let holds_writes_up = self.are_waits_caused_outside(now_ms, delay.map_or(0, |delay| delay.waited_ms));
