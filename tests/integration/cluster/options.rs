@@ -75,24 +75,71 @@ fn timed_a_master_with_too_few_replicas_in_sync_refuses_writes_until_they_are_ba
     };
     assert_eq!(good_replicas(&cluster, master), None, "no option asks for replicas");
     // The replica never exceeds this lag limit. So `min-replicas-to-write` stops counting it only when it
-    // leaves the in-sync set.
+    // exceeds `replica-lag-max`.
     let options = ["CONFIG", "SET", "min-replicas-to-write", "1", "min-replicas-max-lag", "86400"];
     assert!(cluster.ask(master, &options).is_ok());
     cluster.wait_until("the replica to be in sync", TIMEOUT, || has("1"));
     assert!(set("with it").is_ok());
+    let mut reader = cluster.client(master);
+    let expiring = cluster.key_served_by(master, "expiring");
+    reader
+        .run_all(&[&format!("SET {expiring} value PX 5000"), &format!("PFADD {{{expiring}}}:visitors one")]);
     cluster.pause(replica);
-    assert!(set("it leaves the set meanwhile").is_ok(), "the write must wait, and not be refused");
-    cluster.wait_until("the replica to be out of sync", TIMEOUT, || has("0"));
+    let mut writer = cluster.client(master);
+    writer.send(&["SET", &key, "admitted in time"]).unwrap();
+    cluster.wait_until("the replica to be late", TIMEOUT, || has("0"));
     let refused = set("without it").to_string();
     assert!(refused.contains("NOREPLICAS Not enough good replicas to write."), "{refused}");
-    assert_eq!(cluster.ask(master, &["GET", &key]).text(), "it leaves the set meanwhile");
+    // None of these may append a record, for which its reply would wait.
+    cluster.wait_until("the key to expire", TIMEOUT, || {
+        (cluster.ask(master, &["EXISTS", &expiring]).integer() == 1).then(String::new)
+    });
+    assert_eq!(reader.say(&format!("PFCOUNT {{{expiring}}}:visitors")), "1");
+    assert_eq!(reader.call(&["SCRIPT", "LOAD", "return 1"]).text().len(), 40);
+    assert_held(&mut writer, "only the master has the write");
     cluster.resume(replica);
+    assert!(writer.read().unwrap().is_ok());
     cluster.wait_until("the replica to be in sync again", TIMEOUT, || has("1"));
     assert!(set("with it again").is_ok());
     assert!(cluster.ask(master, &["CONFIG", "SET", "min-replicas-to-write", "2"]).is_ok());
     assert!(set("one is not two").to_string().contains("NOREPLICAS"));
     cluster.wait_until_whole();
     cluster.assert_equal_digests();
+}
+
+#[test]
+fn a_pipeline_is_held_back_while_its_replica_stands_still_and_other_clients_are_not() {
+    const VALUE_BYTES: usize = 50_000;
+    const WRITES: usize = 400;
+    let cluster = ClusterUnderTest::formed(SUITE, "back_pressure", &[]);
+    let master = cluster.master_of_slot(0, 0);
+    let replica = cluster.replica_of(master, master);
+    let key = cluster.key_served_by(master, "bulk");
+    cluster.wait_caught_up(master, replica);
+    let end = || cluster.client(master).info::<usize>("master_repl_offset");
+    let before = end();
+    // The client's input may pile up in its socket, but not in the node.
+    assert!(cluster.ask(master, &["CONFIG", "SET", "client-query-buffer-limit", "2mb"]).is_ok());
+    cluster.pause(replica);
+    let (mut bulk, mut other) = (cluster.client(master), cluster.client(master));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let value = "x".repeat(VALUE_BYTES);
+            (0..WRITES).for_each(|_| bulk.send(&["SET", &key, &value]).unwrap());
+            (0..WRITES).for_each(|_| assert!(bulk.read().unwrap().is_ok()));
+        });
+        cluster.wait_until("a backlog", TIMEOUT, || (end() < before + 1_000_000).then(String::new));
+        other.send(&["SET", &format!("{{{key}}}:other"), "value"]).unwrap();
+        assert_held(&mut other, "the replica does not have it");
+        let keys_of_other = || cluster.ask(master, &["DBSIZE"]).integer();
+        cluster.wait_until("the other client's write to run", TIMEOUT, || {
+            (keys_of_other() < 2).then(String::new)
+        });
+        let backlog_bytes = end() - before;
+        cluster.resume(replica);
+        assert!(backlog_bytes < 2_000_000, "{backlog_bytes} bytes were uncommitted");
+    });
+    assert!(other.read().unwrap().is_ok());
 }
 
 #[test]

@@ -119,12 +119,15 @@ fn a_script_that_has_written_continues_when_the_replicas_disconnect() {
         statistics.is_ok_and(|text| text.text().contains("cmdstat_set:"))
     });
     two.kill();
+    wait_until("the script's end", || call(one, &["INFO", "commandstats"]).text().contains("cmdstat_eval:"));
+    assert!(call(one, &["SET", "a", "newer"]).is_error_code("NOREPLICAS"));
+    // The script's reply waits for a replica until the minimum is lowered.
+    assert!(call(one, &["CONFIG", "SET", "min-replicas-to-write", "0"]).is_ok());
     assert_eq!(client.read().expect("an answer"), Reply::Simple("OK".into()));
     assert_eq!(
         call(one, &["MGET", "a", "b"]).array(),
         [Reply::Bulk("new".into()), Reply::Bulk("new".into())]
     );
-    assert!(call(one, &["SET", "a", "newer"]).is_error_code("NOREPLICAS"));
 }
 
 #[test]
