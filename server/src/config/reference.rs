@@ -223,7 +223,7 @@ const NOTES: &[(&str, &str)] = &[
     ),
     (
         "min-replicas-to-write",
-        "With `write-ack in-sync` in a cluster only members of the in-sync set count. INFO's min_slaves_good_slaves is how many there are.",
+        "With `write-ack in-sync` in a cluster only members of the in-sync set count, and no write is acknowledged that fewer of them have. INFO's min_slaves_good_slaves is how many there are.",
     ),
     (
         "write-ack",
@@ -245,12 +245,18 @@ const NOTES: &[(&str, &str)] = &[
     ),
     ("script-rollback-threshold", "holdfast's own. A higher `busy-reply-threshold` counts instead."),
     ("script-time-max", "holdfast's own. It never lowers the two thresholds."),
-    ("replica-lag-max", "holdfast's own. A write waits at most so long for a shard's only replica."),
+    (
+        "replica-lag-max",
+        "holdfast's own. A shard's only replica is dropped only if it makes no progress for this long, and [is at fault](guarantees.md#when-a-write-is-on-one-machine-only).",
+    ),
     (
         "slow-replica-wait",
         "holdfast's own. A replica also gets two of its round trips, and the time that the other one took.",
     ),
-    ("last-replica-wait", "holdfast's own. A replica in sync gets `replica-lag-max` if that is longer."),
+    (
+        "last-replica-wait",
+        "holdfast's own. A replica in sync gets `replica-lag-max` if that is longer. All replicas must [be at fault](guarantees.md#when-a-write-is-on-one-machine-only), unless the value is 0.",
+    ),
 ];
 
 const HEAD: &str = "\
