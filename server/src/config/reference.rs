@@ -215,7 +215,7 @@ const NOTES: &[(&str, &str)] = &[
     ("cluster-rebalance-slots-delay", OWN),
     (
         "cluster-rebalance-slots",
-        "holdfast's own. When a master has more than 10 % above the mean number of slots, it gives some to the master with the fewest, once all has been well and no other slots have moved for `cluster-rebalance-slots-delay`. Masters without slots get none. The metadata leader's setting counts: [cluster-nodes.md](../operations/cluster-nodes.md#move-slots-by-hand).",
+        "holdfast's own. When a master has more than 10 % above the mean number of slots, it gives some to the master with the fewest, once all has been well and no other slots have moved for `cluster-rebalance-slots-delay`. Masters without slots get none, and neither does a shard with fewer copies than the slots have now. The metadata leader's setting counts: [cluster-nodes.md](../operations/cluster-nodes.md#move-slots-by-hand).",
     ),
     (
         "unclean-failover",

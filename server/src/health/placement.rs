@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::report::{Node, OTHER_PASSWORD, Problem};
 
-/// A shard with slots, and its living nodes.
+/// A shard, and its living nodes.
 struct Members<'n> {
     master: &'n Node,
     replicas: Vec<&'n Node>,
@@ -23,22 +23,29 @@ impl Members<'_> {
     }
 }
 
-fn shards(nodes: &[Node]) -> Vec<Members<'_>> {
-    let masters = nodes.iter().filter(|node| node.is_alive && !node.slots.is_empty());
-    masters
-        .map(|master| {
-            let follows = |node: &&Node| node.is_alive && node.master.as_ref() == Some(&master.id);
-            Members { master, replicas: nodes.iter().filter(follows).collect() }
-        })
-        .collect()
+fn members<'n>(master: &'n Node, nodes: &'n [Node]) -> Members<'n> {
+    let follows = |node: &&Node| node.is_alive && node.master.as_ref() == Some(&master.id);
+    Members { master, replicas: nodes.iter().filter(follows).collect() }
 }
 
-/// The master that a new replica on `machine` should follow. Prefers shards without a copy on that machine,
-/// then shards with few copies.
-pub fn master_for<'n>(nodes: &'n [Node], machine: &str) -> Option<&'n Node> {
-    let shards = shards(nodes).into_iter();
-    let best = shards.min_by_key(|shard| (shard.machines(None).contains(machine), shard.count()));
-    best.map(|shard| shard.master)
+/// The shards that have slots.
+fn shards(nodes: &[Node]) -> Vec<Members<'_>> {
+    let masters = nodes.iter().filter(|node| node.is_alive && !node.slots.is_empty());
+    masters.map(|master| members(master, nodes)).collect()
+}
+
+/// The master that the member `new` should follow. Prefers shards without a copy on its machine, then shards
+/// with few copies, then shards with slots. In a sharded cluster a master without slots can be chosen,
+/// because a new master needs its replicas before it gets slots.
+pub fn master_for<'n>(nodes: &'n [Node], new: &Node) -> Option<&'n Node> {
+    let may_get_slots = |node: &Node| !node.is_of_replica_set && !node.is_witness && node.master.is_none();
+    let masters = nodes
+        .iter()
+        .filter(|node| node.is_alive && node.id != new.id && (!node.slots.is_empty() || may_get_slots(node)));
+    masters.min_by_key(|master| {
+        let shard = members(master, nodes);
+        (shard.machines(None).contains(&*new.machine), shard.count(), master.slots.is_empty())
+    })
 }
 
 /// The shards that have two copies on one machine although another machine has room, with the commands that
@@ -49,7 +56,10 @@ pub fn doubled(nodes: &[Node]) -> Vec<Problem> {
         return Vec::new();
     }
     let shards = shards(nodes);
-    let mut problems: Vec<Problem> = shards.iter().filter_map(|shard| separate(shard, &shards)).collect();
+    // A new shard counts, too, because it gets no slots until its copies are apart.
+    let masters = nodes.iter().filter(|node| node.is_alive && node.master.is_none());
+    let mut problems: Vec<Problem> =
+        masters.filter_map(|master| separate(&members(master, nodes), &shards)).collect();
     // The commands for one shard may move a replica of the next one.
     for later in problems.iter_mut().skip(1) {
         later.remedy = vec!["after the commands above, ask again: holdfast status".to_owned()];
@@ -57,11 +67,11 @@ pub fn doubled(nodes: &[Node]) -> Vec<Problem> {
     problems
 }
 
-/// The shards that have no replica at all, while others have some.
+/// The shards with slots that have no replica at all, while other shards, with or without slots, have some.
 pub fn alone(nodes: &[Node]) -> Vec<Problem> {
     let has_replica = |master: &Node| nodes.iter().any(|node| node.master.as_ref() == Some(&master.id));
     let masters = || nodes.iter().filter(|node| !node.slots.is_empty());
-    if !masters().any(has_replica) {
+    if !nodes.iter().any(has_replica) {
         return Vec::new();
     }
     let problem = |master: &Node| Problem {
@@ -131,15 +141,11 @@ fn separate(shard: &Members<'_>, shards: &[Members<'_>]) -> Option<Problem> {
             Some(vec![command(replica, other.master), second])
         })?,
     };
-    Some(Problem {
-        node: None,
-        what: format!(
-            "slots {} have two copies on machine {}",
-            shard.master.slots.join(" "),
-            replica.machine
-        ),
-        remedy,
-    })
+    let subject = match &shard.master.slots[..] {
+        [] => format!("the empty shard of {} has", shard.master.address),
+        slots => format!("slots {} have", slots.join(" ")),
+    };
+    Some(Problem { node: None, what: format!("{subject} two copies on machine {}", replica.machine), remedy })
 }
 
 #[cfg(test)]
@@ -160,18 +166,30 @@ mod tests {
         nodes.iter().map(node).collect()
     }
 
+    /// The id of the master that is chosen for a new replica on this machine.
+    fn master_on<'n>(nodes: &'n [Node], machine: &str) -> Option<&'n str> {
+        master_for(nodes, &Node { machine: machine.into(), ..Node::default() }).map(|node| node.id.as_str())
+    }
+
     #[test]
     fn a_new_replica_goes_where_its_machine_has_no_copy_and_copies_are_few() {
         let nodes = cluster(&[("m1", "a", ""), ("m2", "b", ""), ("m3", "c", ""), ("r3", "a", "m3")]);
-        let chosen = |machine| master_for(&nodes, machine).map(|node| node.id.as_str());
+        let chosen = |machine| master_on(&nodes, machine);
         assert_eq!((chosen("a"), chosen("b")), (Some("m2"), Some("m1")));
         assert_eq!(chosen("d"), Some("m1"));
         let one = cluster(&[("m1", "a", ""), ("r1", "a", "m1"), ("m2", "a", "")]);
-        assert_eq!(
-            master_for(&one, "a").map(|node| node.id.as_str()),
-            Some("m2"),
-            "there is one machine only"
-        );
+        assert_eq!(master_on(&one, "a"), Some("m2"), "there is one machine only");
+    }
+
+    #[test]
+    fn a_master_without_slots_gets_a_replica_unless_a_master_with_slots_needs_it_as_much() {
+        let mut nodes = cluster(&[("empty", "d", ""), ("m1", "a", ""), ("r1", "b", "m1")]);
+        nodes[0].slots.clear();
+        assert_eq!([master_on(&nodes, "c"), master_on(&nodes, "d")], [Some("empty"), Some("m1")]);
+        assert_eq!(master_on(&nodes[..2], "c"), Some("m1"));
+        assert!(master_for(&nodes[..1], &nodes[0]).is_none(), "no node follows itself");
+        nodes[0].is_of_replica_set = true;
+        assert_eq!(master_on(&nodes, "c"), Some("m1"), "an idle member of a replica set is no master");
     }
 
     #[test]
@@ -191,11 +209,13 @@ mod tests {
 
     #[test]
     fn a_shard_without_a_replica_is_named_unless_no_shard_has_one() {
-        let nodes = cluster(&[("m1", "a", ""), ("m2", "b", ""), ("r2", "a", "m2")]);
+        let mut nodes = cluster(&[("m1", "a", ""), ("m2", "b", ""), ("r2", "a", "m2")]);
         let found = alone(&nodes);
         assert_eq!(found.len(), 1);
         assert!(found[0].what.contains("no replica"), "{found:?}");
         assert!(alone(&nodes[..2]).is_empty());
+        nodes[1].slots.clear();
+        assert_eq!(alone(&nodes).len(), 1, "all slots have moved to the master without a replica");
     }
 
     #[test]
@@ -211,6 +231,9 @@ mod tests {
         let both = [("m1", "a", ""), ("r1", "a", "m1"), ("m2", "b", ""), ("r2", "b", "m2")];
         let back = format!("when it is in sync: {}", replicate("b", "m1"));
         assert_eq!(remedies(&both)[0], [replicate("a", "m2"), back]);
+        let mut grown = cluster(&[("m1", "a", ""), ("r1", "b", "m1"), ("new", "d", ""), ("r2", "d", "new")]);
+        grown[2].slots.clear();
+        assert_eq!(doubled(&grown)[0].remedy[0], replicate("d", "m1"), "a new shard has no slots yet");
         // After the first command the second step is left, and no other.
         let half = [("m1", "a", ""), ("r1", "a", "m2"), ("m2", "b", ""), ("r2", "b", "m2")];
         assert_eq!(remedies(&half), [[replicate("b", "m1")]]);

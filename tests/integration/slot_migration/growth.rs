@@ -140,14 +140,17 @@ fn add_shard(cluster: &mut ClusterUnderTest) -> [usize; 2] {
     for (master, _) in cluster.shards(0) {
         assert_eq!(cluster.ask(master, &["FUNCTION", "LOAD", library]).text(), "moved");
     }
-    cluster.add_node(SUITE, OPTIONS);
-    let new = cluster.nodes.len() - 1;
-    cluster.nodes[new].wait_until_serves();
-    let text = holdfast_cluster(cluster, &["add", &cluster.nodes[new].address().to_string()]);
+    let [new, replica] = [OLD_NODES, OLD_NODES + 1];
+    for (node, options) in [(new, &[][..]), (replica, &["--replica"])] {
+        cluster.add_node(SUITE, OPTIONS);
+        cluster.nodes[node].wait_until_serves();
+        let address = cluster.nodes[node].address().to_string();
+        holdfast_cluster(cluster, &[&["add", &address], options].concat());
+    }
+    let text = holdfast_cluster(cluster, &["rebalance"]);
     assert!(text.contains("→ 4096") && slot_count(cluster, new) == 4096, "{text}");
     let key = cluster.key_served_by(new, "any");
     assert_eq!(cluster.ask(new, &["FCALL", "here", "1", &key]).text(), "known");
-    let replica = cluster.add_replica(SUITE, OPTIONS, new);
     cluster.wait_until_whole();
     [new, replica]
 }

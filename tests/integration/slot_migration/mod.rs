@@ -11,6 +11,8 @@ use holdfast_harness::sample_data;
 mod by_command;
 /// Migrations that a client cancels.
 mod cancellation;
+/// holdfast's own commands move no slots to a shard with fewer copies.
+mod copies;
 /// A shard joins, nodes die while slots move, and the shard leaves.
 mod growth;
 /// `redis-cli --cluster reshard`, `rebalance`, `fix` and `import`.

@@ -73,11 +73,14 @@ fn timed_a_sharded_cluster_heals_under_real_kubelets() {
     let add = add.lines().next().expect("a line");
     release.act("a further shard", |it| {
         it.run(&format!("{UPGRADE} --set masters=4,addByHand=true"));
-        for command in [add.to_owned(), add.replace("shop-6", "shop-7") + " --replica"] {
+        let master = add.split_whitespace().last().expect("an address");
+        for command in [add.to_owned(), format!("{} --replica-of {master}", add.replace("shop-6", "shop-7"))]
+        {
             wait_for(&command, LONG, || it.kubernetes.run(&command).err());
         }
         it.run("kubectl rollout status statefulset/shop --timeout=10m");
         it.separate_copies();
+        it.run("kubectl exec shop-0 -- holdfast cluster rebalance");
     });
 }
 

@@ -1,5 +1,5 @@
 //! `holdfast cluster rebalance`, `add` and `drain`: migrate slots from masters with too many to masters with
-//! too few, while all of them serve.
+//! too few, while all of them serve. Without `--force`, no slots move to a shard with fewer copies.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -13,7 +13,11 @@ use holdfast_ids::Cause;
 use holdfast_server::health::placement::master_for;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
+use super::copies::{Route, Shortfall, find_shortfall};
+use super::forming::retry;
 use crate::archives::{Position, bring_up_to_date};
+use crate::client::errors::Failure;
+use crate::client::login::Login;
 use crate::client::named_node::NamedNode;
 use crate::client::nodes::{NodeClient, NodeLine, parse_address};
 use crate::status;
@@ -41,6 +45,23 @@ pub struct RebalanceArguments {
     /// Only show what would be moved
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    copies: CopiesOption,
+}
+
+/// The option of all commands that move slots.
+#[derive(Args, Clone, Copy)]
+struct CopiesOption {
+    /// Move slots also to a shard that has fewer copies, or has them on fewer machines
+    #[arg(long)]
+    force: bool,
+}
+
+impl CopiesOption {
+    /// As [`find_shortfall`], unless the operator accepts fewer copies.
+    fn shortfall(self, cluster: &NamedNode, routes: &[Route<'_>]) -> Result<Option<Shortfall>> {
+        if self.force { Ok(None) } else { find_shortfall(cluster, routes) }
+    }
 }
 
 /// Arguments of `holdfast cluster add`.
@@ -54,6 +75,11 @@ pub struct AddArguments {
     /// In a cluster: add it as a replica, of a master whose copies are on other machines
     #[arg(long)]
     replica: bool,
+    /// In a cluster: add it as a replica of this master
+    #[arg(long, value_name = "HOST:PORT")]
+    replica_of: Option<String>,
+    #[command(flatten)]
+    copies: CopiesOption,
 }
 
 /// Arguments of `holdfast cluster drain`.
@@ -64,6 +90,8 @@ pub struct DrainArguments {
     /// The master that gives all its slots to the others
     #[arg(value_name = "HOST:PORT")]
     node: String,
+    #[command(flatten)]
+    copies: CopiesOption,
 }
 
 fn weight(text: &str) -> Result<(String, f64), String> {
@@ -89,17 +117,25 @@ impl Master {
 /// Spreads the slots over the masters by their weights.
 ///
 /// # Errors
-/// When a node does not answer or a migration fails. Slots that were migrated before stay where they are.
+/// When a node does not answer, slots would have fewer copies, or a migration fails. Slots that were migrated
+/// before stay where they are.
 pub fn rebalance(arguments: &RebalanceArguments, out: &mut dyn Write) -> Result<()> {
-    balance(&arguments.cluster, &arguments.weight, arguments.dry_run, out)
+    let RebalanceArguments { cluster, weight, dry_run, copies } = arguments;
+    let plan = Plan::for_cluster(cluster, weight)?;
+    if *dry_run {
+        return plan.show(cluster, *copies, out);
+    }
+    plan.carry_out(cluster, *copies, out)
 }
 
-/// Makes a node a member of the cluster, and gives it its share of the slots, or a master to replicate.
+/// Makes a node a member of the cluster, and gives it its share of the slots, or a master to replicate. A
+/// master that still lacks replicas becomes a member without slots.
 ///
 /// # Errors
 /// As [`rebalance`], and when the node does not join.
 pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
-    let AddArguments { cluster, node, replica } = arguments;
+    let AddArguments { cluster, node, replica, replica_of, copies } = arguments;
+    let is_replica = *replica || replica_of.is_some();
     let (host, port) = parse_address(node)?;
     let mut new = NodeClient::connect(&host, port, &cluster.login).context(
         "the new node must run, and have the same login in its own files (requirepass, or a `user` line)",
@@ -120,9 +156,11 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
     let is_replica_set = known.replica_set()?.is_some();
     let is_witness = new.cluster_nodes()?.iter().any(|node| node.has("myself") && node.has("witness"));
     ensure!(
-        !(is_witness && *replica),
+        !(is_witness && is_replica),
         "{node} has `witness yes`, so it cannot be a replica: leave out --replica"
     );
+    let named_master =
+        replica_of.as_ref().map(|address| master_at(&mut known, address, &cluster.login)).transpose()?;
     if is_replica_set {
         let lines = known.cluster_nodes()?;
         let master = lines.iter().find(|line| !line.slots.is_empty()).with_context(|| {
@@ -157,8 +195,12 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
         // Every master must have the same functions. Otherwise clients could no longer call theirs after a
         // slot has migrated.
         if !is_replica_set && new.replica_set()?.is_none() {
-            let functions: Vec<u8> = known.call(&["FUNCTION", "DUMP"])?;
-            new.call_with::<()>(&["FUNCTION", "RESTORE"], &[&functions])?;
+            match copy_functions(&mut known, &mut new) {
+                // With `min-replicas-to-write`, the node takes no write until it has replicas. It gets the
+                // functions before its first slots.
+                Err(error) if Failure::of(&error).has_code(&["NOREPLICAS"]) => {}
+                copied => copied?,
+            }
         }
         let was_alone = known.cluster_nodes()?.len() == 1;
         known.set_answer_timeout(JOIN_TIMEOUT)?;
@@ -182,24 +224,81 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
     if is_witness {
         return Ok(writeln!(out, "{node} is a witness: it holds no data, and votes when a vote is free")?);
     }
-    if *replica || is_replica_set {
+    if is_replica || is_replica_set {
         // A repeated command must not take a replica away from its master, which may have no other.
-        if has_joined && new.cluster_nodes()?.iter().any(|line| line.id == id && line.has("slave")) {
+        let own = new.cluster_nodes()?.into_iter().find(|line| line.id == id);
+        if let Some(present) = own.and_then(|line| line.master).filter(|_| has_joined) {
+            ensure!(
+                named_master.is_none_or(|named| named == present),
+                "{node} is a replica of another master. Nothing was changed. To move it, send it CLUSTER REPLICATE"
+            );
             return Ok(writeln!(out, "{node} is a replica already")?);
         }
-        return follow_a_master(cluster, &mut new, &id, out);
+        return follow_a_master(cluster, &mut new, &id, named_master.as_deref(), out);
     }
-    balance(cluster, &[], false, out)
+    let plan = Plan::for_cluster(cluster, &[])?;
+    match copies.shortfall(cluster, &plan.routes())? {
+        None => plan.carry_out(cluster, *copies, out),
+        Some(shortfall) => Ok(writeln!(
+            out,
+            "no slots were moved yet: {shortfall}\nThen move the slots: holdfast cluster rebalance"
+        )?),
+    }
 }
 
-/// Makes a new member a replica of the master that has no copy on its machine.
-fn follow_a_master(cluster: &NamedNode, new: &mut NodeClient, id: &str, out: &mut dyn Write) -> Result<()> {
-    let state = status::ask(&cluster.host, cluster.port, &cluster.login)?;
-    let machine = state.nodes.iter().find(|node| node.id == id).map(|node| node.machine.as_str());
-    let machine = machine.context("the new node has left the cluster again; its log says why")?;
-    let master = master_for(&state.nodes, machine).context("no master with slots answers")?;
+/// Gives `target` the libraries of functions that `source` has.
+fn copy_functions(source: &mut NodeClient, target: &mut NodeClient) -> Result<()> {
+    let functions: Vec<u8> = source.call(&["FUNCTION", "DUMP"])?;
+    if functions == target.call::<Vec<u8>>(&["FUNCTION", "DUMP"])? {
+        return Ok(());
+    }
+    target.call_with(&["FUNCTION", "RESTORE"], &[&functions, b"REPLACE"])
+}
+
+/// The id of the master at this address.
+fn master_at(known: &mut NodeClient, address: &str, login: &Login) -> Result<String> {
+    let (host, port) = parse_address(address)?;
+    let id: String = NodeClient::connect(&host, port, login)?.call(&["CLUSTER", "MYID"])?;
+    let is_replica_set = known.replica_set()?.is_some();
+    let is_master = |line: &NodeLine| line.master.is_none() && !(is_replica_set && line.slots.is_empty());
+    ensure!(
+        known.cluster_nodes()?.iter().any(|line| line.id == id && is_master(line)),
+        "{address} is not a master of this cluster. Nothing was changed. `holdfast status` lists the masters"
+    );
+    Ok(id)
+}
+
+/// Makes a new member a replica of the master with the id `named`, or else of the master that needs it most.
+fn follow_a_master(
+    cluster: &NamedNode,
+    new: &mut NodeClient,
+    id: &str,
+    named: Option<&str>,
+    out: &mut dyn Write,
+) -> Result<()> {
+    let nodes = status::ask(&cluster.host, cluster.port, &cluster.login)?.nodes;
+    let with_id = |id: &str| nodes.iter().find(|node| node.id == id);
+    let own = with_id(id).context("the new node has left the cluster again; its log says why")?;
+    let master = named.map_or_else(|| master_for(&nodes, own), with_id).context("no master answers")?;
     new.call::<()>(&["CLUSTER", "REPLICATE", &master.id])?;
+    // The operator's next command asks the named node, which must not take the replica for an empty master.
+    retry(JOIN_TIMEOUT, || {
+        let lines = cluster.connect()?.cluster_nodes()?;
+        ensure!(
+            lines.iter().any(|line| line.id == id && line.master.is_some()),
+            "{} is a replica, but not all nodes know that yet: holdfast status",
+            new.address
+        );
+        Ok(())
+    })?;
     writeln!(out, "{} is a replica of {} now; it copies its data", new.address, master.address)?;
+    if master.slots.is_empty() {
+        writeln!(
+            out,
+            "{} has no slots yet. When it has all its replicas: holdfast cluster rebalance",
+            master.address
+        )?;
+    }
     Ok(())
 }
 
@@ -215,8 +314,8 @@ fn serves(node: &mut NodeClient, node_count: usize) -> Result<bool> {
 /// # Errors
 /// As [`rebalance`].
 pub fn drain(arguments: &DrainArguments, out: &mut dyn Write) -> Result<()> {
-    let DrainArguments { cluster, node } = arguments;
-    balance(cluster, &[(node.clone(), 0.0)], false, out)?;
+    let DrainArguments { cluster, node, copies } = arguments;
+    Plan::for_cluster(cluster, &[(node.clone(), 0.0)])?.carry_out(cluster, *copies, out)?;
     let lines = cluster.connect()?.cluster_nodes()?;
     if let Some(line) = lines.iter().find(|line| line.id.starts_with(node.as_str()) || line.is_at(node))
         && let Ok(mut drained) = NodeClient::connect(&line.host, line.port, &cluster.login)
@@ -233,43 +332,82 @@ pub fn drain(arguments: &DrainArguments, out: &mut dyn Write) -> Result<()> {
     Ok(())
 }
 
-fn balance(cluster: &NamedNode, weights: &[(String, f64)], dry_run: bool, out: &mut dyn Write) -> Result<()> {
-    let mut known = cluster.connect()?;
-    if let Some(name) = known.replica_set()? {
-        bail!(
-            "{} is a member of replica set {name}, whose master has all slots: there is nothing to move",
-            known.address
-        );
-    }
-    let masters = masters(&mut known, weights)?;
-    let migrations = plan(&masters);
-    let after = after(&masters, &migrations);
-    print_distribution(&masters, &after, out)?;
-    let count: usize = migrations.iter().map(|one| one.slots.len()).sum();
-    if count == 0 {
-        writeln!(out, "no slots have to move")?;
-        return Ok(());
-    }
-    if dry_run {
-        writeln!(out, "{count} slots would be moved")?;
-        return Ok(());
-    }
-    let style = ProgressStyle::with_template("{bar:40} {pos} of {len} slots, {eta} to go {msg}");
-    let bar = ProgressBar::with_draw_target(Some(count as u64), ProgressDrawTarget::stderr())
-        .with_style(style.expect("the template is valid"));
-    for one in &migrations {
-        let (from, to) = (&masters[one.from], &masters[one.to]);
-        let mut source = NodeClient::connect(&from.node.host, from.node.port, &cluster.login)?;
-        for slots in one.slots.chunks(SLOTS_AT_ONCE) {
-            bar.set_message(format!("({} → {})", from.address(), to.address()));
-            move_slots(&mut source, &to.node.id, slots)
-                .with_context(|| format!("cannot move slots from {} to {}", from.address(), to.address()))?;
-            bar.inc(slots.len() as u64);
+/// The migrations after which each master has its share.
+struct Plan {
+    masters: Vec<Master>,
+    migrations: Vec<PlannedMigration>,
+}
+
+impl Plan {
+    fn for_cluster(cluster: &NamedNode, weights: &[(String, f64)]) -> Result<Self> {
+        let mut known = cluster.connect()?;
+        if let Some(name) = known.replica_set()? {
+            bail!(
+                "{} is a member of replica set {name}, whose master has all slots: there is nothing to move",
+                known.address
+            );
         }
+        let masters = masters(&mut known, weights)?;
+        Ok(Self { migrations: plan(&masters), masters })
     }
-    bar.finish_and_clear();
-    writeln!(out, "{count} slots were moved")?;
-    Ok(())
+
+    /// The source and the target of each migration.
+    fn routes(&self) -> Vec<Route<'_>> {
+        let node = |index: usize| &self.masters[index].node;
+        self.migrations.iter().map(|one| Route { from: node(one.from), to: node(one.to) }).collect()
+    }
+
+    /// Prints the owners of the slots before and after the migrations. Returns how many slots move, if any.
+    fn print(&self, out: &mut dyn Write) -> Result<Option<usize>> {
+        print_distribution(&self.masters, &after(&self.masters, &self.migrations), out)?;
+        let count: usize = self.migrations.iter().map(|one| one.slots.len()).sum();
+        if count == 0 {
+            writeln!(out, "no slots have to move")?;
+        }
+        Ok((count > 0).then_some(count))
+    }
+
+    /// Prints what [`Self::carry_out`] would do, and fails if it would refuse.
+    fn show(&self, cluster: &NamedNode, copies: CopiesOption, out: &mut dyn Write) -> Result<()> {
+        let Some(count) = self.print(out)? else { return Ok(()) };
+        check_copies(cluster, copies, &self.routes()).context("no slots would be moved")?;
+        Ok(writeln!(out, "{count} slots would be moved")?)
+    }
+
+    fn carry_out(&self, cluster: &NamedNode, copies: CopiesOption, out: &mut dyn Write) -> Result<()> {
+        let Some(count) = self.print(out)? else { return Ok(()) };
+        let routes = self.routes();
+        check_copies(cluster, copies, &routes).context("no slots were moved")?;
+        let style = ProgressStyle::with_template("{bar:40} {pos} of {len} slots, {eta} to go {msg}");
+        let bar = ProgressBar::with_draw_target(Some(count as u64), ProgressDrawTarget::stderr())
+            .with_style(style.expect("the template is valid"));
+        for (one, route) in self.migrations.iter().zip(routes) {
+            let Route { from, to } = route;
+            let mut source = NodeClient::connect(&from.host, from.port, &cluster.login)?;
+            // Clients load functions only into masters with slots, so a new master may lack some.
+            if to.slots.is_empty() {
+                copy_functions(&mut source, &mut NodeClient::connect(&to.host, to.port, &cluster.login)?)?;
+            }
+            for slots in one.slots.chunks(SLOTS_AT_ONCE) {
+                bar.set_message(format!("({} → {})", from.address(), to.address()));
+                // Check again, because the target may have lost a replica while the earlier slots moved.
+                check_copies(cluster, copies, &[route])
+                    .and_then(|()| move_slots(&mut source, &to.id, slots))
+                    .with_context(|| {
+                        format!("cannot move slots from {} to {}", from.address(), to.address())
+                    })?;
+                bar.inc(slots.len() as u64);
+            }
+        }
+        bar.finish_and_clear();
+        Ok(writeln!(out, "{count} slots were moved")?)
+    }
+}
+
+/// Refuses migrations that would leave their slots with fewer copies.
+fn check_copies(cluster: &NamedNode, copies: CopiesOption, routes: &[Route<'_>]) -> Result<()> {
+    let Some(shortfall) = copies.shortfall(cluster, routes)? else { return Ok(()) };
+    bail!("{shortfall}\nTo accept fewer copies, add --force")
 }
 
 /// Migrates slots, and waits until the target has them.

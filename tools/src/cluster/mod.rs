@@ -2,6 +2,8 @@
 
 /// `accept-loss`: promotes a member that lacks its shard's newest writes.
 mod accept_loss;
+/// Checks that a migration leaves its slots with as many copies as they have now.
+mod copies;
 /// `rebalance`, `add` and `drain`: migrate slots between masters.
 mod balance;
 /// `check-restart`: whether nodes may be restarted one after the other.
@@ -39,8 +41,8 @@ enum ClusterVerb {
     Create(create::CreateArguments),
     /// Spread the slots evenly over the masters, while they serve
     Rebalance(balance::RebalanceArguments),
-    /// Add a member to a replica set. In a cluster: add a master, and give it its share of the slots; or a
-    /// replica, on another machine than its master
+    /// Add a member to a replica set. In a cluster: add a replica, on another machine than its master; or a
+    /// master, which gets its share of the slots only if they keep their number of copies
     Add(balance::AddArguments),
     /// Remove a replica, a witness, or a master without slots, whether it runs or not
     Remove(remove::RemoveArguments),

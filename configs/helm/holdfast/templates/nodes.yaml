@@ -2,7 +2,7 @@
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
 {{- $next := int .spec.replicas }}
 {{- if and $next (lt $next (include "holdfast.pods" $ | int)) }}
-{{- fail (printf "new pods do not join a sharded cluster by themselves. Upgrade with --set addByHand=true. Then, for each new pod, with --replica for a replica: kubectl exec %[1]s-0 -- holdfast cluster add %[1]s-%[2]d.%[3]s:7000" $.Release.Name $next (include "holdfast.nodes" $)) }}
+{{- fail (printf "new pods do not join a sharded cluster by themselves. Upgrade with --set addByHand=true. Then add each new pod, and run `holdfast cluster rebalance` last. For a replica, append --replica-of and the address of its master to this command: kubectl exec %[1]s-0 -- holdfast cluster add %[1]s-%[2]d.%[3]s:7000" $.Release.Name $next (include "holdfast.nodes" $)) }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -5,14 +5,15 @@
 //! No migration undoes another one: a master gives only what it has above its share, and gets no more than
 //! its share. Nothing begins while slots move for another reason, for example because a master is being
 //! drained. A master without slots gets none: it was drained, or it is new and `holdfast cluster add` has to
-//! give it the libraries of functions first.
+//! give it the libraries of functions first. No slots move to a shard with fewer copies than they have now.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use holdfast_ids::{NodeId, ShardId, SlotId, SlotRange};
 
-use super::slot_plan::plan;
+use super::copies::Copies;
+use super::slot_plan::{PlannedMigration, plan};
 use crate::election::rebalance::may_move;
 use crate::registry::Registry;
 use crate::registry::slot_table::SlotTable;
@@ -66,7 +67,7 @@ impl SlotBalance {
 }
 
 /// The next slots on the way to an even spread, and the shard that gets them. `None` while no master has more
-/// than 10 % above the mean.
+/// than 10 % above the mean, or if each planned migration would leave its slots with fewer copies.
 pub fn next_migration(registry: &Registry) -> Option<(Vec<SlotRange>, ShardId)> {
     let mut shards: Vec<(ShardId, Vec<u16>)> = Vec::new();
     for &shard in registry.shards.keys().filter(|shard| registry.slots.owns_any(**shard)) {
@@ -80,7 +81,12 @@ pub fn next_migration(registry: &Registry) -> Option<(Vec<SlotRange>, ShardId)> 
         return None;
     }
     let masters: Vec<(&[u16], f64)> = shards.iter().map(|(_, slots)| (slots.as_slice(), 1.0)).collect();
-    let first = plan(&masters).into_iter().next()?;
+    let copies = |index: usize| {
+        let members = registry.shards[&shards[index].0].members();
+        Copies::on(members.filter_map(|member| registry.nodes.get(&member)).map(|node| node.zone.0.as_str()))
+    };
+    let keeps_copies = |one: &PlannedMigration| !copies(one.to).are_fewer_than(copies(one.from));
+    let first = plan(&masters).into_iter().find(keeps_copies)?;
     let slots = first.slots.into_iter().take(SLOTS_AT_ONCE).filter_map(SlotId::new);
     Some((SlotRange::fold(slots), shards[first.to].0))
 }

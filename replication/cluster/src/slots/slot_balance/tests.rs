@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::*;
+use crate::registry::change::Change;
 use crate::registry::slot_table::range_len;
 use crate::testing::world::World;
-use crate::testing::{cluster, node_id, shard_id, slots};
+use crate::testing::{apply_ok, cluster, node_id, shard_id, slots};
 use crate::{Input, Settings};
 
 /// How long the cluster has to be healthy in these tests.
@@ -48,6 +49,26 @@ fn a_master_without_slots_gets_none() {
     assert_eq!(next_migration(&registry).map(|(_, to)| to), Some(shard_id(2)));
     registry.slots.set(&[slots(0, 16_383)], Some(shard_id(1)));
     assert_eq!(next_migration(&registry), None);
+}
+
+#[test]
+fn no_slots_move_to_a_shard_with_fewer_copies_or_fewer_machines() {
+    // Master 1 has far too many slots. The nodes 4, 5 and 6 are the replicas of the masters 1, 2 and 3.
+    let mut registry = cluster(3, 1);
+    registry.slots.set(&[slots(0, 9999)], Some(shard_id(1)));
+    registry.slots.set(&[slots(10_000, 13_999)], Some(shard_id(2)));
+    let target = |registry: &Registry| next_migration(registry).map(|(_, to)| to);
+    assert_eq!(target(&registry), Some(shard_id(3)));
+    let mut on_two_machines = registry.clone();
+    for replica in [4, 5] {
+        on_two_machines.nodes.get_mut(&node_id(replica)).unwrap().zone.0 = "b".into();
+    }
+    assert_eq!(target(&on_two_machines), Some(shard_id(2)), "shard 3 has both copies on one machine");
+    for (master, expected) in [(2, Some(shard_id(2))), (1, None)] {
+        let change = Change::Replicate { node: node_id(6), master: node_id(master), node_is_empty: true };
+        apply_ok(&mut registry, change);
+        assert_eq!(target(&registry), expected, "the replica of master 3 has moved to master {master}");
+    }
 }
 
 #[test]

@@ -1,0 +1,58 @@
+//! holdfast's own commands move no slots to a shard with fewer copies, unless the operator forces them.
+
+use holdfast_harness::cluster::ClusterUnderTest;
+use holdfast_test_support::wait::{TIMEOUT, wait_for};
+
+use super::migrations::{move_slots, slot_count};
+use super::{OPTIONS, SUITE};
+use crate::tool::{assert_has, tool};
+
+/// Starts an empty node on this machine, and returns its address.
+fn start_on(cluster: &mut ClusterUnderTest, machine: &str) -> String {
+    cluster.add_node(SUITE, &[OPTIONS, &["--cluster-zone", machine]].concat());
+    let node = cluster.nodes.last_mut().expect("one was just added");
+    node.wait_until_serves();
+    node.address().to_string()
+}
+
+#[test]
+fn slots_keep_their_copies_unless_the_operator_accepts_fewer() {
+    let mut cluster = ClusterUnderTest::lone_nodes(SUITE, "copies", 0, &[]);
+    let [old, old_replica, new] = &["a", "b", "c"].map(|machine| start_on(&mut cluster, machine));
+    let run = |line: &str| tool(&format!("cluster {line} --node {old}"));
+    tool(&format!("cluster create {old} {old_replica}")).unwrap();
+    let library = "#!lua name=moved\nredis.register_function('here', function() return 'known' end)";
+    assert_eq!(cluster.ask(0, &["FUNCTION", "LOAD", library]).text(), "moved");
+    let set_minimum = |count| cluster.ask(2, &["CONFIG", "SET", "min-replicas-to-write", count]).is_ok();
+    // The new master cannot take the functions when it is added, so it must get them with its slots.
+    assert!(set_minimum("1"));
+    let assert_refused = |copies: &str| {
+        for line in ["rebalance", "rebalance --dry-run", &format!("drain {old}")] {
+            assert_has(&run(line).unwrap_err(), &["have 2 copies on 2 machines", copies, "--force"]);
+        }
+    };
+    assert_has(&run(&format!("add {new}")).unwrap(), &["no slots were moved yet", "--replica-of"]);
+    assert_refused("only 1 copy on 1 machine");
+    assert_eq!(slot_count(&cluster, 2), 0);
+
+    // CLUSTER MIGRATESLOTS does what it is told, and `status` warns.
+    assert!(set_minimum("0"));
+    move_slots(&cluster, 0, 2, 0, 9);
+    wait_for("the warning", TIMEOUT, || {
+        let (Ok(text) | Err(text)) = tool(&format!("status --node {old}"));
+        (!text.contains("slots 0-9 have no replica")).then_some(text)
+    });
+    move_slots(&cluster, 2, 0, 0, 9);
+
+    let [beside_new, apart] = ["c", "a"].map(|machine| start_on(&mut cluster, machine));
+    run(&format!("add {beside_new} --replica-of {new}")).unwrap();
+    assert_refused("on 1 machine");
+    assert_has(&run(&format!("add {beside_new} --replica-of {old}")).unwrap_err(), &["another master"]);
+    assert_has(&run(&format!("add {apart} --replica")).unwrap(), &[&format!("is a replica of {new}")]);
+    assert_has(&run("rebalance").unwrap(), &["8192 slots were moved"]);
+    assert_has(&cluster.nodes[2].say("FUNCTION LIST"), &["moved"]);
+
+    // The new shard has three copies now, and the old one has two.
+    assert_has(&run(&format!("drain {new}")).unwrap_err(), &["have 3 copies on 2 machines"]);
+    assert_has(&run(&format!("drain {new} --force")).unwrap(), &["8192 slots were moved"]);
+}

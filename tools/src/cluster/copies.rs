@@ -1,0 +1,139 @@
+//! Checks that a migration leaves its slots with as many copies as they have now. The source deletes all its
+//! copies of the slots, so afterwards only the target's shard has the keys.
+
+use std::fmt;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use holdfast_cluster::slots::copies::Copies;
+use holdfast_server::health::report::Node;
+
+use super::forming::retry;
+use crate::client::named_node::NamedNode;
+use crate::client::nodes::NodeLine;
+use crate::status;
+
+/// How long to wait for replicas of the target that are not in sync, for example because they were just
+/// added.
+const IN_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The masters between which slots are to move.
+#[derive(Clone, Copy)]
+pub(super) struct Route<'l> {
+    pub from: &'l NodeLine,
+    pub to: &'l NodeLine,
+}
+
+/// A migration that would leave its slots with fewer copies.
+#[derive(Debug)]
+pub(super) struct Shortfall {
+    source: String,
+    target: String,
+    now: Copies,
+    afterwards: Copies,
+    cause: Cause,
+}
+
+/// Why the target's shard has too few copies.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Cause {
+    /// It needs more replicas, or replicas on other machines.
+    TooFewMembers,
+    /// A member of one of the two shards does not answer or is not in sync. That may end by itself.
+    MemberNotWell,
+}
+
+impl fmt::Display for Shortfall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { source, target, now, afterwards, cause } = self;
+        write!(f, "the slots of {source} have {now}, and would have only {afterwards} at {target}. ")?;
+        match cause {
+            Cause::TooFewMembers if afterwards.nodes >= now.nodes => {
+                write!(f, "First put that shard's copies on different machines: holdfast status says how")
+            }
+            Cause::TooFewMembers => write!(
+                f,
+                "First add a replica on another machine: holdfast cluster add NEW:PORT --replica-of {target}"
+            ),
+            Cause::MemberNotWell => write!(f, "First bring all replicas in sync: holdfast status says how"),
+        }
+    }
+}
+
+/// The first of these migrations that would leave its slots with fewer copies. Waits for a while if the
+/// target has enough replicas, but they are not in sync yet.
+///
+/// # Errors
+/// When the named node does not answer, or one of the masters has lost its role.
+pub(super) fn find_shortfall(cluster: &NamedNode, routes: &[Route<'_>]) -> Result<Option<Shortfall>> {
+    let look = || {
+        let nodes = status::ask(&cluster.host, cluster.port, &cluster.login)?.nodes;
+        routes.iter().find_map(|route| shortfall(&nodes, *route).transpose()).transpose()
+    };
+    let settled = retry(IN_SYNC_TIMEOUT, || match look()? {
+        Some(found) if found.cause == Cause::MemberNotWell => bail!("{found}"),
+        found => Ok(found),
+    });
+    settled.or_else(|_| look())
+}
+
+/// All members of the source count, because a replica that restarts still has the keys on its disk. Of the
+/// target's replicas only those in sync count, because the migration waits for no others.
+fn shortfall(nodes: &[Node], Route { from, to }: Route<'_>) -> Result<Option<Shortfall>> {
+    let members = |master: &NodeLine| {
+        let is_member = |node: &&Node| *node.master.as_ref().unwrap_or(&node.id) == master.id;
+        let members = Vec::from_iter(nodes.iter().filter(is_member));
+        if members.is_empty() {
+            bail!("{} is no longer a master. Run this command again", master.address());
+        }
+        Ok(members)
+    };
+    let (source, target) = (members(from)?, members(to)?);
+    let count = |members: &[&Node]| Copies::on(members.iter().map(|node| node.machine.as_str()));
+    let has_all_writes = |node: &&Node| node.is_copy || node.id == to.id && node.is_alive;
+    let now = count(&source);
+    let in_sync = count(&Vec::from_iter(target.iter().copied().filter(has_all_writes)));
+    // Only a node that answers reports its machine.
+    let are_machines_known = source.iter().chain(&target).all(|node| node.stats.is_some());
+    let lacks_members =
+        target.len() < source.len() || are_machines_known && count(&target).are_fewer_than(now);
+    let (cause, afterwards) =
+        if lacks_members { (Cause::TooFewMembers, count(&target)) } else { (Cause::MemberNotWell, in_sync) };
+    let found = Shortfall { source: from.address(), target: to.address(), now, afterwards, cause };
+    Ok(in_sync.are_fewer_than(now).then_some(found))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Why slots may not move between two shards. Each letter is the machine of one member, the master first.
+    /// A capital letter stands for a replica that is not in sync.
+    fn cause(source: &str, target: &str) -> Option<Cause> {
+        let mut nodes = Vec::new();
+        for (master, machines) in [("from", source), ("to", target)] {
+            nodes.extend(machines.chars().enumerate().map(|(index, machine)| Node {
+                id: if index == 0 { master.into() } else { format!("{master}{index}") },
+                master: (index > 0).then(|| master.into()),
+                machine: machine.to_lowercase().collect(),
+                is_alive: true,
+                is_copy: machine.is_lowercase(),
+                stats: Some(Default::default()),
+                ..Node::default()
+            }));
+        }
+        let [from, to] = &["from", "to"].map(|id| NodeLine { id: id.into(), ..NodeLine::default() });
+        shortfall(&nodes, Route { from, to }).unwrap().map(|found| found.cause)
+    }
+
+    #[test]
+    fn the_target_needs_as_many_copies_in_sync_on_as_many_machines() {
+        for (source, target) in [("a", "b"), ("aa", "aa"), ("ab", "cd"), ("ab", "abC"), ("a", "bC")] {
+            assert_eq!(cause(source, target), None, "{source} to {target}");
+        }
+        for (source, target) in [("ab", "c"), ("aa", "a"), ("ab", "cc"), ("abc", "de"), ("aB", "c")] {
+            assert_eq!(cause(source, target), Some(Cause::TooFewMembers), "{source} to {target}");
+        }
+        assert_eq!(cause("ab", "cD"), Some(Cause::MemberNotWell));
+    }
+}
