@@ -4,6 +4,8 @@
 mod explain;
 /// Finds a log and reads it.
 mod read_log;
+/// Which records of a shard's logs a failover has discarded.
+mod discarded;
 /// The logs of an archive, or of several directories.
 mod sources;
 /// `dump`: records as text or JSON.
@@ -107,7 +109,10 @@ pub fn wal(arguments: &WalArguments, out: &mut dyn Write) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_ids::{Epoch, Lsn, ShardId, SlotId, SlotSequence};
+    use std::path::Path;
+    use std::sync::Arc;
+
+    use holdfast_ids::{Epoch, Lsn, NodeId, ShardId, SlotId, SlotSequence};
     use holdfast_storage::data_dir::DataDir;
     use holdfast_storage::log::{
         FsyncPolicy, Log, LogConfig, RecordHeader, RecordKind, RecordView, VisitError, encode_record, reader,
@@ -116,36 +121,55 @@ mod tests {
 
     use super::*;
 
-    fn sample() -> tempfile::TempDir {
-        let directory = tempfile::tempdir().unwrap();
+    fn open_log(directory: &Path) -> Arc<Log> {
+        std::fs::create_dir_all(directory).unwrap();
         let config = LogConfig { segment_size: 8 << 10, fsync: FsyncPolicy::No, ..LogConfig::default() };
         let mut ignore = |_: &RecordView<'_>| Ok(());
-        let opened =
-            Log::open(directory.path(), ShardId::default(), &config, Lsn::ZERO, Lsn::ZERO, &mut ignore);
-        let (log, _) = opened.unwrap();
-        for number in 0..200u64 {
-            let mut body = BodyBuilder::default();
-            let value = format!("value \x01 {number}").into_bytes();
-            body.push(&Mutation::SetString {
-                key: b"foo"[..].into(),
-                value: value.into(),
-                expiry: Expiry::Clear,
-            });
-            let header = RecordHeader {
-                kind: RecordKind::Mutations,
-                flags: 0,
-                slot: SlotId::from_key(b"foo"),
-                epoch: Epoch::ZERO,
-                sequence: SlotSequence(number + 1),
-                wall_clock_ms: 1_700_000_000_000 + number * 1000,
-            };
-            let mut record = Vec::new();
-            encode_record(&mut record, &header, body.finish());
-            let end = log.append(&mut record).unwrap();
-            log.write_up_to(end).unwrap();
-        }
+        Log::open(directory, ShardId::default(), &config, Lsn::ZERO, Lsn::ZERO, &mut ignore).unwrap().0
+    }
+
+    /// Appends the record with this number, which sets the key `foo`.
+    fn append_set(log: &Log, number: u64, value: &str) {
+        let mut body = BodyBuilder::default();
+        body.push(&Mutation::SetString {
+            key: b"foo"[..].into(),
+            value: value.as_bytes().into(),
+            expiry: Expiry::Clear,
+        });
+        let header = RecordHeader {
+            kind: RecordKind::Mutations,
+            flags: 0,
+            slot: SlotId::from_key(b"foo"),
+            epoch: log.epoch(),
+            sequence: SlotSequence(number + 1),
+            wall_clock_ms: 1_700_000_000_000 + number * 1000,
+        };
+        let mut record = Vec::new();
+        encode_record(&mut record, &header, body.finish());
+        let end = log.append(&mut record).unwrap();
+        log.write_up_to(end).unwrap();
+    }
+
+    fn sample() -> tempfile::TempDir {
+        let directory = tempfile::tempdir().unwrap();
+        let log = open_log(directory.path());
+        (0..200).for_each(|number| append_set(&log, number, &format!("value \x01 {number}")));
         log.sync().unwrap();
         directory
+    }
+
+    /// Writes the logs of a dead master and of its successor into `folder`, and returns their paths. The
+    /// successor sets the key `count` times.
+    fn failover(folder: &Path, count: u64) -> [String; 2] {
+        let paths = ["dead", "successor"].map(|name| folder.join(name));
+        let [dead, successor] = paths.each_ref().map(|path| open_log(path));
+        append_set(&dead, 0, "paid");
+        (1..6).for_each(|number| append_set(&dead, number, "dropped"));
+        append_set(&successor, 0, "paid");
+        successor.start_epoch(Epoch(1), NodeId([2; 20]), 1_700_000_001_000).unwrap();
+        (1..=count).for_each(|number| append_set(&successor, number, "shipped"));
+        dead.sync().and_then(|_| successor.sync()).unwrap();
+        paths.map(|path| path.display().to_string())
     }
 
     fn run(verb: WalVerb) -> (Result<()>, String) {
@@ -190,6 +214,45 @@ mod tests {
         let line =
             <Line as clap::Parser>::try_parse_from([&["wal"], args].concat()).map_err(anyhow::Error::from);
         line.map_or_else(|error| (Err(error), String::new()), |line| run(line.wal.verb))
+    }
+
+    fn output(args: &[&str]) -> String {
+        let (result, text) = run_line(args);
+        result.unwrap_or_else(|error| panic!("{args:?}: {error:#}"));
+        text
+    }
+
+    /// How often each of the values of [`failover`] is shown.
+    fn values(text: &str) -> [usize; 3] {
+        ["\"paid", "\"dropped", "\"shipped"].map(|value| text.matches(value).count())
+    }
+
+    #[test]
+    fn joined_logs_show_the_writes_of_the_successor_and_not_the_discarded_ones() {
+        // After 200 writes, the successor's epoch begins in an older segment than its newest.
+        for count in [1, 200] {
+            let folder = tempfile::tempdir().unwrap();
+            let [dead, successor] = &failover(folder.path(), count as u64);
+            for [first, second] in [[dead, successor], [successor, dead]] {
+                let text = output(&["history", "foo", first, second, "--since", "2023-11-14"]);
+                assert_eq!(values(&text), [1, 0, count], "{text}");
+                assert!(text.contains("discarded 5 records"), "{text}");
+                let (_, lsn) = text.trim_end().split_once(&format!("wal dump {dead} --from ")).expect(&text);
+                assert_eq!(values(&output(&["dump", dead, "--from", lsn])), [0, 5, 0]);
+                let text = output(&["diff", first, second, "--since", "2023-11-14"]);
+                let row = text.lines().find(|line| line.contains("foo")).expect(&text);
+                assert_eq!(row.split_whitespace().nth(1), Some(&*(count + 1).to_string()), "{text}");
+            }
+            assert_eq!(values(&output(&["dump", folder.path().to_str().unwrap()])), [1, 0, count]);
+        }
+    }
+
+    #[test]
+    fn quarantined_logs_do_not_hide_each_other() {
+        let folder = tempfile::tempdir().unwrap();
+        let quarantine = folder.path().join(holdfast_storage::log::QUARANTINE);
+        failover(&quarantine, 1);
+        assert_eq!(values(&output(&["dump", quarantine.to_str().unwrap()])), [1, 5, 1]);
     }
 
     #[test]

@@ -8,19 +8,23 @@ use clap::Args;
 use holdfast_archive::catalog::Catalog;
 use holdfast_archive::names::TimelineId;
 use holdfast_archive::records::Records;
-use holdfast_ids::{Lsn, ShardId};
+use holdfast_ids::{Epoch, Lsn, ShardId};
 use holdfast_server::platform::time::{self, utc};
-use holdfast_storage::log::{RecordView, VisitError, reader};
+use holdfast_storage::log::recovery::FoundLog;
+use holdfast_storage::log::{RecordHeader, RecordView, VisitError, reader};
 use holdfast_storage::slots::writers::{ChangeReader, NOTE_LASTS_MS};
 
+use super::discarded::ShardEpochs;
 use super::read_log::{self, log_directory};
 use crate::archives::{Archive, ArchiveOptions, KeyOption, short};
+use crate::print::{counted, shell_word};
 use crate::progress::{WalkProgress, new_bar};
 
 /// Which logs are read, and from when to when.
 #[derive(Args)]
 pub(super) struct Span {
-    /// Directories of nodes, one of each shard, or the directory of `holdfast up`. Default: the archive
+    /// Directories of nodes, at least one of each shard, or the directory of `holdfast up`. Default: the
+    /// archive
     #[arg(value_name = "DIR")]
     directories: Vec<PathBuf>,
     /// From this time on: '2026-12-23 14:00' (UTC, or with +01:00), or -10m for ten minutes ago
@@ -124,8 +128,17 @@ impl Logs {
         }
     }
 
+    /// Prints the messages of [`Self::read`] on standard error, if several directories were joined. The log
+    /// of a single directory is always shown whole.
+    pub(super) fn warn_if_joined(&self, messages: &[String]) {
+        if matches!(self, Self::Directories(directories, _) if directories.len() > 1) {
+            messages.iter().for_each(|message| eprintln!("note: {message}"));
+        }
+    }
+
     /// Visits the records from LSN `from` on, at least those between `since_ms` and `until_ms`. Returns a
-    /// message for each known gap in that time span.
+    /// message for each known gap in that time span, and for each log of which a failover has discarded
+    /// records. Those records are not visited.
     pub(super) fn read(
         &self,
         from: Lsn,
@@ -143,6 +156,16 @@ impl Logs {
     }
 }
 
+/// What is known while the logs of one shard's members are read one after the other.
+#[derive(Default)]
+struct JoinedLog {
+    epochs: ShardEpochs,
+    /// How far each epoch has been read. An LSN alone does not identify a record, because a new master writes
+    /// its records at the LSNs of discarded ones.
+    ends: BTreeMap<Epoch, Lsn>,
+    changes: ChangeReader,
+}
+
 fn read_directories(
     directories: &[PathBuf],
     from: Lsn,
@@ -157,29 +180,55 @@ fn read_directories(
     opened.sort_by_key(|(found, _)| {
         found.as_ref().and_then(|found| found.segments.first()).map(|first| first.header.first_lsn)
     });
-    let (mut shards, mut lacking) = (BTreeMap::<ShardId, (Option<Lsn>, ChangeReader)>::new(), Vec::new());
-    for (found, directory) in opened {
-        let shard = found
+    let shard_of = |found: &Option<FoundLog>| {
+        found
             .as_ref()
             .and_then(|found| found.segments.first())
             .map(|first| first.header.shard)
-            .unwrap_or_default();
+            .unwrap_or_default()
+    };
+    let mut logs_of_shards = BTreeMap::<ShardId, Vec<&Path>>::new();
+    for (found, directory) in &opened {
+        logs_of_shards.entry(shard_of(found)).or_default().push(directory);
+    }
+    let (mut shards, mut lacking) = (BTreeMap::<ShardId, JoinedLog>::new(), Vec::new());
+    for (found, directory) in opened {
+        let shard = shard_of(&found);
         let mut progress = found.filter(|_| shows_bar).map(|found| WalkProgress::through(&found));
-        let (end, changes) = shards.entry(shard).or_default();
+        let JoinedLog { epochs, ends, changes } = shards.entry(shard).or_insert_with(|| JoinedLog {
+            epochs: ShardEpochs::read(&logs_of_shards[&shard]),
+            ..JoinedLog::default()
+        });
+        let (mut is_first, mut first_discarded, mut discarded_count) = (true, None, 0);
         let mut each = |record: &RecordView<'_>| -> Result<(), VisitError> {
             progress.iter_mut().for_each(|progress| progress.reached(record.lsn));
-            if end.is_none() && record.lsn > from && record.header.wall_clock_ms > since_ms {
-                lacking.push(format!(
-                    "the log of the shard {} begins at {}",
-                    short(shard),
-                    utc(record.header.wall_clock_ms)
-                ));
-            }
-            // Skip records that were already read from another member of this shard.
-            if end.is_some_and(|end| record.lsn < end) {
+            let RecordHeader { epoch, wall_clock_ms, .. } = record.header;
+            if epochs.is_discarded(epoch, record.lsn) {
+                if wall_clock_ms >= since_ms {
+                    first_discarded.get_or_insert(record.lsn);
+                    discarded_count += 1;
+                }
                 return Ok(());
             }
-            *end = Some(record.end());
+            if std::mem::take(&mut is_first) && wall_clock_ms > since_ms {
+                let (shard, time) = (short(shard), utc(wall_clock_ms));
+                match ends.values().max() {
+                    None if record.lsn > from => {
+                        lacking.push(format!("the log of the shard {shard} begins at {time}"));
+                    }
+                    Some(end) if record.lsn > *end => lacking.push(format!(
+                        "the logs of the shard {shard} have a gap from LSN {end} to {}, which ends at {time}",
+                        record.lsn
+                    )),
+                    _ => {}
+                }
+            }
+            // Skip records that were already read from another member of this shard.
+            let end = ends.entry(epoch).or_default();
+            if record.lsn < *end {
+                return Ok(());
+            }
+            *end = record.end();
             visit(TimelineId { shard, ..TimelineId::default() }, record, changes).map_err(|error| {
                 match error.downcast::<std::io::Error>() {
                     Ok(error) => error.into(),
@@ -188,6 +237,14 @@ fn read_directories(
             })
         };
         read_log::read(directory, from, past_damage, &mut each)?;
+        lacking.extend(first_discarded.map(|lsn| {
+            format!(
+                "a failover has discarded {} of the shard {}. To see what is left out here: holdfast wal dump {} --from {lsn}",
+                counted(discarded_count, "record"),
+                short(shard),
+                shell_word(&directory.to_string_lossy())
+            )
+        }));
     }
     Ok(lacking)
 }

@@ -52,7 +52,7 @@ pub(super) fn stat(logs: &Logs, out: &mut dyn Write) -> Result<()> {
         }
         Ok(())
     };
-    logs.read(Lsn::ZERO, 0, None, true, &mut count)?;
+    logs.warn_if_joined(&logs.read(Lsn::ZERO, 0, None, true, &mut count)?);
     chart(out, "by change", kinds.into_iter().collect())?;
     let mut slots: Vec<(String, Sum)> = slots.into_iter().collect();
     slots.sort_by_key(|(_, sum)| std::cmp::Reverse(sum.bytes));

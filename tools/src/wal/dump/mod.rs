@@ -74,7 +74,8 @@ pub(super) fn dump(logs: &Logs, filter: &Filter, out: &mut dyn Write) -> Result<
         )
     };
     let from = Lsn(filter.from.or(truncated).unwrap_or(0));
-    logs.read(from, filter.since.unwrap_or(0), filter.until, false, &mut print).map(drop)
+    logs.warn_if_joined(&logs.read(from, filter.since.unwrap_or(0), filter.until, false, &mut print)?);
+    Ok(())
 }
 
 /// The LSN at which a quarantined log was truncated, from the name of its directory. The log begins earlier,

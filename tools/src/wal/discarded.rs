@@ -1,0 +1,95 @@
+//! Which records of a shard's logs a failover has discarded. The log of a dead master may end with records
+//! that its successor never had, and the successor has written other records at the same LSNs. Only the
+//! epochs tell the two apart.
+
+use std::cmp::Reverse;
+use std::path::Path;
+
+use holdfast_ids::{Epoch, Lsn};
+use holdfast_storage::log::recovery::read_all;
+use holdfast_storage::log::{EpochHistory, QUARANTINE, RecordView, VisitError, reader};
+
+/// The epochs of several logs of one shard. The log with the newest epoch comes first.
+#[derive(Default)]
+pub(super) struct ShardEpochs(Vec<EpochHistory>);
+
+impl ShardEpochs {
+    /// Reads the epochs of these logs. Quarantined logs are left out: the shard has discarded their ends, so
+    /// they do not say what it has kept.
+    pub fn read(directories: &[&Path]) -> Self {
+        if directories.len() < 2 {
+            return Self::default();
+        }
+        let is_quarantined = |directory: &Path| directory.iter().any(|name| name == QUARANTINE);
+        Self::of(directories.iter().filter(|it| !is_quarantined(it)).map(|it| epochs_of(it)).collect())
+    }
+
+    fn of(mut histories: Vec<EpochHistory>) -> Self {
+        histories.sort_by_key(|history| Reverse(history.last().copied()));
+        Self(histories)
+    }
+
+    /// Whether the shard has discarded the record of `epoch` that begins at `lsn`. The newest log that
+    /// reaches back to that epoch decides, because an older log may itself end with a discarded epoch.
+    pub fn is_discarded(&self, epoch: Epoch, lsn: Lsn) -> bool {
+        for history in &self.0 {
+            let (up_to_epoch, later) = history.split_at(history.partition_point(|(own, _)| *own <= epoch));
+            let Some(&(_, next_start)) = later.first() else { return false };
+            match up_to_epoch.last() {
+                Some(&(own, _)) => return own != epoch || lsn >= next_start,
+                None if lsn >= next_start => return true,
+                None => {}
+            }
+        }
+        false
+    }
+}
+
+/// The epochs of one log, from its newest segment: the header has the earlier epochs. Errors are ignored
+/// here, because the caller reads the whole log next, and then reports and explains them.
+fn epochs_of(directory: &Path) -> EpochHistory {
+    let Ok(mut found) = reader::open_segments(directory) else { return Vec::new() };
+    let first_lsn = found.segments.first().map(|first| first.header.first_lsn).unwrap_or_default();
+    found.segments.drain(..found.segments.len().saturating_sub(1));
+    let mut history = found.segments.first().map(|newest| newest.header.history.clone()).unwrap_or_default();
+    let mut note = |record: &RecordView<'_>| -> Result<(), VisitError> {
+        if history.last().is_none_or(|(newest, _)| *newest < record.header.epoch) {
+            history.push((record.header.epoch, record.lsn));
+        }
+        Ok(())
+    };
+    let _ = read_all(found, Lsn::ZERO, &mut note);
+    // No record begins epoch zero, so no header lists it.
+    if history.first().is_some_and(|&(epoch, start)| epoch > Epoch::ZERO && start > first_lsn) {
+        history.insert(0, (Epoch::ZERO, Lsn::ZERO));
+    }
+    history
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Logs, each as pairs of an epoch and the LSN at which it begins.
+    fn epochs(logs: &[&[(u64, u64)]]) -> ShardEpochs {
+        let history =
+            |log: &&[(u64, u64)]| log.iter().map(|&(epoch, lsn)| (Epoch(epoch), Lsn(lsn))).collect();
+        ShardEpochs::of(logs.iter().map(history).collect())
+    }
+
+    #[test]
+    fn the_newest_log_decides_also_against_a_master_that_led_in_between() {
+        let shard = epochs(&[&[(1, 0)], &[(1, 0), (2, 50)], &[(1, 0), (3, 80)]]);
+        let records = [(1, 60), (1, 80), (2, 50), (3, 80), (4, 90)];
+        let discarded = records.map(|(epoch, lsn)| shard.is_discarded(Epoch(epoch), Lsn(lsn)));
+        assert_eq!(discarded, [false, true, true, false, false]);
+    }
+
+    #[test]
+    fn an_older_log_decides_about_epochs_that_the_newest_has_forgotten() {
+        let shard = epochs(&[&[(1, 0)], &[(1, 0), (2, 50)], &[(9, 500)]]);
+        let records = [(1, 40), (1, 50), (2, 400), (2, 500)];
+        let discarded = records.map(|(epoch, lsn)| shard.is_discarded(Epoch(epoch), Lsn(lsn)));
+        assert_eq!(discarded, [false, true, false, true]);
+    }
+}
