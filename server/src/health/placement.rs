@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::report::{Node, OTHER_PASSWORD, Problem};
+use super::report::{Node, Problem};
 
 /// A shard, and its living nodes.
 struct Members<'n> {
@@ -52,7 +52,7 @@ pub fn master_for<'n>(nodes: &'n [Node], new: &Node) -> Option<&'n Node> {
 /// separate them.
 pub fn doubled(nodes: &[Node]) -> Vec<Problem> {
     // A node that refuses our password does not report its machine, so placement cannot be judged.
-    if nodes.iter().any(|node| node.is_alive && node.state == OTHER_PASSWORD) {
+    if nodes.iter().any(|node| node.is_unchecked) {
         return Vec::new();
     }
     let shards = shards(nodes);

@@ -15,6 +15,9 @@ pub const NOT_PROMOTED: &str = "master gone: MAY NOT TAKE OVER";
 pub const TOO_FEW_REPLICAS: &str = "TAKES NO WRITES: too few replicas";
 /// State of a node that runs and refuses the password.
 pub const OTHER_PASSWORD: &str = "NOT CHECKED: it refuses this password";
+/// State of a node that the asked node does not hear, and at whose address the password is refused. An empty
+/// node may have taken the address.
+pub const UNHEARD_AND_REFUSED: &str = "NOT HEARD, and a node at its address refuses this password";
 /// State of a node whose files were deleted while it ran.
 pub const FILES_DELETED: &str = "TAKES NO WRITES: files_deleted";
 
@@ -57,6 +60,9 @@ pub struct Node {
     pub epoch: String,
     /// It runs.
     pub is_alive: bool,
+    /// It refuses the password. It is taken to run only because the asked node hears it.
+    #[serde(skip)]
+    pub is_unchecked: bool,
     /// It runs and has every acknowledged write of its shard.
     pub is_copy: bool,
     /// It votes in the metadata group.

@@ -6,7 +6,7 @@ use holdfast_ids::{Cause, FormatLevel};
 
 use super::report::{
     ANOTHER_NODE, AfterPowerCut, CUT_OFF, FILES_DELETED, HANGS, LACKS_WRITES, NOT_PROMOTED, Node,
-    OTHER_PASSWORD, POWER_CUT_PRICE, Problem, Shard, TOO_FEW_REPLICAS, human_bytes,
+    POWER_CUT_PRICE, Problem, Shard, TOO_FEW_REPLICAS, human_bytes,
 };
 use super::{differences, placement, standby};
 use crate::platform::time::utc;
@@ -41,7 +41,9 @@ pub fn machines_that_may_fail(nodes: &[Node], shards: &[Shard]) -> usize {
     let by_copies = shards.iter().map(|shard| shard.leading_machines.saturating_sub(1)).min().unwrap_or(0);
     let voters = nodes.iter().filter(|node| node.votes).count();
     let mut living: BTreeMap<&str, usize> = BTreeMap::new();
-    for node in nodes.iter().filter(|node| node.votes && node.is_alive && !node.cannot_vote) {
+    for node in
+        nodes.iter().filter(|node| node.votes && node.is_alive && !node.is_unchecked && !node.cannot_vote)
+    {
         *living.entry(&node.machine).or_default() += 1;
     }
     let mut left: usize = living.values().sum();
@@ -163,7 +165,7 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
             return standby::closed(node);
         }
         () if node.state == HANGS => "bring its disk back; a replica in sync takes over by itself",
-        () if begins(OTHER_PASSWORD) => {
+        () if node.is_unchecked => {
             "correct its requirepass, or finish the change of the password (docs/operations/secret.md)"
         }
         () if begins(FILES_DELETED) => {

@@ -1,11 +1,12 @@
 //! The state of a cluster in a few lines, for `holdfast status` and the dashboard.
 
-use super::report::{Node, OTHER_PASSWORD};
+use super::report::Node;
 use super::state::ClusterState;
 
 /// The overall verdict (`OK`, `PROBLEM` or `DOWN`), and a line that says why.
 pub fn headline(cluster: &ClusterState) -> (&'static str, String) {
     let served = match (cluster.slots_assigned, &cluster.replica_set) {
+        (16_384, _) if cluster.is_service_unknown => "it is not known whether clients get answers".to_owned(),
         (16_384, Some(set)) => format!("replica set {} serves", set.name),
         (16_384, None) => "all slots are served".to_owned(),
         (some, _) => format!("only {some} of 16384 slots have a master"),
@@ -32,7 +33,7 @@ pub fn copies(cluster: &ClusterState) -> String {
         true => format!("{fewest} of each shard"),
         false => format!("{fewest} of some shards, {most} of others"),
     };
-    if cluster.nodes.iter().any(|node| node.state == OTHER_PASSWORD) {
+    if cluster.nodes.iter().any(|node| node.is_unchecked) {
         return format!("{copies}; their machines are known once all nodes have this password");
     }
     let machines = if machines == 1 { "1 machine".to_owned() } else { format!("{machines} machines") };

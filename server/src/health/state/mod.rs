@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::report::{
     ANOTHER_NODE, AfterPowerCut, Archive, BEFORE_REMEDY, CUT_OFF, FILES_DELETED, HANGS, HANGS_FIELD,
     LACKS_WRITES, NOT_PROMOTED, Node, NodeStats, OTHER_PASSWORD, PROBLEM_PREFIX, Problem, ReplicaSet, Safety,
-    Shard, Standby, TOO_FEW_REPLICAS,
+    Shard, Standby, TOO_FEW_REPLICAS, UNHEARD_AND_REFUSED,
 };
 use super::{safety, waits};
 use crate::platform;
@@ -28,7 +28,7 @@ const SCRIPT_MS_MAX: u64 = 2000;
 pub enum NoAnswer {
     /// It cannot be reached, or takes too long.
     Silent,
-    /// It runs, and refuses the password.
+    /// The node at its address refuses the password. That may be another node.
     OtherPassword,
     /// It cannot be reached from here, but other nodes hear it.
     CutOff,
@@ -55,6 +55,9 @@ pub struct ClusterState {
     pub machines_that_may_fail: usize,
     /// Why the cluster, or a part of it, does not serve; `None` when it does.
     pub down_reason: Option<String>,
+    /// A master, or a voter that the majority needs, refuses the password. So the cluster may not serve even
+    /// if there is no `down_reason`.
+    pub is_service_unknown: bool,
     /// Masters with slots.
     pub masters: usize,
     /// Slots with an owner.
@@ -107,10 +110,13 @@ impl ClusterState {
             get("cluster_metadata_voters").split(',').filter(|id| !id.is_empty()).map(address).collect();
         voters.sort_unstable();
         let metadata_leader = info.get("cluster_metadata_leader").map(|id| address(id));
-        // A node that refuses our password runs, but nothing else is known of it.
+        // A refused password does not prove that the member runs: an empty node at its address refuses it,
+        // too. So the asked node must hear the member.
         let is_alive = |(line, answer): &(&NodeLine, &Answer)| match answer {
             Ok(_) => true,
-            Err(error) => matches!(error, NoAnswer::OtherPassword | NoAnswer::CutOff) && !line.has("fail"),
+            Err(NoAnswer::OtherPassword) => !line.has("fail") && !line.has("fail?"),
+            Err(NoAnswer::CutOff) => !line.has("fail"),
+            Err(NoAnswer::Silent | NoAnswer::AnotherNode) => false,
         };
         let alive: BTreeSet<&str> =
             lines.iter().zip(&answers).filter(is_alive).map(|(line, _)| line.id.as_str()).collect();
@@ -166,6 +172,8 @@ impl ClusterState {
             .zip(&answers)
             .map(|(line, answer)| Node {
                 is_alive: alive.contains(line.id.as_str()),
+                is_unchecked: alive.contains(line.id.as_str())
+                    && matches!(answer, Err(NoAnswer::OtherPassword)),
                 votes: voting.contains(&line.id.as_str()),
                 role: role(line, replica_set.is_some()),
                 is_of_replica_set: replica_set.is_some(),
@@ -178,7 +186,8 @@ impl ClusterState {
             let may_lack_writes = all.get(&node.id).and_then(|own| own.get("log_may_lack_writes"));
             node.is_copy = node.is_alive
                 && !node.is_witness
-                && ![OTHER_PASSWORD, FILES_DELETED].iter().any(|it| node.state.starts_with(it))
+                && !node.is_unchecked
+                && !node.state.starts_with(FILES_DELETED)
                 && may_lack_writes.is_none_or(|may| may != "1")
                 && (node.master.is_none() || is_in_sync() || is_marked());
         }
@@ -208,6 +217,10 @@ impl ClusterState {
         let hanging = hanging.map(|node| format!("the master of {} hangs", node.slots.join(" ")));
         let down_reason =
             undecided().or_else(|| serving().find_map(down)).or_else(silent).or(hanging).or(unserved);
+        let unchecked = || nodes.iter().filter(|node| node.is_unchecked);
+        let checked_votes = there - unchecked().filter(|node| node.votes).count();
+        let is_service_unknown = unchecked().any(|node| !node.slots.is_empty())
+            || has_majority && !voting.is_empty() && checked_votes * 2 <= voting.len();
         let now_s = platform::wall_clock_ms() / 1000;
         let problems = safety::problems(&nodes, now_s);
         let shards = safety::shards(&nodes);
@@ -218,6 +231,7 @@ impl ClusterState {
             machines_that_may_fail: safety::machines_that_may_fail(&nodes, &shards),
             shards,
             down_reason,
+            is_service_unknown,
             masters: lines.iter().filter(|line| !line.slots.is_empty()).count(),
             slots_assigned,
             epoch: get("cluster_current_epoch"),
@@ -418,6 +432,7 @@ fn state_without_answer(line: &NodeLine, error: &NoAnswer) -> String {
         () if *error == NoAnswer::AnotherNode => ANOTHER_NODE.to_owned(),
         () if line.has("fail") => "FAILED".to_owned(),
         () if *error == NoAnswer::CutOff => CUT_OFF.to_owned(),
+        () if *error == NoAnswer::OtherPassword && line.has("fail?") => UNHEARD_AND_REFUSED.to_owned(),
         () if *error == NoAnswer::OtherPassword => OTHER_PASSWORD.to_owned(),
         () => "NO ANSWER".to_owned(),
     }

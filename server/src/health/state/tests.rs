@@ -157,6 +157,35 @@ fn a_node_that_refuses_the_password_is_neither_well_nor_a_copy() {
 }
 
 #[test]
+fn nodes_that_could_not_be_checked_never_count_towards_serving() {
+    // The members `refusing` refuse the password, and have `flag` in the asked node's CLUSTER NODES.
+    let state = |refusing: &[&str], flag: &str| {
+        let info = fields("cluster_replica_set:main cluster_metadata_voters:aa,bb,cc");
+        let mut lines = parse_nodes(&format!("{NODES}\ncc 10.0.0.3:7000@17000 slave aa 0 0 1 connected"));
+        let answer = |line: &mut NodeLine| {
+            if !refusing.contains(&line.id.as_str()) {
+                return Ok(fields("master_link_status:up in_sync:1"));
+            }
+            line.flags.push(flag.to_owned());
+            Err(NoAnswer::OtherPassword)
+        };
+        let answers = lines.iter_mut().map(answer).collect();
+        ClusterState::of(&info, lines, answers)
+    };
+    let headline = |refusing, flag| crate::health::summary::headline(&state(refusing, flag));
+    assert!(headline(&["cc"], "").1.ends_with("replica set main serves"));
+    assert_eq!(state(&["cc"], "").machines_that_may_fail, 0);
+    for refusing in [&["aa"][..], &["aa", "bb"], &["bb", "cc"]] {
+        let (verdict, text) = headline(refusing, "");
+        assert!(verdict == "PROBLEM" && text.contains("not known"), "{refusing:?}: {verdict} {text}");
+        assert_eq!(headline(refusing, "fail?").0, "DOWN", "{refusing:?}");
+    }
+    let two_disks_lost = state(&["aa", "bb"], "fail?");
+    assert_eq!(two_disks_lost.nodes[0].state, UNHEARD_AND_REFUSED);
+    assert_eq!(two_disks_lost.nodes[2].state, "master gone: NO MAJORITY");
+}
+
+#[test]
 fn a_nodes_fault_is_shown_and_a_dead_node_is_never_in_sync() {
     let master =
         "log_health:good log_written_lsn:90 server_time_usec:102000000 sync_replica0:id=bb,in_sync=yes";
