@@ -150,6 +150,21 @@ mod tests {
     }
 
     #[test]
+    fn with_two_replicas_each_of_three_machines_has_one_master_and_a_copy_of_each_shard() {
+        // Every order in which three nodes of each machine can be named.
+        let orders = (0..3usize.pow(9)).map(|number| {
+            Vec::from_iter((0..9).map(|place| ["a", "b", "c"][number / 3usize.pow(place) % 3]))
+        });
+        let has_three = |names: &[&str], machine| names.iter().filter(|name| **name == machine).count() == 3;
+        for names in orders.filter(|names| has_three(names, "a") && has_three(names, "b")) {
+            let shards = plan(&names, 3);
+            let machines = |nodes: &[usize]| BTreeSet::from_iter(nodes.iter().map(|&node| names[node])).len();
+            assert!(shards.iter().all(|members| machines(members) == 3), "{names:?}");
+            assert_eq!(machines(&Vec::from_iter(shards.iter().map(|members| members[0]))), 3, "{names:?}");
+        }
+    }
+
+    #[test]
     fn no_machine_has_two_copies_of_a_shard_in_any_order() {
         for (machines, copies) in
             [("a a b b c c", 2), ("a b a c a b", 2), ("a b c c b a a b c", 3), ("a b", 1)]

@@ -88,6 +88,19 @@ fn the_three_machines_are_three_zones_and_otherwise_one_cluster() {
 }
 
 #[test]
+fn the_files_for_two_replicas_have_the_settings_of_those_for_one_and_offer_a_minimum() {
+    let directory = tempfile::tempdir().unwrap();
+    for name in ["a.conf", "b.conf", "c.conf"] {
+        let [one, two] =
+            ["three-machines", "three-machines-two-replicas"].map(|it| configs().join(it).join(name));
+        assert!(*load(&one).snapshot() == *load(&two).snapshot(), "{name}");
+        let path = directory.path().join(name);
+        std::fs::write(&path, uncommented(&std::fs::read_to_string(two).unwrap())).unwrap();
+        assert_eq!(load(&path).snapshot().min_replicas_to_write, 1, "{name}");
+    }
+}
+
+#[test]
 fn the_unit_starts_a_node_on_the_port_that_is_its_name() {
     let unit = std::fs::read_to_string(configs().join("systemd/holdfast@.service")).unwrap();
     let command = unit.lines().find_map(|line| line.strip_prefix("ExecStart=")).expect("ExecStart=");
