@@ -118,6 +118,9 @@ mod simulated {
         while wait_for_work(&commit, period).await {
             // Records written while the disk works on the sync are not part of that sync.
             let Some((target, era, delay)) = log.upgrade().map(|log| begin(&log)) else { return };
+            // The sync counts as running while the disk takes its time, as a real one does.
+            let slow_log = log.upgrade().filter(|_| !delay.is_zero());
+            let _running = slow_log.as_ref().map(|log| log.syncing.begin());
             if !delay.is_zero()
                 && let Some(world) = simulation::world()
             {
@@ -234,6 +237,9 @@ impl Log {
             let files = std::mem::take(&mut writer.unsynced);
             (writer.active.end_lsn.min(limit), writer.active.file.clone(), files)
         };
+        // In a simulation the disk's delay has passed before this call.
+        #[cfg(feature = "simulation")]
+        let delay_us = (self.sync_delay().as_micros() as u64).max(1000 * self.syncing.running_ms());
         let _busy = self.syncing.begin();
         let started_us = clock::monotonic_us();
         for file in files.iter().chain([&active]) {
@@ -245,9 +251,8 @@ impl Log {
         }
         self.finish_rotation_after_sync(&active)?;
         let took_us = clock::monotonic_us() - started_us;
-        // In a simulation the disk's delay passed before this call, so add it.
         #[cfg(feature = "simulation")]
-        let took_us = took_us + self.sync_delay().as_micros() as u64;
+        let took_us = took_us + delay_us;
         self.commit.count_sync(took_us);
         if self.until_watermark_allowed().is_zero() {
             self.write_watermark_or_fail(target)?;
