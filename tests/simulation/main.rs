@@ -21,6 +21,7 @@ use holdfast_harness::simulation::processes::{parallel_runs, run, run_in_paralle
 use holdfast_harness::simulation::regions;
 use holdfast_harness::simulation::sabotage::{ALL, Sabotage};
 use holdfast_harness::simulation::scripted::{SCRIPTED_SCENARIOS, ScriptedScenario};
+use holdfast_harness::simulation::sick_machine::combination::Combination;
 use holdfast_test_support::long_run::setting;
 
 const RANDOM_FAULTS: &str = "random-faults";
@@ -89,11 +90,15 @@ fn run_one_seed() {
     let layout = |scenario: &str, seed: u64| match scenario {
         REPLICA_SET_FAULTS if seed.is_multiple_of(2) => Some(Layout::TwoCopiesAndWitness),
         REPLICA_SET_FAULTS => Some(Layout::ThreeCopies),
+        _ if let Some(combination) = Combination::named(scenario) => Some(combination.layout),
         _ => scripted(scenario.split_once('-')?.0).map(ScriptedScenario::layout),
     };
     run_in_this_process(layout, |scenario, simulation| match scenario {
         RANDOM_FAULTS => simulation.random_faults().map(|report| format!("{report:?}")),
         REPLICA_SET_FAULTS => simulation.random_faults_of_replica_set().map(|report| format!("{report:?}")),
+        other if let Some(combination) = Combination::named(other) => {
+            simulation.destroy_sick_machine(combination)
+        }
         other => {
             let rule = |name: &str| ALL.into_iter().find(|broken| format!("{:?}", broken.switch) == name);
             match other.split_once('-') {
@@ -184,8 +189,51 @@ fn run_seeds_of(scenario: &str, test: &str, usual: u64, missing: fn(&Coverage) -
 }
 
 #[test]
+fn two_machines_serve_every_write_after_a_sick_one_is_destroyed() {
+    let named = |name| Combination::named(name).expect("the combination exists");
+    run_sick_machines(&["TwoCopiesAndWitness-Flapping-Replica-Light"].map(named));
+}
+
+/// `HOLDFAST_TEST_KINDS=Pairs,Stutter` runs only the combinations whose names contain all of these words.
+#[test]
+#[ignore = "it takes many minutes: run `.ci/stress sick-machines`"]
+fn every_sickness_of_one_machine_is_survived() {
+    let words = std::env::var("HOLDFAST_TEST_KINDS").unwrap_or_default();
+    let mut chosen = Combination::all();
+    chosen.retain(|combination| words.split(',').all(|word| combination.to_string().contains(word)));
+    assert!(!chosen.is_empty(), "no combination's name contains {words:?}: check HOLDFAST_TEST_KINDS");
+    run_sick_machines(&chosen);
+}
+
+/// Runs these combinations, and prints a row for each one as soon as it has ended.
+fn run_sick_machines(combinations: &[Combination]) {
+    let seed = setting("HOLDFAST_TEST_SEED").unwrap_or(FIRST_SEED);
+    let failures = run_in_parallel(combinations, |combination| {
+        let name = combination.to_string();
+        let ended = run(&directory(), &name, seed);
+        let Some(failure) = ended.failure else {
+            println!("{name:<50} {}", ended.report);
+            return None;
+        };
+        println!("{name:<50} FAILS: {}", failure.lines().next().unwrap_or_default());
+        let (trace, again) = (ended.trace.display(), again(seed, "every_sickness"));
+        Some(format!(
+            "{name}: {failure}\n  trace: {trace}\n  again: HOLDFAST_TEST_KINDS={name} {again} --ignored"
+        ))
+    });
+    let failures: Vec<String> = failures.into_iter().flatten().collect();
+    assert!(
+        failures.is_empty(),
+        "{} of {} fail:\n{}",
+        failures.len(),
+        combinations.len(),
+        failures.join("\n")
+    );
+}
+
+#[test]
 fn no_machine_has_two_nodes_of_a_shard_and_the_first_nodes_are_masters() {
-    for layout in [Layout::Pairs, Layout::Triples, Layout::FourAndTwo] {
+    for layout in [Layout::Pairs, Layout::Triples, Layout::ThreeTriples, Layout::FourAndTwo] {
         for machine in layout.machines() {
             let nodes = layout.on(machine);
             let shards: BTreeSet<usize> = nodes.iter().map(|node| layout.home(*node)).collect();

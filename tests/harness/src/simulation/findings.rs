@@ -78,7 +78,7 @@ pub enum Finding {
     FalseOk,
     /// Both regions took writes, and neither said so.
     NoAlarm,
-    /// A master with several replicas has acknowledged a write alone, before `last-replica-wait` was over.
+    /// A master has acknowledged a write that no other member had, although it must not go on alone.
     OneCopy,
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-/// Number of nodes in every simulated cluster. A replica set has fewer.
+/// Number of nodes in most simulated clusters.
 pub const NODES: usize = 6;
 /// Number of nodes in each of two regions.
 pub const REGION_NODES: usize = 4;
@@ -14,6 +14,8 @@ pub enum Layout {
     Pairs,
     /// Two shards of three, on three machines.
     Triples,
+    /// Three shards of three, on three machines.
+    ThreeTriples,
     /// A shard of four and one of two, on four machines.
     FourAndTwo,
     /// A replica set of three members with data.
@@ -40,6 +42,7 @@ impl Layout {
     pub fn nodes(self) -> usize {
         match self {
             Self::TwoRegions => 2 * REGION_NODES,
+            Self::ThreeTriples => 9,
             _ if self.is_replica_set() => 3,
             _ => NODES,
         }
@@ -55,6 +58,7 @@ impl Layout {
         match self {
             Self::Pairs => [0, 1, 2, 1, 2, 0][node],
             Self::Triples => [0, 1, 1, 2, 2, 0][node],
+            Self::ThreeTriples => [0, 1, 2, 1, 2, 0, 2, 0, 1][node],
             Self::FourAndTwo => [0, 1, 1, 2, 3, 3][node],
             Self::ThreeCopies | Self::TwoCopiesAndWitness | Self::TwoRegions => node,
         }
@@ -65,6 +69,7 @@ impl Layout {
         match self {
             Self::Pairs => [0, 1, 2, 0, 1, 2][node],
             Self::Triples => [0, 1, 0, 1, 0, 1][node],
+            Self::ThreeTriples => node % 3,
             Self::FourAndTwo => [0, 1, 0, 0, 1, 0][node],
             Self::ThreeCopies | Self::TwoCopiesAndWitness | Self::TwoRegions => 0,
         }

@@ -23,6 +23,8 @@ pub mod connection;
 pub mod snapshot;
 /// Nodes, which can be started, killed, paused, and lose their power.
 pub mod nodes;
+/// The links of a sick machine, as TCP experiences them.
+pub mod sick_links;
 /// Faults of the links between hosts.
 pub mod network;
 /// The archive, and moments to be restored from it.
@@ -61,6 +63,8 @@ pub mod handovers;
 pub mod scenario;
 /// Two clusters, of which one is the standby of the other.
 pub mod regions;
+/// One machine is sick, and is then destroyed.
+pub mod sick_machine;
 /// Directed runs: the events are given, the seed chooses the moments.
 pub mod scripted;
 /// A replica set, and clients that take it for one Redis.

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use turmoil::Sim;
 
+use super::sick_links::{SENT_AGAIN_AFTER, SickLinks};
+
 /// How long a message takes at least and at most when nothing is wrong.
 pub const LATENCY: (Duration, Duration) = (Duration::from_micros(200), Duration::from_millis(3));
 
@@ -27,13 +29,13 @@ pub struct Network {
     lossy: Vec<(String, String)>,
     /// Links that are held until a lost packet is sent again, and that time.
     late: Vec<(Duration, String, String)>,
+    /// The links of a sick machine. They must get no other fault.
+    pub sick_links: Option<SickLinks>,
 }
 
 /// Average time in ms until a link that loses half of all packets loses the next one.
 const LOST_AFTER_MS: u64 = 150;
-/// TCP sends a lost packet again after this time, and then after twice as long each time.
-const SENT_AGAIN_AFTER: Duration = Duration::from_millis(200);
-/// The longest such pause here.
+/// The longest pause before such a link sends a lost packet again.
 const SENT_AGAIN_AFTER_MAX: Duration = Duration::from_millis(1600);
 
 impl Network {
@@ -64,6 +66,9 @@ impl Network {
 
     /// Loses packets, and sends them again later. To be called once a millisecond.
     pub fn lose_packets(&mut self, sim: &Sim<'_>, rng: &mut fastrand::Rng) {
+        if let Some(links) = &mut self.sick_links {
+            links.carry(sim, rng);
+        }
         let now = sim.elapsed();
         let sent_again: Vec<_> = self.late.extract_if(.., |(at, ..)| *at <= now).collect();
         sent_again.iter().for_each(|(_, a, b)| self.end_hold(sim, a, b));

@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
@@ -19,6 +20,7 @@ use super::coverage::Coverage;
 use super::layout::Layout;
 use super::network::{LATENCY, Network};
 use super::nodes::NodeHost;
+use super::sick_links::{LinkSickness, SickLinks};
 use super::snapshot::Snapshot;
 use super::trace::{NodeLog, Trace, has_panicked, note};
 use super::world::SimulatedWorld;
@@ -336,6 +338,28 @@ impl Simulation {
         let lost = self.disk(nodes[0]).cut_power(&mut self.rng);
         self.coverage.add("sectors-lost", lost.lost.into());
         self.coverage.add("sectors-torn", lost.torn.into());
+    }
+
+    /// Destroys a machine. From now on it is silent: other nodes get no error when they connect to it.
+    pub fn destroy(&mut self, machine: usize) {
+        self.network.sick_links = None;
+        self.cut_power(machine);
+        let (destroyed, others) = self.hosts_on_and_off(machine);
+        destroyed.iter().for_each(|a| others.iter().for_each(|b| self.sim.hold(*a, *b)));
+    }
+
+    /// Makes the links between a machine and the other machines sick, until the machine is destroyed.
+    pub fn sicken_links(&mut self, machine: usize, sickness: LinkSickness) {
+        let (sick, healthy) = self.hosts_on_and_off(machine);
+        self.network.sick_links = Some(SickLinks::begin(&self.sim, sickness, &sick, &healthy));
+    }
+
+    /// The addresses of the nodes on a machine, and those of all other nodes.
+    fn hosts_on_and_off(&self, machine: usize) -> (Vec<IpAddr>, Vec<IpAddr>) {
+        let on: Vec<IpAddr> =
+            self.layout.on(machine).iter().map(|node| self.nodes[*node].address().ip()).collect();
+        let off = self.nodes.iter().map(|node| node.address().ip()).filter(|ip| !on.contains(ip)).collect();
+        (on, off)
     }
 
     /// Cuts a node off from all nodes and clients, or ends that.

@@ -3,6 +3,8 @@
 //!
 //! A master may go on alone if it was started after the cluster was last whole, or if no new write was
 //! acknowledged for `last-replica-wait`. Its shard is then not checked until the cluster is whole again.
+//!
+//! A scenario can also forbid certain nodes to go on alone at all, in shards of any size.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,6 +35,9 @@ pub struct TwoCopies {
     shards: BTreeMap<usize, Shard>,
     /// The highest LSN that each node's replies have depended on in this step.
     replies: BTreeMap<usize, Lsn>,
+    /// The nodes that have no excuse for a write on one copy.
+    forbidden: BTreeSet<usize>,
+    has_seen_one_copy: bool,
 }
 
 impl TwoCopies {
@@ -41,12 +46,23 @@ impl TwoCopies {
         for home in 0..layout.shards() {
             let has_data = |node: &usize| layout.home(*node) == home && !layout.is_witness(*node);
             let members: BTreeSet<usize> = (0..layout.nodes()).filter(has_data).collect();
-            if members.len() >= 3 && layout != Layout::TwoRegions {
+            if layout != Layout::TwoRegions {
                 let logged = members.iter().map(|node| (*node, Lsn::ZERO)).collect();
                 let new = Shard { logged, bound: BTreeSet::new(), mark: (now, Lsn::ZERO), followed_at: now };
-                self.shards.entry(home).or_insert(new).bound = members;
+                self.shards.entry(home).or_insert(new).bound =
+                    if members.len() >= 3 { members } else { BTreeSet::new() };
             }
         }
+    }
+
+    /// From now on, these nodes must never acknowledge a write that no other member has.
+    pub fn forbid_one_copy(&mut self, nodes: &[usize]) {
+        self.forbidden.extend(nodes);
+    }
+
+    /// Whether some node has acknowledged a write on one copy, with an excuse.
+    pub fn has_seen_one_copy(&self) -> bool {
+        self.has_seen_one_copy
     }
 
     /// Notes that a node's process has ended.
@@ -78,10 +94,14 @@ impl TwoCopies {
                 bound.clear();
             }
             for (node, lsn) in replies.iter().filter(|(node, _)| logged.contains_key(*node)) {
-                if bound.contains(node) && !logged.iter().any(|(other, end)| other != node && end >= lsn) {
-                    return Err(format!("{}: n{node}, LSN {lsn}, after {waited:?}", Finding::OneCopy));
+                let needs_two = bound.contains(node) || self.forbidden.contains(node);
+                if !logged.iter().any(|(other, end)| other != node && end >= lsn) {
+                    if needs_two {
+                        return Err(format!("{}: n{node}, LSN {lsn}, after {waited:?}", Finding::OneCopy));
+                    }
+                    self.has_seen_one_copy = true;
                 }
-                checked += u64::from(bound.contains(node));
+                checked += u64::from(needs_two);
                 if *lsn > mark.1 {
                     *followed_at = mark.0;
                     *mark = (now, logged.values().copied().fold(*lsn, Ord::max));

@@ -185,7 +185,7 @@ impl Simulation {
         Ok(())
     }
 
-    pub(super) fn service_addresses(&self) -> Vec<SocketAddr> {
+    pub(in super::super) fn service_addresses(&self) -> Vec<SocketAddr> {
         self.addresses().into_iter().map(|address| SocketAddr::new(address.ip(), SERVICE_PORT)).collect()
     }
 

@@ -1,0 +1,9 @@
+//! One machine of three is sick for a minute, and is then destroyed with its disk. The other two machines
+//! must serve every acknowledged write, without an operator.
+
+/// The sicknesses, and what they are combined with.
+pub mod combination;
+/// The clients: light writers and a bulk pipeline.
+mod writers;
+/// The runs and their checks.
+mod runs;
