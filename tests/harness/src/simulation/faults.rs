@@ -18,6 +18,7 @@ use super::operator_errors::OperatorError;
 use super::operators::{TIMEOUT, args, ask};
 use super::run::Simulation;
 use super::trace::note;
+use super::two_copies::TwoCopies;
 
 /// A fault.
 #[derive(Clone, Debug)]
@@ -138,6 +139,16 @@ impl Fault {
         match self {
             Self::Copy(node, _) | Self::OlderDirectory(node, _) => Some(*node),
             _ => None,
+        }
+    }
+
+    /// Tells the check of two copies whose fault this is.
+    fn blame(&self, layout: Layout, check: &mut TwoCopies) {
+        match self {
+            Self::OneWay(from, to) | Self::Stall(from, to) => check.note_divided(from, to),
+            Self::HandOver | Self::TakeOver | Self::ClockJump(..) => {}
+            _ if self.is_work() => {}
+            _ => check.note_faulty(&self.hits(layout)),
         }
     }
 
@@ -425,6 +436,7 @@ impl Simulation {
     pub fn set_fault(&mut self, fault: &Fault, is_on: bool) {
         if is_on {
             self.coverage.add(fault.name(), 1);
+            fault.blame(self.layout, &mut self.world.two_copies.borrow_mut());
         }
         if fault.changes_membership() || matches!(fault, Fault::Copy(..)) {
             // The layout does not tell the members of a shard until the cluster is whole again.

@@ -364,6 +364,7 @@ impl Simulation {
 
     /// Cuts a node off from all nodes and clients, or ends that.
     pub fn set_isolated(&mut self, node: usize, is_cut: bool) {
+        self.world.two_copies.borrow_mut().note_faulty(&[node]);
         let me = self.nodes[node].name.clone();
         for other in self.hosts() {
             if other != me {
@@ -441,6 +442,7 @@ impl Simulation {
     /// Pauses a node (SIGSTOP), or lets it go on (SIGCONT).
     pub fn set_paused(&mut self, node: usize, paused: bool) {
         note(format_args!("FAULT {} n{node}", if paused { "SIGSTOP" } else { "SIGCONT" }));
+        self.world.two_copies.borrow_mut().note_faulty(&[node]);
         self.nodes[node].set_paused(paused);
     }
 

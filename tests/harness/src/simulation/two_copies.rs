@@ -1,8 +1,10 @@
 //! Checks that a shard with three or more members keeps two copies of what it acknowledges. The check sees
 //! only the ends of the logs and the bytes that leave for clients, not the master's view of its replicas.
 //!
-//! A master may go on alone if it was started after the cluster was last whole, or if no new write was
-//! acknowledged for `last-replica-wait`. Its shard is then not checked until the cluster is whole again.
+//! A master may go on alone only if each of its replicas has had a fault of its own since the cluster was
+//! last whole. In addition, either no new write was acknowledged for `last-replica-wait`, or the master was
+//! started after the cluster was last whole. For example, a master that has waited for a minute has no excuse
+//! if only its own link is broken.
 //!
 //! A scenario can also forbid certain nodes to go on alone at all, in shards of any size.
 
@@ -21,7 +23,7 @@ const SHORTEST_WAIT: Duration = Duration::from_secs(9);
 struct Shard {
     /// The highest LSN that each member's log has reached. A copy counts even if a fault destroys it later.
     logged: BTreeMap<usize, Lsn>,
-    /// The members that must not go on alone.
+    /// The members that must not go on alone yet, even if all other members are faulty.
     bound: BTreeSet<usize>,
     /// A moment, and the end of the longest log at that moment.
     mark: (Duration, Lsn),
@@ -35,6 +37,8 @@ pub struct TwoCopies {
     shards: BTreeMap<usize, Shard>,
     /// The highest LSN that each node's replies have depended on in this step.
     replies: BTreeMap<usize, Lsn>,
+    /// The nodes that have had a fault since the cluster was last whole.
+    faulty: BTreeSet<usize>,
     /// The nodes that have no excuse for a write on one copy.
     forbidden: BTreeSet<usize>,
     has_seen_one_copy: bool,
@@ -43,14 +47,14 @@ pub struct TwoCopies {
 impl TwoCopies {
     /// Notes that all nodes are in their shards and in sync.
     pub fn note_whole(&mut self, layout: Layout, now: Duration) {
+        self.faulty.clear();
         for home in 0..layout.shards() {
             let has_data = |node: &usize| layout.home(*node) == home && !layout.is_witness(*node);
             let members: BTreeSet<usize> = (0..layout.nodes()).filter(has_data).collect();
             if layout != Layout::TwoRegions {
                 let logged = members.iter().map(|node| (*node, Lsn::ZERO)).collect();
                 let new = Shard { logged, bound: BTreeSet::new(), mark: (now, Lsn::ZERO), followed_at: now };
-                self.shards.entry(home).or_insert(new).bound =
-                    if members.len() >= 3 { members } else { BTreeSet::new() };
+                self.shards.entry(home).or_insert(new).bound = members;
             }
         }
     }
@@ -65,8 +69,23 @@ impl TwoCopies {
         self.has_seen_one_copy
     }
 
+    /// Notes that the process, disk or network connection of these nodes has a fault.
+    pub fn note_faulty(&mut self, nodes: &[usize]) {
+        self.faulty.extend(nodes);
+    }
+
+    /// Notes a fault of the network between two groups of nodes. If one group is a single node, the fault is
+    /// only that node's. Otherwise the voters may rightly blame either group.
+    pub fn note_divided(&mut self, one: &[usize], other: &[usize]) {
+        match (one, other) {
+            ([node], [_, _, ..]) | ([_, _, ..], [node]) => self.note_faulty(&[*node]),
+            _ => self.note_faulty(&[one, other].concat()),
+        }
+    }
+
     /// Notes that a node's process has ended.
     pub fn end_process(&mut self, node: usize) {
+        self.faulty.insert(node);
         for shard in self.shards.values_mut() {
             shard.bound.remove(&node);
         }
@@ -94,7 +113,10 @@ impl TwoCopies {
                 bound.clear();
             }
             for (node, lsn) in replies.iter().filter(|(node, _)| logged.contains_key(*node)) {
-                let needs_two = bound.contains(node) || self.forbidden.contains(node);
+                let has_healthy_replica =
+                    logged.keys().any(|other| other != node && !self.faulty.contains(other));
+                let needs_two = self.forbidden.contains(node)
+                    || logged.len() >= 3 && (has_healthy_replica || bound.contains(node));
                 if !logged.iter().any(|(other, end)| other != node && end >= lsn) {
                     if needs_two {
                         return Err(format!("{}: n{node}, LSN {lsn}, after {waited:?}", Finding::OneCopy));
