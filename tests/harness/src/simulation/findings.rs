@@ -80,6 +80,8 @@ pub enum Finding {
     NoAlarm,
     /// A master has acknowledged a write that no other member had, although it must not go on alone.
     OneCopy,
+    /// A master has taken writes much faster than its replicas could, so its uncommitted log kept growing.
+    Backlog,
 }
 
 impl Finding {
@@ -122,6 +124,7 @@ impl Finding {
             Self::FalseOk => "a standby's OK is false",
             Self::NoAlarm => "two regions take writes without an alarm",
             Self::OneCopy => "a write was acknowledged on one copy",
+            Self::Backlog => "writers are not slowed down",
         }
     }
 

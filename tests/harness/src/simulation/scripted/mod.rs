@@ -13,6 +13,7 @@ use super::layout::{Layout, NODES};
 use super::load::Shape;
 use super::restores::WRITTEN_ONCE;
 use super::run::Simulation;
+use super::sick_machine::combination::{Combination, SickMember, Sickness, Writes};
 use super::trace::note;
 
 /// Scenarios in which slots move to other shards, or replicas would move to other masters.
@@ -146,12 +147,18 @@ pub enum ScriptedScenario {
     SetLostDisks,
     /// The master of a replica set dies while its replicas have not applied an acknowledged write.
     SetBacklog,
+    /// A client pipelines more than the master's link can carry to the replica.
+    BulkOverSlowLink,
+    /// With `min-replicas-to-write 1`, the only replica stands still while writes wait for it.
+    OnlyReplicaPaused,
+    /// The master of a replica set loses its large packets, and is then destroyed.
+    SetLargePacketsLost,
     /// A source and its standby, with random faults and remedies on either side.
     TwoRegions,
 }
 
 /// All scenarios.
-pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 48] = [
+pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 51] = [
     ScriptedScenario::IsolatedMaster,
     ScriptedScenario::PatientClients,
     ScriptedScenario::LoneMaster,
@@ -199,6 +206,9 @@ pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 48] = [
     ScriptedScenario::SetFork,
     ScriptedScenario::SetLostDisks,
     ScriptedScenario::SetBacklog,
+    ScriptedScenario::BulkOverSlowLink,
+    ScriptedScenario::OnlyReplicaPaused,
+    ScriptedScenario::SetLargePacketsLost,
     ScriptedScenario::TwoRegions,
 ];
 
@@ -215,7 +225,9 @@ impl ScriptedScenario {
             | Self::SetUpgrade
             | Self::SetInterruptedLinks
             | Self::SetVocabulary
+            | Self::SetLargePacketsLost
             | Self::SetBacklog => Layout::ThreeCopies,
+            Self::BulkOverSlowLink | Self::OnlyReplicaPaused => Layout::TwoCopiesAndWitness,
             Self::SetHandoversWithWitness | Self::SetFailovers | Self::SetFork | Self::SetLostDisks => {
                 Layout::TwoCopiesAndWitness
             }
@@ -234,11 +246,20 @@ impl Simulation {
         if let Some(switch) = switch {
             sabotage::set(switch, true);
         }
-        if self.layout.is_replica_set() {
-            return self.play_on_replica_set(scripted);
-        }
-        if scripted == ScriptedScenario::TwoRegions {
-            return super::regions::play(self);
+        match scripted {
+            ScriptedScenario::BulkOverSlowLink => return self.pipeline_over_slow_link(),
+            ScriptedScenario::OnlyReplicaPaused => return self.pause_required_replica(),
+            ScriptedScenario::SetLargePacketsLost => {
+                return self.destroy_sick_machine(Combination {
+                    layout: self.layout,
+                    sickness: Sickness::LargePacketsLost,
+                    member: SickMember::Master,
+                    writes: Writes::Light,
+                });
+            }
+            ScriptedScenario::TwoRegions => return super::regions::play(self),
+            _ if self.layout.is_replica_set() => return self.play_on_replica_set(scripted),
+            _ => {}
         }
         let may_lose = scripted == ScriptedScenario::ArchivedLoss;
         if may_lose
@@ -352,6 +373,9 @@ impl Simulation {
             | ScriptedScenario::SetFork
             | ScriptedScenario::SetLostDisks
             | ScriptedScenario::SetBacklog
+            | ScriptedScenario::BulkOverSlowLink
+            | ScriptedScenario::OnlyReplicaPaused
+            | ScriptedScenario::SetLargePacketsLost
             | ScriptedScenario::TwoRegions => {
                 unreachable!("it has been played above")
             }

@@ -32,6 +32,12 @@ const SLOW_SYNC: Duration = Duration::from_millis(400);
 /// 10 Mbit/s.
 const LOW_BYTES_PER_MS: usize = 1250;
 const DAY_S: i64 = 86_400;
+/// For how long the bulk pipeline runs over a slow link. Unless it is slowed down, it gets 9 MB ahead.
+const OVERLOADED_FOR: Duration = Duration::from_secs(12);
+/// The most uncommitted log that a master may have meanwhile: three times the 1 MB at which it holds writes.
+const BACKLOG_BYTES_MAX: u64 = 3 << 20;
+/// Longer than the node timeout and `last-replica-wait` together.
+const PAUSED_FOR: Duration = Duration::from_secs(16);
 
 /// The clients of a run.
 struct Writers {
@@ -77,6 +83,43 @@ impl Simulation {
         self.check_one_master_at_a_time()?;
         let bulk = writers.bulk.map_or(0, |writer| writer.acknowledged.borrow().len());
         Ok(format!("{figures}, served after {:4.1} s, bulk writes {bulk:5}", outage.as_secs_f64()))
+    }
+
+    /// Checks that a bulk pipeline is slowed down to what the master's link can carry.
+    pub(in super::super) fn pipeline_over_slow_link(&mut self) -> Result<String, String> {
+        self.begin_as_shipped(&[("appendfsync", "everysec")]);
+        let (master, _) = self.members_of_first_shard()?;
+        let machine = self.layout.machine(master);
+        let writers = self.start_writers(Writes::Bulk, machine)?;
+        self.world.two_copies.borrow_mut().forbid_one_copy(&[master]);
+        let store = self.nodes[master].store().ok_or("the master has no data")?;
+        let backlog = || store.log().positions().written_lsn().since(store.log().positions().committed_lsn());
+        self.sicken_links(machine, LinkSickness::Bandwidth(LOW_BYTES_PER_MS));
+        self.run_until(OVERLOADED_FOR, |_| backlog() > BACKLOG_BYTES_MAX);
+        if backlog() > BACKLOG_BYTES_MAX {
+            return Err(format!(
+                "{}: n{master} has {} bytes of uncommitted log",
+                Finding::Backlog,
+                backlog()
+            ));
+        }
+        let wait = self.wait_for_light_writes(&writers)?;
+        Ok(format!("{} bytes are uncommitted, and light writes were served within {wait:?}", backlog()))
+    }
+
+    /// Checks that `min-replicas-to-write 1` also holds for writes that were admitted before the only replica
+    /// stood still.
+    pub(in super::super) fn pause_required_replica(&mut self) -> Result<String, String> {
+        self.begin_as_shipped(&[("min-replicas-to-write", "1")]);
+        let (master, replica) = self.members_of_first_shard()?;
+        // The bulk writer waits longest for its replies.
+        let writers = self.start_writers(Writes::Bulk, self.layout.machine(replica))?;
+        self.world.two_copies.borrow_mut().forbid_one_copy(&[master, replica]);
+        self.set_paused(replica, true);
+        self.run_for(PAUSED_FOR);
+        self.set_paused(replica, false);
+        let wait = self.wait_for_light_writes(&writers)?;
+        Ok(format!("writes were served {wait:?} after the replica went on"))
     }
 
     fn now(&self) -> Tick {
