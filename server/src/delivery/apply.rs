@@ -49,6 +49,7 @@ fn change_slot(
     else {
         return;
     };
+    data.settle_time();
     events.iter().for_each(|events| data.set_listener(events));
     // The slot may have migrated away since the work was sorted.
     let is_own =

@@ -22,7 +22,7 @@ pub enum Batch {
     Last,
     /// Nothing can be deleted there: nothing is due, the slot is closed, or the log has failed.
     Nothing,
-    /// A long command holds it.
+    /// A long command holds it, or a running script may still need its expired keys.
     Busy,
 }
 
@@ -36,14 +36,22 @@ pub(super) fn lock_unless_busy<'a>(
     if node.scripts.has_long_running() && !slots.are_unlocked(&[id], false) {
         return None;
     }
-    slots.lock_unless(&[id], false, platform::wall_clock_ms(), node.store.log(), scratch, &|| true)
+    let mut data =
+        slots.lock_unless(&[id], false, platform::wall_clock_ms(), node.store.log(), scratch, &|| true)?;
+    data.settle_time();
+    Some(data)
 }
 
 /// Deletes some of the expired keys and fields of a slot, in any database.
 pub fn delete_batch(node: &Node, id: SlotId, scratch: &mut Scratch, events: Option<&Recorder>) -> Batch {
     let Some(mut data) = lock_unless_busy(node, id, scratch) else { return Batch::Busy };
     let first_due = |data: &LockedSlots<'_>| expiry::due_databases(data.slot(id), data.now_ms()).next();
-    let Some(database) = first_due(&data).filter(|_| data.may_change()) else { return Batch::Nothing };
+    if first_due(&data).is_none() || !data.may_change() {
+        return Batch::Nothing;
+    }
+    let now_ms = data.now_ms();
+    data.set_now_ms(data.time_of_running_script_ms().map_or(now_ms, |script_ms| script_ms.min(now_ms)));
+    let Some(database) = first_due(&data) else { return Batch::Busy };
     if let Some(events) = events {
         data.set_listener(events);
     }
@@ -70,7 +78,33 @@ pub fn delete_batch(node: &Node, id: SlotId, scratch: &mut Scratch, events: Opti
         Some(_) => Batch::More,
         None => Batch::Last,
     };
+    data.set_now_ms(now_ms);
     // A client that is blocked in XREADGROUP is notified when its stream has expired. After a failure the log
     // keeps the error, and every write is answered with it.
     blocking::commit_and_serve(node, data, events).map_or(Batch::Nothing, |_| batch)
+}
+
+#[cfg(all(test, not(feature = "simulation")))]
+mod tests {
+    use super::*;
+    use crate::node::testing::TestNode;
+
+    #[test]
+    fn a_key_that_expires_while_a_script_runs_is_deleted_only_after_the_script() {
+        let test = TestNode::standalone();
+        let (node, slot, mut scratch) = (&*test.node, SlotId::from_key(b"k"), Scratch::default());
+        let mut script = node.store.lock_for_script(&[], platform::wall_clock_ms(), &mut scratch);
+        script.settle_time();
+        let delete = || delete_batch(node, slot, &mut Scratch::default(), None);
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                platform::block_thread_us(2000);
+                test.client().call("SET k 1 PX 1");
+                platform::block_thread_us(3000);
+                assert!(delete() == Batch::Busy);
+            });
+        });
+        drop(script);
+        assert!(delete() == Batch::Last);
+    }
 }

@@ -143,8 +143,23 @@ impl TurnClock {
         let now_ns = self.read();
         self.began_ns = now_ns;
         if now_ns - self.wall_read_ns >= Self::WALL_PERIOD_NS || self.wall_read_ns == 0 {
-            self.wall_ahead_ns = (platform::wall_clock_us() as i64).saturating_mul(1000) - now_ns as i64;
-            self.wall_read_ns = now_ns;
+            self.read_wall_clock();
+        }
+    }
+
+    /// A thread can be preempted between its readings of the two clocks. The wall clock is read first, so
+    /// that the result is then too early, and never in the future. Such a result is replaced at once.
+    #[cold]
+    fn read_wall_clock(&mut self) {
+        const ATTEMPTS: usize = 3;
+        const PREEMPTED_NS: u64 = 100_000;
+        for _ in 0..ATTEMPTS {
+            let (before_ns, wall_us) = (self.now_ns, platform::wall_clock_us());
+            self.wall_read_ns = self.read();
+            self.wall_ahead_ns = (wall_us as i64).saturating_mul(1000) - self.now_ns as i64;
+            if self.now_ns - before_ns < PREEMPTED_NS {
+                return;
+            }
         }
     }
 

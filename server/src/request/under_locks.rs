@@ -70,6 +70,7 @@ pub(super) fn run_under_locks(
     let locked =
         store.slots().lock_unless(ids, needs.locks_more, turn.clock.wall_ms(), store.log(), slots, &is_long);
     let Some(mut data) = locked else { return Err(Stop::TryAgain) };
+    data.settle_time();
 
     // Revalidate: no administrator has intervened, the slots are this node's, and its role is settled.
     if turn_state.is_outdated() {
@@ -412,6 +413,18 @@ mod tests {
         }
         let point = other.session.info.mail.take(usize::MAX, other.session.protocol, &mut Vec::new());
         assert_eq!(point.unwrap().lsn, written);
+    }
+
+    #[test]
+    fn a_request_that_has_read_the_clock_before_a_key_was_set_sees_no_longer_ttl() {
+        let node = TestNode::standalone();
+        let (mut late, mut other) = (node.client(), node.client());
+        late.call("PING");
+        crate::platform::block_thread_us(3000);
+        other.call("SET k 1 PX 600000");
+        late.request_in_same_turn("PTTL k");
+        let left_ms: u64 = late.reply().to_short_text().parse().unwrap();
+        assert!(left_ms <= 600_000, "{left_ms}");
     }
 
     #[test]

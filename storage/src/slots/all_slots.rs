@@ -63,6 +63,8 @@ pub struct Slots {
     indexer: OnceLock<Arc<dyn Indexer>>,
     /// Held by commands that lock several slots; see [`super::set`].
     pub(super) multi_slot_lock: RwLock<()>,
+    /// The time of the newest command that began with `multi_slot_lock` held exclusively.
+    pub(super) script_time_ms: AtomicU64,
     pub(super) stripes: Box<Stripes>,
 }
 
@@ -88,6 +90,7 @@ impl Default for Slots {
             is_observed: AtomicBool::new(false),
             indexer: OnceLock::new(),
             multi_slot_lock: locks::of_slots(),
+            script_time_ms: AtomicU64::new(0),
             stripes: Box::default(),
         }
     }

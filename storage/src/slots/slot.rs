@@ -66,6 +66,8 @@ pub struct Slot {
     /// An index follows the slot, so changes of its keys are noted in `touched`.
     pub(super) is_indexed: bool,
     pub(super) touched: Option<Box<Touched>>,
+    /// See `set/time.rs`. Six bytes last until the year 10889, and eight would need a fourth cache line.
+    pub(super) time_ms: [u8; 6],
 }
 
 /// A slot's part of one database.
@@ -616,6 +618,7 @@ impl Slot {
         if let Some(source) = failed {
             return Err(ReplayError::Apply { slot: id, lsn: record.lsn, source });
         }
+        self.advance_time_ms(record.header.wall_clock_ms);
         self.sequence = sequence;
         self.newest_lsn = record.end();
         self.note_record_from(record.lsn);

@@ -134,7 +134,7 @@ impl LockedSlots<'_> {
         if !self.held.is_empty() && !self.lock_multi_slot_lock() {
             return Err(NotHeld::Busy);
         }
-        let added = match self.multi_slot_lock {
+        let mut added = match self.multi_slot_lock {
             MultiSlotLock::None | MultiSlotLock::InStripe(_) => {
                 // A slot that was not served has left its stripe behind.
                 self.multi_slot_lock = MultiSlotLock::None;
@@ -153,6 +153,7 @@ impl LockedSlots<'_> {
         if makes_commands_wait && self.has_changes {
             return Err(NotHeld::Busy);
         }
+        added.slot.advance_time_ms(self.now_ms);
         self.held.push(added);
         self.scratch.make_room(&self.held, self.held.len() - 1);
         if !self.may_hold_any() {

@@ -4,6 +4,8 @@
 mod held;
 /// How a command gets its locks.
 mod locking;
+/// Keeps time from running backwards for a key.
+mod time;
 /// Whether the log's disk has space for a change.
 mod room;
 /// Whether memory has space for a result.
