@@ -24,7 +24,8 @@
 //!    Pass in the [`Input::Log`] of this node's log every 100 ms, and at once after a fence or role was
 //!    carried out. Pass in [`Input::Delays`] before each tick, [`Input::HoldsKeys`] when it changes, and [`Input::OwnRecord`] when this node
 //!    learns its own address (the local address of a bus connection will do). `now_ms` is a monotonic clock
-//!    that starts well above 0 (0 means "never" in [`Liveness`]).
+//!    that starts well above 0 (0 means "never" in [`Liveness`]). Call [`Cluster::set_own_clocks`] before
+//!    each step.
 //! 3. Act on [`Outputs`] field by field: publish the view, log the events, carry out the [`Action`]s,
 //!    propose, send, answer. A message to a node goes to the address that the registry has for it; a message
 //!    that cannot be sent is dropped. Changes are proposed through the metadata leader (forwarded if that is
@@ -43,6 +44,7 @@
 //! | Who is in sync? | [`in_sync::steadiness`], [`in_sync`], [`in_sync::keeper`]; when it is proposed: `machine/in_sync_set.rs` |
 //! | Whose fault are slow writes? What does a sick node give up? | `machine/diagnosis.rs`, `machine/retreat.rs` |
 //! | Who may leave, or be forgotten? | [`membership::departure`], step by step in `machine/departures.rs` |
+//! | What time is it? | [`gossip::cluster_time`] |
 //! | Who may join? | [`membership::join`] |
 //! | Is this process the node that it claims to be? | [`membership::starts`] |
 //!
@@ -113,6 +115,7 @@ mod testing;
 #[cfg(test)]
 mod scenarios;
 
+pub use gossip::cluster_time::OwnClocks;
 pub use gossip::message::{
     Body, Header, JoinRequest, LogReport, MeetRefusal, Message, MessageCounts, MessageKind, NodeReport,
     SyncedLog, Whereabouts,

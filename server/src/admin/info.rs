@@ -128,7 +128,7 @@ macro_rules! fields {
 }
 
 fn server(node: &Node, text: &mut String) {
-    let uptime = platform::wall_clock_ms().saturating_sub(node.started_at_ms) / 1000;
+    let uptime = platform::monotonic_ms().saturating_sub(node.started_monotonic_ms) / 1000;
     let config = node.config.snapshot();
     fields!(text,
         "redis_version": config.announced_version,

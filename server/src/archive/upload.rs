@@ -116,6 +116,7 @@ fn erase_if_due(node: &dyn Host, config: &Config, last: &mut Option<(JoinHandle<
 /// logs changes of its health. A hanging storage blocks none of this.
 pub async fn look_after(node: Arc<dyn Host>) {
     let (mut said, mut was_on, mut erased) = ((Health::Ok, Health::Ok), false, None);
+    let began_ms = platform::monotonic_ms();
     loop {
         let config = node.config().snapshot().clone();
         if !config.archive.is_empty() && !node.archive().has_thread.swap(true, Relaxed) {
@@ -133,7 +134,11 @@ pub async fn look_after(node: Arc<dyn Host>) {
                 tracing::error!(%error, "archived log could not be released");
             }
         }
-        erase_if_due(&*node, &config, &mut erased);
+        // A node that has just started and does not serve yet may not know its cluster's time.
+        let is_up = node.cluster().is_none_or(|cluster| cluster.view().cluster_is_up());
+        if is_up || platform::monotonic_ms() - began_ms >= ERASE_PERIOD_MS {
+            erase_if_due(&*node, &config, &mut erased);
+        }
         let report = node.archive().report(&config);
         let health = report.health(node.store(), &config);
         let (behind_s, error) = (report.behind_ms() / 1000, report.trouble(health));

@@ -192,6 +192,8 @@ pub struct Node {
     pub shutdown: Shutdown,
     /// When the node started, wall clock, ms.
     pub started_at_ms: u64,
+    /// The same by the monotonic clock. The wall clock steps when the node learns its cluster's time.
+    pub started_monotonic_ms: u64,
     /// 40 random hexadecimal digits, new with every start.
     pub run_id: String,
     /// Whether a supervisor that has set NOTIFY_SOCKET, such as systemd, watches the process.
@@ -275,6 +277,7 @@ impl Node {
             migrating_bytes: AtomicUsize::new(0),
             pause,
             started_at_ms: platform::wall_clock_ms(),
+            started_monotonic_ms: platform::monotonic_ms(),
             run_id: format!(
                 "{:032x}{:08x}",
                 u128::from(fastrand::u64(..)) << 64 | u128::from(fastrand::u64(..)),

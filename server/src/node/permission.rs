@@ -86,7 +86,7 @@ pub fn waits_for_users(node: &Node, session: &Session, subject: &Subject<'_>) ->
     let view = cluster.view();
     let timeout_ms = view.registry.durations.node_timeout_ms(node.config.snapshot().cluster_node_timeout);
     let lately_ns = platform::monotonic_ns().saturating_sub(timeout_ms / 2 * 1_000_000);
-    let has_just_started = platform::wall_clock_ms().abs_diff(node.started_at_ms) < timeout_ms;
+    let has_just_started = platform::monotonic_ms().saturating_sub(node.started_monotonic_ms) < timeout_ms;
     view.cluster_is_up()
         && (has_just_started || cluster.knew_users_at(lately_ns))
         && session.login.is_authenticated

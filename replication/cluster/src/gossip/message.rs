@@ -1,6 +1,6 @@
 //! The messages that nodes exchange over the gossip connections, as plain data. `replication/net/src/wire`
-//! encodes them. Times are ages in milliseconds, never clock readings, so that the nodes' clocks need not
-//! agree.
+//! encodes them. Times are ages in milliseconds, so that the nodes' clocks need not agree. Only
+//! [`PongClocks`] has clock readings.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -139,6 +139,19 @@ pub struct Header {
     /// On a pong: the token of the answered ping, when the sender is a voter and knows no newer users than
     /// the receiver ([`crate::machine::users_lease`]).
     pub confirms_users: Option<u64>,
+    /// On a pong: the sender's clocks. Version 1.0 sends none.
+    pub clocks: Option<PongClocks>,
+}
+
+/// The time at which a node answered a ping, in milliseconds since 1970 ([`super::cluster_time`]).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PongClocks {
+    /// The token of the answered ping.
+    pub ping_token: u64,
+    /// The time by the clock of the sender's machine.
+    pub machine_ms: u64,
+    /// The median of the voters' clocks, if the sender knows at least three of them.
+    pub median_ms: Option<u64>,
 }
 
 /// What a node reports about another one.

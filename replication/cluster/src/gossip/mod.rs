@@ -5,6 +5,8 @@
 pub mod message;
 /// The data behind CLUSTER NODES/SLOTS/SHARDS/INFO, and the routing of a slot's commands.
 pub mod view;
+/// The cluster's time: the median of the voters' clocks.
+pub mod cluster_time;
 /// Random numbers from a seed.
 pub mod random;
 /// The usual round trip to another node.

@@ -68,6 +68,7 @@ pub enum DownReason {
     /// No majority of the voters has answered within the node timeout.
     Minority,
     /// After a start or a time in a minority, this node's registry is not yet as new as that of the voters.
+    /// Or it has just started, and does not know the cluster's time yet.
     CatchingUp,
     /// The voters grant this node no lease: it is being replaced, or was replaced and does not know it yet.
     NoLease,

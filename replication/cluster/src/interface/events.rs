@@ -146,6 +146,13 @@ pub enum Event {
     ConnectionRefused(NodeId),
     /// This node is a master of slots, and its lease has run out before the voters granted another one.
     LeaseExpired,
+    /// The clock of this node's machine differs from the cluster's time by a second or more.
+    ClockIsOff {
+        /// How far the clock is ahead. It is negative for a clock that is behind.
+        ahead_ms: i64,
+    },
+    /// The clock of this node's machine is no longer off.
+    ClockIsRightAgain,
     /// The cluster uses this node timeout and lease time from now on.
     Durations(Durations),
     /// A suspected node answers again.
@@ -213,6 +220,7 @@ impl Event {
             | Self::Replacing { .. }
             | Self::UncleanPromotion { .. }
             | Self::LeaseExpired
+            | Self::ClockIsOff { .. }
             | Self::CannotWriteLog { .. }
             | Self::HandsOverWhenSlow { .. }
             | Self::StepsDown { .. }
@@ -303,6 +311,13 @@ impl fmt::Display for Event {
                     f,
                     "The process of node {node} has ended: its host refuses connections to its bus (PFAIL)"
                 )
+            }
+            Self::ClockIsOff { ahead_ms } => write!(
+                f,
+                "Ignoring this machine's clock, because it differs from the cluster's time: check NTP on all machines ahead_ms={ahead_ms}"
+            ),
+            Self::ClockIsRightAgain => {
+                f.write_str("This machine's clock agrees with the cluster's time again")
             }
             Self::LeaseExpired => f.write_str(
                 "This master's lease has run out: reads wait until a majority of the voters answers it again",

@@ -241,6 +241,9 @@ pub struct Send {
 /// What the driver has to do now, in the order of the fields.
 #[derive(Clone, Default, Debug)]
 pub struct Outputs {
+    /// How far the cluster's time is ahead of [`OwnClocks::uptime_ms`](crate::OwnClocks::uptime_ms). `None`
+    /// means that the machine's own clock counts.
+    pub time_offset_ms: Option<i64>,
     /// A new snapshot to publish; `None` while the previous one still holds.
     pub view: Option<Arc<View>>,
     /// Events for the log file.

@@ -8,9 +8,10 @@ use alloc::vec::Vec;
 use holdfast_ids::{Epoch, NodeId, ShardId};
 
 use crate::election::handover::{ForcedFailover, MasterSide, ReplicaSide};
-use crate::election::lease::{self, Lease, VoterChange, WithheldLeases};
+use crate::election::lease::{Lease, VoterChange, WithheldLeases};
 use crate::election::rebalance::Rebalance;
 use crate::election::stalls::{RetreatAttempts, Stalls};
+use crate::gossip::cluster_time::ClusterTime;
 use crate::gossip::failure_detector::Detector;
 use crate::gossip::message::{
     Body, Header, LogReport, Message, MessageCounts, NodeReport, SyncedLog, Whereabouts,
@@ -35,6 +36,8 @@ use users_lease::{UsersLease, UsersWait};
 mod addresses;
 /// Operations that the core has begun and not finished.
 mod under_way;
+mod pongs;
+mod clocks;
 mod closed_slots;
 mod departures;
 mod in_sync_set;
@@ -90,6 +93,9 @@ pub struct Cluster {
     myself: OwnRecord,
     rng: Random,
     gossip: Gossip,
+    time: ClusterTime,
+    /// The last event about the machine's clock said that it is off.
+    is_clock_off: bool,
     lease: Lease,
     users_lease: UsersLease,
     users_waits: Vec<UsersWait>,
@@ -187,6 +193,8 @@ impl Cluster {
             myself,
             rng,
             gossip: Gossip::default(),
+            time: ClusterTime::default(),
+            is_clock_off: false,
             lease: Lease::default(),
             users_lease: UsersLease::default(),
             users_waits: Vec::new(),
@@ -312,6 +320,7 @@ impl Cluster {
         self.reopen_slots(&mut out);
         self.step_users(now_ms, &mut out);
         out.lease_until_ms = self.lease_until_ms(now_ms);
+        out.time_offset_ms = self.time.offset_ms();
         out.is_cut_off = self.is_cut_off(now_ms);
         out.wants_lead = self.wants_lead(now_ms);
         if self.is_copy {
@@ -404,6 +413,7 @@ impl Cluster {
         out.events.extend(suspects.into_iter().map(Event::Suspected));
         out.events.extend(recovered.into_iter().map(Event::Recovered));
         self.declare_failed(now_ms, out);
+        self.update_time(out);
         self.send_meets(now_ms, out);
         self.update_own_record(now_ms, out);
         self.report_durations(now_ms, out);
@@ -549,48 +559,13 @@ impl Cluster {
             remembers: None,
             users_version: self.registry.users.version,
             confirms_users: None,
+            clocks: None,
         }
     }
 
     fn send(&mut self, now_ms: u64, to: Destination, body: Body, out: &mut Outputs) {
         self.sent.count(body.kind());
         out.send.push(Send { to, message: Message { header: self.header(now_ms), body } });
-    }
-
-    /// Answers a ping. A voter also grants the sender a lease, unless the sender is being replaced.
-    fn send_pong(&mut self, now_ms: u64, asking: &Header, scope: ReportScope, out: &mut Outputs) {
-        let node = asking.sender;
-        let reports = self.reports_for(now_ms, node, scope);
-        let body = Body::Pong(reports);
-        let mut header = self.header(now_ms);
-        header.remembers = self.table.get(node).and_then(|peer| Some(peer.lacks_synced?.end));
-        // Grant only once the registry has this incarnation. Such a registry is newer than any that this
-        // voter had before its restart, so it shows every election that the voter knew of then.
-        let may_vote = self.registry.voters.contains(&self.me) && self.start_is_recorded();
-        header.confirms_users =
-            Some(asking.ping_token).filter(|_| may_vote && self.users_lease.may_confirm(asking));
-        if may_vote && lease::may_grant(&self.registry, asking) {
-            header.grants = Some(asking.ping_token);
-            if let Some(peer) = self.table.get_mut(node) {
-                peer.grant_given_ms = Some(now_ms);
-            }
-        }
-        self.sent.count(body.kind());
-        out.send.push(Send { to: Destination::Node(node), message: Message { header, body } });
-    }
-
-    /// Records what a voter's pong grants and confirms. Both leases run from when the answered ping was sent.
-    fn on_grants(&mut self, now_ms: u64, pong: &Header) {
-        let is_mine =
-            |sent_ms: &u64| self.started_ms.is_some_and(|started| (started..=now_ms).contains(sent_ms));
-        let sent_ms = |token: Option<u64>| Some(token?.wrapping_sub(self.token_base)).filter(is_mine);
-        if let Some(peer) = self.table.get_mut(pong.sender) {
-            if let Some(sent_ms) = sent_ms(pong.grants.or(pong.confirms_users)) {
-                peer.round_trip.note(now_ms, now_ms - sent_ms);
-            }
-            peer.lease_since_ms = peer.lease_since_ms.max(sent_ms(pong.grants));
-            peer.users_confirmed_ms = peer.users_confirmed_ms.max(sent_ms(pong.confirms_users));
-        }
     }
 
     fn send_ping(&mut self, now_ms: u64, node: NodeId, out: &mut Outputs) {
@@ -641,7 +616,7 @@ impl Cluster {
     fn refresh_view(&mut self, now_ms: u64, out: &mut Outputs) {
         let registry = self.registry.clone();
         let detector = detector(&registry, self, now_ms);
-        let is_behind = !self.start_is_recorded();
+        let is_behind = !self.start_is_recorded() || self.time.is_in_doubt(&registry);
         let down = {
             let down = self.lease.down_reason(&detector, &self.table, self.settings.require_full_coverage);
             if is_behind {

@@ -121,6 +121,7 @@ impl Cluster {
             }
             Body::Pong(reports) => {
                 self.on_grants(now_ms, header);
+                self.on_clocks_of_pong(now_ms, header, out);
                 if detector.on_pong(&mut self.table, sender) {
                     self.routes_are_stale = true;
                     out.events.push(Event::AnswersAgain(sender));

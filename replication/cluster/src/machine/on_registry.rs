@@ -157,8 +157,11 @@ impl Cluster {
         // A node does not begin to lead during an election. The election relies on the node's report of where
         // its log ends, and that it serves nothing. It may also have reported that the end of its log is
         // missing.
+        //
+        // A master deletes expired keys, so it has to know the cluster's time first.
         let is_electing = matches!(shard_config.pending, Some(Pending::Election { .. }));
         let may_begin = self.start_is_recorded()
+            && (role != Role::Master || !self.time.is_in_doubt(&registry))
             && self.has_unused_epoch(now_ms, out)
             && (role != Role::Master
                 || !is_electing && self.has_newest_log(now_ms, out) && self.is_salvage_noted(now_ms, out));

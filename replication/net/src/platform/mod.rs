@@ -20,7 +20,9 @@ use std::time::Duration;
 use ring::rand::SystemRandom;
 use ring::signature::Ed25519KeyPair;
 
-pub use holdfast_storage::platform::clock::{monotonic_ns, wall_clock_ms};
+pub use holdfast_storage::platform::clock::{
+    machine_clock_us, monotonic_ns, set_cluster_offset_ms, uptime_us, wall_clock_ms,
+};
 pub use holdfast_storage::platform::locks::LongMutex;
 pub use holdfast_storage::platform::{probe, random, sabotage, threads};
 #[cfg(not(feature = "simulation"))]

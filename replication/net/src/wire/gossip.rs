@@ -3,7 +3,7 @@
 //! to the end.
 
 use holdfast_cluster::gossip::message::{
-    Body, Enquiry, Header, JoinRequest, LogReport, MeetRefusal, Message, NodeReport, Whereabouts,
+    Body, Enquiry, Header, JoinRequest, LogReport, MeetRefusal, Message, NodeReport, PongClocks, Whereabouts,
 };
 use holdfast_cluster::registry::change::{NodeAddress, NodeRecord, SetMember};
 use holdfast_cluster::registry::obstacle::Obstacle;
@@ -77,6 +77,17 @@ struct HeaderDef {
     remembers: Option<LogPoint>,
     users_version: u64,
     confirms_users: Option<u64>,
+    // Only the last field may be left out. Remove `skip_serializing_if` when another field is appended.
+    #[serde(with = "super::pack", default, skip_serializing_if = "Option::is_none")]
+    clocks: Option<PongClocks>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "PongClocks")]
+struct PongClocksDef {
+    ping_token: u64,
+    machine_ms: u64,
+    median_ms: Option<u64>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -231,6 +242,7 @@ pack_as! {
     LogPoint => LogPointDef,
     LogReport => LogReportDef,
     Header => HeaderDef,
+    PongClocks => PongClocksDef,
     NodeReport => NodeReportDef,
     NodeAddress => NodeAddressDef,
     SetMember => SetMemberDef,
@@ -312,6 +324,14 @@ mod tests {
             remembers: Some(LogPoint { epoch: Epoch(14), lsn: Lsn(15) }),
             users_version: 16,
             confirms_users: Some(17),
+            clocks: None,
+        }
+    }
+
+    fn header_with_clocks() -> Header {
+        Header {
+            clocks: Some(PongClocks { ping_token: 18, machine_ms: 19, median_ms: Some(20) }),
+            ..header()
         }
     }
 
@@ -371,10 +391,17 @@ mod tests {
 
     #[test]
     fn messages_have_the_bytes_of_the_samples() {
-        let written = samples::of_each(&one_of_each(), |body| {
-            samples::check_growth(&MessageForm(GOSSIP_VERSION, header(), body.clone()), body::decode);
+        let mut written = samples::of_each(&one_of_each(), |body| {
+            // A later version writes all fields of a header before it appends one.
+            let whole = match body {
+                Body::PassedOn(_) => Body::PassedOn(header_with_clocks()),
+                other => other.clone(),
+            };
+            samples::check_growth(&MessageForm(GOSSIP_VERSION, header_with_clocks(), whole), body::decode);
             encode(Message { header: header(), body: body.clone() }).unwrap()
         });
+        let pong = Message { header: header_with_clocks(), body: Body::Pong(Vec::new()) };
+        written.push(("Pong with clocks".to_owned(), encode(pong).unwrap()));
         samples::check("gossip", &written);
     }
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use holdfast_cluster::WriteAck;
+use holdfast_cluster::gossip::cluster_time::OwnClocks;
 use holdfast_cluster::gossip::message::Whereabouts;
 use holdfast_cluster::gossip::view::View;
 use holdfast_cluster::in_sync::evidence::CommitDelays;
@@ -400,8 +401,11 @@ impl Driver {
     }
 
     async fn step(&mut self, input: Input, results: &mut VecDeque<Input>) {
+        let (machine_ms, uptime_ms) = (platform::machine_clock_us() / 1000, platform::uptime_us() / 1000);
+        self.cluster.set_own_clocks(OwnClocks { machine_ms, uptime_ms });
         let out = self.cluster.step(platform::now_ms(), input);
         let Outputs {
+            time_offset_ms,
             view,
             events,
             actions,
@@ -416,6 +420,7 @@ impl Driver {
             wants_lead,
             wake_at_ms,
         } = out;
+        platform::set_cluster_offset_ms(time_offset_ms);
         self.group.set_cut_off(is_cut_off);
         self.group.set_wants_lead(wants_lead);
         self.next_tick_ms = self.next_tick_ms.min(wake_at_ms);

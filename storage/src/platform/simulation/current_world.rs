@@ -20,8 +20,18 @@ pub trait World {
     /// never goes back.
     fn monotonic_us(&self) -> u64;
 
-    /// Microseconds since 1970 by the node's wall clock.
+    /// Microseconds since 1970 by the clock of the node's machine.
     fn wall_clock_us(&self) -> u64;
+
+    /// Stores how far the cluster's time is ahead of the node's monotonic clock, until its process ends.
+    fn set_cluster_offset_ms(&self, offset_ms: Option<i64>) {
+        let _ = offset_ms;
+    }
+
+    /// What [`Self::set_cluster_offset_ms`] has stored.
+    fn cluster_offset_ms(&self) -> Option<i64> {
+        None
+    }
 
     /// Fills `bytes` with random numbers of the simulation.
     fn fill_random(&self, bytes: &mut [u8]);

@@ -42,6 +42,8 @@ pub struct SimulatedWorld {
     trace: Rc<Trace>,
     rng: RefCell<fastrand::Rng>,
     clocks: RefCell<Vec<Clock>>,
+    /// What each running node knows of its cluster's time.
+    cluster_offsets_ms: RefCell<BTreeMap<usize, Option<i64>>>,
     /// Unreleased replies, by node and client.
     held: RefCell<BTreeMap<(usize, u64), Held>>,
     served: RefCell<Vec<Served>>,
@@ -77,6 +79,7 @@ impl SimulatedWorld {
             trace,
             rng,
             clocks,
+            cluster_offsets_ms: RefCell::default(),
             held,
             served,
             slow,
@@ -140,6 +143,7 @@ impl SimulatedWorld {
 
     /// A node's process has ended: forgets the replies that it had not sent, and that it hung.
     pub fn end_process(&self, node: usize) {
+        self.cluster_offsets_ms.borrow_mut().remove(&node);
         self.set_workers_hang(node, false);
         self.two_copies.borrow_mut().end_process(node);
         self.committed.borrow_mut().remove(&node);
@@ -177,6 +181,14 @@ impl World for SimulatedWorld {
     fn wall_clock_us(&self) -> u64 {
         let own = self.monotonic_us() as i64 + self.clock().wall_offset_us;
         EPOCH_US.saturating_add_signed(own)
+    }
+
+    fn set_cluster_offset_ms(&self, offset_ms: Option<i64>) {
+        self.cluster_offsets_ms.borrow_mut().extend(current_node().map(|node| (node, offset_ms)));
+    }
+
+    fn cluster_offset_ms(&self) -> Option<i64> {
+        *self.cluster_offsets_ms.borrow().get(&current_node()?)?
     }
 
     fn fill_random(&self, bytes: &mut [u8]) {
