@@ -4,6 +4,7 @@ use std::cell::LazyCell;
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering::Relaxed;
 
+use holdfast_cluster::gossip::cluster_time;
 use holdfast_commands::context::CommandResult;
 use holdfast_ids::{DATABASE_COUNT_MAX, DatabaseId};
 use holdfast_protocol::command_table::RowNumber;
@@ -408,6 +409,7 @@ fn log(node: &Node, text: &mut String) {
 /// What `holdfast status` compares between the nodes, and what a restart or a failover would bring to light.
 fn safety(node: &Node, text: &mut String) {
     search::info_problems(node, text);
+    clock(text);
     let (passwords, related) = (node.users.file_passwords(), node.relatives.met());
     fields!(text,
         "settings_stored": node.stored_directives().join(" "),
@@ -450,6 +452,20 @@ fn safety(node: &Node, text: &mut String) {
     }
     for name in crate::health::differences::COMPARED {
         line(text, format_args!("setting_{name}:{}", node.config.value(name).unwrap_or_default()));
+    }
+}
+
+fn clock(text: &mut String) {
+    let ahead_ms = platform::machine_clock_ahead_ms().unwrap_or(0);
+    fields!(text, "clock_ahead_ms": ahead_ms,);
+    if ahead_ms.unsigned_abs() >= cluster_time::OFF_MS {
+        let (seconds, side) =
+            (ahead_ms.abs() as f64 / 1000.0, if ahead_ms > 0 { "ahead of" } else { "behind" });
+        let what = format!(
+            "its machine's clock is {seconds:.1} s {side} the cluster's time, so the node ignores that clock"
+        );
+        let remedy = "check NTP on all machines (docs/operations/runbook/wrong-clock.md)";
+        line(text, format_args!("{PROBLEM_PREFIX}clock:{what}{BEFORE_REMEDY}{remedy}"));
     }
 }
 

@@ -29,7 +29,7 @@ pub use holdfast_net::platform::{
     spawn_in, within_ms,
 };
 pub use holdfast_storage::platform::clock::{
-    monotonic_ms, monotonic_ns, monotonic_us, wall_clock_ms, wall_clock_us,
+    machine_clock_ahead_ms, monotonic_ms, monotonic_ns, monotonic_us, wall_clock_ms, wall_clock_us,
 };
 pub use holdfast_storage::platform::memory::{memory_limit_bytes, resident_memory, total_memory_bytes};
 pub use holdfast_storage::platform::{probe, sabotage};

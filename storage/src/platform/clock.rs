@@ -55,6 +55,11 @@ fn corrected_us(machine_us: u64, cluster_us: u64) -> u64 {
     cluster_us.saturating_add_signed(error_us.clamp(-kept_us, kept_us))
 }
 
+/// How far the machine's clock is ahead of the cluster's time; `None` while the machine's clock counts.
+pub fn machine_clock_ahead_ms() -> Option<i64> {
+    Some(machine_clock_us().wrapping_sub(cluster_time_us()?).cast_signed() / 1000)
+}
+
 /// Microseconds since the machine booted. Unlike the monotonic clock, this clock keeps running while the
 /// machine is suspended.
 pub fn uptime_us() -> u64 {

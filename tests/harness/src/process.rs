@@ -135,6 +135,39 @@ impl Node {
         self.environment.push((name.to_owned(), value.to_owned()));
     }
 
+    /// From its next start on, the node's machine clock is off by what [`Self::set_clock`] has set last.
+    ///
+    /// # Panics
+    /// When faketime is not installed.
+    pub fn use_fake_clock(&mut self) {
+        let folders = std::fs::read_dir("/usr/lib").expect("/usr/lib can be read").flatten();
+        let mut libraries = folders.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1"));
+        let Some(library) = libraries.find(|library| library.exists()) else {
+            return holdfast_test_support::needs::cannot_run("faketime is not installed");
+        };
+        self.set_clock(0);
+        self.set_environment("LD_PRELOAD", &library.to_string_lossy());
+        self.set_environment(
+            "FAKETIME_TIMESTAMP_FILE",
+            &self.directory.with_extension("clock").to_string_lossy(),
+        );
+        self.set_environment("FAKETIME_FORCE_MONOTONIC_FIX", "0");
+        for name in ["FAKETIME_NO_CACHE", "FAKETIME_DONT_FAKE_MONOTONIC", "NO_FAKE_STAT"] {
+            self.set_environment(name, "1");
+        }
+    }
+
+    /// Sets how far the [fake clock](Self::use_fake_clock) is ahead. A running node sees the jump at once.
+    ///
+    /// # Panics
+    /// When the file beside the node's directory cannot be written.
+    pub fn set_clock(&self, ahead_s: i64) {
+        let [new, file] = ["new-clock", "clock"].map(|extension| self.directory.with_extension(extension));
+        std::fs::write(&new, format!("{ahead_s:+}"))
+            .and_then(|()| std::fs::rename(new, file))
+            .expect("the clock's file can be written");
+    }
+
     /// The node's directory.
     pub fn directory(&self) -> &Path {
         &self.directory

@@ -77,30 +77,18 @@ fn status_names_folders_that_are_not_shared_and_settings_that_differ() {
 #[test]
 fn a_deleted_value_is_gone_from_archive_and_disk_a_day_after_archive_keep() {
     const SECRET: &str = "QXZ7-ada.lovelace@example.org-9WVK";
-    let libraries = std::fs::read_dir("/usr/lib").unwrap().map(|folder| folder.unwrap().path());
-    let mut libraries = libraries.map(|folder| folder.join("faketime/libfaketimeMT.so.1"));
-    let Some(library) = libraries.find(|library| library.exists()) else {
-        return cannot_run("faketime is not installed");
-    };
     let storage = Storage::folder();
-    let (url, clock) = (storage.url(), storage.root.path().join("clock"));
-    // The node's fake clock stays in the past: a clock that is ahead of the storage's does not make the node
-    // delete anything.
-    let set_hour = |hour: u64| {
-        std::fs::write(clock.with_extension("new"), format!("-{}h", 100 - hour)).unwrap();
-        std::fs::rename(clock.with_extension("new"), &clock).unwrap();
-    };
-    set_hour(0);
+    let url = storage.url();
     let options = ["--archive", &url, "--archive-delay", "1", "--archive-keep", "1"];
     let mut node = Node::new(SUITE.binary, &storage.root.path().join("node"), &options);
-    node.set_environment("LD_PRELOAD", library.to_str().unwrap());
-    node.set_environment("FAKETIME_TIMESTAMP_FILE", clock.to_str().unwrap());
-    for name in ["FAKETIME_NO_CACHE", "FAKETIME_DONT_FAKE_MONOTONIC", "NO_FAKE_STAT"] {
-        node.set_environment(name, "1");
-    }
+    node.use_fake_clock();
+    // The node's fake clock stays in the past: a clock that is ahead of the storage's does not make the node
+    // delete anything.
+    let set_hour = |node: &Node, hour: u64| node.set_clock((hour.cast_signed() - 100) * 3600);
+    set_hour(&node, 0);
     node.start();
     let pass_to = |hour: u64| {
-        set_hour(hour);
+        set_hour(&node, hour);
         let then_ms = now_ms() - (100 - hour) * 3_600_000;
         wait_for_field(node.port, "archive_checked_ms", |ms| ms.parse::<u64>().unwrap() >= then_ms);
     };

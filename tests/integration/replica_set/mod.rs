@@ -14,6 +14,7 @@ mod continuity;
 mod pops;
 mod failures;
 mod sick_members;
+mod clocks;
 mod forks;
 mod failover_command;
 mod sentinel;

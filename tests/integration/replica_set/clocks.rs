@@ -1,0 +1,65 @@
+//! Wrong clocks of real processes. The simulation has more orders of events (`WrongClock`).
+
+use holdfast_harness::client::Client;
+use holdfast_harness::replica_set::ReplicaSet;
+use holdfast_test_support::wait::{TIMEOUT, wait_until};
+
+use super::SUITE;
+use crate::tool::tool;
+
+const DAY_S: i64 = 86_400;
+
+fn seconds_of(client: &mut Client) -> i64 {
+    client.call_line("TIME").array()[0].text().parse().unwrap()
+}
+
+#[test]
+fn one_wrong_clock_is_named_and_changes_nothing_and_all_clocks_together_move_the_time() {
+    let mut set = ReplicaSet::stopped(SUITE, "clocks", 3, &[]);
+    set.nodes.iter_mut().for_each(|node| node.use_fake_clock());
+    set.restart_all();
+    set.form();
+    let mut client = set.client(0);
+    client.run_all(&["SET key 1 EX 3600", "HSET hash field 1", "HEXPIRE hash 3600 FIELDS 1 field"]);
+    let token = client.call_line("HF.LOCK lock first PX 3600000").integer();
+    let soon_s = seconds_of(&mut client) + 3600;
+    let assert_unchanged = |set: &ReplicaSet, member: usize| {
+        let mut client = set.service_client(member);
+        wait_until("a master", || client.try_call(&["SET", "probe", "1"]).is_ok_and(|reply| reply.is_ok()));
+        assert_eq!([client.say("GET key"), client.say("HGET hash field")], ["1", "1"]);
+        assert_eq!(client.call_line("HF.LOCK lock first PX 3600000").integer(), token);
+        assert!(seconds_of(&mut client) < soon_s);
+        let id = client.say("XADD stream * a 1");
+        assert!(id.split_once('-').unwrap().0.parse::<i64>().unwrap() < soon_s * 1000, "{id}");
+    };
+
+    // The first member's clock jumps when it knows the other clocks.
+    wait_until("the clocks to be compared", || {
+        set.nodes[0].set_clock(2);
+        let ahead_ms = client.info::<i64>("clock_ahead_ms");
+        set.nodes[0].set_clock(0);
+        ahead_ms > 1000
+    });
+    set.nodes[0].set_clock(DAY_S);
+    assert_unchanged(&set, 0);
+    let address = set.nodes[1].address();
+    let status = || tool(&format!("status --host {} --port {}", address.ip(), address.port()));
+    set.wait_until("status to name the clock", TIMEOUT, || {
+        let text = status().unwrap_or_else(|text| text);
+        (!text.contains("s ahead of the cluster's time")).then_some(text)
+    });
+    set.nodes[0].set_clock(0);
+    set.wait_until("status to be OK", TIMEOUT, || status().err());
+
+    // The member starts with a wrong clock, and then leads while a member with a right clock is away.
+    set.stop(0);
+    set.nodes[0].set_clock(DAY_S);
+    set.restart(0);
+    set.wait_until_settled();
+    set.hand_over_to(0);
+    set.stop(2);
+    assert_unchanged(&set, 0);
+
+    set.nodes[1].set_clock(DAY_S);
+    wait_until("the key to expire", || set.client(0).say("EXISTS key") == "0");
+}
