@@ -167,6 +167,8 @@ pub enum Switch {
     ChangedDocumentsReturned,
     /// A search uses an index that is still being built.
     UnbuiltIndexSearched,
+    /// A node uses its machine's clock instead of the median of the voters' clocks.
+    OwnClockTrusted,
 }
 
 /// Whether the rule is broken on this thread.

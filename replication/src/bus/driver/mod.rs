@@ -420,7 +420,7 @@ impl Driver {
             wants_lead,
             wake_at_ms,
         } = out;
-        platform::set_cluster_offset_ms(time_offset_ms);
+        platform::set_cluster_offset_ms(time_offset_ms.filter(|_| !sabotage::is_on(Switch::OwnClockTrusted)));
         self.group.set_cut_off(is_cut_off);
         self.group.set_wants_lead(wants_lead);
         self.next_tick_ms = self.next_tick_ms.min(wake_at_ms);

@@ -42,6 +42,8 @@ pub enum Finding {
     CopyTakesPart,
     /// A node accepted an old password and served data, after the change of the password was acknowledged.
     OldPassword,
+    /// One wrong clock has made a key expire early, or has changed its time to live.
+    WrongTtl,
     /// A restore from the archive gives wrong data for a moment, or a moment that must be restorable is not.
     Archive,
     /// Transactions are not strictly serializable.
@@ -105,6 +107,7 @@ impl Finding {
             Self::Panic => "something panicked in the simulation",
             Self::CopyTakesPart => "a copy takes part beside its node",
             Self::OldPassword => "an old password opens a node",
+            Self::WrongTtl => "a wrong clock has changed a time to live",
             Self::Archive => "the archive",
             Self::Transactions => "transactions over several lists",
             Self::RanTwice => "a request ran twice",

@@ -37,7 +37,7 @@ impl Sabotage {
 /// All rules whose breaking shows in runs of whole nodes. [`Switch::SequenceCheckSkipped`] shows only in the
 /// simulation of storage, and [`Switch::DeltaLeftOut`] only in `replication/raft/tests/simulated_sync.rs`:
 /// this cluster is too small for it. Those that need real threads are in `tests/integration/atomicity.rs`.
-pub const ALL: [Sabotage; 66] = [
+pub const ALL: [Sabotage; 67] = [
     broken(Switch::AckBeforeReplica, ScriptedScenario::IsolatedMaster, 3, Finding::Acknowledged),
     broken(Switch::ShrinkBeforeCommit, ScriptedScenario::IsolatedMaster, 24, Finding::Acknowledged)
         .last_seen_at(5),
@@ -99,6 +99,7 @@ pub const ALL: [Sabotage; 66] = [
     broken(Switch::OlderLogLeads, ScriptedScenario::OlderDirectory, 12, Finding::Acknowledged),
     broken(Switch::LastCopyLeaves, ScriptedScenario::LastCopy, 12, Finding::Acknowledged),
     broken(Switch::HeldSlotsGivenUp, ScriptedScenario::SlotsGivenUp, 12, Finding::Acknowledged),
+    broken(Switch::OwnClockTrusted, ScriptedScenario::WrongClock, 3, Finding::WrongTtl),
     broken(Switch::HangsIgnored, ScriptedScenario::HungMaster, 3, Finding::WritesHang),
     broken(Switch::OldUsersTrusted, ScriptedScenario::PasswordChanged, 3, Finding::OldPassword),
     broken(Switch::UncommittedArchived, ScriptedScenario::ArchivedFailover, 12, Finding::Archive),

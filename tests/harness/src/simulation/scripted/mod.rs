@@ -22,6 +22,8 @@ mod moving;
 mod people;
 /// Scenarios in which disks are lost, and empty nodes join by themselves.
 mod lost_disks;
+/// A scenario in which the clock of one machine is wrong.
+mod wrong_clock;
 /// Scenarios in which replicas stand still, or apply slowly.
 mod sick_members;
 
@@ -116,6 +118,9 @@ pub enum ScriptedScenario {
     SlotsGivenUp,
     /// The workers of a master hang. It still answers all pings.
     HungMaster,
+    /// The clock of one machine jumps by a day. With that clock its nodes start again, and later take over
+    /// from the master on another machine.
+    WrongClock,
     /// A password is changed while a master or a replica is cut off from the other nodes, but not from
     /// clients.
     PasswordChanged,
@@ -158,7 +163,7 @@ pub enum ScriptedScenario {
 }
 
 /// All scenarios.
-pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 51] = [
+pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 52] = [
     ScriptedScenario::IsolatedMaster,
     ScriptedScenario::PatientClients,
     ScriptedScenario::LoneMaster,
@@ -192,6 +197,7 @@ pub const SCRIPTED_SCENARIOS: [ScriptedScenario; 51] = [
     ScriptedScenario::LastCopy,
     ScriptedScenario::SlotsGivenUp,
     ScriptedScenario::HungMaster,
+    ScriptedScenario::WrongClock,
     ScriptedScenario::PasswordChanged,
     ScriptedScenario::LostDisks,
     ScriptedScenario::ArchivedMigrations,
@@ -380,6 +386,7 @@ impl Simulation {
                 unreachable!("it has been played above")
             }
             ScriptedScenario::LostDisks => self.lose_disks()?,
+            ScriptedScenario::WrongClock => self.set_one_clock_wrong(master)?,
             ScriptedScenario::BothReplicasPaused => self.pause_both_replicas(third, replica)?,
             ScriptedScenario::ArchivedLoss => {
                 self.ask(master, "CONFIG SET write-ack local")?;
