@@ -32,7 +32,7 @@ pub struct Peer {
     pub users_confirmed_ms: Option<u64>,
     /// When this node last granted the member a lease.
     pub grant_given_ms: Option<u64>,
-    /// How long its answers take. Only known of voters.
+    /// How long its answers take. Not known of version 1.0, whose pongs do not name their ping.
     pub round_trip: UsualRoundTrip,
     /// When it last answered a ping.
     pub pong_ms: Option<u64>,

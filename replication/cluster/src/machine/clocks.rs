@@ -18,6 +18,9 @@ impl Cluster {
             None => self.time.on_pong_without_clocks(&self.registry, pong.sender),
             Some(clocks) => {
                 let Some(sent_ms) = self.ping_sent_ms(now_ms, clocks.ping_token) else { return };
+                if let Some(peer) = self.table.get_mut(pong.sender) {
+                    peer.round_trip.note(now_ms, now_ms - sent_ms);
+                }
                 self.time.on_pong(&self.registry, pong.sender, clocks, now_ms - sent_ms);
             }
         }

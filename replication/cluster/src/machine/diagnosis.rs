@@ -136,14 +136,8 @@ impl Cluster {
         waited_ms > FREQUENT_MS && 2 * self.stalls.total_ms(now_ms) < waited_ms
     }
 
-    /// Only voters' answers show to which ping they belong. So for any other replica, the round trip to a voter
-    /// on its machine is used.
-    fn usual_round_trip_ms(&self, replica: NodeId) -> Option<u64> {
-        let measured_ms = |node| self.table.get(node)?.round_trip.ms();
-        let zone = self.zone_of(replica).filter(|zone| Some(*zone) != self.zone_of(self.me));
-        let neighbours =
-            self.registry.voters.iter().filter(|voter| zone.is_some() && self.zone_of(**voter) == zone);
-        measured_ms(replica).or_else(|| neighbours.filter_map(|voter| measured_ms(*voter)).max())
+    fn usual_round_trip_ms(&self, node: NodeId) -> Option<u64> {
+        self.table.get(node)?.round_trip.ms()
     }
 
     /// Whether all replicas are slow, and the echoes show that this node's link is the cause.
