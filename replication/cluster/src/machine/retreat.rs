@@ -34,8 +34,6 @@ impl Cluster {
         }
         let Some(culprit) = self.own_fault(now_ms) else { return };
         match retreat {
-            // A handover cannot finish while the log does not reach the successor.
-            Retreat::HandOver if self.diagnosis.echoes.is_link_broken(now_ms) => {}
             Retreat::HandOver => self.hand_over(now_ms, shard_config, culprit, out),
             Retreat::StepDown => self.step_down(now_ms, shard, shard_config, out),
             Retreat::Wait => {}

@@ -119,6 +119,14 @@ fn frequent_waits_are_the_replicas_fault_if_echoes_pass_and_the_masters_if_they_
     );
 }
 
+#[test]
+fn a_master_hands_over_if_its_link_is_too_slow_for_any_echo_although_the_log_advances() {
+    let mut w = on_three_machines(2, FormatLevel::ECHOES);
+    break_link_of_master(&mut w);
+    delay_replicas(&mut w, 400, 0);
+    assert!(w.run_until(3000, |w| w.master_of(1, 2) != 1).is_some());
+}
+
 /// Lets the disks of these nodes stand still all the time, for 15 s.
 fn stall_disks(w: &mut World, nodes: &[u8]) {
     for n in nodes {
