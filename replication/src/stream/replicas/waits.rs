@@ -45,7 +45,7 @@ impl Replicas {
                     self.count_wait(&mut state, committed, (platform::now_ms() - began_ms).min(2 * STEP_MS));
                 }
                 self.measure_backlog(&mut state);
-                if self.compare(&mut state) {
+                if self.compare(&mut state) || state.lacks_copies() {
                     plan.notify_one();
                 }
                 if now.is_none() && !state.replicas.values().any(|replica| replica.pace.is_undecided()) {
