@@ -102,13 +102,17 @@ impl Cluster {
         shard_config: &ShardConfig,
         replica: NodeId,
     ) -> Blame {
-        if self.obstacle_of(now_ms, replica) == Some(Obstacle::OnlyCopy) {
+        let has_failed = self.table.health(replica) == Health::Failed;
+        // The empty node is told `NotFailed` while the master is expected to drop the replica.
+        let is_awaited =
+            matches!(self.obstacle_of(now_ms, replica), Some(Obstacle::OnlyCopy | Obstacle::NotFailed));
+        if has_failed && is_awaited {
             return Blame::DiskLost;
         }
         let report = self.positions_if_healthy(now_ms, replica);
         let is_no_copy =
             report.is_some_and(|report| report.disk_fails || !report.whole || report.shard != shard);
-        if self.table.health(replica) == Health::Failed || is_no_copy || !self.settings.needs_evidence {
+        if has_failed || is_no_copy || !self.settings.needs_evidence {
             return Blame::Proven;
         }
         let is_only_replica = shard_config.replicas.len() == 1;
