@@ -34,9 +34,6 @@ pub async fn run(node: Arc<Node>, mut offers: UnboundedReceiver<Offer>, is_spare
     local
         .run_until(async {
             let gate = tokio::task::spawn_local(release_replies(worker.clone()));
-            if worker.node.cluster.is_some() {
-                tokio::task::spawn_local(end_waits_for_missing_replicas(worker.clone()));
-            }
             crate::partitioned::hook_into(&worker.node, &mut worker.scratch.borrow_mut());
             let links = Links::start(&worker);
             while let Some(offer) = if first.is_some() { first.take() } else { offers.recv().await } {
@@ -87,28 +84,6 @@ fn batch_sender(node: &Node) -> BatchSender {
         Err(error) => {
             tracing::debug!(%error, "io_uring is not available: replies are sent one by one");
             BatchSender::unavailable()
-        }
-    }
-}
-
-/// Closes connections whose replies have waited too long for `min-replicas-to-write`. Their requests have run
-/// and may still be committed, so an error would be a wrong answer.
-async fn end_waits_for_missing_replicas(worker: Rc<Worker>) {
-    const WAIT_MS_MAX: u64 = 30_000;
-    const CHECK_PERIOD_MS: u64 = 1000;
-    loop {
-        platform::sleep_ms(CHECK_PERIOD_MS).await;
-        if !worker.node.store.log().positions().lacks_replicas() {
-            continue;
-        }
-        let held_before_ns = platform::monotonic_ns().saturating_sub(WAIT_MS_MAX * 1_000_000);
-        let clients = worker.gate.break_off_held_before(held_before_ns);
-        if clients > 0 {
-            tracing::warn!(
-                clients,
-                waited_ms = WAIT_MS_MAX,
-                "closing clients without a reply: too few replicas have their writes (min-replicas-to-write). These writes take effect if a replica returns"
-            );
         }
     }
 }

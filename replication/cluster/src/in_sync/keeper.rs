@@ -224,6 +224,7 @@ mod tests {
             lag_ms,
             stalled_ms: lag_ms,
             blame: Blame::Proven,
+            blocks_reads: false,
             is_slow: false,
             is_fit: is_steady,
             no_failover: false,

@@ -21,6 +21,11 @@ use holdfast_ids::{Cause, Lsn, NodeId};
 
 use evidence::Blame;
 
+/// For how long a write that has run waits for `min-replicas-to-write`, and a late replica that is needed for
+/// that number stays in the in-sync set. Without a limit, one uncommitted record would hold up the reads of its
+/// slot, and every checkpoint and backup, for as long as the replica is away.
+pub const MINIMUM_WAIT_MS: u64 = 30_000;
+
 /// When a write is acknowledged (`write-ack`).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub enum WriteAck {
@@ -75,6 +80,9 @@ pub struct ReplicaState {
     pub stalled_ms: u64,
     /// Whose fault it is if the replica is late.
     pub blame: Blame,
+    /// It lacks log that no client waits for any more, but that reads would wait for. For example, its master
+    /// has started again and has not heard from it since.
+    pub blocks_reads: bool,
     /// It stays behind another replica ([`pace`]).
     pub is_slow: bool,
     /// The replica could be promoted, is streaming, is not slow, and cleared its last backlog in time.
@@ -91,6 +99,14 @@ impl ReplicaState {
     /// Whether it has announced that it leaves.
     pub fn is_leaving(&self) -> bool {
         self.lag_ms == u64::MAX
+    }
+
+    /// Whether the replica may be dropped although `min-replicas-to-write` needs it. No write is acknowledged
+    /// then, but the replica can no longer take over.
+    fn is_given_up(&self, lag_max_ms: u64) -> bool {
+        self.blame == Blame::DiskLost
+            || self.stalled_ms > MINIMUM_WAIT_MS
+            || self.blocks_reads && self.stalled_ms > lag_max_ms
     }
 
     /// Whether there is evidence that the fault is on the replica's side, if it is late.
@@ -185,8 +201,8 @@ pub enum SetChange {
 /// wait for it. A replica is ready if it is steady and lags by at most half of `lag_max_ms`. Replicas in
 /// `joining`, for which writes already wait, may lag by the full `lag_max_ms`, like members of the set.
 ///
-/// A replica that leaves is always dropped. Any other one is dropped only if `replicas_min` others remain, and
-/// then by the first row that applies:
+/// A replica that leaves is always dropped. Any other one is dropped only if `replicas_min` others remain or it
+/// has been waited for long enough ([`MINIMUM_WAIT_MS`]), and then by the first row that applies:
 ///
 /// | the rest of the set | the replica is dropped |
 /// |---|---|
@@ -230,7 +246,7 @@ pub fn next_set(
         let others = || members().filter(|other| other.node != replica.node && smaller.contains(&other.node));
         let is_dropped = if replica.is_leaving() {
             true
-        } else if others().count() < limits.replicas_min && replica.blame != Blame::DiskLost {
+        } else if others().count() < limits.replicas_min && !replica.is_given_up(lag_max_ms) {
             false
         } else if others().any(keeps_up) {
             // A hiccup must neither cause NOREPLICAS nor cost the only replica that could take over.
@@ -302,6 +318,7 @@ mod tests {
             lag_ms,
             stalled_ms: lag_ms,
             blame: Blame::Proven,
+            blocks_reads: false,
             is_slow: false,
             is_fit: true,
             no_failover: false,
@@ -365,17 +382,21 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_min_replicas_to_write_needs_stays_in_the_set_unless_it_leaves() {
+    fn a_replica_that_min_replicas_to_write_needs_stays_in_the_set_for_a_while_unless_it_leaves() {
         let next_with_minimum = |replicas_min, members: &[u8], replicas: &[ReplicaState]| {
             next_set(&set(members), &set(&[]), replicas, &LagLimits { replicas_min, ..*LIMITS })
         };
-        let (dead, leaving) = (replica(2, 60_000, false), replica(2, u64::MAX, false));
+        let (dead, leaving) = (replica(2, MINIMUM_WAIT_MS, false), replica(2, u64::MAX, false));
         assert_eq!(next_with_minimum(1, &[1, 2], &[dead]), None);
         assert_eq!(next_with_minimum(1, &[1, 2], &[leaving]), Some(SetChange::Shrink(set(&[1]))));
+        for given_up in [replica(2, MINIMUM_WAIT_MS + 1, false), ReplicaState { blocks_reads: true, ..dead }]
+        {
+            assert_eq!(next_with_minimum(1, &[1, 2], &[given_up]), Some(SetChange::Shrink(set(&[1]))));
+        }
         let beside_healthy = [dead, replica(3, 0, true)];
         assert_eq!(next_with_minimum(2, &[1, 2, 3], &beside_healthy), None);
         assert_eq!(next_with_minimum(1, &[1, 2, 3], &beside_healthy), Some(SetChange::Shrink(set(&[1, 3]))));
-        let both_dead = [dead, replica(3, 60_000, false)];
+        let both_dead = [dead, replica(3, MINIMUM_WAIT_MS, false)];
         assert_eq!(next_with_minimum(1, &[1, 2, 3], &both_dead), Some(SetChange::Shrink(set(&[1, 3]))));
     }
 
@@ -402,7 +423,7 @@ mod tests {
 
     #[test]
     fn a_replica_whose_disk_is_lost_is_dropped_although_min_replicas_to_write_needs_it() {
-        let lost = ReplicaState { blame: Blame::DiskLost, ..replica(2, 60_000, false) };
+        let lost = ReplicaState { blame: Blame::DiskLost, ..replica(2, 2000, false) };
         let limits = LagLimits { replicas_min: 1, ..*LIMITS };
         assert_eq!(next_set(&set(&[1, 2]), &set(&[]), &[lost], &limits), Some(SetChange::Shrink(set(&[1]))));
     }

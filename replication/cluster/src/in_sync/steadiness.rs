@@ -43,6 +43,8 @@ pub struct ReplicaFacts {
     pub stalled_ms: u64,
     /// Whose fault it is if the replica is late.
     pub blame: Blame,
+    /// See [`ReplicaState::blocks_reads`].
+    pub blocks_reads: bool,
     /// If it was dropped for being slow again and again: the time since its last slow acknowledgement.
     pub probation_ms: Option<u64>,
     /// How long its last outstanding acknowledgement took; `None` before the first on this connection.
@@ -77,7 +79,7 @@ impl Drops {
     /// Computes a replica's state. One that is away for over `away_max_ms` lags even if it owes nothing.
     pub fn judge(&self, replica: &ReplicaFacts, limits: &LagLimits) -> ReplicaState {
         let LagLimits { lag_max_ms, away_max_ms, .. } = *limits;
-        let ReplicaFacts { node, blame, acked_lsn, is_slow, no_failover, .. } = *replica;
+        let ReplicaFacts { node, blame, blocks_reads, acked_lsn, is_slow, no_failover, .. } = *replica;
         let drops = self.0.get(&node).map_or(0, |(count, _)| *count);
         let steady_ms = STEADY_MS << drops.saturating_sub(2).min(STEADY_DOUBLED_MAX);
         let is_in_time = |ms| ms * ACK_SHARE_OF_LAG_MAX.1 <= lag_max_ms * ACK_SHARE_OF_LAG_MAX.0;
@@ -96,7 +98,18 @@ impl Drops {
         };
         let lag_ms = absence_ms.unwrap_or(replica.owes_ms);
         let stalled_ms = absence_ms.unwrap_or(replica.stalled_ms);
-        ReplicaState { node, lag_ms, stalled_ms, blame, is_slow, is_fit, is_steady, no_failover, acked_lsn }
+        ReplicaState {
+            node,
+            lag_ms,
+            stalled_ms,
+            blame,
+            blocks_reads,
+            is_slow,
+            is_fit,
+            is_steady,
+            no_failover,
+            acked_lsn,
+        }
     }
 }
 
@@ -116,6 +129,7 @@ mod tests {
             owes_ms: 5,
             stalled_ms: 5,
             blame: Blame::Unproven,
+            blocks_reads: false,
             probation_ms: None,
             last_ack_took_ms: Some(750),
             may_be_promoted: true,

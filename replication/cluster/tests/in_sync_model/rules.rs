@@ -180,6 +180,7 @@ impl MasterState {
             stalled_ms: lag_ms,
             // Safety must not depend on the evidence being right.
             blame: Blame::Proven,
+            blocks_reads: false,
             is_slow: !is_steady,
             is_fit: is_steady,
             no_failover: false,

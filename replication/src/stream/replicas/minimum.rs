@@ -2,7 +2,7 @@
 //! a shard that has several. Only members of the committed in-sync set count, because no election may promote
 //! any other replica.
 
-use holdfast_cluster::in_sync::WriteAck;
+use holdfast_cluster::in_sync::{MINIMUM_WAIT_MS, WriteAck};
 use holdfast_ids::Lsn;
 
 use super::{Replicas, ReplicationRole, Stage, State};
@@ -49,6 +49,38 @@ impl Replicas {
             state.release_up_to(self.store.log().end().lsn);
         }
         state.replicas_min = replicas_min;
+        self.update(&mut state);
+    }
+
+    /// Gives up on writes that have waited [`MINIMUM_WAIT_MS`] for `min-replicas-to-write`. Their connections
+    /// are closed: the writes have run, so an error would be a wrong answer. Since no client can get a reply to
+    /// them any more, they may then be committed like any write whose client has gone.
+    pub(super) fn end_overdue_wait(&self, state: &mut State, now_ms: u64) {
+        let log = self.store.log();
+        let (committed, end) = (log.positions().committed_lsn(), log.end().lsn);
+        if !state.lacks_good_replicas() || state.released_lsn >= Some(end) || committed >= end {
+            state.stuck_at = None;
+            return;
+        }
+        state.stuck_at.take_if(|(lsn, _)| *lsn != committed);
+        let (_, since_ms) = *state.stuck_at.get_or_insert((committed, now_ms));
+        if now_ms < since_ms + MINIMUM_WAIT_MS {
+            return;
+        }
+        tracing::warn!(
+            waited_ms = MINIMUM_WAIT_MS,
+            "closing clients without a reply: too few replicas have their writes (min-replicas-to-write). These writes have run, but were never acknowledged"
+        );
+        // In this order, so that no waiting reply sees the new position.
+        log.positions().drop_waiting_replies();
+        state.release_up_to(end);
+    }
+
+    /// [`Self::end_overdue_wait`] at a time that the test chooses.
+    #[cfg(test)]
+    pub fn end_overdue_wait_at(&self, now_ms: u64) {
+        let mut state = self.state.lock();
+        self.end_overdue_wait(&mut state, now_ms);
         self.update(&mut state);
     }
 

@@ -163,6 +163,8 @@ struct State {
     replicas_min: usize,
     /// See [`CommitTerms::released_lsn`]. `None` until this node leads, and again once it follows another.
     released_lsn: Option<Lsn>,
+    /// The position at which the commit waits for `min-replicas-to-write`, and since when it has.
+    stuck_at: Option<(Lsn, u64)>,
     /// Writes wait until the in-sync set has a replica, whatever `replicas_min` is: the shard has several, and
     /// `last-replica-wait` has not run out since one was in sync, or since this node began to lead.
     keeps_two_copies: bool,
@@ -219,6 +221,7 @@ impl Replicas {
             slow_wait_ms: u64::MAX,
             replicas_min: 0,
             released_lsn: None,
+            stuck_at: None,
             keeps_two_copies: false,
             waited_ms: BTreeMap::new(),
             waited_for_disk_ms: 0,
@@ -393,6 +396,7 @@ impl Replicas {
             let change = state.keeper.plan_local()?;
             return Some(state.keeper.proposal(change));
         }
+        self.end_overdue_wait(&mut state, platform::now_ms());
         self.update(&mut state);
         for (node, replica) in &mut state.replicas {
             let verdict = verdicts.get(node).copied().unwrap_or_default();
@@ -401,8 +405,10 @@ impl Replicas {
                 replica.pace.note_usual_trip(trip_ms);
             }
         }
-        let facts =
-            state.members.iter().filter_map(|node| Some(self.facts(*node, state.replicas.get(node)?)));
+        let facts = state
+            .members
+            .iter()
+            .filter_map(|node| Some(self.facts(&state, *node, state.replicas.get(node)?)));
         let is_wait_over = facts.clone().all(|facts| facts.missed_ms() >= limits.last_wait_ms);
         let replicas: Vec<ReplicaState> = facts.map(|facts| state.drops.judge(&facts, limits)).collect();
         let may_go_alone =
@@ -452,7 +458,7 @@ impl Replicas {
         Some(InSyncChange { why_dropped: state.leaving.clone(), ..wanted })
     }
 
-    fn facts(&self, node: NodeId, replica: &Replica) -> ReplicaFacts {
+    fn facts(&self, state: &State, node: NodeId, replica: &Replica) -> ReplicaFacts {
         let now_ms = platform::now_ms();
         let stage_ms = now_ms.saturating_sub(replica.since_ms);
         let is_streaming = replica.stage == Stage::Streaming && replica.completes_copy_at.is_none();
@@ -468,6 +474,7 @@ impl Replicas {
             owes_ms: replica.unacked.map_or(0, |(_, since_ms)| now_ms.saturating_sub(since_ms)),
             stalled_ms: replica.stalled_ms(now_ms),
             blame: replica.delays.blame,
+            blocks_reads: Some(acked_lsn(replica, self.is_durable())) < state.released_lsn,
             probation_ms: replica
                 .delays
                 .is_on_probation

@@ -69,7 +69,7 @@ impl Replicas {
             None => true,
             Some(replica) if replica.connection == 0 => now_ms < replica.known_ms + CONNECT_MS_MAX,
             Some(replica) => {
-                let facts = self.facts(**node, replica);
+                let facts = self.facts(&state, **node, replica);
                 let late_ms = facts.owes_ms.max(now_ms.saturating_sub(replica.heard_ms));
                 facts.may_be_promoted
                     && !facts.is_leaving

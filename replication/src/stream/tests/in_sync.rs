@@ -1,9 +1,9 @@
 //! Which writes a master acknowledges while its in-sync set changes, and which changes it asks the metadata
 //! group for. The test plays the replicas.
 
-use holdfast_cluster::in_sync::LagLimits;
 use holdfast_cluster::in_sync::evidence::{Blame, Verdict};
 use holdfast_cluster::in_sync::keeper::InSyncChange;
+use holdfast_cluster::in_sync::{LagLimits, MINIMUM_WAIT_MS};
 use holdfast_cluster::registry::shard_config::ShardConfig;
 use holdfast_ids::SlotSequence;
 use holdfast_storage::slots::Slot;
@@ -494,6 +494,36 @@ async fn min_replicas_to_write_holds_a_write_through_an_election_and_keeps_older
     assert_eq!(master.committed(), acknowledged);
     master.replicas.set_replicas_min(0);
     assert_eq!(master.committed(), master.end());
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn a_write_that_has_waited_too_long_for_the_minimum_gets_no_reply_and_then_holds_up_nothing() {
+    let master = master_of(&[2], &[1]).await;
+    master.replicas.set_replicas_min(1);
+    let positions = master.store.log().positions();
+    assert!(master.does_write_wait());
+    let era = positions.era();
+    for now_ms in [0, MINIMUM_WAIT_MS - 1] {
+        master.replicas.end_overdue_wait_at(now_ms);
+    }
+    assert!(master.committed() < master.end() && positions.era() == era);
+    master.replicas.end_overdue_wait_at(MINIMUM_WAIT_MS);
+    assert!(master.committed() == master.end() && positions.era() > era);
+    assert!(master.does_write_wait(), "a later write is held again");
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn a_new_master_drops_a_needed_replica_that_has_failed_so_that_its_data_can_be_read() {
+    let master = master_of(&[2], &[1, 2]).await;
+    master.replicas.set_replicas_min(1);
+    master.store.log().sync().unwrap();
+    let limits = LagLimits { replicas_min: 1, ..limits(LAG_MAX_MS, 60_000) };
+    let began_ms = platform::now_ms();
+    wait_until("the replica is dropped", || {
+        master.plan(&limits).is_some_and(|change| change.to == ids(&[1]))
+    })
+    .await;
+    assert!(platform::now_ms() - began_ms < MINIMUM_WAIT_MS);
 }
 
 #[tokio::test(flavor = "current_thread")]

@@ -289,21 +289,6 @@ impl ReplyGate {
         !self.held_outlets.borrow().is_empty() || self.messages_lsn.get().is_some()
     }
 
-    /// Closes the connections whose replies have been held since before `monotonic_ns`, without an answer.
-    /// Returns how many they are.
-    pub fn break_off_held_before(&self, monotonic_ns: u64) -> usize {
-        let mut held_outlets = self.held_outlets.borrow_mut();
-        let count_before = held_outlets.len();
-        held_outlets.retain(|Reverse(held)| {
-            let is_overdue = held.since_ns < monotonic_ns;
-            if is_overdue {
-                held.outlet.break_off();
-            }
-            !is_overdue
-        });
-        count_before - held_outlets.len()
-    }
-
     /// Closes all connections with held replies, without an answer: the log can never reach what these
     /// replies wait for.
     pub fn break_off_held(&self) {
