@@ -35,9 +35,6 @@ impl Cluster {
         let [granted_ms, confirmed_ms] =
             [pong.grants, pong.confirms_users].map(|token| self.ping_sent_ms(now_ms, token?));
         if let Some(peer) = self.table.get_mut(pong.sender) {
-            if let Some(sent_ms) = granted_ms.or(confirmed_ms) {
-                peer.round_trip.note(now_ms, now_ms - sent_ms);
-            }
             peer.lease_since_ms = peer.lease_since_ms.max(granted_ms);
             peer.users_confirmed_ms = peer.users_confirmed_ms.max(confirmed_ms);
         }
