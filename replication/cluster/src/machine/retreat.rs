@@ -53,7 +53,7 @@ impl Cluster {
     fn hand_over(&mut self, now_ms: u64, shard_config: &ShardConfig, culprit: Culprit, out: &mut Outputs) {
         let successor = |node| {
             self.positions_if_healthy(now_ms, node)
-                .filter(|at| !at.stalls && shard_config.counts_as_in_sync(node))
+                .filter(|_| !self.is_on_sick_machine(now_ms, node) && shard_config.counts_as_in_sync(node))
         };
         if let Ok(begin @ Change::BeginHandover { shard, to, .. }) =
             handover_to_best_replica(&self.registry, self.me, successor)
@@ -75,8 +75,9 @@ impl Cluster {
             let is_blameless =
                 self.blame(now_ms, shard, shard_config, node) == Blame::Unproven || !is_stalled;
             // While nothing is committed, even a poor master is better than this one.
-            self.positions_of_successor(now_ms, node)
-                .filter(|at| is_heard && is_blameless && (is_stalled || !at.stalls))
+            self.positions_of_successor(now_ms, node).filter(|_| {
+                is_heard && is_blameless && (is_stalled || !self.is_on_sick_machine(now_ms, node))
+            })
         };
         let Ok(begin) = election_when_log_fails(&self.registry, self.me, successor) else { return };
         let is_news = self.proposed.iter().all(|(proposed, _)| *proposed != begin);

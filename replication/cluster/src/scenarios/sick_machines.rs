@@ -150,6 +150,14 @@ fn a_master_with_a_stalling_disk_hands_over_but_equally_slow_disks_change_nothin
 }
 
 #[test]
+fn no_shard_is_handed_to_a_replica_whose_neighbour_on_its_machine_stalls() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    // Master 2 shares the machine of replica 4.
+    stall_disks(&mut w, &[1, 2]);
+    assert_eq!(w.master_of(1, 3), 1);
+}
+
+#[test]
 fn one_voter_on_a_healthy_machine_wants_the_lead_when_the_leaders_machine_is_sick() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
     assert_eq!(w.leader(1), 1);
