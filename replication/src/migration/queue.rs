@@ -101,6 +101,9 @@ impl QueueKeeper {
     }
 
     async fn take(&self, locked: &Locked<'_>, slot: SlotId, to: ShardId) -> Result<(), RequestFailure> {
+        self.context
+            .check_replicas()
+            .map_err(|error| RequestFailure::Refused(format!("NOREPLICAS {error}")))?;
         let (queued, end) = self
             .with_store(move |store| {
                 let bytes = store.slots().with(slot, |slot| slot.memory_bytes() as u64);

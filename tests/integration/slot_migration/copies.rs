@@ -3,7 +3,7 @@
 use holdfast_harness::cluster::ClusterUnderTest;
 use holdfast_test_support::wait::{TIMEOUT, wait_for};
 
-use super::migrations::{move_slots, slot_count};
+use super::migrations::{begin_migration, move_slots, newest_migration, slot_count};
 use super::{OPTIONS, SUITE};
 use crate::tool::{assert_has, tool};
 
@@ -55,4 +55,18 @@ fn slots_keep_their_copies_unless_the_operator_accepts_fewer() {
     // The new shard has three copies now, and the old one has two.
     assert_has(&run(&format!("drain {new}")).unwrap_err(), &["have 3 copies on 2 machines"]);
     assert_has(&run(&format!("drain {new} --force")).unwrap(), &["8192 slots were moved"]);
+}
+
+#[test]
+fn no_slot_moves_from_or_to_a_master_that_lacks_the_replicas_of_min_replicas_to_write() {
+    let cluster = ClusterUnderTest::formed(SUITE, "minimum", OPTIONS);
+    let (lacking, other) = (cluster.master_of_slot(0, 0), cluster.master_of_slot(0, 16383));
+    assert!(cluster.ask(lacking, &["CONFIG", "SET", "min-replicas-to-write", "2"]).is_ok());
+    for (from, to, slot) in [(lacking, other, 0), (other, lacking, 16383)] {
+        begin_migration(&cluster, from, to, slot, slot);
+        cluster.wait_until("the migration to fail", TIMEOUT, || {
+            let (state, why) = newest_migration(&mut cluster.client(from));
+            (!why.contains("fewer replicas than min-replicas-to-write")).then(|| format!("{state}: {why}"))
+        });
+    }
 }

@@ -77,7 +77,23 @@ pub struct MigrationContext {
     pub last_decision: Mutex<Option<Decision>>,
 }
 
+/// The master with this address takes part in no migration now.
+#[derive(Debug, thiserror::Error)]
+#[error("{0} has fewer replicas than min-replicas-to-write: bring its replicas back, or lower that setting")]
+pub struct TooFewReplicas(String);
+
 impl MigrationContext {
+    /// Checks that the records of a migration could be committed now.
+    ///
+    /// # Errors
+    /// When too few replicas follow this master. The slots' reads would wait for these records.
+    pub fn check_replicas(&self) -> Result<(), TooFewReplicas> {
+        if self.member.store.log().positions().lacks_replicas() {
+            return Err(TooFewReplicas(self.name_of(self.me.identity().node)));
+        }
+        Ok(())
+    }
+
     /// The newest registry. It is not founded while this node has none.
     pub fn registry(&self) -> Arc<Registry> {
         self.group_state.borrow().registry.clone()

@@ -135,6 +135,9 @@ pub enum SourceError {
     /// The metadata group did not change the slots' owner.
     #[error("the metadata group did not hand the slots over: {0}")]
     NotHandedOver(String),
+    /// This shard could not commit the migration's records.
+    #[error(transparent)]
+    TooFewReplicas(#[from] super::context::TooFewReplicas),
     /// A task failed.
     #[error("a task failed: {0}")]
     Task(#[from] tokio::task::JoinError),
@@ -213,6 +216,7 @@ impl MigrationSource {
             if *cancellations.borrow_and_update() != cancelled_before {
                 return Err(SourceError::Cancelled);
             }
+            self.context.check_replicas()?;
             self.move_part(name, part, to, cancellations).await?;
         }
         Ok(())

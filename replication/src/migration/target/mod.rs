@@ -54,6 +54,8 @@ enum TargetError {
     NoMemory { bytes: u64, left: u64 },
     #[error(transparent)]
     Migration(#[from] MigrationError),
+    #[error(transparent)]
+    TooFewReplicas(#[from] super::context::TooFewReplicas),
     #[error("a task failed: {0}")]
     Task(#[from] tokio::task::JoinError),
 }
@@ -182,6 +184,7 @@ async fn receive_slots(
     writer: &mut BusWriter,
 ) -> Result<(), TargetError> {
     let mastership = wait_for_mastership(context, to).await.ok_or(TargetError::NotMaster)?;
+    context.check_replicas()?;
     let registry = context.registry();
     let theirs = registry.shard_of(source).filter(|(_, shard_config)| shard_config.master == source);
     let theirs = theirs.ok_or(invalid("it leads no shard"))?.0;
