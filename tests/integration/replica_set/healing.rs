@@ -88,6 +88,18 @@ fn a_master_that_loses_its_disk_is_replaced_and_the_old_disk_keeps_its_data() {
 }
 
 #[test]
+fn a_replica_that_min_replicas_to_write_needs_is_replaced_when_it_loses_its_disk() {
+    let mut set = formed("needed", 3, true);
+    assert!(set.ask(0, &["CONFIG", "SET", "min-replicas-to-write", "1"]).is_ok());
+    start_empty(&mut set, 1);
+    set.wait_until("writes to be accepted", TIMEOUT, || {
+        let members = cluster_view::nodes(set.nodes[0].address()).map_or(0, |nodes| nodes.len());
+        let is_replaced = members == 3 && set.nodes[0].log().contains("takes the place of");
+        (!is_replaced || !set.ask(0, &["SET", "after", "value"]).is_ok()).then(String::new)
+    });
+}
+
+#[test]
 fn each_disk_may_be_replaced_as_soon_as_the_node_before_is_ready() {
     let mut set = formed("in-turn", 3, false);
     for member in [2, 1, 0] {
