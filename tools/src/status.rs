@@ -10,7 +10,7 @@ use anyhow::{Result, anyhow, ensure};
 use clap::Args;
 use holdfast_ids::Cause;
 use holdfast_protocol::node_line::Fields;
-use holdfast_server::health::report::{Node, NodeStats, POWER_CUT_PRICE, Safety};
+use holdfast_server::health::report::{NO_LEADER, Node, NodeStats, POWER_CUT_PRICE, Safety};
 use holdfast_server::health::state::{self, Answer, ClusterState, NoAnswer};
 use holdfast_server::health::{memory_limit, safety, standby, summary};
 
@@ -99,7 +99,7 @@ pub(crate) fn ask(host: &str, port: u16, login: &Login) -> Result<ClusterState> 
         answers.map(|answer| answer.unwrap_or(Err(NoAnswer::Silent))).collect()
     });
     for (NodeLine { host, port, .. }, answer) in lines.iter().zip(&answers) {
-        let is_silent = distance != 0 && matches!(answer, Err(NoAnswer::Silent));
+        let is_silent = distance != 0 && matches!(answer, Err(NoAnswer::Silent | NoAnswer::NotListening));
         ensure!(
             !is_silent || !is_stopped(host, port.wrapping_add(distance)) || is_stopped(host, *port),
             "{host}:{port} runs, but has no such tls-port yet: ask without TLS until all members have one"
@@ -110,7 +110,11 @@ pub(crate) fn ask(host: &str, port: u16, login: &Login) -> Result<ClusterState> 
 
 fn ask_node(line: &NodeLine, login: &Login) -> Answer {
     fields_of(line, login).unwrap_or_else(|error| {
-        Err(if Failure::of(&error).is_refused_login() { NoAnswer::OtherPassword } else { NoAnswer::Silent })
+        Err(match Failure::of(&error) {
+            Failure::NotListening => NoAnswer::NotListening,
+            failure if failure.is_refused_login() => NoAnswer::OtherPassword,
+            _ => NoAnswer::Silent,
+        })
     })
 }
 
@@ -266,9 +270,10 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
 
 /// For each shard that waits for a master which may never come back: the command that lets another node lead.
 fn ways_out(cluster: &ClusterState) -> String {
-    let has_successor = |node: &Node| {
-        cluster.nodes.iter().any(|other| other.master == node.master && other.state == state::WILL_TAKE_OVER)
-    };
+    let may_succeed =
+        |node: &Node| node.is_well || [state::WILL_TAKE_OVER, NO_LEADER].contains(&&*node.state);
+    let has_successor =
+        |node: &Node| cluster.nodes.iter().any(|other| other.master == node.master && may_succeed(other));
     // `accept-loss` is refused for all but the member with the longest log.
     let is_behind = |node: &Node| {
         cluster.nodes.iter().any(|other| other.master == node.master && other.written_lsn > node.written_lsn)

@@ -11,6 +11,10 @@ pub const POWER_CUT_PRICE: &str =
     "lose about a second of writes, more on slow disks, from before the power cut";
 /// State of a replica in sync whose master is gone, and that is configured not to take over.
 pub const NOT_PROMOTED: &str = "master gone: MAY NOT TAKE OVER";
+/// State of a replica in sync whose master has failed, while no living node leads the metadata group.
+pub const NO_LEADER: &str = "master gone: THE VOTERS HAVE NO LEADER";
+/// State of a replica that is out of sync while its master's own process, disk or link holds writes up.
+pub const BEHIND_SLOW_MASTER: &str = "OUT OF SYNC: its master is slow";
 /// State of a master that has fewer replicas than `min-replicas-to-write`.
 pub const TOO_FEW_REPLICAS: &str = "TAKES NO WRITES: too few replicas";
 /// State of a node that runs and refuses the password.
@@ -63,6 +67,9 @@ pub struct Node {
     /// It refuses the password. It is taken to run only because the asked node hears it.
     #[serde(skip)]
     pub is_unchecked: bool,
+    /// It has not answered in time, but the asked node does not suspect it. So it may only be slow.
+    #[serde(skip)]
+    pub is_late: bool,
     /// It runs and has every acknowledged write of its shard.
     pub is_copy: bool,
     /// It votes in the metadata group.

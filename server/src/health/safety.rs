@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use holdfast_ids::{Cause, FormatLevel};
 
 use super::report::{
-    ANOTHER_NODE, AfterPowerCut, CUT_OFF, FILES_DELETED, HANGS, LACKS_WRITES, NOT_PROMOTED, Node,
-    POWER_CUT_PRICE, Problem, Shard, TOO_FEW_REPLICAS, human_bytes,
+    ANOTHER_NODE, AfterPowerCut, BEHIND_SLOW_MASTER, CUT_OFF, FILES_DELETED, HANGS, LACKS_WRITES, NO_LEADER,
+    NOT_PROMOTED, Node, POWER_CUT_PRICE, Problem, Shard, TOO_FEW_REPLICAS, human_bytes,
 };
 use super::{differences, placement, standby};
 use crate::platform::time::utc;
@@ -164,7 +164,9 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
         () if begins("TAKES NO WRITES: fenced") || begins("TAKES NO WRITES: switching") => {
             return standby::closed(node);
         }
-        () if node.state == HANGS => "bring its disk back; a replica in sync takes over by itself",
+        () if node.state == HANGS => {
+            "bring its disk back. If a master's disk hangs for long, a replica in sync takes over"
+        }
         () if node.is_unchecked => {
             "correct its requirepass, or finish the change of the password (docs/operations/secret.md)"
         }
@@ -196,6 +198,9 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
         () if begins("FAILED: most") || begins(CUT_OFF) => {
             "look at the network between the nodes, and at its log"
         }
+        () if node.is_late => {
+            "it is not marked as failed, so it may only be slow: check its process, disk and network (docs/operations/runbook/slow.md). If it is down, start it"
+        }
         () if !node.is_alive => "start it; if its disk or machine is lost, replace it",
         () if node.state == TOO_FEW_REPLICAS => "start or add replicas, or lower min-replicas-to-write",
         () if node.state == NOT_PROMOTED => {
@@ -206,6 +211,10 @@ fn state(node: &Node, nodes: &[Node]) -> Found {
         }
         () if begins("TAKES NO WRITES") => "free space on its disk, or replace the disk",
         () if begins("master gone: WILL") => "nothing: it takes over in a moment",
+        () if node.state == NO_LEADER => {
+            "it takes over when the voters have elected a leader. If this lasts, check their disks and the network between them"
+        }
+        () if node.state == BEHIND_SLOW_MASTER => "repair its master; this replica then returns by itself",
         () if is_down(Cause::Minority) || begins("master gone: NO MAJORITY") => {
             "start the nodes that do not answer; if most are lost for good: holdfast cluster recover (docs/operations/runbook/majority-lost.md)"
         }

@@ -6,6 +6,9 @@ use holdfast_protocol::node_line::{Fields, address_text, parse_parts};
 
 /// Shorter waits are not shown.
 const SHOWN_MS_MIN: u64 = 1000;
+/// The values of `slow_writes_cause` that blame the master itself, each with the name of the faulty part.
+const OWN_CAUSES: [(&str, &str); 3] =
+    [("own_process", "process"), ("own_disk", "disk"), ("own_link", "network")];
 
 fn replicas(own: &Fields) -> impl Iterator<Item = Fields> {
     own.iter().filter(|(name, _)| name.starts_with("sync_replica")).map(|(_, parts)| parse_parts(parts))
@@ -22,6 +25,11 @@ fn shown_seconds(fields: &Fields, name: &str) -> Option<u64> {
 
 fn is(fields: &Fields, name: &str, value: &str) -> bool {
     fields.get(name).is_some_and(|it| it == value)
+}
+
+/// Whether the master reports that its own process, disk or link makes its writes slow.
+pub fn are_own_fault(own: &Fields) -> bool {
+    OWN_CAUSES.iter().any(|(cause, _)| is(own, "slow_writes_cause", cause))
 }
 
 /// The id of the only replica in sync, if the master has several.
@@ -46,8 +54,10 @@ pub fn present(own: &Fields) -> Option<String> {
         .filter(|replica| !is(replica, "in_sync", "no"))
         .filter_map(|replica| Some((shown_seconds(&replica, "owes_ms")?, replica)))
         .max_by_key(|(seconds, _)| *seconds)?;
-    if is(own, "slow_writes_cause", "own_link") {
-        return Some(format!("writes have waited {seconds} s for its own network"));
+    for (cause, part) in OWN_CAUSES {
+        if is(own, "slow_writes_cause", cause) {
+            return Some(format!("writes have waited {seconds} s for its own {part}"));
+        }
     }
     let in_sync = replicas(own).filter(|replica| is(replica, "in_sync", "yes")).count();
     let last = if in_sync == 1 && is(&late, "in_sync", "yes") { ", the last replica in sync" } else { "" };

@@ -1,4 +1,4 @@
-//! What an operator sees of writes that wait for a replica.
+//! What an operator sees of writes that wait for a replica, or for a master that stands still.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -41,4 +41,14 @@ fn a_wait_for_the_last_replica_shows_in_status_latency_and_metrics() {
     }
     // The alert HoldfastWritesWait names this bucket.
     assert_has(&metrics, &["holdfast_commit_wait_seconds_bucket{le=\"0.135266\"}"]);
+}
+
+#[test]
+fn status_announces_no_takeover_for_a_master_that_the_voters_have_not_given_up() {
+    let set = ReplicaSet::formed(SUITE, "late-master", &[]);
+    set.pause(0);
+    let text = tool(&format!("status --node {}", set.addresses()[1])).unwrap_err();
+    set.resume(0);
+    assert_has(&text, &["NO ANSWER", "it may only be slow"]);
+    assert!(!text.contains("master gone"), "{text}");
 }

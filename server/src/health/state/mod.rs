@@ -9,9 +9,9 @@ use holdfast_protocol::node_line::{Fields, NodeLine, address_text, parse_parts};
 use serde::Serialize;
 
 use super::report::{
-    ANOTHER_NODE, AfterPowerCut, Archive, BEFORE_REMEDY, CUT_OFF, FILES_DELETED, HANGS, HANGS_FIELD,
-    LACKS_WRITES, NOT_PROMOTED, Node, NodeStats, OTHER_PASSWORD, PROBLEM_PREFIX, Problem, ReplicaSet, Safety,
-    Shard, Standby, TOO_FEW_REPLICAS, UNHEARD_AND_REFUSED,
+    ANOTHER_NODE, AfterPowerCut, Archive, BEFORE_REMEDY, BEHIND_SLOW_MASTER, CUT_OFF, FILES_DELETED, HANGS,
+    HANGS_FIELD, LACKS_WRITES, NO_LEADER, NOT_PROMOTED, Node, NodeStats, OTHER_PASSWORD, PROBLEM_PREFIX,
+    Problem, ReplicaSet, Safety, Shard, Standby, TOO_FEW_REPLICAS, UNHEARD_AND_REFUSED,
 };
 use super::{safety, waits};
 use crate::platform;
@@ -28,6 +28,8 @@ const SCRIPT_MS_MAX: u64 = 2000;
 pub enum NoAnswer {
     /// It cannot be reached, or takes too long.
     Silent,
+    /// Its machine refuses the connection.
+    NotListening,
     /// The node at its address refuses the password. That may be another node.
     OtherPassword,
     /// It cannot be reached from here, but other nodes hear it.
@@ -38,6 +40,49 @@ pub enum NoAnswer {
 
 /// The fields of a node's INFO and CLUSTER INFO.
 pub type Answer = Result<Fields, NoAnswer>;
+
+/// Whether the metadata group can decide on a failover.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Group {
+    Decides,
+    NoLeader,
+    NoMajority,
+}
+
+/// What is known about a replica's master.
+#[derive(Clone, Copy)]
+enum Master<'a> {
+    /// It has given this report.
+    Answers(&'a Fields),
+    /// It runs, but gives no report.
+    Hidden,
+    /// It has not answered in time, but the asked node does not suspect it. It may only be slow.
+    Late,
+    /// It seems to be gone, but the voters have not marked it as failed. No election begins before they do.
+    Missing,
+    /// The voters have marked it as failed.
+    Failed,
+}
+
+impl<'a> Master<'a> {
+    fn of(line: &NodeLine, answer: &'a Answer, is_alive: bool) -> Self {
+        match answer {
+            Ok(report) => Self::Answers(report),
+            Err(_) if is_alive => Self::Hidden,
+            Err(_) if line.has("fail") => Self::Failed,
+            Err(_) if is_late(line, answer) => Self::Late,
+            Err(_) => Self::Missing,
+        }
+    }
+
+    fn report(self) -> Option<&'a Fields> {
+        if let Self::Answers(report) = self { Some(report) } else { None }
+    }
+}
+
+fn is_late(line: &NodeLine, answer: &Answer) -> bool {
+    matches!(answer, Err(NoAnswer::Silent)) && !line.has("fail") && !line.has("fail?")
+}
 
 /// The state of a cluster, as its nodes report it.
 #[derive(Serialize, Default, Debug)]
@@ -116,7 +161,7 @@ impl ClusterState {
             Ok(_) => true,
             Err(NoAnswer::OtherPassword) => !line.has("fail") && !line.has("fail?"),
             Err(NoAnswer::CutOff) => !line.has("fail"),
-            Err(NoAnswer::Silent | NoAnswer::AnotherNode) => false,
+            Err(NoAnswer::Silent | NoAnswer::NotListening | NoAnswer::AnotherNode) => false,
         };
         let alive: BTreeSet<&str> =
             lines.iter().zip(&answers).filter(is_alive).map(|(line, _)| line.id.as_str()).collect();
@@ -145,6 +190,22 @@ impl ClusterState {
             |id: &str| all.get(id).and_then(|own| own.get("cluster_can_vote")).is_none_or(|can| can != "0");
         let there = voting.iter().filter(|id| alive.contains(**id) && can_vote(id)).count();
         let has_majority = voting.is_empty() || there * 2 > voting.len();
+        let names_living_leader =
+            |own: &&Fields| own.get("cluster_metadata_leader").is_some_and(|id| alive.contains(id.as_str()));
+        let group = if !has_majority {
+            Group::NoMajority
+        } else if voting.is_empty() || all.values().any(names_living_leader) {
+            Group::Decides
+        } else {
+            Group::NoLeader
+        };
+        let master_of = |replica: &NodeLine| {
+            let id = replica.master.as_ref()?;
+            let found = lines.iter().zip(&answers).find(|(line, _)| line.id == *id);
+            Some(found.map_or(Master::Missing, |(line, answer)| {
+                Master::of(line, answer, alive.contains(id.as_str()))
+            }))
+        };
         let undecided = || {
             let reason =
                 format!("{there} of {} voters answer and can vote, which is no majority", voting.len());
@@ -174,10 +235,11 @@ impl ClusterState {
                 is_alive: alive.contains(line.id.as_str()),
                 is_unchecked: alive.contains(line.id.as_str())
                     && matches!(answer, Err(NoAnswer::OtherPassword)),
+                is_late: is_late(line, answer),
                 votes: voting.contains(&line.id.as_str()),
                 role: role(line, replica_set.is_some()),
                 is_of_replica_set: replica_set.is_some(),
-                ..node(line, answer, &all, &alive, in_sync.get(&line.id), has_majority)
+                ..node(line, answer, &all, master_of(line), in_sync.get(&line.id), group)
             })
             .collect();
         for node in &mut nodes {
@@ -256,15 +318,15 @@ fn node(
     line: &NodeLine,
     answer: &Answer,
     all: &BTreeMap<String, &Fields>,
-    alive: &BTreeSet<&str>,
+    master: Option<Master<'_>>,
     report: Option<&Fields>,
-    has_majority: bool,
+    group: Group,
 ) -> Node {
     let own = answer.as_ref().ok().filter(|own| !own.contains_key(HANGS_FIELD));
     let number = |name: &str| own?.get(name)?.parse::<u64>().ok();
     let written_lsn = number("log_written_lsn");
-    let master = line.master.as_ref().and_then(|id| all.get(id));
-    let master_end: Option<u64> = master.and_then(|master| master.get("log_written_lsn")?.parse().ok());
+    let master_end: Option<u64> =
+        master.and_then(|master| master.report()?.get("log_written_lsn")?.parse().ok());
     let keys = own.map(|own| own.iter().filter_map(|(name, value)| keys_of_database(name, value)).sum());
     let (state, is_well) = match answer {
         Err(error) => {
@@ -272,13 +334,8 @@ fn node(
             (state_without_answer(line, error) + &why, false)
         }
         Ok(own) if own.contains_key(HANGS_FIELD) => (HANGS.to_owned(), false),
-        Ok(own) => {
-            let master_is_alive = line.master.as_ref().is_some_and(|id| alive.contains(id.as_str()));
-            match master {
-                None if master_is_alive => state_beside_hidden_master(own),
-                _ => state_of_answering_node(line, own, master.copied(), report, has_majority),
-            }
-        }
+        Ok(own) if matches!(master, Some(Master::Hidden)) => state_beside_hidden_master(own),
+        Ok(own) => state_of_answering_node(line, own, master, report, group),
     };
     Node {
         id: line.id.clone(),
@@ -441,8 +498,13 @@ fn state_without_answer(line: &NodeLine, error: &NoAnswer) -> String {
 /// The state of a replica whose master runs and has another password, and whether the replica is well.
 fn state_beside_hidden_master(own: &Fields) -> (String, bool) {
     let is = |name: &str, value: &str| own.get(name).is_some_and(|own| own == value);
+    if is("master_link_status", "down") { ("link down".to_owned(), false) } else { state_by_own_report(own) }
+}
+
+/// The state of a replica by its own report, whatever the state of its link, and whether the replica is well.
+fn state_by_own_report(own: &Fields) -> (String, bool) {
+    let is = |name: &str, value: &str| own.get(name).is_some_and(|own| own == value);
     match () {
-        () if is("master_link_status", "down") => ("link down".to_owned(), false),
         () if is("write_ack", "local") => ("follows".to_owned(), true),
         () if is("in_sync", "1") => ("in sync".to_owned(), true),
         () => ("OUT OF SYNC".to_owned(), false),
@@ -454,9 +516,9 @@ fn state_beside_hidden_master(own: &Fields) -> (String, bool) {
 fn state_of_answering_node(
     line: &NodeLine,
     own: &Fields,
-    master: Option<&Fields>,
+    master: Option<Master<'_>>,
     report: Option<&Fields>,
-    has_majority: bool,
+    group: Group,
 ) -> (String, bool) {
     let get = |name: &str| own.get(name).map(String::as_str);
     let may_lack_writes = get("log_may_lack_writes") == Some("1");
@@ -464,7 +526,7 @@ fn state_of_answering_node(
         return (format!("TAKES NO WRITES: {health}"), false);
     }
     // All nodes report that a master has failed. Its own replica says why it does not take over.
-    let tells_why = line.master.is_some() && master.is_none();
+    let tells_why = master.is_some_and(|master| master.report().is_none());
     let down_reason =
         get("cluster_down_reason").filter(|reason| !(tells_why && *reason == Cause::SlotFailed.name()));
     if let Some(reason) = down_reason {
@@ -479,7 +541,7 @@ fn state_of_answering_node(
     if line.has("fail") {
         return ("FAILED: most voters do not hear it".to_owned(), false);
     }
-    if line.master.is_none() {
+    let Some(master) = master else {
         if let Some(held) = get("paused_actions").filter(|held| *held != "none") {
             return (
                 format!("PAUSED: {}", if held == "all" { "all commands wait" } else { "writes wait" }),
@@ -503,28 +565,56 @@ fn state_of_answering_node(
             Some("standby") => ("standby".to_owned(), true),
             Some(role) => (format!("TAKES NO WRITES: {role}"), false),
         };
+    };
+    match master.report() {
+        Some(master) => state_beside_answering_master(own, master, report),
+        None => state_without_master(line, own, master, group),
     }
-    if master.is_none() {
-        // The master cannot be asked, so the replica's own report decides. The replica takes `in_sync` from
-        // the registry.
-        return match get("in_sync") {
-            Some("1") if !has_majority => ("master gone: NO MAJORITY".to_owned(), false),
-            Some("1") if line.has("nofailover") => (NOT_PROMOTED.to_owned(), false),
-            Some("1") if !may_lack_writes || after_power_cut(own) == Some(AfterPowerCut::Synced) => {
-                (WILL_TAKE_OVER.to_owned(), false)
-            }
-            _ => (OUT_OF_SYNC.to_owned(), false),
-        };
+}
+
+/// The state of a replica whose master cannot be asked, and whether the replica is well. The replica's own
+/// report decides. The replica takes `in_sync` from the registry.
+fn state_without_master(line: &NodeLine, own: &Fields, master: Master<'_>, group: Group) -> (String, bool) {
+    let is_set = |name: &str| own.get(name).is_some_and(|value| value == "1");
+    let has_all_writes =
+        !is_set("log_may_lack_writes") || after_power_cut(own) == Some(AfterPowerCut::Synced);
+    let state = match master {
+        Master::Late if has_all_writes => return state_by_own_report(own),
+        Master::Late => "OUT OF SYNC",
+        _ if !is_set("in_sync") => OUT_OF_SYNC,
+        _ if group == Group::NoMajority => "master gone: NO MAJORITY",
+        _ if line.has("nofailover") => NOT_PROMOTED,
+        _ if !has_all_writes => OUT_OF_SYNC,
+        Master::Failed if group == Group::NoLeader => NO_LEADER,
+        Master::Failed => WILL_TAKE_OVER,
+        _ => return state_by_own_report(own),
+    };
+    (state.to_owned(), false)
+}
+
+/// The state of a replica of which its master gives this `report`, and whether the replica is well.
+fn state_beside_answering_master(own: &Fields, master: &Fields, report: Option<&Fields>) -> (String, bool) {
+    let link = own.get("master_link_status").map(String::as_str);
+    if master.contains_key(HANGS_FIELD) {
+        return state_by_own_report(own);
     }
+    let is_master_slow = waits::are_own_fault(master);
+    let is_for_lateness = |report: &Fields| {
+        let causes = [Cause::Silent, Cause::Lag, Cause::LinkDown];
+        report.get("why").is_some_and(|why| causes.iter().any(|cause| cause.name() == why))
+    };
     // With `write-ack local` there is no in-sync set: writes wait for no replica, and any replica may take
     // over.
-    let is_set_kept = master.and_then(|master| master.get("write_ack")).is_none_or(|ack| ack != "local");
+    let is_set_kept = master.get("write_ack").is_none_or(|ack| ack != "local");
     match report.filter(|_| is_set_kept).and_then(|report| Some((report, report.get("in_sync")?.as_str()))) {
-        Some((_, "yes")) if get("master_link_status") == Some("down") => ("link down".to_owned(), false),
+        Some((_, "yes")) if link == Some("down") && !is_master_slow => ("link down".to_owned(), false),
         Some((_, "yes")) => ("in sync".to_owned(), true),
         Some((_, "joining")) => ("joining".to_owned(), false),
+        Some((report, _)) if is_master_slow && is_for_lateness(report) => {
+            (BEHIND_SLOW_MASTER.to_owned(), false)
+        }
         Some((report, _)) => (out_of_sync_reason(report).unwrap_or_default(), false),
-        None if get("master_link_status") == Some("up") => ("follows".to_owned(), true),
+        None if link == Some("up") => ("follows".to_owned(), true),
         None => ("link down".to_owned(), false),
     }
 }

@@ -14,12 +14,12 @@ fn fields(text: &str) -> Fields {
 }
 
 /// The states of a master and its replica that give these answers (`None`: no answer), and whether the
-/// cluster is well.
+/// cluster is well. A master without an answer is marked as failed.
 fn states(master: Option<&str>, replica: Option<&str>) -> (String, String, bool) {
     let answer = |text: Option<&str>| text.map(fields).ok_or(NoAnswer::Silent);
     let cluster = ClusterState::of(
         &fields("cluster_state:ok"),
-        parse_nodes(NODES),
+        parse_nodes(&NODES.replace("master", if master.is_some() { "master" } else { "master,fail" })),
         vec![answer(master), answer(replica)],
     );
     (cluster.nodes[0].state.clone(), cluster.nodes[1].state.clone(), cluster.is_well)
@@ -68,7 +68,7 @@ fn a_node_that_refuses_writes_or_cannot_vote_or_lead_is_never_well() {
         assert!(!is_well(trouble), "{trouble}");
     }
     let barred = parse_nodes(&NODES.replace("slave", "slave,nofailover"));
-    let answers = vec![Err(NoAnswer::Silent), Ok(fields(replica))];
+    let answers = vec![Err(NoAnswer::NotListening), Ok(fields(replica))];
     assert_eq!(ClusterState::of(&Fields::new(), barred, answers).nodes[1].state, NOT_PROMOTED);
 }
 
@@ -196,9 +196,9 @@ fn a_nodes_fault_is_shown_and_a_dead_node_is_never_in_sync() {
     };
     assert_eq!(report(Some(master), Some(replica)), ("ok / in sync".into(), true));
     assert_eq!(report(Some(master), None), ("ok / NO ANSWER".into(), false));
-    assert_eq!(report(None, Some(replica)), ("NO ANSWER / master gone: WILL TAKE OVER".into(), false));
+    assert_eq!(report(None, Some(replica)), ("FAILED / master gone: WILL TAKE OVER".into(), false));
     let behind = replica.replace("in_sync:1", "in_sync:0");
-    assert_eq!(report(None, Some(&behind)).0, "NO ANSWER / master gone: OUT OF SYNC");
+    assert_eq!(report(None, Some(&behind)).0, "FAILED / master gone: OUT OF SYNC");
     let out = master.replace("in_sync=yes", "in_sync=no,why=link_down,since=90");
     assert_eq!(report(Some(&out), Some(replica)).0, "ok / OUT OF SYNC: link_down for 12 s");
     let local = format!("{out} write_ack:local");
@@ -209,4 +209,48 @@ fn a_nodes_fault_is_shown_and_a_dead_node_is_never_in_sync() {
     assert_eq!(report(Some(&down), Some(replica)).0, "DOWN: no_lease_from_the_voters / in sync");
     let refused = format!("{down} cluster_refused_nodes:5");
     assert_eq!(report(Some(&refused), Some(replica)).0, "DOWN: its cluster-secret differs / in sync");
+}
+
+#[test]
+fn a_takeover_is_announced_only_if_the_master_has_failed_and_the_voters_can_decide() {
+    use NoAnswer::{NotListening, Silent};
+    // The state of the replica bb. `flag` and `answer` are the master's; `third` is the third voter's answer.
+    let state = |flag: &str, answer, in_sync: u8, third: Option<&str>| {
+        let mut lines = parse_nodes(&format!("{NODES}\ncc 10.0.0.3:7000@17000 master - 0 0 1 connected"));
+        lines[0].flags.push(flag.to_owned());
+        let replica = fields(&format!("master_link_status:down in_sync:{in_sync}"));
+        let answers = vec![Err(answer), Ok(replica), third.map(fields).ok_or(Silent)];
+        let cluster = ClusterState::of(&fields("cluster_metadata_voters:aa,bb,cc"), lines, answers);
+        cluster.nodes.into_iter().find(|node| node.id == "bb").unwrap().state
+    };
+    let leads = Some("cluster_metadata_leader:cc");
+    assert_eq!(state("fail", Silent, 1, leads), WILL_TAKE_OVER);
+    for (flag, answer) in [("", Silent), ("fail?", Silent), ("", NotListening)] {
+        assert_eq!(state(flag, answer, 1, leads), "in sync", "{flag} {answer:?}");
+    }
+    assert_eq!(state("fail", Silent, 1, Some("cluster_metadata_leader:aa")), NO_LEADER);
+    assert_eq!(state("fail", Silent, 1, Some("")), NO_LEADER);
+    assert_eq!(state("fail", Silent, 1, None), "master gone: NO MAJORITY");
+    assert_eq!(
+        state("", Silent, 0, leads),
+        "OUT OF SYNC",
+        "no loss is proposed for a master that may be slow"
+    );
+    assert_eq!(state("", NotListening, 0, leads), OUT_OF_SYNC);
+}
+
+#[test]
+fn no_replica_is_blamed_for_a_master_that_is_slow_itself() {
+    let state = |cause: &str, report: &str| {
+        let master = format!("slow_writes_cause:{cause} sync_replica0:id=bb,{report}");
+        states(Some(&master), Some("master_link_status:down")).1
+    };
+    for cause in ["own_process", "own_disk", "own_link"] {
+        assert_eq!(state(cause, "in_sync=yes"), "in sync");
+        assert_eq!(state(cause, "in_sync=no,why=silent"), BEHIND_SLOW_MASTER);
+        assert_eq!(state(cause, "in_sync=no,why=disk"), "OUT OF SYNC: disk");
+    }
+    assert_eq!(state("replica", "in_sync=yes"), "link down");
+    assert_eq!(state("replica", "in_sync=no,why=silent"), "OUT OF SYNC: silent");
+    assert_eq!(states(Some("info_hangs:1"), Some("master_link_status:down in_sync:1")).1, "in sync");
 }
