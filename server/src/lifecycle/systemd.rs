@@ -16,6 +16,8 @@ use crate::platform::{self, ThreadId};
 
 /// Time between two checks whether the node serves.
 const CHECK_PERIOD_MS: u64 = 20;
+/// The same once a member has been ready.
+const LATER_CHECK_PERIOD_MS: u64 = 500;
 /// How often each watched thread shows progress within the watchdog's interval. One that shows none for half
 /// the interval is late.
 const BEATS_PER_INTERVAL: u32 = 8;
@@ -39,7 +41,7 @@ pub fn notify_waiting(why: &str) {
     notify(&[NotifyState::Status(why)]);
 }
 
-/// Tells systemd when the node is ready, and until then what it waits for.
+/// Tells systemd when the node is ready, and whenever it does not serve, what it waits for.
 pub async fn notify_when_ready(node: Arc<Node>) {
     let mut reported = None;
     while let Some(why) = why_not_serving(&node) {
@@ -52,6 +54,15 @@ pub async fn notify_when_ready(node: Arc<Node>) {
     }
     tracing::info!("the node serves");
     notify(&[NotifyState::Status("serving"), NotifyState::Ready]);
+    // These checks also let the node notice a change of master in time, however seldom `/readyz` is asked.
+    let mut reported = None;
+    while node.cluster.is_some() {
+        platform::sleep_ms(LATER_CHECK_PERIOD_MS).await;
+        let why = why_not_serving(&node);
+        if std::mem::replace(&mut reported, why) != why {
+            notify(&[NotifyState::Status(why.unwrap_or("serving"))]);
+        }
+    }
 }
 
 /// Shows that one thread makes progress.

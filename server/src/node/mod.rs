@@ -31,6 +31,8 @@ mod hosts;
 pub(crate) mod standby_state;
 /// Keeps the log for standbys, and describes them in INFO.
 pub(crate) mod standby;
+/// Keeps a member ready while its shard changes its master.
+mod failover_grace;
 /// Why the node does not serve yet.
 pub(crate) mod readiness;
 /// The target of `service-port`.
@@ -210,6 +212,7 @@ pub struct Node {
     active_expiry: AtomicBool,
     /// Whether this process, as a replica, has ever applied as much of the log as its master reported.
     has_reached_master: AtomicBool,
+    failover_grace: Mutex<failover_grace::FailoverGrace>,
     /// Scripts may call commands that are normally denied to scripts.
     scripts_may_call_all: AtomicBool,
     peak_memory_bytes: AtomicU64,
@@ -288,6 +291,7 @@ impl Node {
             queue_numbers: AtomicU64::new(0),
             active_expiry: AtomicBool::new(true),
             has_reached_master: AtomicBool::new(false),
+            failover_grace: Mutex::default(),
             scripts_may_call_all: AtomicBool::new(false),
             peak_memory_bytes: AtomicU64::new(0),
             used_memory_bytes: AtomicU64::new(0),

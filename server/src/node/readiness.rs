@@ -4,24 +4,39 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use holdfast_cluster::gossip::view::{DownReason, Health, View};
 use holdfast_cluster::{Liveness, Obstacle};
+use holdfast_replication::Handle;
 
 use super::Node;
+use super::failover_grace::{Leadership, Wait};
 use crate::config::WriteAck;
+use crate::platform;
 
 /// What this node waits for before it serves its part of the cluster; `None`: it serves. Assumes that its
 /// ports are open and its data are loaded.
 pub fn why_not_serving(node: &Node) -> Option<&'static str> {
     let cluster = node.cluster.as_ref()?;
-    let (view, config) = (cluster.view(), node.config.snapshot());
+    // Lock first, so that no caller notes an older state after a newer one.
+    let mut grace = node.failover_grace.lock();
+    let view = cluster.view();
+    let leadership = view.registry.shard_of(view.routes.me).map(|(_, shard_config)| Leadership {
+        epoch: shard_config.epoch,
+        is_changing: shard_config.pending.is_some(),
+    });
+    let wait = present_wait(node, cluster, &view);
+    grace.judge(platform::monotonic_ms(), leadership.unwrap_or_default(), wait).map(Wait::text)
+}
+
+fn present_wait(node: &Node, cluster: &Handle, view: &View) -> Option<Wait> {
+    let config = node.config.snapshot();
     let me = view.myself();
     // An empty node cannot tell a cluster that does not exist yet from one that does not answer.
     if config.cluster_auto_join && view.stats.slots_assigned == 0 {
-        return Some(match me.and_then(|me| me.liveness.obstacle) {
+        return Some(Wait::Other(match me.and_then(|me| me.liveness.obstacle) {
             Some(Obstacle::NoAnswer) | None => {
                 "empty, and waiting for a cluster: start the other members, or form a new one with holdfast cluster create"
             }
             Some(_) => "empty, and not admitted to the cluster yet: holdfast status says why",
-        });
+        }));
     }
     let link = cluster.master_link().filter(|link| link.state.is_up());
     let of_master = me.and_then(|me| view.node(me.replica_of?)?.liveness.positions);
@@ -34,16 +49,16 @@ pub fn why_not_serving(node: &Node) -> Option<&'static str> {
         is_open: node.store.slots().are_open_to_commands(),
         link_is_up: link.is_some(),
         is_damaged: node.store.is_damaged(),
-        has_caught_up: node.store.is_complete()
-            && node.store.directory().is_log_complete()
-            && !is_outdated
-            && match config.write_ack == WriteAck::InSync {
-                true => me.is_some_and(|me| me.in_sync),
-                false => node.has_reached_master.load(Relaxed),
-            },
+        has_data: node.store.is_complete() && node.store.directory().is_log_complete() && !is_outdated,
+        is_in_sync: if config.write_ack == WriteAck::InSync {
+            me.is_some_and(|me| me.in_sync)
+        } else {
+            node.has_reached_master.load(Relaxed)
+        },
     };
-    why_not_in_role(&view, state)
-        .or_else(|| is_replacing(&view).then_some("waiting until the member that it replaces is removed"))
+    why_not_in_role(view, state).or_else(|| {
+        is_replacing(view).then_some(Wait::Other("waiting until the member that it replaces is removed"))
+    })
 }
 
 /// Whether the lost member whose place this node has taken is still registered. That member may still have
@@ -58,25 +73,28 @@ struct RoleState {
     is_open: bool,
     is_damaged: bool,
     link_is_up: bool,
-    has_caught_up: bool,
+    has_data: bool,
+    is_in_sync: bool,
 }
 
 /// A master must have begun its role. A replica must be able to take over: an operator who waits for this
 /// node to be ready may stop its master next, and replace that machine's disk.
-fn why_not_in_role(view: &View, state: RoleState) -> Option<&'static str> {
+fn why_not_in_role(view: &View, state: RoleState) -> Option<Wait> {
+    let other = |text| Some(Wait::Other(text));
+    let for_role = |text| if state.has_data { Some(Wait::Role(text)) } else { other(text) };
     match view.routes.why_not_serving() {
-        Some(DownReason::NotJoined) => return Some("waiting to join the cluster"),
-        Some(DownReason::Minority) => return Some("waiting for a majority of the voters"),
-        Some(DownReason::CatchingUp) => return Some("catching up with the metadata group"),
-        Some(DownReason::NoLease) => return Some("waiting for the voters to let it serve"),
+        Some(DownReason::NotJoined) => return other("waiting to join the cluster"),
+        Some(DownReason::Minority) => return other("waiting for a majority of the voters"),
+        Some(DownReason::CatchingUp) => return other("catching up with the metadata group"),
+        Some(DownReason::NoLease) => return for_role("waiting for the voters to let it serve"),
         Some(DownReason::Copy) => {
-            return Some("this is a copy of a running node's directory, and serves nothing");
+            return other("this is a copy of a running node's directory, and serves nothing");
         }
         Some(DownReason::SlotUnassigned | DownReason::SlotFailed) | None => {}
     }
-    let Some(me) = view.myself() else { return Some("waiting to join the cluster") };
+    let Some(me) = view.myself() else { return other("waiting to join the cluster") };
     if state.is_damaged {
-        return Some(match me.replica_of {
+        return other(match me.replica_of {
             None => "its slot images are damaged or outdated: waiting for an in-sync member to become master",
             Some(_) => "its slot images are damaged or outdated: waiting to copy everything from its master",
         });
@@ -84,16 +102,20 @@ fn why_not_in_role(view: &View, state: RoleState) -> Option<&'static str> {
     let is_idle = me.slots.is_empty() && view.stats.slots_assigned > 0 && !me.record.address.is_witness();
     match me.replica_of {
         None if is_idle && me.record.address.replica_set.is_some() => {
-            Some("empty, and no replica yet: holdfast cluster add makes it one")
+            other("empty, and no replica yet: holdfast cluster add makes it one")
         }
-        None if !state.is_open => Some("a master that waits until its role is confirmed: start its replicas"),
+        None if !state.is_open => {
+            for_role("a master that waits until its role is confirmed: start its replicas")
+        }
         None => None,
         Some(master) => {
+            const NO_LINK: &str = "a replica that waits for its master's log";
             let is_well = view.node(master).is_some_and(|node| node.liveness.health == Health::Fine);
-            match (is_well, state.has_caught_up) {
-                (true, _) if !state.link_is_up => Some("a replica that waits for its master's log"),
-                (true, false) => Some("a replica that catches up"),
-                (false, false) => Some("a replica that is not in sync, and whose master does not answer"),
+            match (is_well, state.has_data && state.is_in_sync) {
+                (true, true) if !state.link_is_up => Some(Wait::Link(NO_LINK)),
+                (true, false) if !state.link_is_up => for_role(NO_LINK),
+                (true, false) => for_role("a replica that catches up"),
+                (false, false) => other("a replica that is not in sync, and whose master does not answer"),
                 (_, true) => None,
             }
         }

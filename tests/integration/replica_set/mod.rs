@@ -15,6 +15,7 @@ mod pops;
 mod failures;
 mod sick_members;
 mod clocks;
+mod readiness;
 mod forks;
 mod failover_command;
 mod sentinel;
