@@ -20,7 +20,8 @@ use crate::config::AppendFsync;
 use crate::health::memory_limit;
 use crate::health::report::{BEFORE_REMEDY, PROBLEM_PREFIX};
 use crate::node::Node;
-use crate::node::service_state::ServiceTarget;
+use crate::node::readiness;
+use crate::node::service_state::{MasterPath, ServiceTarget};
 use crate::node::upgrade;
 use crate::platform;
 use crate::stats::counters::{DurationBucket, Rate};
@@ -450,6 +451,11 @@ fn safety(node: &Node, text: &mut String) {
     if let Some((what, remedy)) = super::info_replication::slow_writes_problem(node) {
         line(text, format_args!("{PROBLEM_PREFIX}slow_writes:{what}{BEFORE_REMEDY}{remedy}"));
     }
+    if let Some(why) = readiness::why_not_forwarding(node) {
+        let what = format!("it cannot forward its clients' requests, and is not ready: {why}");
+        let remedy = "check its network to the master for a cut, packet loss and a wrong MTU (docs/operations/runbook/slow.md)";
+        line(text, format_args!("{PROBLEM_PREFIX}forwarding:{what}{BEFORE_REMEDY}{remedy}"));
+    }
     for name in crate::health::differences::COMPARED {
         line(text, format_args!("setting_{name}:{}", node.config.value(name).unwrap_or_default()));
     }
@@ -626,6 +632,8 @@ fn cluster(node: &Node, text: &mut String) {
             },
             "forwarded_clients": clients.iter().filter(|client| client.is_forwarded.load(Relaxed)).count(),
         );
+        let works = node.service.master_path.lock().works(platform::monotonic_ms());
+        line(text, format_args!("{}:{}", MasterPath::FIELD, u8::from(works)));
     }
 }
 

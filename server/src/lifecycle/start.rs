@@ -417,6 +417,7 @@ fn serve(
         .map_err(|error| format!("cannot start the watchdog's thread: {error}"))?;
     block_on(heartbeat.run(async {
         tokio::spawn(service::watch_master(node.clone()));
+        tokio::spawn(service::test_path_to_master(node.clone()));
         tokio::spawn(shared_settings::follow(node.clone()));
         if !snapshot.cluster_enabled {
             tokio::spawn(user_changes::keep_passwords(node.clone()));

@@ -22,8 +22,17 @@ pub fn why_not_serving(node: &Node) -> Option<&'static str> {
         epoch: shard_config.epoch,
         is_changing: shard_config.pending.is_some(),
     });
-    let wait = present_wait(node, cluster, &view);
+    let wait = match present_wait(node, cluster, &view) {
+        wait @ Some(Wait::Other(_)) => wait,
+        // This reason goes first, because a balancer may accept a replica that only catches up.
+        wait => why_not_forwarding(node).map(Wait::Other).or(wait),
+    };
     grace.judge(platform::monotonic_ms(), leadership.unwrap_or_default(), wait).map(Wait::text)
+}
+
+/// Why the clients of this member's `service-port` do not reach a master that serves others.
+pub fn why_not_forwarding(node: &Node) -> Option<&'static str> {
+    node.service.why_not_forwarding().filter(|_| node.config.snapshot().service_port != 0)
 }
 
 fn present_wait(node: &Node, cluster: &Handle, view: &View) -> Option<Wait> {

@@ -26,6 +26,35 @@ pub enum ServiceTarget {
 impl ServiceTarget {
     /// The final target on a member that is stopping.
     pub const STOPPING: Self = Self::Closed("stopping");
+    /// The target on a member that does not hear a master which the voters have not marked as failed.
+    pub const MASTER_UNHEARD: Self = Self::Closed(MASTER_UNHEARD);
+}
+
+const MASTER_UNHEARD: &str = "the master does not answer this member";
+
+/// Whether large messages pass between this member and the master, in both directions.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum MasterPath {
+    /// No echo has passed lately, but nothing shows that the fault is on this side.
+    #[default]
+    Unknown,
+    /// An echo has passed.
+    Works {
+        /// Until when that echo counts, in ms on the monotonic clock.
+        until_ms: u64,
+    },
+    /// The echoes fail, and the master does not seem to be the cause.
+    Broken,
+}
+
+impl MasterPath {
+    /// The field of INFO that has the result of [`Self::works`], as 1 or 0.
+    pub const FIELD: &str = "master_path_works";
+
+    /// Whether an echo has passed lately.
+    pub fn works(self, now_ms: u64) -> bool {
+        matches!(self, Self::Works { until_ms } if now_ms <= until_ms)
+    }
 }
 
 /// The state of the replica set that the tasks of `service-port` need.
@@ -51,6 +80,8 @@ pub struct ServiceState {
     pub job_holds: AtomicUsize,
     /// The last attempt to open the port has failed. Another program may have taken it while it was closed.
     pub cannot_listen: AtomicBool,
+    /// What the echoes to the master show.
+    pub master_path: Mutex<MasterPath>,
     /// Whether a worker is too busy to serve its links.
     pub worker_beats: WorkerBeats,
     /// The number of the newest long script that a master has announced. Each announcement counts as a
@@ -59,6 +90,15 @@ pub struct ServiceState {
 }
 
 impl ServiceState {
+    /// Why this member cannot forward clients to a master that serves others.
+    pub fn why_not_forwarding(&self) -> Option<&'static str> {
+        if self.service_route.borrow().target == ServiceTarget::MASTER_UNHEARD {
+            return Some(MASTER_UNHEARD);
+        }
+        (*self.master_path.lock() == MasterPath::Broken)
+            .then_some("large messages do not pass between this member and the master")
+    }
+
     /// See [`Self::job_holds`].
     pub fn holds_jobs(&self) -> bool {
         self.job_holds.load(Ordering::SeqCst) > 0
@@ -75,6 +115,7 @@ impl Default for ServiceState {
             departures: Departures::default(),
             job_holds: AtomicUsize::new(0),
             cannot_listen: AtomicBool::new(false),
+            master_path: Mutex::default(),
             worker_beats: WorkerBeats::default(),
             long_script: watch::Sender::new(0),
         }

@@ -116,6 +116,26 @@ impl Network {
         run("ip", &format!("netns exec {namespace} nft delete table inet deaf")).map(drop)
     }
 
+    /// From now on, packets of more than 1,400 bytes from `from` to `to` are lost, as with a wrong MTU.
+    ///
+    /// # Errors
+    /// When the kernel refuses, or nftables are not installed.
+    pub fn lose_large_packets(&self, from: usize, to: usize) -> anyhow::Result<()> {
+        let (namespace, source) = (&self.machines[to].namespace, self.machines[from].address);
+        let nft = |what: &str| run("ip", &format!("netns exec {namespace} nft add {what}")).map(drop);
+        nft("table ip large")?;
+        nft("chain ip large arriving { type filter hook input priority 0 ; }")?;
+        nft(&format!("rule ip large arriving ip saddr {source} meta length gt 1400 drop"))
+    }
+
+    /// Ends what [`Self::lose_large_packets`] began, for all packets to the machine `to`.
+    ///
+    /// # Errors
+    /// When the kernel refuses.
+    pub fn pass_large_packets(&self, to: usize) -> anyhow::Result<()> {
+        run("ip", &format!("netns exec {} nft delete table ip large", self.machines[to].namespace)).map(drop)
+    }
+
     /// Disconnects a machine from everything, clients on this machine included.
     ///
     /// # Errors

@@ -4,12 +4,15 @@ use std::net::SocketAddr;
 use std::sync::mpsc;
 use std::time::Duration;
 
+use holdfast_harness::network::Network;
 use holdfast_harness::ports::free_port;
 use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_harness::web;
+use holdfast_test_support::needs::cannot_run;
 use holdfast_test_support::wait::TIMEOUT;
 
 use super::SUITE;
+use crate::tool::{assert_has, tool};
 
 const PATHS: [&str; 3] = ["/readyz", "/rollout", "/writable"];
 const CHECK_PERIOD: Duration = Duration::from_millis(3);
@@ -68,4 +71,38 @@ fn neither_a_handover_nor_an_election_makes_a_member_unready() {
         });
         set.wait_until_settled();
     });
+}
+
+#[test]
+fn a_member_is_not_ready_while_only_its_own_path_to_the_master_loses_large_packets() {
+    let network = Network::create().unwrap_or_else(cannot_run);
+    let options = ["--protected-mode", "no", "--cluster-secret", "a secret of these machines"];
+    let mut set = ReplicaSet::stopped(SUITE, "large-packets", 3, &options);
+    for (machine, node) in set.nodes.iter_mut().enumerate() {
+        let (namespace, host) = network.machine(machine);
+        node.move_to(namespace, host);
+    }
+    let metrics = start(&mut set);
+    let wait_until_only_unready = |member: usize| {
+        set.wait_until("a member to be unready", TIMEOUT, || {
+            let answers = PATHS.map(|path| web::get_quickly(metrics[member], path).unwrap());
+            let says_why = |(status, text): &(u16, String)| *status == 503 && text.contains("large messages");
+            (!answers.iter().all(says_why)).then(|| format!("{answers:?}"))
+        });
+        assert_eq!(why_unready(&[metrics[0], metrics[3 - member]]), None);
+    };
+
+    network.lose_large_packets(1, 0).unwrap_or_else(cannot_run);
+    wait_until_only_unready(1);
+    let text = tool(&format!("status --node {}", set.addresses()[0])).unwrap_err();
+    assert_has(&text, &[&format!("{}: it cannot forward", set.addresses()[1])]);
+
+    // Now no member reaches the master, so the master seems to be at fault.
+    network.lose_large_packets(0, 2).unwrap();
+    set.wait_until("all to be ready", TIMEOUT, || why_unready(&metrics));
+
+    network.pass_large_packets(0).unwrap();
+    wait_until_only_unready(2);
+    network.pass_large_packets(2).unwrap();
+    set.wait_until("all to be ready again", TIMEOUT, || why_unready(&metrics));
 }

@@ -1,5 +1,6 @@
 //! Echoes, with which a node tests whether its link carries large messages ([`FrameKind::Echo`]). The answer is
-//! small, like an acknowledgement, so that an echo needs of the link what the log stream needs.
+//! small, like an acknowledgement, so that an echo needs of the link what the log stream needs. A *two-way
+//! echo* comes back whole, because forwarded clients need large messages in both directions.
 
 use std::net::SocketAddr;
 
@@ -10,8 +11,12 @@ use crate::platform;
 use crate::wire::frame::FrameKind;
 use crate::wire::hello::Identity;
 
-/// The body of an echo. Its contents mean nothing.
+/// The body of an echo.
 static BODY: [u8; FrameKind::Echo.body_max()] = [0; FrameKind::Echo.body_max()];
+/// The first byte of a two-way echo.
+const TWO_WAY: u8 = 1;
+/// The body of a two-way echo. It is longer than a jumbo frame.
+static TWO_WAY_BODY: [u8; 10 << 10] = [TWO_WAY; 10 << 10];
 /// A node waits this long for the body of another node's echo.
 const BODY_WAIT_MS: u64 = 10_000;
 
@@ -33,10 +38,18 @@ pub async fn send(me: &Identity, address: SocketAddr, echo: Echo) -> EchoOutcome
     platform::within_ms(echo.timeout_ms, exchange).await.unwrap_or(EchoOutcome::Lost)
 }
 
+/// Sends a two-way echo on a new connection of the kind [`FrameKind::Echo`], and returns whether it has come
+/// back. The caller bounds the time.
+pub async fn comes_back(mut connection: BusConnection) -> bool {
+    connection.writer.send(&TWO_WAY_BODY).await.is_ok()
+        && matches!(connection.reader.next().await, Ok(Some(_)))
+}
+
 /// Answers another node's echo.
 pub async fn answer(mut connection: BusConnection) {
-    if let Some(Ok(Some(_))) = platform::within_ms(BODY_WAIT_MS, connection.reader.next()).await
-        && let Err(error) = connection.writer.send(&[]).await
+    if let Some(Ok(Some(body))) = platform::within_ms(BODY_WAIT_MS, connection.reader.next()).await
+        && let Err(error) =
+            connection.writer.send(if body.first() == Some(&TWO_WAY) { &body[..] } else { &[] }).await
     {
         tracing::debug!(peer = %connection.peer, %error, "an echo could not be answered");
     }

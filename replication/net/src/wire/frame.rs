@@ -53,8 +53,8 @@ pub enum FrameKind {
     Clients,
     /// One introduction in each direction, between nodes whose clusters may be related.
     Relatives,
-    /// A test of the dialer's link: one frame of the longest size, whose contents mean nothing, is answered by
-    /// one empty frame. From format level 2 on.
+    /// A test of the dialer's link: one large frame is answered by an empty one. If its first byte is 1, it
+    /// is sent back instead. From format level 2 on.
     Echo,
 }
 

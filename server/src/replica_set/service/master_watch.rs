@@ -147,9 +147,7 @@ impl Watch {
             true if waited_ms > self.node.config.snapshot().cluster_node_timeout + ELECTION_MS_MAX => {
                 ServiceTarget::Closed("the replica set has no master")
             }
-            false if waited_ms > SUSPECTED_MS_MAX => {
-                ServiceTarget::Closed("the master does not answer this member")
-            }
+            false if waited_ms > SUSPECTED_MS_MAX => ServiceTarget::MASTER_UNHEARD,
             _ => ServiceTarget::Waiting,
         }
     }

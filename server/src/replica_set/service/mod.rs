@@ -24,9 +24,12 @@ mod long_script;
 mod dotnet;
 /// Follows the registry to set the port's target, and to move or close sessions.
 mod master_watch;
+/// Finds out whether this member can forward its clients.
+mod path_test;
 
 pub use client::serve;
 pub use hosting::host;
 pub use links::Links;
 pub use long_script::announce_long_script;
 pub use master_watch::{close_clients, watch_master};
+pub use path_test::test_path_to_master;
