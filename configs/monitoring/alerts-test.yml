@@ -318,6 +318,17 @@ tests:
       - expr: group by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 3m
         exp_samples: [{labels: '{alertname="HoldfastWritesWait"}', value: 1}]
+  - name: writes wait for a replica, because of the master's own link
+    interval: 5s
+    input_series:
+      - {series: 'holdfast_slow_writes_ratio{job="holdfast", instance="a", cause="own_link"}', values: 0.8+0x99}
+      - {series: 'holdfast_waited_for_replica_seconds_total{job="holdfast", instance="a", id="b"}', values: 0+4x99}
+      - {series: 'holdfast_commit_wait_seconds_count{job="holdfast", instance="a"}', values: 0+100x99}
+      - {series: 'holdfast_commit_wait_seconds_bucket{job="holdfast", instance="a", le="0.135266"}', values: 0+96x99}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples: [{labels: '{alertname="HoldfastMasterSlow"}', value: 1}]
   - name: writes wait for the disk
     interval: 5s
     input_series:

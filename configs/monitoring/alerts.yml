@@ -175,6 +175,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no replica in sync: new writes have only one copy"
           runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastmasteralone
+      - alert: HoldfastMasterSlow
+        expr: holdfast_slow_writes_ratio{cause=~"own_process|own_link"} > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Writes of {{ $labels.instance }} are slow, and the cause is on its own machine: {{ $labels.cause }}"
+          runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastmasterslow
       # Writes also wait for a healthy replica in a far zone. So some waits must be long.
       - alert: HoldfastWritesWait
         expr: |
@@ -182,7 +189,7 @@ groups:
           and on (job, instance) (
             increase(holdfast_commit_wait_seconds_count[1m]) - ignoring (le) increase(holdfast_commit_wait_seconds_bucket{le="0.135266"}[1m]) > 3
           )
-          unless on (job, instance) ALERTS{alertname=~"Holdfast(NodeHangs|DiskFull|DiskFailed|DiskSlow)"}
+          unless on (job, instance) ALERTS{alertname=~"Holdfast(NodeHangs|DiskFull|DiskFailed|DiskSlow|MasterSlow)"}
         for: 2m
         labels: {severity: warning}
         annotations:

@@ -115,7 +115,8 @@ pub fn write(node: &Node, mut field: impl FnMut(&str, Arguments<'_>)) {
     }
 }
 
-fn culprit_name(culprit: Culprit) -> &'static str {
+/// The value of `slow_writes_cause`.
+pub fn culprit_name(culprit: Culprit) -> &'static str {
     match culprit {
         Culprit::OwnProcess => "own_process",
         Culprit::OwnDisk => "own_disk",

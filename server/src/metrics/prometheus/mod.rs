@@ -7,6 +7,7 @@ mod families;
 mod table;
 
 use holdfast_cluster::gossip::view::{DownReason, Health, NodeView, View};
+use holdfast_cluster::interface::events::Culprit;
 use holdfast_ids::DatabaseId;
 use holdfast_protocol::command_table::RowNumber;
 use holdfast_protocol::node_line::{Fields, parse_fields};
@@ -16,6 +17,7 @@ use holdfast_storage::log::LogHealth;
 use self::families::Families;
 use crate::admin::cluster::show;
 use crate::admin::info;
+use crate::admin::info_replication::culprit_name;
 use crate::config::WriteAck;
 use crate::health::{report, safety, state};
 use crate::node::Node;
@@ -319,6 +321,18 @@ fn replicas(all: &mut Families, view: &View, cluster: &Handle, write_ack: WriteA
     );
     all.counter("holdfast_waited_for_disk_seconds", "Time for which this master's own disk held writes up")
         .set(&[], sync.waited_for_disk_ms as f64 / 1e3);
+    let slow = cluster.slow_writes();
+    let ratios = all.gauge(
+        "holdfast_slow_writes_ratio",
+        "Share of the last 20 s in which writes waited, if that is a problem",
+    );
+    // All replicas share one name, so any id will do.
+    let culprits =
+        [Culprit::OwnProcess, Culprit::OwnDisk, Culprit::OwnLink, Culprit::Replica(view.routes.me)];
+    for cause in culprits.map(culprit_name) {
+        let of_cause = slow.filter(|slow| culprit_name(slow.culprit) == cause);
+        ratios.set(&[("cause", cause)], of_cause.map_or(0.0, |slow| slow.percent as f64 / 100.0));
+    }
     for replica in &sync.replicas {
         let Some(address) = view.node(replica.node).map(|node| node.record.address.shown()) else { continue };
         // Label by id, too: a member that was replaced but not forgotten has the same address as its
