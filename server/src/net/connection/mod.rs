@@ -152,6 +152,7 @@ pub async fn run_session(
     }
     info.receipts.has_ended_in_order.store(ended.is_ok(), Ordering::Relaxed);
     outlet.hang_up();
+    worker.gate.on_connection_end(&outlet);
     node.monitors.remove(info);
     info.killed.store(true, Ordering::Relaxed);
     node.tracking.end(info.id);

@@ -55,6 +55,8 @@ pub struct ReplyGate {
     messages_lsn: Cell<Option<Lsn>>,
     submitted: RefCell<Vec<Rc<Outlet>>>,
     held_outlets: RefCell<BinaryHeap<Reverse<HeldOutlet>>>,
+    /// How many connections have ended with held replies since such outlets were last removed.
+    ended_while_held: Cell<usize>,
     /// Notified by the worker's connections when they submit output, and by the log when a position moves.
     wake: Arc<Notify>,
     /// The log's era when the held replies were made. The era changes when the log is truncated.
@@ -80,6 +82,7 @@ impl ReplyGate {
             messages_lsn: Cell::default(),
             submitted: RefCell::default(),
             held_outlets: RefCell::default(),
+            ended_while_held: Cell::default(),
             wake: Arc::default(),
             era: Cell::default(),
             spares: RefCell::default(),
@@ -281,6 +284,26 @@ impl ReplyGate {
             output.is_held = true;
             drop(output);
             held_outlets.push(Reverse(HeldOutlet { lsn, since_ns: **now_ns, outlet }));
+        }
+    }
+
+    /// Notes that the connection of `outlet` has ended, and its output was dropped. If the gate kept such
+    /// outlets until the log reaches their LSN, clients that time out and reconnect would use up all sockets.
+    pub fn on_connection_end(&self, outlet: &Outlet) {
+        /// Removing one outlet takes as long as removing many. So up to this fraction of them may have ended.
+        const ENDED_ONE_IN: usize = 16;
+        if !outlet.output.borrow().is_held {
+            return;
+        }
+        let mut held_outlets = self.held_outlets.borrow_mut();
+        self.ended_while_held.update(|count| count + 1);
+        if self.ended_while_held.get() * ENDED_ONE_IN >= held_outlets.len() {
+            self.ended_while_held.set(0);
+            held_outlets.retain(|Reverse(held)| {
+                let mut output = held.outlet.output.borrow_mut();
+                output.is_held = output.waits_for_log();
+                output.is_held
+            });
         }
     }
 

@@ -380,8 +380,8 @@ impl Outlet {
         self.info.wake.send();
     }
 
-    /// Shuts the socket down if replies are still held. The gate keeps such an outlet, and so its socket,
-    /// until the log reaches their LSN, which never happens on a master that is cut off.
+    /// Shuts the socket down if replies are still held. The gate may keep such an outlet, and so its
+    /// socket, until the log reaches their LSN, which never happens on a master that is cut off.
     pub fn hang_up(&self) {
         if let (true, ToClient::Socket(socket)) = (self.output.borrow().is_held, &self.stream) {
             socket.shut_down();

@@ -116,6 +116,21 @@ fn each_reply_leaves_when_its_own_lsn_is_committed() {
 }
 
 #[test]
+fn the_gate_does_not_keep_the_socket_of_a_client_that_has_left_while_its_reply_was_held() {
+    with_rig(|rig| {
+        let lsn = rig.write();
+        rig.reply(0, b"a", lsn);
+        rig.reply(1, b"b", lsn);
+        rig.turn(Lsn::ZERO);
+        rig.outlets[0].close(&Default::default());
+        rig.gate.on_connection_end(&rig.outlets[0]);
+        assert_eq!(Rc::strong_count(&rig.outlets[0]), 1);
+        assert_eq!(rig.turn(lsn).0, 1);
+        rig.assert_received(1, "b");
+    });
+}
+
+#[test]
 fn only_a_held_reply_and_a_blocked_write_are_measured() {
     with_rig(|rig| {
         let lsn = rig.write();
