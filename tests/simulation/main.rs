@@ -191,7 +191,9 @@ fn run_seeds_of(scenario: &str, test: &str, usual: u64, missing: fn(&Coverage) -
 #[test]
 fn two_machines_serve_every_write_after_a_sick_one_is_destroyed() {
     let named = |name| Combination::named(name).expect("the combination exists");
-    run_sick_machines(&["TwoCopiesAndWitness-Flapping-Replica-Light"].map(named));
+    run_sick_machines(
+        &["Pairs-LargePacketsLost-Master-Light", "TwoCopiesAndWitness-Stutter-Replica-Light"].map(named),
+    );
 }
 
 /// `HOLDFAST_TEST_KINDS=Pairs,Stutter` runs only the combinations whose names contain all of these words.

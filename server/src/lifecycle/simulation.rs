@@ -1,7 +1,7 @@
 //! A whole node as tasks of a simulated host. It does what `start.rs` does, without threads, signals and
 //! systemd.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::future::poll_fn;
@@ -36,6 +36,9 @@ const HANG_CHECK_MS: u64 = 10;
 thread_local! {
     /// The storage to which the nodes of this thread's simulation upload, from their next start on.
     pub static ARCHIVE: RefCell<Option<Arc<dyn Objects>>> = const { RefCell::new(None) };
+    /// Whether members of sharded clusters follow their cluster's format level, as real ones do. The founder
+    /// must then get HF.FINISHUPGRADE while it is alone. Otherwise such a cluster stays at the first level.
+    pub static SHARDS_FOLLOW_FORMAT_LEVEL: Cell<bool> = const { Cell::new(false) };
     /// What each node's INFO would give as `archive_state`, and whether it is repairing.
     pub static ARCHIVE_STATES: RefCell<BTreeMap<NodeId, (&'static str, bool)>> = RefCell::default();
     /// The nodes with a pending repair request, as from `holdfast archive repair`.
@@ -102,8 +105,10 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
     tokio::task::spawn_local(crate::replica_set::service::watch_master(node.clone()));
     if snapshot.service_port != 0 {
         tokio::task::spawn_local(listener::accept_on_service_port(node.clone(), None, workers.clone()));
-        // Only here, where the founder is alone at first. Simulated nodes send no stats, so the founder of
-        // several shards could not check its members, and would be older than a replica set beside it.
+    }
+    // The founder of a replica set is alone at first. Simulated nodes send no stats, so the founder of
+    // several shards could not check its members, and would be older than a replica set beside it.
+    if snapshot.service_port != 0 || SHARDS_FOLLOW_FORMAT_LEVEL.get() {
         tokio::task::spawn_local(crate::node::upgrade::follow(node.clone()));
     }
     tokio::task::spawn_local(housekeeping::once_a_second(node.clone()));

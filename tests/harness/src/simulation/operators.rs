@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use holdfast_ids::SlotId;
+use holdfast_server::lifecycle::simulation::SHARDS_FOLLOW_FORMAT_LEVEL;
 use tokio::time::sleep;
 
 use super::connection::Connection;
@@ -256,6 +257,9 @@ async fn form(addresses: &[SocketAddr], layout: Layout) -> Result<(), String> {
         let bound = |index: usize| (16_384 * index + masters / 2) / masters;
         let (first, last) = (bound(index), bound(index + 1) - 1);
         ask(*address, args(&format!("CLUSTER ADDSLOTSRANGE {first} {last}"))).await?;
+    }
+    if SHARDS_FOLLOW_FORMAT_LEVEL.get() && !layout.is_replica_set() {
+        ask(addresses[0], args("HF.FINISHUPGRADE")).await?;
     }
     for address in &addresses[1..] {
         while ask(*address, args("PING")).await.is_err() {

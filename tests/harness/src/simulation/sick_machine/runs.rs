@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
+use holdfast_ids::FormatLevel;
+use holdfast_server::lifecycle::simulation::SHARDS_FOLLOW_FORMAT_LEVEL;
 use holdfast_storage::platform::simulation::disk::Faults;
 
 use super::super::caller::{Caller, TIMEOUT};
@@ -126,7 +128,7 @@ impl Simulation {
         self.elapsed().as_millis() as Tick
     }
 
-    /// Forms the cluster with right clocks, the default timers, and these options.
+    /// Forms the cluster with right clocks, the default timers, the newest formats, and these options.
     fn begin_as_shipped(&mut self, options: &[(&str, &str)]) {
         let timeout_ms = SLOW_NODE_TIMEOUT.as_millis().to_string();
         // The log is in memory, so it is smaller than by default. It still has all that a replica misses.
@@ -140,7 +142,11 @@ impl Simulation {
             usual.iter().chain(options).for_each(|(name, value)| node.add_option(name, value));
             self.world.set_clock(node.index, 0);
         }
+        SHARDS_FOLLOW_FORMAT_LEVEL.set(true);
         self.begin();
+        let mut levels =
+            self.nodes.iter().filter_map(|node| node.store()).map(|store| store.slots().format_level());
+        assert!(levels.all(|level| level == FormatLevel::newest()), "echoes need the newest formats");
     }
 
     /// The master of the first shard, and one of its replicas.
