@@ -7,8 +7,8 @@
 
 use holdfast_ids::Epoch;
 
-/// A member stays ready for at most this long. It is also the time for which a change of master counts as the
-/// cause of a wait.
+/// A member stays ready for at most this long, or for the node timeout if that is longer. For the same time a
+/// change of master counts as the cause of a wait.
 const GRACE_MS: u64 = 10_000;
 
 /// What a member waits for, with the text that health checks show.
@@ -37,6 +37,8 @@ pub struct Leadership {
     pub epoch: Epoch,
     /// An election or a handover is under way.
     pub is_changing: bool,
+    /// `cluster-node-timeout`.
+    pub node_timeout_ms: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -62,9 +64,10 @@ pub struct FailoverGrace {
 impl FailoverGrace {
     /// Notes what the member waits for now. Returns `wait`, unless the member counts as ready in spite of it.
     pub fn judge(&mut self, now_ms: u64, shard: Leadership, wait: Option<Wait>) -> Option<Wait> {
+        let end_ms = now_ms + GRACE_MS.max(shard.node_timeout_ms);
         let has_new_epoch = self.epoch.replace(shard.epoch).is_some_and(|before| before != shard.epoch);
         if shard.is_changing || has_new_epoch {
-            self.explains_until_ms = now_ms + GRACE_MS;
+            self.explains_until_ms = end_ms;
         }
         let is_explained = match wait {
             Some(Wait::Link(_)) => true,
@@ -73,7 +76,7 @@ impl FailoverGrace {
         };
         self.standing = match self.standing {
             _ if wait.is_none() => Standing::Ready,
-            Standing::Ready if is_explained => Standing::Excused { until_ms: now_ms + GRACE_MS },
+            Standing::Ready if is_explained => Standing::Excused { until_ms: end_ms },
             Standing::Excused { until_ms } if is_explained && now_ms < until_ms => self.standing,
             _ => Standing::Unready,
         };
@@ -92,7 +95,7 @@ mod tests {
     fn readiness<const N: usize>(steps: [(u64, u64, Option<Wait>); N]) -> [bool; N] {
         let mut grace = FailoverGrace::default();
         steps.map(|(now_ms, epoch, wait)| {
-            grace.judge(now_ms, Leadership { epoch: Epoch(epoch), is_changing: false }, wait).is_none()
+            grace.judge(now_ms, Leadership { epoch: Epoch(epoch), ..Leadership::default() }, wait).is_none()
         })
     }
 

@@ -21,6 +21,7 @@ pub fn why_not_serving(node: &Node) -> Option<&'static str> {
     let leadership = view.registry.shard_of(view.routes.me).map(|(_, shard_config)| Leadership {
         epoch: shard_config.epoch,
         is_changing: shard_config.pending.is_some(),
+        node_timeout_ms: node.config.snapshot().cluster_node_timeout,
     });
     let wait = match present_wait(node, cluster, &view) {
         wait @ Some(Wait::Other(_)) => wait,

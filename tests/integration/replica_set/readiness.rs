@@ -77,7 +77,7 @@ fn neither_a_handover_nor_an_election_makes_a_member_unready() {
 fn a_member_is_not_ready_while_only_its_own_path_to_the_master_loses_large_packets() {
     let network = Network::create().unwrap_or_else(cannot_run);
     let options = ["--protected-mode", "no", "--cluster-secret", "a secret of these machines"];
-    let mut set = ReplicaSet::stopped(SUITE, "large-packets", 3, &options);
+    let mut set = ReplicaSet::stopped(SUITE.with_medium_timers(), "large-packets", 3, &options);
     for (machine, node) in set.nodes.iter_mut().enumerate() {
         let (namespace, host) = network.machine(machine);
         node.move_to(namespace, host);

@@ -24,8 +24,8 @@ use crate::platform;
 const PERIOD_MS: u64 = 2000;
 /// An echo, or a question to another member, fails after this time.
 const ANSWER_MS: u64 = 3000;
-/// The path counts as broken when echoes have failed for this long. If the master stands still, the last
-/// echoes of all other members have failed or are too old by then.
+/// The path counts as broken when echoes have failed for this long, or for the node timeout if that is longer.
+/// If the master stands still, the last echoes of all other members have failed or are too old by then.
 const FAILING_MS_MAX: u64 = 2 * ANSWER_MS;
 /// An echo that has passed counts for this long.
 const VALID_MS: u64 = 2 * PERIOD_MS;
@@ -77,8 +77,9 @@ async fn send_echoes(node: &Node, set: &Handle, master: NodeId) -> Infallible {
             failing_since_ms = None;
             MasterPath::Works { until_ms: platform::monotonic_ms() + VALID_MS }
         } else {
+            let failing_ms_max = FAILING_MS_MAX.max(node.config.snapshot().cluster_node_timeout);
             let is_lasting =
-                platform::monotonic_ms() >= *failing_since_ms.get_or_insert(began_ms) + FAILING_MS_MAX;
+                platform::monotonic_ms() >= *failing_since_ms.get_or_insert(began_ms) + failing_ms_max;
             // One echo can take that long if this process was paused.
             if is_lasting && failing_since_ms != Some(began_ms) && !fails_elsewhere(set, master).await {
                 MasterPath::Broken
