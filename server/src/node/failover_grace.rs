@@ -7,14 +7,14 @@
 
 use holdfast_ids::Epoch;
 
-/// A member stays ready for at most this long, or for the node timeout if that is longer. For the same time a
-/// change of master counts as the cause of a wait.
+/// A member stays ready for at most this long, or for the node timeout if that is longer. For the same
+/// time, a change of master counts as the cause of a wait.
 const GRACE_MS: u64 = 10_000;
 
 /// What a member waits for, with the text that health checks show.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Wait {
-    /// It is a replica that could take over, and has lost its link. That is the first sign of a master's death.
+    /// It is a replica that could take over, and has lost its link. A master's death first shows like that.
     Link(&'static str),
     /// It has its data, and waits for something that every change of master makes it wait for.
     Role(&'static str),

@@ -24,8 +24,8 @@ use crate::platform;
 const PERIOD_MS: u64 = 2000;
 /// An echo, or a question to another member, fails after this time.
 const ANSWER_MS: u64 = 3000;
-/// The path counts as broken when echoes have failed for this long, or for the node timeout if that is longer.
-/// If the master stands still, the last echoes of all other members have failed or are too old by then.
+/// The path counts as broken when echoes have failed for this long, or for the node timeout if that is
+/// longer. If the master stands still, the other members' last echoes have failed or are too old by then.
 const FAILING_MS_MAX: u64 = 2 * ANSWER_MS;
 /// An echo that has passed counts for this long.
 const VALID_MS: u64 = 2 * PERIOD_MS;
