@@ -8,9 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use holdfast_cluster::in_sync::backlog::BacklogLimit;
 use holdfast_cluster::in_sync::evidence::{Blame, Verdicts};
 use holdfast_cluster::in_sync::keeper::{CommitTerms, InSyncChange, InSyncKeeper};
-use holdfast_cluster::in_sync::pace::Pace;
 use holdfast_cluster::in_sync::steadiness::{Drops, ReplicaFacts};
-use holdfast_cluster::in_sync::{Ack, LagLimits, OutOfSyncReason, ReplicaState, SetChange, WriteAck};
+use holdfast_cluster::in_sync::{LagLimits, OutOfSyncReason, ReplicaState, SetChange, WriteAck};
 use holdfast_cluster::registry::shard_config::ShardConfig;
 use holdfast_ids::{CommitLimit, Lsn, NodeId};
 use holdfast_net::links::address_book::AddressBook;
@@ -24,6 +23,8 @@ use tokio::sync::{Notify, watch};
 use crate::status::Status;
 use crate::status::replication::ReplicaInfo;
 
+/// What a master knows of one replica.
+mod replica;
 /// Back-pressure: tells pipelining clients when to wait.
 mod backlog;
 /// Measures how long each replica takes for its acknowledgements.
@@ -35,98 +36,11 @@ mod waits;
 /// Status of the replicas and the in-sync set, for clients.
 mod status;
 
-use delays::Delays;
+pub use replica::ReplicaProgress;
+use replica::{Replica, Stage};
 
 /// A replica that announces its departure counts as leaving for this long.
 const LEAVES_MS: u64 = 10_000;
-
-/// The log positions that a replica acknowledged last.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct ReplicaProgress {
-    /// The LSN up to which the replica has written its log to the kernel.
-    pub written: Lsn,
-    /// The LSN up to which the replica's log is on disk.
-    pub durable: Lsn,
-    /// The LSN up to which the replica has applied its log.
-    pub applied: Lsn,
-    /// Writes must not count on more than `durable`.
-    pub waits_for_sync: bool,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Stage {
-    /// The replica receives images. After them the log is sent from this LSN on.
-    Copying(Lsn),
-    Streaming,
-    Away,
-}
-
-struct Replica {
-    stage: Stage,
-    progress: ReplicaProgress,
-    /// How much of the written log counts as a copy ([`ReplicaProgress::waits_for_sync`]).
-    counted: Lsn,
-    pace: Pace,
-    delays: Delays,
-    heard_ms: u64,
-    /// When this master first knew of the replica.
-    known_ms: u64,
-    /// When the replica entered this stage.
-    since_ms: u64,
-    /// The LSN that the replica has yet to acknowledge, and since when it has been outstanding.
-    unacked: Option<(Lsn, u64)>,
-    /// How long its last outstanding acknowledgement took; `None` before the first on this connection.
-    last_ack_took_ms: Option<u64>,
-    /// The replica has all images of a full copy, but not yet the log up to this LSN, which was written
-    /// meanwhile.
-    completes_copy_at: Option<Lsn>,
-    /// The replica was told to truncate its log at this LSN, or to discard it (zero). An acknowledgement
-    /// beyond this LSN is stale.
-    truncates_at: Option<Lsn>,
-    /// The number of the replica's current connection. It lets late events of an older connection be ignored.
-    connection: u64,
-    /// The replica announced its departure, and counts as leaving until this time.
-    leaves_until_ms: u64,
-    /// At the last plan it had made no progress for more than `replica-lag-max`.
-    is_late: bool,
-}
-
-impl Replica {
-    fn away(now_ms: u64) -> Self {
-        let (stage, progress) = (Stage::Away, ReplicaProgress::default());
-        Self {
-            stage,
-            progress,
-            counted: Lsn::ZERO,
-            pace: Pace::default(),
-            delays: Delays::default(),
-            heard_ms: now_ms,
-            known_ms: now_ms,
-            since_ms: now_ms,
-            unacked: None,
-            last_ack_took_ms: None,
-            completes_copy_at: None,
-            truncates_at: None,
-            connection: 0,
-            leaves_until_ms: 0,
-            is_late: false,
-        }
-    }
-
-    /// Notes that the replica has to acknowledge the log up to `end` from now on.
-    fn begin_to_owe(&mut self, end: Lsn, now_ms: u64) {
-        self.unacked = Some((end, now_ms));
-        self.delays.owed_bytes = end.since(self.counted);
-    }
-
-    fn is_leaving(&self, now_ms: u64) -> bool {
-        now_ms < self.leaves_until_ms
-    }
-
-    fn acked(&self) -> Ack {
-        Ack { written_lsn: self.counted, durable_lsn: self.progress.durable }
-    }
-}
 
 /// This node's role, as far as acknowledging writes is concerned.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -371,7 +285,7 @@ impl Replicas {
         state.keeper.acknowledged_lsn.max(self.store.log().positions().committed_lsn())
     }
 
-    /// See [`Pace::on_send_piece`].
+    /// See [`holdfast_cluster::in_sync::pace::Pace::on_send_piece`].
     pub fn on_send_piece(&self, node: NodeId, piece: std::ops::Range<Lsn>) {
         if let Some(replica) = self.state.lock().replicas.get_mut(&node) {
             replica.pace.on_send_piece(piece, platform::now_ms());

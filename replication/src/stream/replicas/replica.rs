@@ -1,0 +1,150 @@
+//! What a master knows of one replica: its connection, its positions, and how fast it acknowledges.
+
+use holdfast_cluster::in_sync::Ack;
+use holdfast_cluster::in_sync::evidence::{Blame, slow_after_ms};
+use holdfast_cluster::in_sync::pace::Pace;
+use holdfast_cluster::in_sync::pauses::Pauses;
+use holdfast_ids::Lsn;
+
+/// The log positions that a replica acknowledged last.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct ReplicaProgress {
+    /// The LSN up to which the replica has written its log to the kernel.
+    pub written: Lsn,
+    /// The LSN up to which the replica's log is on disk.
+    pub durable: Lsn,
+    /// The LSN up to which the replica has applied its log.
+    pub applied: Lsn,
+    /// Writes must not count on more than `durable`.
+    pub waits_for_sync: bool,
+}
+
+/// What a master remembers of a replica's speed. It outlasts the replica's connections: a replica must not
+/// seem well again because it has connected again.
+#[derive(Clone, Default)]
+pub(super) struct Delays {
+    /// The core's latest verdict.
+    pub blame: Blame,
+    /// The bytes that the replica owed when its present wait began.
+    pub owed_bytes: u64,
+    /// The furthest position that it has acknowledged, and when it did so.
+    furthest_lsn: Lsn,
+    advanced_ms: u64,
+    /// Its slow acknowledgements that writes have waited for.
+    pub waits: Pauses,
+    /// When its last slow acknowledgement came, whether writes waited for it or not.
+    pub slow_at_ms: u64,
+    /// It was dropped for being slow again and again, and has not returned to the in-sync set since.
+    pub is_on_probation: bool,
+}
+
+impl Delays {
+    /// Notes an acknowledged position.
+    pub fn on_ack(&mut self, acked: Lsn, now_ms: u64) {
+        if acked > self.furthest_lsn {
+            self.furthest_lsn = acked;
+            self.advanced_ms = now_ms;
+        }
+    }
+
+    /// Notes that the replica is dropped for being slow again and again.
+    pub fn begin_probation(&mut self, now_ms: u64) {
+        self.is_on_probation = true;
+        self.slow_at_ms = now_ms;
+        self.waits = Pauses::default();
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// The replica receives images. After them the log is sent from this LSN on.
+    Copying(Lsn),
+    Streaming,
+    Away,
+}
+
+pub(super) struct Replica {
+    pub stage: Stage,
+    pub progress: ReplicaProgress,
+    /// How much of the written log counts as a copy ([`ReplicaProgress::waits_for_sync`]).
+    pub counted: Lsn,
+    pub pace: Pace,
+    pub delays: Delays,
+    pub heard_ms: u64,
+    /// When this master first knew of the replica.
+    pub known_ms: u64,
+    /// When the replica entered this stage.
+    pub since_ms: u64,
+    /// The LSN that the replica has yet to acknowledge, and since when it has been outstanding.
+    pub unacked: Option<(Lsn, u64)>,
+    /// How long its last outstanding acknowledgement took; `None` before the first on this connection.
+    pub last_ack_took_ms: Option<u64>,
+    /// The replica has all images of a full copy, but not yet the log up to this LSN, which was written
+    /// meanwhile.
+    pub completes_copy_at: Option<Lsn>,
+    /// The replica was told to truncate its log at this LSN, or to discard it (zero). An acknowledgement
+    /// beyond this LSN is stale.
+    pub truncates_at: Option<Lsn>,
+    /// The number of the replica's current connection. It lets late events of an older connection be ignored.
+    pub connection: u64,
+    /// The replica announced its departure, and counts as leaving until this time.
+    pub leaves_until_ms: u64,
+    /// At the last plan it had made no progress for more than `replica-lag-max`.
+    pub is_late: bool,
+}
+
+impl Replica {
+    pub fn away(now_ms: u64) -> Self {
+        let (stage, progress) = (Stage::Away, ReplicaProgress::default());
+        Self {
+            stage,
+            progress,
+            counted: Lsn::ZERO,
+            pace: Pace::default(),
+            delays: Delays::default(),
+            heard_ms: now_ms,
+            known_ms: now_ms,
+            since_ms: now_ms,
+            unacked: None,
+            last_ack_took_ms: None,
+            completes_copy_at: None,
+            truncates_at: None,
+            connection: 0,
+            leaves_until_ms: 0,
+            is_late: false,
+        }
+    }
+
+    /// Notes that the replica has to acknowledge the log up to `end` from now on.
+    pub fn begin_to_owe(&mut self, end: Lsn, now_ms: u64) {
+        self.unacked = Some((end, now_ms));
+        self.delays.owed_bytes = end.since(self.counted);
+    }
+
+    pub fn is_leaving(&self, now_ms: u64) -> bool {
+        now_ms < self.leaves_until_ms
+    }
+
+    pub fn acked(&self) -> Ack {
+        Ack { written_lsn: self.counted, durable_lsn: self.progress.durable }
+    }
+
+    fn slow_after_ms(&self, tolerated_ms: u64) -> u64 {
+        slow_after_ms(self.pace.shortest_trip_ms().unwrap_or(0), self.delays.owed_bytes, tolerated_ms)
+    }
+
+    /// Notes that an outstanding acknowledgement has come after `took_ms`.
+    pub fn note_ack_time(&mut self, now_ms: u64, took_ms: u64, tolerated_ms: u64, is_awaited: bool) {
+        if took_ms > self.slow_after_ms(tolerated_ms) {
+            self.delays.slow_at_ms = now_ms;
+            if is_awaited {
+                self.delays.waits.note(now_ms, took_ms);
+            }
+        }
+    }
+
+    /// For how long the replica has owed an acknowledgement without acknowledging any part of it.
+    pub fn stalled_ms(&self, now_ms: u64) -> u64 {
+        self.unacked.map_or(0, |(_, since_ms)| now_ms.saturating_sub(since_ms.max(self.delays.advanced_ms)))
+    }
+}
