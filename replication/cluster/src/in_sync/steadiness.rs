@@ -87,7 +87,7 @@ impl Drops {
             && replica.streaming_ms.is_some()
             && !is_slow
             && replica.last_ack_took_ms.is_some_and(is_in_time);
-        let probation_ms = PROBATION_MS << drops.saturating_sub(1).min(PROBATION_DOUBLED_MAX);
+        let probation_ms = PROBATION_MS << drops.saturating_sub(2).min(PROBATION_DOUBLED_MAX);
         let is_steady = is_fit
             && replica.streaming_ms >= Some(steady_ms)
             && replica.probation_ms.is_none_or(|ms| ms >= probation_ms);

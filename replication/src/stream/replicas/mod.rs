@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use holdfast_cluster::in_sync::backlog::BacklogLimit;
-use holdfast_cluster::in_sync::evidence::{Blame, Verdicts};
+use holdfast_cluster::in_sync::evidence::Verdicts;
 use holdfast_cluster::in_sync::keeper::{CommitTerms, InSyncChange, InSyncKeeper};
 use holdfast_cluster::in_sync::steadiness::{Drops, ReplicaFacts};
 use holdfast_cluster::in_sync::{LagLimits, OutOfSyncReason, ReplicaState, SetChange, WriteAck};
@@ -184,8 +184,8 @@ impl Replicas {
             // set.
             if let Some(replica) = state.replicas.get_mut(&node) {
                 replica.pace.slow_at_ms = platform::now_ms();
-                if replica.delays.blame == Blame::Chronic && members.len() == 1 {
-                    replica.delays.begin_probation(platform::now_ms());
+                if members.len() == 1 {
+                    replica.on_only_replica_dropped(platform::now_ms());
                 }
             }
         }
@@ -618,7 +618,10 @@ impl Replicas {
             if let Some((_, since_ms)) = replica.unacked.filter(|(target, _)| acked >= *target) {
                 let took_ms = now_ms.saturating_sub(since_ms);
                 replica.last_ack_took_ms = Some(took_ms);
-                replica.note_ack_time(now_ms, took_ms, state.slow_wait_ms, state.keeper.waits_for(*node));
+                // A lossy link of the master makes several replicas change places in the set all the time. Their
+                // slow acknowledgements must count meanwhile, or the master would never notice its fault.
+                let does_count = state.members.len() > 1 || state.keeper.waits_for(*node);
+                replica.note_ack_time(now_ms, took_ms, state.slow_wait_ms, does_count);
             }
             if acked >= end {
                 replica.is_late &= replica.stage == Stage::Away;

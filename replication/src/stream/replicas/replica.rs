@@ -3,7 +3,7 @@
 use holdfast_cluster::in_sync::Ack;
 use holdfast_cluster::in_sync::evidence::{Blame, slow_after_ms};
 use holdfast_cluster::in_sync::pace::Pace;
-use holdfast_cluster::in_sync::pauses::Pauses;
+use holdfast_cluster::in_sync::pauses::{FREQUENT_MS, Pauses};
 use holdfast_ids::Lsn;
 
 /// The log positions that a replica acknowledged last.
@@ -30,7 +30,7 @@ pub(super) struct Delays {
     /// The furthest position that it has acknowledged, and when it did so.
     furthest_lsn: Lsn,
     advanced_ms: u64,
-    /// Its slow acknowledgements that writes have waited for.
+    /// Its slow acknowledgements. Those of a shard's only replica count only if writes have waited for them.
     pub waits: Pauses,
     /// When its last slow acknowledgement came, whether writes waited for it or not.
     pub slow_at_ms: u64,
@@ -45,13 +45,6 @@ impl Delays {
             self.furthest_lsn = acked;
             self.advanced_ms = now_ms;
         }
-    }
-
-    /// Notes that the replica is dropped for being slow again and again.
-    pub fn begin_probation(&mut self, now_ms: u64) {
-        self.is_on_probation = true;
-        self.slow_at_ms = now_ms;
-        self.waits = Pauses::default();
     }
 }
 
@@ -133,18 +126,51 @@ impl Replica {
         slow_after_ms(self.pace.shortest_trip_ms().unwrap_or(0), self.delays.owed_bytes, tolerated_ms)
     }
 
-    /// Notes that an outstanding acknowledgement has come after `took_ms`.
-    pub fn note_ack_time(&mut self, now_ms: u64, took_ms: u64, tolerated_ms: u64, is_awaited: bool) {
+    /// Notes that an outstanding acknowledgement has come after `took_ms`. `does_count`: whether a slow one
+    /// is added to [`Delays::waits`].
+    pub fn note_ack_time(&mut self, now_ms: u64, took_ms: u64, tolerated_ms: u64, does_count: bool) {
         if took_ms > self.slow_after_ms(tolerated_ms) {
             self.delays.slow_at_ms = now_ms;
-            if is_awaited {
+            if does_count {
                 self.delays.waits.note(now_ms, took_ms);
             }
+        }
+    }
+
+    /// Notes that the replica, which is its shard's only one, has left the in-sync set. If it has held writes
+    /// up again and again, its probation begins. One that has left because its connection has ended may have
+    /// been restarted, and returns as soon as it can.
+    pub fn on_only_replica_dropped(&mut self, now_ms: u64) {
+        if self.stage != Stage::Streaming || self.is_leaving(now_ms) {
+            return;
+        }
+        let stalled_ms = self.stalled_ms(now_ms);
+        self.delays.waits.note(now_ms, stalled_ms);
+        if self.delays.blame == Blame::Chronic || self.delays.waits.total_ms(now_ms) > FREQUENT_MS {
+            self.delays.is_on_probation = true;
+            self.delays.slow_at_ms = now_ms;
+            self.delays.waits = Pauses::default();
         }
     }
 
     /// For how long the replica has owed an acknowledgement without acknowledging any part of it.
     pub fn stalled_ms(&self, now_ms: u64) -> u64 {
         self.unacked.map_or(0, |(_, since_ms)| now_ms.saturating_sub(since_ms.max(self.delays.advanced_ms)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_only_replica_is_put_on_probation_when_a_second_stall_makes_it_leave_the_set() {
+        let mut replica = Replica { stage: Stage::Streaming, ..Replica::away(0) };
+        let on_probation = [10_000, 20_000].map(|stalls_at_ms| {
+            replica.begin_to_owe(Lsn(1), stalls_at_ms);
+            replica.on_only_replica_dropped(stalls_at_ms + 2100);
+            replica.delays.is_on_probation
+        });
+        assert_eq!(on_probation, [false, true]);
     }
 }
