@@ -11,16 +11,23 @@ pub struct UsualRoundTrip {
     present_ms: Option<u64>,
     previous_ms: Option<u64>,
     period_began_ms: u64,
+    latest_ms: u64,
 }
 
 impl UsualRoundTrip {
     /// Notes a round trip that has just ended.
     pub fn note(&mut self, now_ms: u64, round_trip_ms: u64) {
+        self.latest_ms = round_trip_ms;
         if now_ms >= self.period_began_ms + PERIOD_MS || self.present_ms.is_none() {
             self.previous_ms = self.present_ms.take();
             self.period_began_ms = now_ms;
         }
         self.present_ms = Some(self.present_ms.map_or(round_trip_ms, |ms| ms.min(round_trip_ms)));
+    }
+
+    /// The latest round trip; 0 before the first one.
+    pub fn latest_ms(&self) -> u64 {
+        self.latest_ms
     }
 
     /// The usual round trip; `None` before the first one.

@@ -81,6 +81,8 @@ pub struct Verdict {
     pub blame: Blame,
     /// The round trip to the replica when all is well; `None` if it is not known.
     pub usual_round_trip_ms: Option<u64>,
+    /// The round trip of the latest ping.
+    pub latest_round_trip_ms: u64,
 }
 
 /// The verdict on each replica of a shard.

@@ -87,9 +87,11 @@ impl Cluster {
 
     /// The verdict on each replica of this master.
     pub(super) fn verdicts(&self, now_ms: u64, shard: ShardId, shard_config: &ShardConfig) -> Verdicts {
+        let round_trip = |replica| self.table.get(replica).map(|peer| peer.round_trip).unwrap_or_default();
         let verdict = |replica| Verdict {
             blame: self.blame(now_ms, shard, shard_config, replica),
-            usual_round_trip_ms: self.usual_round_trip_ms(replica),
+            usual_round_trip_ms: round_trip(replica).ms(),
+            latest_round_trip_ms: round_trip(replica).latest_ms(),
         };
         shard_config.replicas.iter().map(|replica| (*replica, verdict(*replica))).collect()
     }
@@ -138,10 +140,6 @@ impl Cluster {
     /// Equally slow disks must not cost a shard its second copy.
     fn are_waits_caused_outside(&self, now_ms: u64, waited_ms: u64) -> bool {
         waited_ms > FREQUENT_MS && 2 * self.stalls.total_ms(now_ms) < waited_ms
-    }
-
-    fn usual_round_trip_ms(&self, node: NodeId) -> Option<u64> {
-        self.table.get(node)?.round_trip.ms()
     }
 
     /// Whether all replicas are slow, and the echoes show that this node's link is the cause.

@@ -314,10 +314,7 @@ impl Replicas {
         self.update(&mut state);
         for (node, replica) in &mut state.replicas {
             let verdict = verdicts.get(node).copied().unwrap_or_default();
-            replica.delays.blame = verdict.blame;
-            if let Some(trip_ms) = verdict.usual_round_trip_ms {
-                replica.pace.note_usual_trip(trip_ms);
-            }
+            replica.on_verdict(platform::now_ms(), verdict, limits.slow_wait_ms);
         }
         let facts = state
             .members

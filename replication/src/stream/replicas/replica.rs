@@ -1,7 +1,7 @@
 //! What a master knows of one replica: its connection, its positions, and how fast it acknowledges.
 
 use holdfast_cluster::in_sync::Ack;
-use holdfast_cluster::in_sync::evidence::{Blame, slow_after_ms};
+use holdfast_cluster::in_sync::evidence::{Blame, Verdict, slow_after_ms};
 use holdfast_cluster::in_sync::pace::Pace;
 use holdfast_cluster::in_sync::pauses::{FREQUENT_MS, Pauses};
 use holdfast_ids::Lsn;
@@ -32,7 +32,7 @@ pub(super) struct Delays {
     advanced_ms: u64,
     /// Its slow acknowledgements. Those of a shard's only replica count only if writes have waited for them.
     pub waits: Pauses,
-    /// When its last slow acknowledgement came, whether writes waited for it or not.
+    /// When its last slow acknowledgement or pong came, whether writes waited for it or not.
     pub slow_at_ms: u64,
     /// It was dropped for being slow again and again, and has not returned to the in-sync set since.
     pub is_on_probation: bool,
@@ -137,6 +137,18 @@ impl Replica {
         }
     }
 
+    /// Takes the core's verdict. `tolerated_ms` is `slow-replica-wait`.
+    pub fn on_verdict(&mut self, now_ms: u64, verdict: Verdict, tolerated_ms: u64) {
+        self.delays.blame = verdict.blame;
+        let Some(usual_ms) = verdict.usual_round_trip_ms else { return };
+        self.pace.note_usual_trip(usual_ms);
+        // During a bulk load, the backlog excuses the slow acknowledgements of a replica on probation. Its
+        // pings still show that its link is slow.
+        if verdict.latest_round_trip_ms > slow_after_ms(usual_ms, 0, tolerated_ms) {
+            self.delays.slow_at_ms = now_ms;
+        }
+    }
+
     /// Notes that the replica, which is its shard's only one, has left the in-sync set. If it has held writes
     /// up again and again, its probation begins. One that has left because its connection has ended may have
     /// been restarted, and returns as soon as it can.
@@ -172,5 +184,16 @@ mod tests {
             replica.delays.is_on_probation
         });
         assert_eq!(on_probation, [false, true]);
+    }
+
+    #[test]
+    fn slow_pings_prolong_a_probation() {
+        let mut replica = Replica::away(0);
+        for (now_ms, latest_round_trip_ms) in [(1000, 400), (2000, 3)] {
+            let verdict =
+                Verdict { usual_round_trip_ms: Some(1), latest_round_trip_ms, ..Verdict::default() };
+            replica.on_verdict(now_ms, verdict, 50);
+        }
+        assert_eq!(replica.delays.slow_at_ms, 1000);
     }
 }

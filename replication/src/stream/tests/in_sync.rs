@@ -58,7 +58,7 @@ impl Node {
     }
 
     fn plan_with(&self, limits: &LagLimits, blame: Blame) -> Option<InSyncChange> {
-        let verdict = Verdict { blame, usual_round_trip_ms: None };
+        let verdict = Verdict { blame, ..Verdict::default() };
         self.replicas.plan_in_sync_change(limits, &ids(&[2, 3]).into_iter().map(|id| (id, verdict)).collect())
     }
 
