@@ -294,8 +294,8 @@ impl Handle {
     }
 
     /// CONFIG SET of a directive that the cluster core uses. It takes effect with the driver's next step.
-    /// `write-ack in-sync` and `min-replicas-to-write` take effect for this node's own acknowledgements before
-    /// this returns.
+    /// `write-ack in-sync` and `min-replicas-to-write` take effect for this node's own acknowledgements
+    /// before this returns.
     pub fn configure(&self, settings: Settings) {
         self.cluster.replicas.set_replicas_min(settings.replicas_min);
         self.cluster.replicas.set_write_ack(settings.write_ack);

@@ -22,10 +22,10 @@
 //! 2. Pass in `Tick` every 100 ms, [`Input::Received`] for each gossip message, [`Input::Registry`] whenever
 //!    the metadata state machine has applied something, and [`Input::Leader`] when Raft's leader changes.
 //!    Pass in the [`Input::Log`] of this node's log every 100 ms, and at once after a fence or role was
-//!    carried out. Pass in [`Input::Delays`] before each tick, [`Input::HoldsKeys`] when it changes, and [`Input::OwnRecord`] when this node
-//!    learns its own address (the local address of a bus connection will do). `now_ms` is a monotonic clock
-//!    that starts well above 0 (0 means "never" in [`Liveness`]). Call [`Cluster::set_own_clocks`] before
-//!    each step.
+//!    carried out. Pass in [`Input::Delays`] before each tick, [`Input::HoldsKeys`] when it changes, and
+//!    [`Input::OwnRecord`] when this node learns its own address (the local address of a bus connection will
+//!    do). `now_ms` is a monotonic clock that starts well above 0 (0 means "never" in [`Liveness`]). Call
+//!    [`Cluster::set_own_clocks`] before each step.
 //! 3. Act on [`Outputs`] field by field: publish the view, log the events, carry out the [`Action`]s,
 //!    propose, send, answer. A message to a node goes to the address that the registry has for it; a message
 //!    that cannot be sent is dropped. Changes are proposed through the metadata leader (forwarded if that is

@@ -119,8 +119,8 @@ impl Log {
         self.writing.running_ms()
     }
 
-    /// The total time of the slow syncs that acknowledgements have waited for since the log was opened, in ms.
-    /// The syncs of `appendfsync everysec` do not count, because they delay no write.
+    /// The total time of the slow syncs that acknowledgements have waited for since the log was opened, in
+    /// ms. The syncs of `appendfsync everysec` do not count, because they delay no write.
     pub fn awaited_slow_syncs_ms(&self) -> u64 {
         self.commit.awaited_slow_syncs_ms.load(Ordering::Relaxed)
     }

@@ -27,7 +27,8 @@ const VALID_MS: u64 = 1000;
 const DISTRUST_MS: u64 = 300_000;
 /// A link is unreliable if this many echoes have failed within [`WINDOW_MS`].
 const FAILURES_MIN: usize = 3;
-/// A link is broken if this many echoes in a row were lost. They go to different voters, if there are several.
+/// A link is broken if this many echoes in a row were lost. They go to different voters, if there are
+/// several.
 const LOSSES_MIN: u32 = 2;
 
 /// An echo to send.

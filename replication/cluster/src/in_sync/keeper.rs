@@ -99,8 +99,8 @@ impl InSyncKeeper {
         self.may_be_alone || self.in_sync.iter().all(|node| *node == me)
     }
 
-    /// How many replicas the in-sync set has. A replica that is only about to be added does not count, because
-    /// no election could promote it.
+    /// How many replicas the in-sync set has. A replica that is only about to be added does not count,
+    /// because no election could promote it.
     pub fn replica_count(&self, me: NodeId) -> usize {
         self.in_sync.iter().filter(|node| **node != me).count()
     }

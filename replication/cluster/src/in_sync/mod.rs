@@ -22,8 +22,8 @@ use holdfast_ids::{Cause, Lsn, NodeId};
 use evidence::Blame;
 
 /// For how long a write that has run waits for `min-replicas-to-write`, and a late replica that is needed for
-/// that number stays in the in-sync set. Without a limit, one uncommitted record would hold up the reads of its
-/// slot, and every checkpoint and backup, for as long as the replica is away.
+/// that number stays in the in-sync set. Without a limit, one uncommitted record would hold up the reads of
+/// its slot, and every checkpoint and backup, for as long as the replica is away.
 pub const MINIMUM_WAIT_MS: u64 = 30_000;
 
 /// When a write is acknowledged (`write-ack`).
@@ -201,8 +201,8 @@ pub enum SetChange {
 /// wait for it. A replica is ready if it is steady and lags by at most half of `lag_max_ms`. Replicas in
 /// `joining`, for which writes already wait, may lag by the full `lag_max_ms`, like members of the set.
 ///
-/// A replica that leaves is always dropped. Any other one is dropped only if `replicas_min` others remain or it
-/// has been waited for long enough ([`MINIMUM_WAIT_MS`]), and then by the first row that applies:
+/// A replica that leaves is always dropped. Any other one is dropped only if `replicas_min` others remain or
+/// it has been waited for long enough ([`MINIMUM_WAIT_MS`]), and then by the first row that applies:
 ///
 /// | the rest of the set | the replica is dropped |
 /// |---|---|

@@ -114,8 +114,8 @@ pub enum Event {
         /// The part of this node that is slow.
         culprit: Culprit,
     },
-    /// This node is a master whose log does not reach its replicas in time, although they are healthy. It asks
-    /// for an election with the in-sync replica `to` as the only candidate.
+    /// This node is a master whose log does not reach its replicas in time, although they are healthy. It
+    /// asks for an election with the in-sync replica `to` as the only candidate.
     StepsDown {
         /// The shard.
         shard: ShardId,

@@ -73,8 +73,8 @@ pub struct Settings {
     /// Whether the last living in-sync member of a shard with slots is refused when it wants to leave. Only
     /// simulations turn this off, to show that the rule is needed.
     pub keeps_last_copy: bool,
-    /// Whether a master needs evidence before it continues without replicas. Only simulations turn this off, to
-    /// show that the rule is needed.
+    /// Whether a master needs evidence before it continues without replicas. Only simulations turn this off,
+    /// to show that the rule is needed.
     pub needs_evidence: bool,
 }
 

@@ -41,7 +41,8 @@ impl Cluster {
     }
 
     /// Whether no replica of the in-sync set has made progress for so long that this master gives up. With
-    /// several replicas it needs no echo for that: one fault on this side is likelier than one at each replica.
+    /// several replicas it needs no echo for that: one fault on this side is likelier than one at each
+    /// replica.
     fn is_unable_to_replicate(&self, now_ms: u64, shard_config: &ShardConfig) -> bool {
         let stalled_ms = self.diagnosis.delays.all_stalled_ms();
         let have_all_failed =
@@ -110,8 +111,8 @@ impl Cluster {
         })
     }
 
-    /// Notes whether the metadata leader is on a sick machine, and this node is the one to relieve it. That is
-    /// the first voter on a healthy machine: several candidates would unseat each other.
+    /// Notes whether the metadata leader is on a sick machine, and this node is the one to relieve it. That
+    /// is the first voter on a healthy machine: several candidates would unseat each other.
     pub(super) fn watch_leader(&mut self, now_ms: u64) {
         let is_well = |voter: &&NodeId| {
             self.table.health(**voter) == Health::Fine && !self.is_on_sick_machine(now_ms, **voter)

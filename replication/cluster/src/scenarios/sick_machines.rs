@@ -6,8 +6,8 @@ use super::*;
 use crate::in_sync::evidence::{Blame, ReplicaDelay};
 use crate::interface::events::Culprit;
 
-/// Three shards on the machines a, b and c, with all replicas in sync. Master 1 is on a. Its replica 4 is on b,
-/// and its replica 7, if there are two, is on c.
+/// Three shards on the machines a, b and c, with all replicas in sync. Master 1 is on a. Its replica 4 is on
+/// b, and its replica 7, if there are two, is on c.
 fn on_three_machines(replicas: u8, level: FormatLevel) -> World {
     let mut registry = cluster(3, replicas);
     registry.format_level = level;

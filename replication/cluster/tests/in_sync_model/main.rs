@@ -207,8 +207,8 @@ fn a_shard_answers_again_when_a_replica_dies_while_it_is_added() {
 
 /// Searches within the limits that `HOLDFAST_MODEL` gives as `name=number`:
 /// `members epochs writes proposals crashes losses handovers switches fsyncs replacements always unclean
-/// forces minimum`. `states=` limits the number of states, and `without=` takes the name of a protection to switch
-/// off.
+/// forces minimum`. `states=` limits the number of states, and `without=` takes the name of a protection to
+/// switch off.
 #[test]
 #[ignore = "a tool: it needs HOLDFAST_MODEL"]
 fn search_within_given_limits() {

@@ -1,5 +1,5 @@
-//! Echoes, with which a node tests whether its link carries large messages ([`FrameKind::Echo`]). The answer is
-//! small, like an acknowledgement, so that an echo needs of the link what the log stream needs. A *two-way
+//! Echoes, with which a node tests whether its link carries large messages ([`FrameKind::Echo`]). The answer
+//! is small, like an acknowledgement, so that an echo needs of the link what the log stream needs. A *two-way
 //! echo* comes back whole, because forwarded clients need large messages in both directions.
 
 use std::net::SocketAddr;

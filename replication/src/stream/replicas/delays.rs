@@ -8,8 +8,8 @@ use holdfast_net::platform;
 use super::{Replica, Replicas, ReplicationRole};
 
 impl Replicas {
-    /// How each replica of the in-sync set has held up writes. Empty unless this node is a master whose writes
-    /// wait for replicas.
+    /// How each replica of the in-sync set has held up writes. Empty unless this node is a master whose
+    /// writes wait for replicas.
     pub fn delays(&self) -> Vec<ReplicaDelay> {
         let mut state = self.state.lock();
         if !matches!(state.role, ReplicationRole::Master(_)) || state.write_ack == WriteAck::Local {

@@ -53,8 +53,8 @@ impl Replicas {
     }
 
     /// Gives up on writes that have waited [`MINIMUM_WAIT_MS`] for `min-replicas-to-write`. Their connections
-    /// are closed: the writes have run, so an error would be a wrong answer. Since no client can get a reply to
-    /// them any more, they may then be committed like any write whose client has gone.
+    /// are closed: the writes have run, so an error would be a wrong answer. Since no client can get a reply
+    /// to them any more, they may then be committed like any write whose client has gone.
     pub(super) fn end_overdue_wait(&self, state: &mut State, now_ms: u64) {
         let log = self.store.log();
         let (committed, end) = (log.positions().committed_lsn(), log.end().lsn);
@@ -84,8 +84,8 @@ impl Replicas {
         self.update(&mut state);
     }
 
-    /// Whether the writes up to `end` may be acknowledged once a successor has them, at the end of a handover.
-    /// That gives them only one copy besides this node's.
+    /// Whether the writes up to `end` may be acknowledged once a successor has them, at the end of a
+    /// handover. That gives them only one copy besides this node's.
     pub fn is_successor_enough_for(&self, end: Lsn) -> bool {
         let state = self.state.lock();
         state.replicas_min <= 1 || state.write_ack == WriteAck::Local || state.released_lsn >= Some(end)

@@ -79,8 +79,8 @@ struct State {
     released_lsn: Option<Lsn>,
     /// The position at which the commit waits for `min-replicas-to-write`, and since when it has.
     stuck_at: Option<(Lsn, u64)>,
-    /// Writes wait until the in-sync set has a replica, whatever `replicas_min` is: the shard has several, and
-    /// `last-replica-wait` has not run out since one was in sync, or since this node began to lead.
+    /// Writes wait until the in-sync set has a replica, whatever `replicas_min` is: the shard has several,
+    /// and `last-replica-wait` has not run out since one was in sync, or since this node began to lead.
     keeps_two_copies: bool,
     /// For how long writes have waited for each replica, and for this node's own log.
     waited_ms: BTreeMap<NodeId, u64>,
@@ -615,8 +615,9 @@ impl Replicas {
             if let Some((_, since_ms)) = replica.unacked.filter(|(target, _)| acked >= *target) {
                 let took_ms = now_ms.saturating_sub(since_ms);
                 replica.last_ack_took_ms = Some(took_ms);
-                // A lossy link of the master makes several replicas change places in the set all the time. Their
-                // slow acknowledgements must count meanwhile, or the master would never notice its fault.
+                // A lossy link of the master makes several replicas change places in the set all the time.
+                // Their slow acknowledgements must count meanwhile, or the master would never notice its
+                // fault.
                 let does_count = state.members.len() > 1 || state.keeper.waits_for(*node);
                 replica.note_ack_time(now_ms, took_ms, state.slow_wait_ms, does_count);
             }
