@@ -13,6 +13,7 @@ mod linearizability;
 mod older_versions;
 mod pairs_of_failures;
 mod power_cut;
+mod sick_machine;
 mod slow_machines;
 mod thirty_nodes;
 mod three_machines;

@@ -191,6 +191,11 @@ impl Client {
         self.stream.get_ref().set_read_timeout(Some(timeout)).expect("a timeout can be set");
     }
 
+    /// Sets how long sending may make no progress.
+    pub fn set_send_timeout(&mut self, timeout: Duration) {
+        self.stream.get_ref().set_write_timeout(Some(timeout)).expect("a timeout can be set");
+    }
+
     /// Ends the connection at once. Dropping the client may not: a process that another test is starting has
     /// a copy of the socket for a moment.
     pub fn disconnect(self) {

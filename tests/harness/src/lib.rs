@@ -38,6 +38,9 @@ pub mod loop_device;
 pub mod recoverable_data;
 /// What nodes report about their cluster.
 pub mod cluster_view;
+/// A network device that returns each packet after a delay.
+#[cfg(feature = "full")]
+pub mod delay_line;
 /// Three machines as network namespaces, and faults of the network between them.
 #[cfg(feature = "full")]
 pub mod network;

@@ -2,6 +2,7 @@
 //! the file, taken while the file system is in use, is the disk as a power cut at that moment leaves it: it
 //! has what was synced, but not what was only in the page cache. Needs root and loop devices.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -144,5 +145,45 @@ impl Frozen {
 impl Drop for Frozen {
     fn drop(&mut self) {
         run("fsfreeze", &["--unfreeze", &self.0]).expect("the file system can be thawed");
+    }
+}
+
+/// A disk whose writes are limited until this is dropped. Needs the controller `blkio` of cgroup v1.
+pub struct Throttled {
+    /// The device's numbers, as `MAJOR:MINOR`.
+    device: String,
+}
+
+impl Throttled {
+    /// Limits the disk that is mounted here.
+    ///
+    /// # Errors
+    /// When the kernel refuses.
+    pub fn new(mount_point: &Path, writes_per_second: u32, bytes_per_second: u32) -> anyhow::Result<Self> {
+        let device = std::fs::metadata(mount_point)?.dev();
+        let disk = Self { device: format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device)) };
+        disk.set_limits(writes_per_second, bytes_per_second)?;
+        Ok(disk)
+    }
+
+    /// 0 means no limit. The kernel's threads write from the root cgroup, and nodes from the test's cgroup.
+    fn set_limits(&self, writes_per_second: u32, bytes_per_second: u32) -> anyhow::Result<()> {
+        let cgroups = std::fs::read_to_string("/proc/self/cgroup")?;
+        let own = cgroups.lines().find_map(|line| line.split_once(":blkio:"));
+        for cgroup in ["/", own.context("cgroup v1 has no controller blkio here")?.1] {
+            for (name, limit) in [("iops", writes_per_second), ("bps", bytes_per_second)] {
+                let file = format!("/sys/fs/cgroup/blkio{cgroup}/blkio.throttle.write_{name}_device");
+                std::fs::write(&file, format!("{} {limit}", self.device)).context(file)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Throttled {
+    fn drop(&mut self) {
+        if let Err(error) = self.set_limits(0, 0) {
+            eprintln!("the device {} stays slow: {error:#}", self.device);
+        }
     }
 }

@@ -7,8 +7,11 @@
 
 use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use anyhow::Context;
+
+use crate::delay_line::DelayLine;
 
 /// Number of machines.
 pub const MACHINES: usize = 3;
@@ -18,6 +21,17 @@ const UNUSED_MAC: &str = "02:00:00:00:00:01";
 /// Runs a program whose arguments are separated by spaces.
 fn run(program: &str, arguments: &str) -> anyhow::Result<String> {
     crate::program::run(program, &arguments.split(' ').collect::<Vec<_>>())
+}
+
+/// The packets that [`Network::lose`] drops.
+#[derive(Clone, Copy, Debug)]
+pub enum Packets {
+    /// Every packet.
+    All,
+    /// This percentage of the packets, chosen at random.
+    Percent(u8),
+    /// The packets that are larger than this many bytes.
+    LargerThan(u16),
 }
 
 /// The machines and the bridge. They are removed when this is dropped.
@@ -99,9 +113,7 @@ impl Network {
     /// # Errors
     /// When the kernel refuses, or nftables are not installed.
     pub fn deafen(&self, machine: usize, ports: &[u16]) -> anyhow::Result<()> {
-        let nft = |what: &str| {
-            run("ip", &format!("netns exec {} nft add {what}", self.machines[machine].namespace)).map(drop)
-        };
+        let nft = |what: &str| self.run_on(machine, &format!("nft add {what}"));
         nft("table inet deaf")?;
         nft("chain inet deaf arriving { type filter hook input priority 0 ; }")?;
         ports.iter().try_for_each(|port| nft(&format!("rule inet deaf arriving tcp dport {port} drop")))
@@ -112,8 +124,81 @@ impl Network {
     /// # Errors
     /// When the kernel refuses.
     pub fn undeafen(&self, machine: usize) -> anyhow::Result<()> {
-        let namespace = &self.machines[machine].namespace;
-        run("ip", &format!("netns exec {namespace} nft delete table inet deaf")).map(drop)
+        self.run_on(machine, "nft delete table inet deaf")
+    }
+
+    /// Makes the machines send packets of at most 1,500 bytes, as on a real cable. Otherwise the kernel
+    /// passes up to 64 KB as one packet, which is lost as a whole. Call this before connections are opened.
+    ///
+    /// # Errors
+    /// When the kernel refuses.
+    pub fn use_real_packet_sizes(&self) -> anyhow::Result<()> {
+        (0..MACHINES).try_for_each(|machine| self.run_on(machine, "ip link set eth0 gso_max_segs 1"))
+    }
+
+    /// From now on, these packets from the machines `from` to the machine `to` are lost. The receiver drops
+    /// them, so the sender gets no error.
+    ///
+    /// # Errors
+    /// When the kernel refuses, or nftables are not installed.
+    pub fn lose(&self, from: &[usize], to: usize, packets: Packets) -> anyhow::Result<()> {
+        let condition = match packets {
+            Packets::All => String::new(),
+            Packets::Percent(percent) => format!("numgen random mod 100 < {percent} "),
+            Packets::LargerThan(bytes) => format!("meta length > {bytes} "),
+        };
+        let mut command = String::from("nft add table inet loss ; ");
+        command += "add chain inet loss arriving { type filter hook input priority 0 ; }";
+        for &sender in from {
+            let address = self.machines[sender].address;
+            command += &format!(" ; add rule inet loss arriving ip saddr {address} {condition}drop");
+        }
+        self.run_on(to, &command)
+    }
+
+    /// Ends what [`Self::lose`] began for packets to this machine.
+    ///
+    /// # Errors
+    /// When the kernel refuses.
+    pub fn stop_losing(&self, to: usize) -> anyhow::Result<()> {
+        self.run_on(to, "nft flush table inet loss")
+    }
+
+    /// Limits the machine's link in both directions, also for clients. Packets wait for at most 50 ms.
+    ///
+    /// # Errors
+    /// When the kernel refuses.
+    pub fn limit_bandwidth(&self, machine: usize, mbit_per_second: u32) -> anyhow::Result<()> {
+        let limit = format!("root tbf rate {mbit_per_second}mbit burst 16kb latency 50ms");
+        run("tc", &format!("qdisc replace dev {} {limit}", self.machines[machine].cable))?;
+        self.run_on(machine, &format!("tc qdisc replace dev eth0 {limit}"))
+    }
+
+    /// Delays the packets that a machine sends to the other two, until the result is dropped. It works
+    /// without netem, which some kernels lack.
+    ///
+    /// # Errors
+    /// When the kernel refuses.
+    pub fn delay(&self, machine: usize, delay: Duration) -> anyhow::Result<DelayLine> {
+        let Machine { namespace, cable, address } = &self.machines[machine];
+        let device = format!("{cable}d");
+        let line = DelayLine::create(&device, delay)?;
+        run("ip", &format!("link set {device} netns {namespace}"))?;
+        // The machine forwards its own packets when they come back from the device.
+        let settings = format!("conf.{device}.accept_local=1 conf.{device}.rp_filter=0 conf.all.rp_filter=0");
+        for setting in settings.split(' ').chain(["ip_forward=1"]) {
+            self.run_on(machine, &format!("sysctl net.ipv4.{setting}"))?;
+        }
+        self.run_on(machine, &format!("ip link set {device} txqueuelen 10000 up"))?;
+        self.run_on(machine, &format!("ip route add default dev {device} src {address} table 100"))?;
+        for other in self.machines.iter().filter(|other| other.address != *address) {
+            self.run_on(machine, &format!("ip rule add iif lo to {} lookup 100", other.address))?;
+        }
+        Ok(line)
+    }
+
+    fn run_on(&self, machine: usize, command: &str) -> anyhow::Result<()> {
+        run("ip", &format!("netns exec {} {command}", self.machines[machine].namespace)).map(drop)
     }
 
     /// From now on, packets of more than 1,400 bytes from `from` to `to` are lost, as with a wrong MTU.
@@ -156,7 +241,7 @@ impl Network {
         netem.or_else(|_| slow()).map(drop)
     }
 
-    /// Ends all faults of the network.
+    /// Ends what [`Self::cut`], [`Self::unplug`] and [`Self::slow_down`] began.
     ///
     /// # Errors
     /// When the kernel refuses.

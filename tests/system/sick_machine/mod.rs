@@ -1,0 +1,95 @@
+//! One of three machines becomes sick, and is then destroyed with its disk. The other two must serve every
+//! acknowledged write without an operator. Needs root. `docs/internals/sick-machine.md` has the results.
+
+mod combinations;
+mod etcd;
+mod holdfast;
+mod machines;
+mod run;
+mod sickness;
+mod store;
+mod writers;
+
+use std::panic::catch_unwind;
+
+use anyhow::anyhow;
+use holdfast_harness::cluster::Suite;
+use holdfast_test_support::long_run::setting;
+use holdfast_test_support::needs::require_programs;
+use parking_lot::Mutex;
+
+use combinations::{Combination, Layout, Load, Place};
+use etcd::Etcd;
+use holdfast::Holdfast;
+use run::{Destruction, run};
+use sickness::Sickness;
+use store::Store;
+
+const SUITE: Suite = crate::suite("sick_machine");
+
+fn lose_large_packets_of_the_master(layout: Layout) {
+    require_programs(&["ip", "nft"]);
+    let combination =
+        Combination { sickness: Sickness::LargePacketsLost, place: Place::Master, load: Load::Light, layout };
+    let directory = SUITE.empty_directory(&format!("{layout:?}"));
+    if let Err(error) = run::<Holdfast>(&directory, combination, Destruction::WhenWritesAreServed) {
+        panic!("{error:#}\nThe logs are in {}", directory.display());
+    }
+}
+
+#[test]
+fn timed_a_replica_set_survives_a_master_that_loses_large_packets_and_is_destroyed() {
+    lose_large_packets_of_the_master(Layout::ReplicaSet);
+}
+
+#[test]
+fn timed_three_shards_survive_a_machine_that_loses_large_packets_and_is_destroyed() {
+    lose_large_packets_of_the_master(Layout::ShardsWithOneReplica);
+}
+
+/// Prints one row for each combination. Returns the rows of those that have failed.
+fn run_all<S: Store>(combinations: Vec<(usize, Combination)>) -> Vec<String> {
+    require_programs(&["ip", "nft", "tc", "fsfreeze"]);
+    let (waiting, failed) = (Mutex::new(combinations.into_iter()), Mutex::new(Vec::new()));
+    let next = || waiting.lock().next();
+    let work = || {
+        while let Some((number, combination)) = next() {
+            let directory = SUITE.empty_directory(&format!("{}-{number}", S::NAME));
+            let result = catch_unwind(|| run::<S>(&directory, combination, Destruction::AfterMeasuring));
+            let result = result.unwrap_or_else(|_| Err(anyhow!("the run has panicked")));
+            let outcome = match &result {
+                Ok(it) => format!("slow {:.0} % | served after {:.1?}", 100.0 * it.slow_share, it.recovery),
+                Err(error) => format!("FAILED: {error:#} | logs in {}", directory.display()),
+            };
+            let load = std::fs::read_to_string("/proc/loadavg").expect("Linux reports its load");
+            let load = load.split(' ').next().unwrap_or_default();
+            let row = format!("| {number} | {} | {combination} | {outcome} | load {load} |", S::NAME);
+            println!("{row}");
+            failed.lock().extend(result.is_err().then_some(row));
+        }
+    };
+    println!();
+    std::thread::scope(|scope| {
+        for _ in 0..setting("HOLDFAST_TEST_AT_ONCE").unwrap_or(3) {
+            scope.spawn(work);
+        }
+    });
+    failed.into_inner()
+}
+
+#[test]
+#[ignore = "a minute for each combination: .ci/stress real-sick-machines-1"]
+fn timed_holdfast_serves_every_write_after_a_sick_machine_is_destroyed() {
+    let failed = run_all::<Holdfast>(combinations::selected());
+    assert!(failed.is_empty(), "{}", failed.join("\n"));
+}
+
+#[test]
+#[ignore = "a minute for each combination: .ci/stress real-sick-machines-1"]
+fn timed_etcd_is_measured_under_the_same_faults() {
+    let mut combinations = combinations::selected();
+    // The clock of etcd cannot be set.
+    combinations.retain(|(_, combination)| combination.sickness != Sickness::WrongClock);
+    let failed = run_all::<Etcd>(combinations);
+    assert!(failed.is_empty(), "{}", failed.join("\n"));
+}
