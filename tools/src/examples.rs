@@ -50,18 +50,15 @@ const EXAMPLES: &[(&str, &[&str])] = &[
     ("wal stat", &["wal stat /var/lib/holdfast/7000"]),
     (
         "cluster",
-        &[
-            "cluster create 10.0.0.1:7000 10.0.0.2:7000 10.0.0.3:7000",
-            "cluster add 10.0.0.4:7000 --node 10.0.0.1:7000",
-        ],
+        &["cluster create 10.0.0.1:7000 10.0.0.2:7000 10.0.0.3:7000", "cluster add db4:7000 --node db1:7000"],
     ),
     ("cluster create", &["cluster create 10.0.0.1:7000 10.0.0.2:7000 10.0.0.3:7000"]),
     ("cluster rebalance", &["cluster rebalance --dry-run --node 10.0.0.1:7000"]),
     (
         "cluster add",
         &[
-            "cluster add 10.0.0.4:7000 --node 10.0.0.1:7000",
-            "cluster add 10.0.0.5:7000 --replica-of 10.0.0.4:7000 --node 10.0.0.1:7000",
+            "cluster add db4:7000 --node db1:7000",
+            "cluster add db5:7000 --replica-of db4:7000 --node db1:7000",
         ],
     ),
     ("cluster remove", &["cluster remove 10.0.0.4:7000 --node 10.0.0.1:7000"]),
