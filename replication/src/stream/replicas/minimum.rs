@@ -10,7 +10,21 @@ use super::{Replicas, ReplicationRole, Stage, State};
 impl State {
     /// How many replicas the in-sync set must have before a write is acknowledged.
     pub(super) fn replicas_needed(&self) -> usize {
-        self.replicas_min.max(usize::from(self.keeps_two_copies))
+        self.admitted_minimum().max(usize::from(self.keeps_two_copies))
+    }
+
+    /// The value of `min-replicas-to-write` under which the writes that wait now were admitted.
+    fn admitted_minimum(&self) -> usize {
+        self.earlier_minimum.unwrap_or(self.replicas_min)
+    }
+
+    /// Forgets the earlier minimum as soon as writes may be admitted under the present one.
+    pub(super) fn end_earlier_minimum_if_due(&mut self) {
+        let ReplicationRole::Master(me) = self.role else { return };
+        let awaited = self.members.iter().filter(|node| **node != me && self.keeper.waits_for(**node));
+        if awaited.count() >= self.replicas_min {
+            self.earlier_minimum = None;
+        }
     }
 
     /// Whether this node is a master whose in-sync set has too few replicas for any new write.
@@ -40,14 +54,14 @@ impl State {
 }
 
 impl Replicas {
-    /// Sets `min-replicas-to-write`. A lower value releases held writes at once. A higher value applies only
-    /// to later writes: those that wait now were admitted under the old value.
+    /// Sets `min-replicas-to-write`. A lower value releases held writes at once. If the in-sync set is too
+    /// small for a higher value, the old one stays in force for acknowledgements: no new write is admitted
+    /// then, so all writes that wait or still run were admitted under the old value.
     pub fn set_replicas_min(&self, replicas_min: usize) {
         let mut state = self.state.lock();
         let is_master = matches!(state.role, ReplicationRole::Master(_));
-        if is_master && replicas_min > state.replicas_min && !state.lacks_copies() {
-            state.release_up_to(self.store.log().end().lsn);
-        }
+        state.earlier_minimum =
+            Some(state.admitted_minimum()).filter(|earlier| is_master && *earlier < replicas_min);
         state.replicas_min = replicas_min;
         self.update(&mut state);
     }
@@ -88,6 +102,6 @@ impl Replicas {
     /// handover. That gives them only one copy besides this node's.
     pub fn is_successor_enough_for(&self, end: Lsn) -> bool {
         let state = self.state.lock();
-        state.replicas_min <= 1 || state.write_ack == WriteAck::Local || state.released_lsn >= Some(end)
+        state.admitted_minimum() <= 1 || state.write_ack == WriteAck::Local || state.released_lsn >= Some(end)
     }
 }

@@ -75,6 +75,8 @@ struct State {
     slow_wait_ms: u64,
     /// `min-replicas-to-write`.
     replicas_min: usize,
+    /// The value before `replicas_min` was raised, until the in-sync set is large enough for the new one.
+    earlier_minimum: Option<usize>,
     /// See [`CommitTerms::released_lsn`]. `None` until this node leads, and again once it follows another.
     released_lsn: Option<Lsn>,
     /// The position at which the commit waits for `min-replicas-to-write`, and since when it has.
@@ -134,6 +136,7 @@ impl Replicas {
             backlog_limit: BacklogLimit::default(),
             slow_wait_ms: u64::MAX,
             replicas_min: 0,
+            earlier_minimum: None,
             released_lsn: None,
             stuck_at: None,
             keeps_two_copies: false,
@@ -238,6 +241,7 @@ impl Replicas {
             ReplicationRole::Undecided => state.released_lsn,
             ReplicationRole::Replica => None,
         };
+        state.earlier_minimum.take_if(|_| role == ReplicationRole::Replica);
         if role != ReplicationRole::Undecided {
             state.replicas.clear();
             let is_forgotten = sabotage::is_on(Switch::EarlierEpochsForgotten);
@@ -633,6 +637,7 @@ impl Replicas {
     fn update_commit(&self, state: &mut State) {
         let log = self.store.log();
         let everything = Lsn(u64::MAX);
+        state.end_earlier_minimum_if_due();
         if state.lacks_copies() {
             state.release_up_to(log.positions().committed_lsn());
         }

@@ -498,8 +498,9 @@ async fn min_replicas_to_write_holds_a_write_through_an_election_and_keeps_older
 
 #[tokio::test(flavor = "current_thread")]
 async fn a_write_that_has_waited_too_long_for_the_minimum_gets_no_reply_and_then_holds_up_nothing() {
-    let master = master_of(&[2], &[1]).await;
+    let master = master_of(&[2], &[1, 2]).await;
     master.replicas.set_replicas_min(1);
+    master.replicas.set_members(ids(&[2]), &shard_config(&[1], 2));
     let positions = master.store.log().positions();
     assert!(master.does_write_wait());
     let era = positions.era();
@@ -527,11 +528,23 @@ async fn a_new_master_drops_a_needed_replica_that_has_failed_so_that_its_data_ca
 }
 
 #[tokio::test(flavor = "current_thread")]
+async fn a_higher_min_replicas_to_write_does_not_release_writes_that_the_old_value_holds() {
+    let master = master_of(&[2], &[1, 2]).await;
+    master.replicas.set_replicas_min(1);
+    assert!(master.does_write_wait());
+    master.replicas.set_replicas_min(2);
+    master.store.log().sync().unwrap();
+    master.replicas.set_members(ids(&[2]), &shard_config(&[1], 2));
+    assert!(master.committed() < master.end());
+}
+
+#[tokio::test(flavor = "current_thread")]
 async fn a_higher_min_replicas_to_write_does_not_hold_writes_that_were_admitted_before() {
     let (master, replica) = (master_of(&[2], &[1, 2]).await, NodeId([2; 20]));
     let connection = master.replicas.begin_streaming(replica, master.end());
     assert!(master.does_write_wait());
     master.replicas.set_replicas_min(2);
+    assert!(master.does_write_wait(), "this request was running when the value changed");
     master.replicas.on_ack(replica, connection, progress_at(master.end()));
     assert_eq!(master.committed(), master.end());
     master.fill(0..1);
