@@ -52,7 +52,7 @@ pub fn answer(
 ) -> Result<Vec<Message<'static>>, AnswerError> {
     let (description, wanted) = LogDescription::read(question).ok_or(AnswerError::NotAQuestion)?;
     let log = store.log();
-    let era = log.positions().era();
+    let history_version = log.positions().history_version();
     let mine = LogDescription::of(store);
     if mine.shard != description.shard {
         return Err(AnswerError::OtherShard(mine.shard));
@@ -63,7 +63,7 @@ pub fn answer(
         Wanted::Records(from) => from,
         Wanted::Image(slot) => {
             let (chunks, epoch) = (store.past_image(slot, same)?, mine.span.end.epoch.0);
-            if log.positions().era() != era {
+            if log.positions().history_version() != history_version {
                 return Err(AnswerError::Truncated);
             }
             let chunks = chunks.into_iter().map(|bytes| Message::Image { epoch, bytes });
@@ -93,7 +93,7 @@ pub fn answer(
         };
     }
     bytes.truncate(whole_records(&bytes, same.since(from)));
-    if log.positions().era() != era || store.shard_id() != description.shard {
+    if log.positions().history_version() != history_version || store.shard_id() != description.shard {
         return Err(AnswerError::Truncated);
     }
     if bytes.is_empty() {

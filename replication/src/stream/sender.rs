@@ -211,7 +211,8 @@ impl Sender {
             first_lsn: Lsn(first_lsn),
             end: LogPoint { epoch: Epoch(end_epoch), lsn: Lsn(end_lsn) },
         };
-        let stream = Stream { sender: self.clone(), peer, mastership, era: self.era() };
+        let stream =
+            Stream { sender: self.clone(), peer, mastership, history_version: self.history_version() };
         let (connection, from) = stream.negotiate(&theirs, copy, &mut writer).await?;
         self.logged_refusals.lock().remove(&peer);
         let _streaming = StreamingGuard::begin(self.member.store.log());
@@ -226,8 +227,8 @@ impl Sender {
         result
     }
 
-    fn era(&self) -> u64 {
-        self.member.store.log().positions().era()
+    fn history_version(&self) -> u64 {
+        self.member.store.log().positions().history_version()
     }
 
     /// Sends another member the bytes that are damaged in its log or images, as far as this node has them.
@@ -302,7 +303,7 @@ struct Stream {
     sender: Arc<Sender>,
     peer: NodeId,
     mastership: Mastership,
-    era: u64,
+    history_version: u64,
 }
 
 /// While this guard exists, appended records are written to the log's file without delay.
@@ -338,7 +339,7 @@ impl Stream {
     fn check_still_master(&self) -> Result<(), SendError> {
         if *self.sender.mastership.borrow() != Some(self.mastership) {
             Err(SendError::NotMaster)
-        } else if self.sender.era() != self.era {
+        } else if self.sender.history_version() != self.history_version {
             Err(SendError::Truncated)
         } else {
             Ok(())

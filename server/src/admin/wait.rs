@@ -134,7 +134,7 @@ async fn wait_until_enough<R>(
 ) -> CommandResult<R> {
     let deadline = deadline_us(timeout_ms);
     let log = node.store.log();
-    let era = log.positions().era();
+    let history_version = log.positions().history_version();
     let mut pauses = Pauses::default();
     client.replica_wait.begin();
     let result = loop {
@@ -148,7 +148,7 @@ async fn wait_until_enough<R>(
             None if is_enough || is_over => break Ok(reached),
             None => {}
         }
-        if node.is_replica() || log.positions().era() != era {
+        if node.is_replica() || log.positions().history_version() != history_version {
             if client.is_of_service_port {
                 // Either the session moves and asks the new master, or the connection is closed.
                 std::future::pending::<()>().await;

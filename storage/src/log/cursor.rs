@@ -44,7 +44,7 @@ impl<'b> Records<'b> {
 }
 
 /// A position in a log, and the records that were read last. They are void if the log is truncated meanwhile,
-/// which [`super::Positions::era`] shows.
+/// which [`super::Positions::history_version`] shows.
 #[derive(Default)]
 pub struct Cursor {
     lsn: Lsn,

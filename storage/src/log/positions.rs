@@ -63,6 +63,7 @@ pub struct Positions {
     commit_limit: RwLock<CommitLimit>,
     lacks_replicas: AtomicBool,
     era: AtomicU64,
+    history_version: AtomicU64,
     /// Number of senders that stream the log to a replica.
     streams: AtomicUsize,
     subscribers: RwLock<Vec<Subscriber>>,
@@ -172,10 +173,16 @@ impl Positions {
         self.streams.load(Ordering::Acquire) > 0
     }
 
-    /// The log's era, a counter. It is incremented when the log is truncated or replaced, and when this node
-    /// ceases to be master. Records that were read in an earlier era may no longer be part of the log.
+    /// The log's era, a counter. A reply that was made in an earlier era is never sent. The era changes with
+    /// [`Self::history_version`], and in [`Self::give_up_waiting_replies`].
     pub fn era(&self) -> u64 {
         self.era.load(Ordering::Acquire)
+    }
+
+    /// A counter that is incremented when the log is truncated or replaced, and when this node ceases to be
+    /// master. Records that were read under an earlier version may no longer be part of the log.
+    pub fn history_version(&self) -> u64 {
+        self.history_version.load(Ordering::Acquire)
     }
 
     /// Whether a reply that depends on `point` must never be sent, because its era is over.
@@ -215,6 +222,12 @@ impl Positions {
     /// Called when this node is no longer the master, and its log may be truncated. Begins a new era, as a
     /// truncation does, so that waiting replies are never sent.
     pub fn drop_waiting_replies(&self) {
+        self.history_version.fetch_add(1, Ordering::AcqRel);
+        self.give_up_waiting_replies();
+    }
+
+    /// Begins a new era, so that waiting replies are never sent. All records stay in the log.
+    pub fn give_up_waiting_replies(&self) {
         self.era.fetch_add(1, Ordering::AcqRel);
         self.wake_all();
     }
@@ -232,8 +245,9 @@ impl Positions {
 
     /// Sets all positions after the log was opened, truncated or replaced.
     pub(super) fn restart(&self, written: Lsn, durable: Lsn) {
-        // Increment the era first: a thread that sees a new position then also sees that earlier records may
-        // be gone.
+        // Increment the counters first: a thread that sees a new position then also sees that earlier records
+        // may be gone.
+        self.history_version.fetch_add(1, Ordering::AcqRel);
         self.era.fetch_add(1, Ordering::AcqRel);
         self.written.store(written.0, Ordering::Release);
         self.durable.store(durable.0, Ordering::Release);

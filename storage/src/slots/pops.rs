@@ -23,8 +23,8 @@ pub struct Pop {
     pub(super) end: Option<ListEnd>,
     /// [`PoppedKey::next_number`] at the time of the pop.
     pub(super) number: u64,
-    /// The log's epoch and era, and the number of the database's flushes and swaps. Under others the pop may
-    /// have been rolled back, and the key may have changed unseen.
+    /// The log's epoch and history version, and the number of the database's flushes and swaps. Under
+    /// others the pop may have been rolled back, and the key may have changed unseen.
     pub(super) made_in: (Epoch, u64, u64),
     /// For each element: a length as u32, and that many bytes of [`read_entry`].
     pub(super) bytes: Vec<u8>,

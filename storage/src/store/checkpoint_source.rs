@@ -21,8 +21,8 @@ use crate::slots::{MigrationPhase, Slot};
 pub(super) struct Source<'s> {
     store: &'s Store,
     /// How many times the log had been truncated or replaced when the pass began; see
-    /// [`Positions::era`](crate::log::Positions::era).
-    era: u64,
+    /// [`Positions::history_version`](crate::log::Positions::history_version).
+    history_version: u64,
     /// Whether images wait until the in-sync replicas have the log that they cover.
     must_be_committed: bool,
     /// [`Store::log_bytes_per_checkpoint`], computed at the first use.
@@ -45,7 +45,7 @@ impl<'s> Source<'s> {
     pub(super) fn new(store: &'s Store) -> Self {
         Self {
             store,
-            era: store.log.positions().era(),
+            history_version: store.log.positions().history_version(),
             must_be_committed: true,
             log_bytes: OnceCell::new(),
             has_met_failover: Cell::new(false),
@@ -81,7 +81,7 @@ impl<'s> Source<'s> {
         // In a simulated world the caller may be unable to wait. Images can then cover too much; this is
         // found when the log is truncated.
         while threads::may_sleep() && positions.committed_lsn() < lsn {
-            if positions.era() != self.era {
+            if positions.history_version() != self.history_version {
                 break;
             }
             let waited_ms = clock::monotonic_ms() - began_ms;
@@ -94,7 +94,7 @@ impl<'s> Source<'s> {
             }
             threads::sleep(COMMIT_PERIOD);
         }
-        if positions.era() != self.era {
+        if positions.history_version() != self.history_version {
             self.has_met_failover.set(true);
             return Err("another node is the master now, and this log will be truncated to match it".into());
         }

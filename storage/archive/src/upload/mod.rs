@@ -126,13 +126,14 @@ impl Uploader {
     /// # Errors
     /// When the storage or the node's own disk fails. The next step tries again.
     pub fn step(&mut self, store: &Store, role_now: &dyn Fn() -> Role, settings: Settings) -> Result<bool> {
-        // Read the era first: a node that ceases to be master begins a new era before its log changes.
-        let era = store.log().positions().era();
+        // Read the version first: a node that ceases to be master increments it before its log changes.
+        let history_version = store.log().positions().history_version();
         let role = role_now();
         let place = (role.cluster, store.shard_id());
-        // A handover loses no record, so the old master stays in its era.
-        let is_over =
-            |own: &mut Leading| role.follows || own.era != era || (own.id.cluster, own.id.shard) != place;
+        // A handover loses no record, so the old master keeps its history version.
+        let is_over = |own: &mut Leading| {
+            role.follows || own.history_version != history_version || (own.id.cluster, own.id.shard) != place
+        };
         if self.leading.take_if(is_over).or(self.left.take_if(is_over)).is_some() {
             (self.progress.timeline, self.next_complete_ms) = (None, 0);
             self.checks.reset();
@@ -146,7 +147,8 @@ impl Uploader {
         }
         let mut step = Step { store, objects: &*self.objects, progress: &mut self.progress, settings };
         let Some(leading) = &mut self.leading else {
-            self.leading = resume::begin(&mut step, role_now, era, self.writer, self.left.as_ref())?;
+            self.leading =
+                resume::begin(&mut step, role_now, history_version, self.writer, self.left.as_ref())?;
             if let Some(leading) = &mut self.leading {
                 (self.left, self.pass, self.next_complete_ms) = (None, None, 0);
                 self.checks.reset();

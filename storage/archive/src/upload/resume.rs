@@ -45,7 +45,7 @@ pub(super) fn newest_complete(timelines: &[Timeline]) -> Option<&Complete> {
 pub(super) fn begin(
     step: &mut Step<'_>,
     role_now: &dyn Fn() -> Role,
-    era: u64,
+    history_version: u64,
     writer: u64,
     left: Option<&Leading>,
 ) -> Result<Option<Leading>> {
@@ -53,7 +53,7 @@ pub(super) fn begin(
     let mut timelines = ShardListing::read(step.objects, cluster, shard)?.timelines;
     // Check the role after listing: if the lease still holds, no listed claim is from a successor.
     let role = role_now();
-    if !role.leads || role.cluster != cluster || log.positions().era() != era {
+    if !role.leads || role.cluster != cluster || log.positions().history_version() != history_version {
         return Ok(None);
     }
     if let Some(left) = left
@@ -117,7 +117,7 @@ pub(super) fn begin(
     let safe = log.positions().committed_lsn().min(log.positions().durable_lsn()).max(log.first_lsn());
     let mut leading = Leading {
         id,
-        era,
+        history_version,
         archived: continued.map_or(safe, |(_, at)| at),
         index: None,
         has_outdated_images: false,

@@ -78,8 +78,8 @@ pub struct Progress {
 /// A master's state of its timeline.
 pub(super) struct Leading {
     pub(super) id: TimelineId,
-    /// The log's era in which this state is valid.
-    pub(super) era: u64,
+    /// The log's history version for which this state is valid.
+    pub(super) history_version: u64,
     pub(super) archived: Lsn,
     /// How far the long group that begins at `archived` has been uploaded.
     pub(super) open_end: Option<Lsn>,
@@ -167,7 +167,7 @@ impl Step<'_> {
     /// step looks for another place to continue.
     pub(super) fn can_continue(&self, leading: &Leading) -> bool {
         leading.ended.is_none()
-            && self.store.log().positions().era() == leading.era
+            && self.store.log().positions().history_version() == leading.history_version
             && self.store.log().first_lsn() <= leading.archived
     }
 

@@ -131,7 +131,8 @@ impl LockedSlots<'_> {
 
     /// See [`Pop::made_in`].
     fn circumstances(&self, database: DatabaseId) -> (Epoch, u64, u64) {
-        (self.log.epoch().number(), self.era(), self.slots.counts(database).replacements.load(Relaxed))
+        let history_version = self.log.positions().history_version();
+        (self.log.epoch().number(), history_version, self.slots.counts(database).replacements.load(Relaxed))
     }
 
     /// Puts the elements of a pop back, unless it has become final. Returns how many are back. Selects the

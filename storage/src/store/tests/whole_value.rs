@@ -2,6 +2,7 @@
 
 use holdfast_ids::{DatabaseId, SlotId};
 
+use crate::log::Positions;
 use crate::mutation::{ListEnd, Mutation, SmallList};
 use crate::slots::{Refusal, Scratch};
 use crate::store::testing::open;
@@ -114,6 +115,25 @@ fn a_pop_of_many_elements_comes_back_in_order() {
             None => data.undo(&pop),
         };
         assert_eq!((back, KEYS.map(|key| data.digest(SlotId::from_key(key)))), (1500, before), "{end:?}");
+    }
+    data.commit().unwrap();
+}
+
+#[test]
+fn a_pop_comes_back_after_its_reply_was_given_up_but_not_after_its_record_may_have_left_the_log() {
+    let temp = tempfile::tempdir().unwrap();
+    let (store, mut scratch, list) = (open(temp.path()), Scratch::default(), KEYS[0]);
+    let mut data = store.lock(&slots(), 1, &mut scratch);
+    let values = [b"a", b"b"].map(|value| value.to_vec().into()).into_iter().collect();
+    data.mutate(&Mutation::ListPush { key: list.into(), end: ListEnd::Right, values });
+    let endings: [(fn(&Positions), usize); 2] =
+        [(Positions::give_up_waiting_replies, 1), (Positions::drop_waiting_replies, 0)];
+    for (end_era, expected) in endings {
+        data.expect_pop();
+        data.pop_elements(list, ListEnd::Left, 1);
+        let pop = data.take_pop().unwrap();
+        end_era(store.log().positions());
+        assert_eq!(data.undo(&pop), expected);
     }
     data.commit().unwrap();
 }
