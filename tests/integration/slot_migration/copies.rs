@@ -59,9 +59,15 @@ fn slots_keep_their_copies_unless_the_operator_accepts_fewer() {
 
 #[test]
 fn no_slot_moves_from_or_to_a_master_that_lacks_the_replicas_of_min_replicas_to_write() {
-    let cluster = ClusterUnderTest::formed(SUITE, "minimum", OPTIONS);
+    let mut cluster = ClusterUnderTest::formed(SUITE, "minimum", OPTIONS);
     let (lacking, other) = (cluster.master_of_slot(0, 0), cluster.master_of_slot(0, 16383));
-    assert!(cluster.ask(lacking, &["CONFIG", "SET", "min-replicas-to-write", "2"]).is_ok());
+    assert!(cluster.ask(lacking, &["CONFIG", "SET", "min-replicas-to-write", "1"]).is_ok());
+    let (_, replica) = cluster.shards(lacking).into_iter().find(|(master, _)| *master == lacking).unwrap();
+    cluster.kill9(replica);
+    cluster.wait_until("the master to miss its replica", TIMEOUT, || {
+        let info = cluster.ask(lacking, &["INFO", "replication"]).text();
+        (!info.contains("min_replicas_missing:1")).then_some(info)
+    });
     for (from, to, slot) in [(lacking, other, 0), (other, lacking, 16383)] {
         begin_migration(&cluster, from, to, slot, slot);
         cluster.wait_until("the migration to fail", TIMEOUT, || {

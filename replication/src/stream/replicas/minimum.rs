@@ -39,10 +39,10 @@ impl State {
         let good = self.replicas.iter().filter(|(node, replica)| {
             replica.stage == Stage::Streaming && !replica.is_late && self.keeper.in_sync.contains(node)
         });
-        self.replicas_min > 0
+        self.admitted_minimum() > 0
             && self.write_ack == WriteAck::InSync
             && matches!(self.role, ReplicationRole::Master(_))
-            && good.count() < self.replicas_min
+            && good.count() < self.admitted_minimum()
     }
 
     /// Notes that the log up to `lsn` need not wait for more replicas than the in-sync set has.
