@@ -349,10 +349,10 @@ fn a_log_tail_that_no_replica_has_is_quarantined_when_its_master_returns() {
         cluster_view::info_number(cluster.nodes[master].port, "master_repl_offset").expect("it answers");
     cluster.pause(replica);
     // More data than sockets buffer for a process that does not read. None of these writes may be
-    // acknowledged.
+    // acknowledged. Each has a client of its own, because a pipeline would be held back.
     let value = vec![b'x'; 1 << 20];
-    let mut client = cluster.client(master);
-    for number in 0..32 {
+    let mut clients: Vec<_> = (0..32).map(|_| cluster.client(master)).collect();
+    for (number, client) in clients.iter_mut().enumerate() {
         let key = format!("{tag}{number}");
         client.send(&[b"SET".as_slice(), key.as_bytes(), &value]).expect("the master takes it");
     }
@@ -362,7 +362,9 @@ fn a_log_tail_that_no_replica_has_is_quarantined_when_its_master_returns() {
         (end < start + (32 << 20)).then(|| format!("{end}"))
     });
     cluster.kill9(master);
-    assert!(client.read().is_err(), "a write was acknowledged that only its master had");
+    for client in &mut clients {
+        assert!(client.read().is_err(), "a write was acknowledged that only its master had");
+    }
     cluster.resume(replica);
     wait_until_serves(&cluster, replica, &tag, Instant::now());
     let held = cluster.ask(replica, &["DBSIZE"]).integer();
