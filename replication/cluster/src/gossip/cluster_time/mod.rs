@@ -16,8 +16,11 @@ use crate::registry::Registry;
 pub const OFF_MS: u64 = 1000;
 /// With fewer clocks than this, a median cannot outvote a wrong one.
 const CLOCKS_MIN: usize = 3;
-/// How long a node that has just started waits for a third clock when the first two disagree.
-const THIRD_CLOCK_WAIT_MS: u64 = 5000;
+/// A node that has just started waits for a third clock if the first two disagree: for as long as they
+/// differ, but within these limits. After a power cut machines start minutes apart, and a clock that is far
+/// ahead would delete many keys. A small difference is not worth a long outage.
+const THIRD_CLOCK_WAIT_MS_MIN: u64 = 5000;
+const THIRD_CLOCK_WAIT_MS_MAX: u64 = 300_000;
 /// Larger readings are reduced to this one, so that no calculation overflows.
 const READING_MS_MAX: u64 = 1 << 47;
 
@@ -145,6 +148,8 @@ impl ClusterTime {
         let answers = || registry.voters.iter().filter_map(of_voter);
         let clocks = || answers().filter_map(|offsets| offsets.machine_ms);
         let all_agree = clocks().all(|offset_ms| is_near_own(&offset_ms));
+        let difference_ms = clocks().map(|offset_ms| offset_ms.abs_diff(own.offset_ms())).max().unwrap_or(0);
+        let wait_ms = difference_ms.clamp(THIRD_CLOCK_WAIT_MS_MIN, THIRD_CLOCK_WAIT_MS_MAX);
         let has_majority = answers().count() >= registry.majority();
 
         let median_ms = median_of_voters(registry, |voter| of_voter(voter)?.machine_ms);
@@ -157,9 +162,7 @@ impl ClusterTime {
         self.startup = match self.startup {
             _ if offset_ms.is_some() || has_majority && all_agree => Startup::Done,
             Startup::AwaitsMajority if has_majority => Startup::AwaitsThirdClock { since_ms: own.uptime_ms },
-            Startup::AwaitsThirdClock { since_ms } if own.uptime_ms >= since_ms + THIRD_CLOCK_WAIT_MS => {
-                Startup::Done
-            }
+            Startup::AwaitsThirdClock { since_ms } if own.uptime_ms >= since_ms + wait_ms => Startup::Done,
             unchanged => unchanged,
         };
     }

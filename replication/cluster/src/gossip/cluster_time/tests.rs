@@ -125,7 +125,7 @@ fn a_node_that_starts_with_a_wrong_clock_waits_for_a_third_clock_but_not_for_eve
         let mut node = one_of_three(DAY_MS);
         node.pass(60_000, DAY_MS);
         node.hear(2, 0);
-        node.pass(THIRD_CLOCK_WAIT_MS - 1, DAY_MS);
+        node.pass(THIRD_CLOCK_WAIT_MS_MAX - 1, DAY_MS);
         assert!(node.is_in_doubt());
         node
     };
@@ -141,6 +141,16 @@ fn a_node_that_starts_with_a_wrong_clock_waits_for_a_third_clock_but_not_for_eve
     let mut node = in_doubt();
     node.pass(1, DAY_MS);
     assert_eq!((node.is_in_doubt(), node.error_ms()), (false, None));
+}
+
+#[test]
+fn two_clocks_that_differ_a_little_delay_the_start_only_a_little() {
+    let mut node = one_of_three(2000);
+    node.hear(2, 0);
+    node.pass(THIRD_CLOCK_WAIT_MS_MIN - 1, 2000);
+    assert!(node.is_in_doubt());
+    node.pass(1, 2000);
+    assert!(!node.is_in_doubt());
 }
 
 #[test]
