@@ -25,6 +25,11 @@ const WATCH_INTERVAL_MS: u64 = 5000;
 const VALID_MS: u64 = 1000;
 /// A link that was faulty is distrusted until its echoes have passed for this long.
 const DISTRUST_MS: u64 = 300_000;
+/// The same after a single outage in which nothing passed at all. If the whole network was down, all masters
+/// distrust their links, and none of them could hand over meanwhile.
+const DISTRUST_AFTER_OUTAGE_MS: u64 = 2 * WATCH_INTERVAL_MS;
+/// An outage explains lost echoes and slow writes for this long after its end.
+const OUTAGE_EXPLAINS_MS: u64 = 2 * WINDOW_MS;
 /// A link is unreliable if this many echoes have failed within [`WINDOW_MS`].
 const FAILURES_MIN: usize = 3;
 /// A link is broken if this many echoes in a row were lost. They go to different voters, if there are
@@ -65,6 +70,10 @@ pub struct Echoes {
     failures_ms: VecDeque<u64>,
     has_last_failed: bool,
     distrusted_until_ms: u64,
+    /// When this node last heard no voter at all.
+    outage_ms: Option<u64>,
+    /// Until this time, an outage explains what the echoes show.
+    explained_until_ms: u64,
 }
 
 impl Echoes {
@@ -147,7 +156,17 @@ impl Echoes {
 
     /// Notes that this node's link has held up its shard's writes.
     pub fn distrust(&mut self, now_ms: u64) {
-        self.distrusted_until_ms = now_ms + DISTRUST_MS;
+        let for_ms = if now_ms < self.explained_until_ms { DISTRUST_AFTER_OUTAGE_MS } else { DISTRUST_MS };
+        self.distrusted_until_ms = self.distrusted_until_ms.max(now_ms + for_ms);
+    }
+
+    /// Notes that not even pings pass now. A second outage soon after the first explains nothing: the link
+    /// flaps.
+    pub fn note_outage(&mut self, now_ms: u64) {
+        let since_ms = self.outage_ms.replace(now_ms).map(|last_ms| now_ms - last_ms);
+        let is_first = since_ms.is_none_or(|ms| ms > DISTRUST_MS);
+        let first_goes_on = since_ms.is_some_and(|ms| ms <= VALID_MS) && now_ms < self.explained_until_ms;
+        self.explained_until_ms = if is_first || first_goes_on { now_ms + OUTAGE_EXPLAINS_MS } else { 0 };
     }
 
     /// Whether this node's link has held up writes, and has not been well for long enough since.
@@ -206,5 +225,16 @@ mod tests {
         assert!(
             echoes.is_distrusted(now_ms + DISTRUST_MS - 1) && !echoes.is_distrusted(now_ms + DISTRUST_MS)
         );
+    }
+
+    #[test]
+    fn one_outage_is_soon_forgotten_but_two_are_not() {
+        let mut echoes = Echoes::default();
+        let is_distrusted_later = [100_000, 160_000].map(|began_ms| {
+            (0..70).for_each(|tick| echoes.note_outage(began_ms + 100 * tick));
+            echoes.distrust(began_ms + 7000 + WINDOW_MS);
+            echoes.is_distrusted(began_ms + 7000 + WINDOW_MS + DISTRUST_AFTER_OUTAGE_MS)
+        });
+        assert_eq!(is_distrusted_later, [false, true]);
     }
 }

@@ -39,6 +39,9 @@ const ECHOES_FOR_STALL: u32 = 3;
 const ECHOES_FOR_RELAPSES: u32 = 8;
 /// Echoes are sent while writes have waited at least this long for all replicas lately.
 const ECHO_FROM_WAITED_MS: u64 = FREQUENT_MS / 4;
+/// A master that has heard no voter on a third machine for this long is cut off. This is less than two lost
+/// echoes take, so the outage is known before they are.
+const OUTAGE_MS: u64 = 2000;
 
 impl Cluster {
     /// Takes the log stream's report, and tests this node's link if the report gives a reason.
@@ -46,6 +49,9 @@ impl Cluster {
         self.stalls.on_disk_pause(now_ms, delays.disk_pause_ms, self.settings.slow_replica_wait_ms);
         let are_replicas_slow = delays.all_stalled_ms() > 0 || delays.all_waited_ms() >= ECHO_FROM_WAITED_MS;
         self.diagnosis.delays = delays;
+        if are_replicas_slow && self.hears_no_other_machine(now_ms) {
+            self.diagnosis.echoes.note_outage(now_ms);
+        }
         if self.is_own_link_at_fault(now_ms) {
             self.diagnosis.echoes.distrust(now_ms);
         }
@@ -59,6 +65,12 @@ impl Cluster {
         if let Some(echo) = self.diagnosis.echoes.begin(now_ms, &voters, usual_ms) {
             self.diagnosis.echo_job = Some(self.start_work(Work::Echo(echo), out));
         }
+    }
+
+    fn hears_no_other_machine(&self, now_ms: u64) -> bool {
+        let is_heard =
+            |voter: &NodeId| self.table.get(*voter).is_some_and(|peer| peer.heard_within(now_ms, OUTAGE_MS));
+        !self.echo_voters().iter().any(is_heard)
     }
 
     pub(super) fn on_echo_done(&mut self, now_ms: u64, done: &Done) {
