@@ -151,6 +151,8 @@ pub enum Event {
         /// How far the clock is ahead. It is negative for a clock that is behind.
         ahead_ms: i64,
     },
+    /// This node has started, and does not serve yet: the only two clocks that it knows disagree.
+    AwaitsThirdClock,
     /// The clock of this node's machine is no longer off.
     ClockIsRightAgain,
     /// The cluster uses this node timeout and lease time from now on.
@@ -221,6 +223,7 @@ impl Event {
             | Self::UncleanPromotion { .. }
             | Self::LeaseExpired
             | Self::ClockIsOff { .. }
+            | Self::AwaitsThirdClock
             | Self::CannotWriteLog { .. }
             | Self::HandsOverWhenSlow { .. }
             | Self::StepsDown { .. }
@@ -315,6 +318,9 @@ impl fmt::Display for Event {
             Self::ClockIsOff { ahead_ms } => write!(
                 f,
                 "Ignoring this machine's clock, because it differs from the cluster's time: check NTP on all machines ahead_ms={ahead_ms}"
+            ),
+            Self::AwaitsThirdClock => f.write_str(
+                "Not serving yet, because this machine's clock and another voter's disagree, and keys could expire too early. Start the third voter, or correct the wrong clock. The wait lasts five minutes at most",
             ),
             Self::ClockIsRightAgain => {
                 f.write_str("This machine's clock agrees with the cluster's time again")

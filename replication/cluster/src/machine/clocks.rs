@@ -30,7 +30,11 @@ impl Cluster {
     }
 
     pub(super) fn update_time(&mut self, out: &mut Outputs) {
+        let did_await = self.time.awaits_third_clock();
         self.time.update(&self.registry, self.me);
+        if self.time.awaits_third_clock() && !did_await {
+            out.events.push(Event::AwaitsThirdClock);
+        }
         let error_ms = self.time.own_error_ms();
         if core::mem::replace(&mut self.is_clock_off, error_ms.is_some()) != error_ms.is_some() {
             out.events

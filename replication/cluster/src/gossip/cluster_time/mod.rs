@@ -99,6 +99,11 @@ impl ClusterTime {
         !is_done && self.own.is_some() && registry.voters.len() >= CLOCKS_MIN
     }
 
+    /// Whether this node is [in doubt](Self::is_in_doubt) because the clocks that it knows disagree.
+    pub fn awaits_third_clock(&self) -> bool {
+        matches!(self.startup, Startup::AwaitsThirdClock { .. })
+    }
+
     /// The clocks for the answer to the ping with this token.
     pub fn for_pong(&self, ping_token: u64) -> Option<PongClocks> {
         let OwnClocks { machine_ms, uptime_ms } = self.own?;
