@@ -20,7 +20,6 @@ impl ShardEpochs {
         if directories.len() < 2 {
             return Self::default();
         }
-        let is_quarantined = |directory: &Path| directory.iter().any(|name| name == QUARANTINE);
         Self::of(directories.iter().filter(|it| !is_quarantined(it)).map(|it| epochs_of(it)).collect())
     }
 
@@ -43,6 +42,12 @@ impl ShardEpochs {
         }
         false
     }
+}
+
+/// Whether `directory` holds records that a node has moved out of its log. Only the folder right above it
+/// counts, because an operator may keep a whole data directory below a folder of the same name.
+fn is_quarantined(directory: &Path) -> bool {
+    directory.parent().is_some_and(|parent| parent.ends_with(QUARANTINE))
 }
 
 /// The epochs of one log, from its newest segment: the header has the earlier epochs. Errors are ignored
@@ -91,5 +96,11 @@ mod tests {
         let records = [(1, 40), (1, 50), (2, 400), (2, 500)];
         let discarded = records.map(|(epoch, lsn)| shard.is_discarded(Epoch(epoch), Lsn(lsn)));
         assert_eq!(discarded, [false, true, false, true]);
+    }
+
+    #[test]
+    fn a_log_is_not_quarantined_because_its_data_directory_was_put_aside() {
+        let paths = ["db/wal/quarantine/00000000000000000050", "quarantine/db/wal"];
+        assert_eq!(paths.map(|path| is_quarantined(Path::new(path))), [true, false]);
     }
 }
