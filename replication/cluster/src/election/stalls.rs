@@ -10,6 +10,9 @@ const PROPOSE_MS: u64 = 10_000;
 const RETRY_MS: u64 = 30_000;
 /// A node hands over at most once in this time, in case the trouble follows the master.
 const REST_MS: u64 = 300_000;
+/// A disk is sick if its recent pauses take longer than this. Two pauses never do. It is clearly more than a
+/// successor may have, so that a shard does not move between disks that are about equally slow.
+const SICK_DISK_MS: u64 = FREQUENT_MS * 3 / 2;
 
 /// The recent pauses of this node.
 #[derive(Clone, Default, Debug)]
@@ -47,6 +50,11 @@ impl Stalls {
     /// Whether the disk has caused most of [`Self::total_ms`].
     pub fn are_of_disk(&self, now_ms: u64) -> bool {
         2 * self.of_disk.total_ms(now_ms) > self.total_ms(now_ms)
+    }
+
+    /// Whether the disk stands still so often that a master should hand over.
+    pub fn is_disk_sick(&self, now_ms: u64) -> bool {
+        self.of_disk.total_ms(now_ms) > SICK_DISK_MS
     }
 
     /// Whether the node would be a poor successor.

@@ -32,7 +32,8 @@ impl Cluster {
         if self.is_unable_to_replicate(now_ms, shard_config) {
             return self.step_down(now_ms, shard, shard_config, out);
         }
-        let Some(culprit) = self.own_fault(now_ms) else { return };
+        let sick_disk = self.stalls.is_disk_sick(now_ms).then_some(Culprit::OwnDisk);
+        let Some(culprit) = self.own_fault(now_ms).or(sick_disk) else { return };
         match retreat {
             Retreat::HandOver => self.hand_over(now_ms, shard_config, culprit, out),
             Retreat::StepDown => self.step_down(now_ms, shard, shard_config, out),

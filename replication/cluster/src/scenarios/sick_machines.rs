@@ -150,6 +150,16 @@ fn a_master_with_a_stalling_disk_hands_over_but_equally_slow_disks_change_nothin
 }
 
 #[test]
+fn a_master_hands_over_whose_disk_stands_still_for_a_third_of_the_time() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    for (disk_pause_ms, for_ms) in [(200, 2000), (0, 4000)].repeat(5) {
+        w.nodes.get_mut(&node_id(1)).unwrap().delays.disk_pause_ms = disk_pause_ms;
+        w.run(for_ms);
+    }
+    assert_eq!(w.master_of(1, 2), 4);
+}
+
+#[test]
 fn no_shard_is_handed_to_a_replica_whose_neighbour_on_its_machine_stalls() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
     // Master 2 shares the machine of replica 4.
