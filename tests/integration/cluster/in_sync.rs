@@ -271,12 +271,13 @@ fn timed_an_unacknowledged_write_at_a_replaced_master_gets_an_error_and_is_kept_
     let number =
         |name: &str| cluster_view::info_number(cluster.nodes[master].address(), name).expect("it answers");
     let (start, quarantined) = (number("master_repl_offset"), number("log_quarantined"));
-    let mut client = cluster.client(master);
-    client.set_timeout(TIMEOUT);
+    let mut clients: Vec<_> = (0..32).map(|_| cluster.client(master)).collect();
     cluster.pause(replica);
-    // More data than sockets buffer for a process that does not read.
+    // More data than sockets buffer for a process that does not read. Each write has a client of its own,
+    // because a pipeline would be held back.
     let value = vec![b'x'; 1 << 20];
-    for number in 0..32 {
+    for (number, client) in clients.iter_mut().enumerate() {
+        client.set_timeout(TIMEOUT);
         let key = format!("{key}{number}");
         client.send(&[b"SET".as_slice(), key.as_bytes(), &value]).expect("the master takes it");
     }
@@ -290,15 +291,18 @@ fn timed_an_unacknowledged_write_at_a_replaced_master_gets_an_error_and_is_kept_
     cluster.wait_until_master(replica);
     println!("the replica took over {:?} after its master was paused", stopped.elapsed());
     cluster.resume(master);
-    // The writes that the replica had got by then are acknowledged, and the replica has them. After that, the
-    // client must learn that its connection is over.
-    let mut acknowledged = 0;
-    while client.read().is_ok_and(|reply| reply.is_ok()) {
-        acknowledged += 1;
+    // The writes that the replica had got by then are acknowledged, and the replica has them. The other
+    // clients must learn that their connections are over.
+    let mut acknowledged = Vec::new();
+    for (number, client) in clients.iter_mut().enumerate() {
+        if client.read().is_ok_and(|reply| reply.is_ok()) {
+            acknowledged.push(number);
+            continue;
+        }
+        let goes_on = client.try_call(&["PING"]).is_ok_and(|reply| reply.is_pong());
+        assert!(!goes_on, "the connection goes on as if nothing had happened");
     }
-    assert!(acknowledged < 32, "the replica cannot have had all of it");
-    let refused = client.try_call(&["PING"]);
-    assert!(!refused.is_ok_and(|reply| reply.is_pong()), "the connection goes on as if nothing had happened");
+    assert!(acknowledged.len() < 32, "the replica cannot have had all of it");
     cluster.wait_until_whole();
     cluster.wait_until("a tail to be quarantined", TIMEOUT, || {
         let count = number("log_quarantined");
@@ -318,7 +322,7 @@ fn timed_an_unacknowledged_write_at_a_replaced_master_gets_an_error_and_is_kept_
     let dump = holdfast(&["wal", "dump", kept]);
     assert!(dump.status.success() && text_of(&dump).contains(&key), "{} bytes of dump", dump.stdout.len());
     cluster.assert_equal_digests();
-    for number in 0..acknowledged {
+    for number in acknowledged {
         let key = format!("{key}{number}");
         assert_eq!(cluster.ask(replica, &["STRLEN", &key]).integer(), 1 << 20, "{key} was acknowledged");
     }
