@@ -82,8 +82,7 @@ fn timed_a_master_with_too_few_replicas_in_sync_refuses_writes_until_they_are_ba
     assert!(set("with it").is_ok());
     let mut reader = cluster.client(master);
     let expiring = cluster.key_served_by(master, "expiring");
-    reader
-        .run_all(&[&format!("SET {expiring} value PX 5000"), &format!("PFADD {{{expiring}}}:visitors one")]);
+    reader.run_all(&[&format!("SET {expiring} value PX 5000"), &format!("PFADD {expiring}:visitors one")]);
     cluster.pause(replica);
     let mut writer = cluster.client(master);
     writer.send(&["SET", &key, "admitted in time"]).unwrap();
@@ -94,7 +93,7 @@ fn timed_a_master_with_too_few_replicas_in_sync_refuses_writes_until_they_are_ba
     cluster.wait_until("the key to expire", TIMEOUT, || {
         (cluster.ask(master, &["EXISTS", &expiring]).integer() == 1).then(String::new)
     });
-    assert_eq!(reader.say(&format!("PFCOUNT {{{expiring}}}:visitors")), "1");
+    assert_eq!(reader.say(&format!("PFCOUNT {expiring}:visitors")), "1");
     assert_eq!(reader.call(&["SCRIPT", "LOAD", "return 1"]).text().len(), 40);
     assert_held(&mut writer, "only the master has the write");
     cluster.resume(replica);
