@@ -22,7 +22,8 @@ impl Replicas {
             let stalled_ms = replica.stalled_ms(now_ms);
             // A backlog explains a late acknowledgement, but not a lack of progress.
             let usual_ms = replica.pace.shortest_trip_ms().unwrap_or(0);
-            let is_slow = stalled_ms > slow_after_ms(usual_ms, 0, state.slow_wait_ms);
+            let is_slow = stalled_ms.saturating_sub(replica.delays.sync_allowance_ms)
+                > slow_after_ms(usual_ms, 0, state.slow_wait_ms);
             ReplicaDelay {
                 node: *node,
                 stalled_ms: if is_slow { stalled_ms } else { 0 },

@@ -319,6 +319,9 @@ impl Replicas {
         for (node, replica) in &mut state.replicas {
             let verdict = verdicts.get(node).copied().unwrap_or_default();
             replica.on_verdict(platform::now_ms(), verdict, limits.slow_wait_ms);
+            // A record may just miss one sync of the replica, and then has to wait for the next.
+            let syncs = if self.is_durable() || replica.progress.waits_for_sync { 2 } else { 0 };
+            replica.delays.sync_allowance_ms = syncs * self.store.log().last_sync_ms();
         }
         let facts = state
             .members

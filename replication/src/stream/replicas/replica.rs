@@ -27,6 +27,9 @@ pub(super) struct Delays {
     pub blame: Blame,
     /// The bytes that the replica owed when its present wait began.
     pub owed_bytes: u64,
+    /// The extra time for an acknowledgement that waits for the replica's disk. A replica is not sick if its
+    /// disk is as slow as its master's.
+    pub sync_allowance_ms: u64,
     /// The furthest position that it has acknowledged, and when it did so.
     furthest_lsn: Lsn,
     advanced_ms: u64,
@@ -124,6 +127,7 @@ impl Replica {
 
     fn slow_after_ms(&self, tolerated_ms: u64) -> u64 {
         slow_after_ms(self.pace.shortest_trip_ms().unwrap_or(0), self.delays.owed_bytes, tolerated_ms)
+            .saturating_add(self.delays.sync_allowance_ms)
     }
 
     /// Notes that an outstanding acknowledgement has come after `took_ms`. `does_count`: whether a slow one
@@ -194,6 +198,15 @@ mod tests {
                 Verdict { usual_round_trip_ms: Some(1), latest_round_trip_ms, ..Verdict::default() };
             replica.on_verdict(now_ms, verdict, 50);
         }
+        assert_eq!(replica.delays.slow_at_ms, 1000);
+    }
+
+    #[test]
+    fn an_acknowledgement_is_not_slow_because_it_has_waited_for_a_disk_like_the_masters() {
+        let mut replica = Replica::away(0);
+        replica.note_ack_time(1000, 400, 50, true);
+        replica.delays.sync_allowance_ms = 2 * 130;
+        replica.note_ack_time(2000, 400, 50, true);
         assert_eq!(replica.delays.slow_at_ms, 1000);
     }
 }
