@@ -126,14 +126,14 @@ fn a_pop_comes_back_after_its_reply_was_given_up_but_not_after_its_record_may_ha
     let mut data = store.lock(&slots(), 1, &mut scratch);
     let values = [b"a", b"b"].map(|value| value.to_vec().into()).into_iter().collect();
     data.mutate(&Mutation::ListPush { key: list.into(), end: ListEnd::Right, values });
-    let endings: [(fn(&Positions), usize); 2] =
-        [(Positions::give_up_waiting_replies, 1), (Positions::drop_waiting_replies, 0)];
-    for (end_era, expected) in endings {
+    let mut undone_after = |end_era: fn(&Positions)| {
         data.expect_pop();
         data.pop_elements(list, ListEnd::Left, 1);
         let pop = data.take_pop().unwrap();
         end_era(store.log().positions());
-        assert_eq!(data.undo(&pop), expected);
-    }
+        data.undo(&pop)
+    };
+    assert_eq!(undone_after(Positions::give_up_waiting_replies), 1);
+    assert_eq!(undone_after(Positions::drop_waiting_replies), 0);
     data.commit().unwrap();
 }
