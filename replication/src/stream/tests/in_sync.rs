@@ -541,14 +541,17 @@ async fn a_higher_min_replicas_to_write_does_not_release_writes_that_the_old_val
 
 #[tokio::test(flavor = "current_thread")]
 async fn a_higher_min_replicas_to_write_does_not_hold_writes_that_were_admitted_before() {
-    let (master, replica) = (master_of(&[2], &[1, 2]).await, NodeId([2; 20]));
+    let (master, replica) = (master_of(&[2, 3], &[1, 2]).await, NodeId([2; 20]));
     let connection = master.replicas.begin_streaming(replica, master.end());
     assert!(master.does_write_wait());
     master.replicas.set_replicas_min(2);
     assert!(master.does_write_wait(), "this request was running when the value changed");
     master.replicas.on_ack(replica, connection, progress_at(master.end()));
     assert_eq!(master.committed(), master.end());
+    // While the set has two replicas, writes are admitted under the new value.
+    master.replicas.set_members(ids(&[2, 3]), &shard_config(&[1, 2, 3], 2));
     master.fill(0..1);
+    master.replicas.set_members(ids(&[2, 3]), &shard_config(&[1, 2], 3));
     master.replicas.on_ack(replica, connection, progress_at(master.end()));
     assert!(master.committed() < master.end());
     assert!(!master.replicas.is_successor_enough_for(master.end()), "a handover gives only one copy");
