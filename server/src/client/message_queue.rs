@@ -86,13 +86,21 @@ impl MessageQueue {
     }
 
     /// Calls `send` with the delivered messages that are safe now that the log has `reached` this point.
-    /// Returns whether others still wait.
-    pub fn forward(&mut self, reached: ReplyPoint, mut send: impl FnMut(Published)) -> bool {
-        let is_due = |(point, _): &mut Queued| (point.era, point.lsn) <= (reached.era, reached.lsn);
+    /// The log still has the records of all eras from `oldest_kept_era` on. Returns whether other messages
+    /// still wait.
+    pub fn forward(
+        &mut self,
+        reached: ReplyPoint,
+        oldest_kept_era: u64,
+        mut send: impl FnMut(Published),
+    ) -> bool {
+        let is_due = |(point, _): &mut Queued| {
+            point.era < oldest_kept_era || point.era <= reached.era && point.lsn <= reached.lsn
+        };
         while let Some((point, message)) = self.unforwarded.pop_front_if(is_due) {
             let bytes = message.memory_bytes();
             // A message of an earlier era may report a change that was rolled back.
-            if point.era == reached.era || point.lsn == Lsn::ZERO {
+            if point.era >= oldest_kept_era || point.lsn == Lsn::ZERO {
                 send(message.published);
             }
             if let Some(publisher) = message.forwarded_for
@@ -123,11 +131,26 @@ mod tests {
         queue.deliver(|all, _| assert_eq!(all.len(), 5));
         for (lsn, era, expected) in [(4, 1, ""), (8, 1, "ab"), (6, 2, "d"), (7, 2, "e")] {
             let mut sent = Vec::new();
-            let waits = queue.forward(ReplyPoint { lsn: Lsn(lsn), era }, |it| sent.extend(it.message));
+            let waits = queue.forward(ReplyPoint { lsn: Lsn(lsn), era }, era, |it| sent.extend(it.message));
             assert_eq!(
                 (&*sent, waits, must_pause(&client)),
                 (expected.as_bytes(), expected != "e", era == 1)
             );
         }
+    }
+
+    #[test]
+    fn a_message_of_an_earlier_era_is_sent_when_it_is_safe_if_the_log_has_kept_its_records() {
+        let (mut queue, client) = (MessageQueue::default(), Clients::default().unlisted());
+        let published = Published { channel: vec![], message: vec![], is_sharded: false };
+        let message = Publication { forwarded_for: Some(client), ..Publication::local(published) };
+        queue.push(ReplyPoint { lsn: Lsn(5), era: 1 }, [message].into_iter(), 0);
+        queue.deliver(|_, _| {});
+        let sent = [4, 5].map(|lsn| {
+            let mut is_sent = false;
+            queue.forward(ReplyPoint { lsn: Lsn(lsn), era: 2 }, 1, |_| is_sent = true);
+            is_sent
+        });
+        assert_eq!(sent, [false, true]);
     }
 }

@@ -137,10 +137,15 @@ impl Channels {
     }
 
     /// [`Self::deliver`], then [`MessageQueue::forward`].
-    pub fn deliver_and_forward(&self, reached: ReplyPoint, send: impl FnMut(Published)) -> bool {
+    pub fn deliver_and_forward(
+        &self,
+        reached: ReplyPoint,
+        oldest_kept_era: u64,
+        send: impl FnMut(Published),
+    ) -> bool {
         let mut queue = self.queue.lock();
         self.deliver_queued(&mut queue);
-        queue.forward(reached, send)
+        queue.forward(reached, oldest_kept_era, send)
     }
 
     fn deliver_queued(&self, queue: &mut MessageQueue) {

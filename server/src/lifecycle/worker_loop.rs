@@ -110,7 +110,8 @@ async fn release_replies(worker: Rc<Worker>) {
         .await;
         waiter.begin_waiting();
         let sent = worker.gate.flush(store.log(), worker.node.ack_level(), |reached| {
-            worker.node.channels.deliver_and_forward(reached, |published| {
+            let oldest_kept_era = store.log().positions().oldest_era_kept_in(reached.era);
+            worker.node.channels.deliver_and_forward(reached, oldest_kept_era, |published| {
                 worker.node.cluster.as_ref().inspect(|cluster| cluster.publish(published));
             })
         });

@@ -64,6 +64,8 @@ pub struct Positions {
     lacks_replicas: AtomicBool,
     era: AtomicU64,
     history_version: AtomicU64,
+    /// The last era that [`Self::drop_waiting_replies_only`] has begun; 0 if there is none.
+    era_with_same_history: AtomicU64,
     /// Number of senders that stream the log to a replica.
     streams: AtomicUsize,
     subscribers: RwLock<Vec<Subscriber>>,
@@ -174,7 +176,7 @@ impl Positions {
     }
 
     /// The log's era, a counter. A reply that was made in an earlier era is never sent. The era changes with
-    /// [`Self::history_version`], and in [`Self::give_up_waiting_replies`].
+    /// [`Self::history_version`], and in [`Self::drop_waiting_replies_only`].
     pub fn era(&self) -> u64 {
         self.era.load(Ordering::Acquire)
     }
@@ -183,6 +185,12 @@ impl Positions {
     /// master. Records that were read under an earlier version may no longer be part of the log.
     pub fn history_version(&self) -> u64 {
         self.history_version.load(Ordering::Acquire)
+    }
+
+    /// The oldest era whose records were certainly still in the log in `era`. That is the era before it, if
+    /// only waiting replies were dropped in between.
+    pub fn oldest_era_kept_in(&self, era: u64) -> u64 {
+        if self.era_with_same_history.load(Ordering::Acquire) == era { era.saturating_sub(1) } else { era }
     }
 
     /// Whether a reply that depends on `point` must never be sent, because its era is over.
@@ -223,12 +231,14 @@ impl Positions {
     /// truncation does, so that waiting replies are never sent.
     pub fn drop_waiting_replies(&self) {
         self.history_version.fetch_add(1, Ordering::AcqRel);
-        self.give_up_waiting_replies();
+        self.era.fetch_add(1, Ordering::AcqRel);
+        self.wake_all();
     }
 
     /// Begins a new era, so that waiting replies are never sent. All records stay in the log.
-    pub fn give_up_waiting_replies(&self) {
-        self.era.fetch_add(1, Ordering::AcqRel);
+    pub fn drop_waiting_replies_only(&self) {
+        let era = self.era.fetch_add(1, Ordering::AcqRel) + 1;
+        self.era_with_same_history.store(era, Ordering::Release);
         self.wake_all();
     }
 
@@ -321,5 +331,14 @@ mod tests {
             Lsn(20),
             "what clients may have been told"
         );
+    }
+
+    #[test]
+    fn the_records_of_an_era_are_kept_only_if_nothing_but_replies_was_dropped() {
+        let positions = Positions::default();
+        positions.drop_waiting_replies_only();
+        assert_eq!(positions.oldest_era_kept_in(positions.era()), 0);
+        positions.drop_waiting_replies();
+        assert_eq!(positions.oldest_era_kept_in(positions.era()), 2);
     }
 }

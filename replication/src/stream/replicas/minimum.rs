@@ -86,7 +86,7 @@ impl Replicas {
             "closing clients without a reply: too few replicas have their writes (min-replicas-to-write). These writes have run, but were never acknowledged"
         );
         // In this order, so that no waiting reply sees the new position.
-        log.positions().give_up_waiting_replies();
+        log.positions().drop_waiting_replies_only();
         state.release_up_to(end);
     }
 

@@ -133,7 +133,7 @@ fn a_pop_comes_back_after_its_reply_was_given_up_but_not_after_its_record_may_ha
         end_era(store.log().positions());
         data.undo(&pop)
     };
-    assert_eq!(undone_after(Positions::give_up_waiting_replies), 1);
+    assert_eq!(undone_after(Positions::drop_waiting_replies_only), 1);
     assert_eq!(undone_after(Positions::drop_waiting_replies), 0);
     data.commit().unwrap();
 }
