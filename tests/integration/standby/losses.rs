@@ -210,6 +210,29 @@ fn an_incomplete_standby_makes_no_backup_and_its_archive_fails_the_rehearsal() {
 }
 
 #[test]
+fn a_standby_whose_writes_wait_for_its_minimum_of_replicas_says_so() {
+    let (source, from) = lone_node("minimum-source", &[]);
+    let mut standby = ReplicaSet::stopped(SUITE, "minimum-standby", 3, &["--min-replicas-to-write", "1"]);
+    // The witness keeps the majority while the replica stands still.
+    standby.nodes[2].add_options(&["--witness", "yes"]);
+    standby.restart_all();
+    standby.form();
+    let to = standby.addresses()[0].to_string();
+    let service = Service::follow(&from, &to, &[]);
+    service.wait_until_caught_up(&to);
+
+    standby.pause(1);
+    standby.nodes[0].say("CONFIG SET replica-lag-max 500");
+    assert_eq!(source.say("SET key 1"), "OK");
+    wait_for("status to name the cause", TIMEOUT, || {
+        tool(&format!("standby status --to {to}"))
+            .err()
+            .map_or(Some("OK".into()), |text| (!text.contains("NOREPLICAS")).then_some(text))
+    });
+    standby.resume(1);
+}
+
+#[test]
 fn an_incomplete_standby_whose_files_are_deleted_still_gives_its_memory() {
     let ((source, from), (standby, to)) = (lone_node("rescue-source", &[]), lone_node("rescue-standby", &[]));
     source.client().run_all(&["SET k v", "ACL SETUSER blind on nopass ~* +@all -hf.standby|copy"]);

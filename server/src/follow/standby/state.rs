@@ -82,10 +82,14 @@ pub fn look(node: &Node, request: &mut LockedSlots<'_>, is_full: bool) -> Comman
     if node.scripts.has_long_running() && !node.store.slots().are_unlocked(&wanted, false) {
         return Err(CommandError::SlotClosed);
     }
-    // The reply would wait for as long as the disk is full.
+    // The reply would wait for as long as the disk is full, or replicas are missing.
     let (log, health) = (node.store.log(), node.store.log().health());
-    if health != LogHealth::Good && log.positions().reached(node.ack_level()) < log.end().lsn {
-        return Err(CommandError::misconf(&health));
+    if log.positions().reached(node.ack_level()) < log.end().lsn {
+        if health != LogHealth::Good {
+            return Err(CommandError::misconf(&health));
+        } else if log.positions().lacks_replicas() {
+            return Err(CommandError::NoReplicas);
+        }
     }
     request.select(DatabaseId::SYSTEM);
     let (notes, notes_bytes) =
