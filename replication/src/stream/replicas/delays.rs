@@ -2,7 +2,7 @@
 //! which machine a fault is ([`holdfast_cluster::in_sync::evidence`]).
 
 use holdfast_cluster::in_sync::WriteAck;
-use holdfast_cluster::in_sync::evidence::{ReplicaDelay, slow_after_ms};
+use holdfast_cluster::in_sync::evidence::ReplicaDelay;
 use holdfast_net::platform;
 
 use super::{Replica, Replicas, ReplicationRole};
@@ -18,17 +18,14 @@ impl Replicas {
         self.note_unacked(&mut state);
         let now_ms = platform::now_ms();
         let in_sync = state.replicas.iter().filter(|(node, _)| state.keeper.in_sync.contains(node));
-        let delay = |(node, replica): (&_, &Replica)| {
-            let stalled_ms = replica.stalled_ms(now_ms);
-            // A backlog explains a late acknowledgement, but not a lack of progress.
-            let usual_ms = replica.pace.shortest_trip_ms().unwrap_or(0);
-            let is_slow = stalled_ms.saturating_sub(replica.delays.sync_allowance_ms)
-                > slow_after_ms(usual_ms, 0, state.slow_wait_ms);
-            ReplicaDelay {
-                node: *node,
-                stalled_ms: if is_slow { stalled_ms } else { 0 },
-                waited_ms: replica.delays.waits.total_ms(now_ms),
-            }
+        let delay = |(node, replica): (&_, &Replica)| ReplicaDelay {
+            node: *node,
+            stalled_ms: if replica.is_stalled(now_ms, state.slow_wait_ms) {
+                replica.stalled_ms(now_ms)
+            } else {
+                0
+            },
+            waited_ms: replica.delays.waits.total_ms(now_ms),
         };
         in_sync.map(delay).collect()
     }

@@ -501,7 +501,7 @@ impl Replicas {
             replica.counted = if progress.waits_for_sync { synced } else { progress.written };
             let acked = acked_lsn(replica, is_durable);
             replica.pace.on_ack(acked, replica.heard_ms);
-            replica.delays.on_ack(acked, replica.heard_ms);
+            replica.note_progress(acked, replica.heard_ms);
         });
     }
 

@@ -41,16 +41,6 @@ pub(super) struct Delays {
     pub is_on_probation: bool,
 }
 
-impl Delays {
-    /// Notes an acknowledged position.
-    pub fn on_ack(&mut self, acked: Lsn, now_ms: u64) {
-        if acked > self.furthest_lsn {
-            self.furthest_lsn = acked;
-            self.advanced_ms = now_ms;
-        }
-    }
-}
-
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     /// The replica receives images. After them the log is sent from this LSN on.
@@ -141,14 +131,32 @@ impl Replica {
         }
     }
 
+    /// Whether the replica has made no progress for too long. A backlog explains a late acknowledgement, but
+    /// not a lack of progress. `tolerated_ms` is `slow-replica-wait`.
+    pub fn is_stalled(&self, now_ms: u64, tolerated_ms: u64) -> bool {
+        let usual_ms = self.pace.shortest_trip_ms().unwrap_or(0);
+        self.stalled_ms(now_ms).saturating_sub(self.delays.sync_allowance_ms)
+            > slow_after_ms(usual_ms, 0, tolerated_ms)
+    }
+
+    /// Notes an acknowledged position.
+    pub fn note_progress(&mut self, acked: Lsn, now_ms: u64) {
+        if acked > self.delays.furthest_lsn {
+            self.delays.furthest_lsn = acked;
+            self.delays.advanced_ms = now_ms;
+        }
+    }
+
     /// Takes the core's verdict. `tolerated_ms` is `slow-replica-wait`.
     pub fn on_verdict(&mut self, now_ms: u64, verdict: Verdict, tolerated_ms: u64) {
         self.delays.blame = verdict.blame;
         let Some(usual_ms) = verdict.usual_round_trip_ms else { return };
         self.pace.note_usual_trip(usual_ms);
         // During a bulk load, the backlog excuses the slow acknowledgements of a replica on probation. Its
-        // pings still show that its link is slow.
-        if verdict.latest_round_trip_ms > slow_after_ms(usual_ms, 0, tolerated_ms) {
+        // pings still show that its link is slow, and the breaks in its progress that its disk is.
+        if verdict.latest_round_trip_ms > slow_after_ms(usual_ms, 0, tolerated_ms)
+            || self.stage == Stage::Streaming && self.is_stalled(now_ms, tolerated_ms)
+        {
             self.delays.slow_at_ms = now_ms;
         }
     }
@@ -199,6 +207,17 @@ mod tests {
             replica.on_verdict(now_ms, verdict, 50);
         }
         assert_eq!(replica.delays.slow_at_ms, 1000);
+    }
+
+    #[test]
+    fn a_break_in_progress_prolongs_a_probation_whatever_the_backlog() {
+        let mut replica = Replica { stage: Stage::Streaming, ..Replica::away(0) };
+        replica.begin_to_owe(Lsn(10 << 20), 0);
+        let verdict = Verdict { usual_round_trip_ms: Some(1), ..Verdict::default() };
+        replica.on_verdict(300, verdict, 50);
+        replica.note_progress(Lsn(1), 400);
+        replica.on_verdict(600, verdict, 50);
+        assert_eq!(replica.delays.slow_at_ms, 300);
     }
 
     #[test]
