@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use holdfast_server::lifecycle::simulation::SHARDS_FOLLOW_FORMAT_LEVEL;
+
 use super::applications::Application;
 use super::archive::Archive;
 use super::conditions::{Conditions, SLOW_NODE_TIMEOUT};
@@ -119,6 +121,8 @@ impl Simulation {
         // Only half of the runs have an archive, because it makes the nodes sync their logs more often.
         self.archive =
             (self.rng.clone().bool()).then(|| Archive::begin(false).with_intruder(self.rng.clone().fork()));
+        // The other runs are like a cluster whose upgrade is not finished: their masters send no echoes.
+        SHARDS_FOLLOW_FORMAT_LEVEL.set(!self.seed.is_multiple_of(4));
         let conditions = Conditions::pick(&mut self.rng);
         self.begin_under(conditions)?;
         // Large values fill segments, so that old segments are released and replicas need full copies.
