@@ -2,7 +2,7 @@
 //! tries to hand over. The measure for the process is how late the core's ticks come. Their thread runs no
 //! commands, so load and long commands do not count.
 
-use crate::in_sync::pauses::{FREQUENT_MS, Pauses};
+use crate::in_sync::pauses::{FREQUENT_MS, MOSTLY_MS, Pauses, WINDOW_MS};
 
 /// A handover is proposed for this long.
 const PROPOSE_MS: u64 = 10_000;
@@ -10,9 +10,10 @@ const PROPOSE_MS: u64 = 10_000;
 const RETRY_MS: u64 = 30_000;
 /// A node hands over at most once in this time, in case the trouble follows the master.
 const REST_MS: u64 = 300_000;
-/// A disk is sick if its recent pauses take longer than this. Two pauses never do. It is clearly more than a
-/// successor may have, so that a shard does not move between disks that are about equally slow.
-const SICK_DISK_MS: u64 = FREQUENT_MS * 3 / 2;
+/// Recent pauses that take longer than this are a reason to hand over: at once if the disk has caused them,
+/// and otherwise if they persist. Two pauses never take that long. It is clearly more than a successor may
+/// have, so that a shard does not move between machines that are about equally slow.
+const SICK_MS: u64 = FREQUENT_MS * 3 / 2;
 
 /// The recent pauses of this node.
 #[derive(Clone, Default, Debug)]
@@ -20,6 +21,8 @@ pub struct Stalls {
     /// The pauses of the process and of the disk.
     all: Pauses,
     of_disk: Pauses,
+    /// Since when the pauses have been frequent without a break.
+    frequent_since_ms: Option<u64>,
 }
 
 impl Stalls {
@@ -31,6 +34,7 @@ impl Stalls {
         if pause_ms > period_ms.max(tolerated_ms) {
             self.all.note(now_ms, pause_ms);
         }
+        self.frequent_since_ms = self.are_frequent(now_ms).then(|| self.frequent_since_ms.unwrap_or(now_ms));
     }
 
     /// Notes that writes or acknowledgements have waited `pause_ms` for this node's disk. A pause up to
@@ -52,9 +56,16 @@ impl Stalls {
         2 * self.of_disk.total_ms(now_ms) > self.total_ms(now_ms)
     }
 
+    /// Whether the pauses take most of the time, or take a large part of it and persist. A short episode, such
+    /// as three pauses while a virtual machine is moved, is no sickness.
+    pub fn are_sickness(&self, now_ms: u64) -> bool {
+        let do_persist = self.frequent_since_ms.is_some_and(|since_ms| since_ms + WINDOW_MS <= now_ms);
+        self.total_ms(now_ms) > if do_persist { SICK_MS } else { MOSTLY_MS }
+    }
+
     /// Whether the disk stands still so often that a master should hand over.
     pub fn is_disk_sick(&self, now_ms: u64) -> bool {
-        self.of_disk.total_ms(now_ms) > SICK_DISK_MS
+        self.of_disk.total_ms(now_ms) > SICK_MS
     }
 
     /// Whether the node would be a poor successor.

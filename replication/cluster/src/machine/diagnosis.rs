@@ -169,7 +169,7 @@ impl Cluster {
 
     /// The part of this node that is so slow that it should not be master.
     pub(super) fn own_fault(&self, now_ms: u64) -> Option<Culprit> {
-        if self.stalls.total_ms(now_ms) > MOSTLY_MS {
+        if self.stalls.are_sickness(now_ms) {
             return Some(if self.stalls.are_of_disk(now_ms) {
                 Culprit::OwnDisk
             } else {

@@ -86,10 +86,12 @@ fn master_after_stutters(nodes: &[u8], stands_ms: u64, runs_ms: u64, times: u64)
 }
 
 #[test]
-fn a_master_hands_over_if_it_stands_still_most_of_the_time_and_its_replica_does_not() {
+fn a_master_hands_over_if_it_stands_still_for_much_of_the_time_and_its_replica_does_not() {
     assert_eq!(master_after_stutters(&[1], 1000, 200, 20), 4);
     assert_eq!(master_after_stutters(&[1], 200, 50, 100), 4);
     assert_eq!(master_after_stutters(&[1], 2500, 500, 3), 1);
-    assert_eq!(master_after_stutters(&[1], 1000, 2000, 15), 1);
+    assert_eq!(master_after_stutters(&[1], 1000, 2000, 9), 1);
+    assert_eq!(master_after_stutters(&[1], 1000, 2000, 15), 4);
+    assert_eq!(master_after_stutters(&[1], 1000, 4000, 15), 1);
     assert_eq!(master_after_stutters(&[1, 4], 1000, 200, 20), 1);
 }
