@@ -282,6 +282,19 @@ impl Handle {
         self.status.set_memory_left(bytes);
     }
 
+    /// Notes what this node has sent in the last second, in bytes: to its clients, and to its replicas.
+    pub fn note_traffic(&self, to_clients: u64, to_replicas: u64) {
+        // Back-pressure keeps the log itself from filling the link, but it does not apply to a full copy.
+        let is_copying = self.status.replicas().iter().any(|replica| !replica.online);
+        let bytes = to_clients + if is_copying { to_replicas } else { 0 };
+        self.status.sent_bytes_per_second.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Whether this node does not serve yet, because its clock disagrees with the only other one that it knows.
+    pub fn awaits_third_clock(&self) -> bool {
+        self.status.awaits_third_clock.load(Ordering::Relaxed)
+    }
+
     /// Why this master's writes have been slow lately; `None` if they have not.
     pub fn slow_writes(&self) -> Option<SlowWrites> {
         self.status.slow_writes()

@@ -43,6 +43,10 @@ pub struct Status {
     memory_left: AtomicU64,
     replicas: Mutex<Vec<ReplicaInfo>>,
     slow_writes: Mutex<Option<SlowWrites>>,
+    /// See [`holdfast_cluster::in_sync::evidence::CommitDelays::sent_bytes_per_second`].
+    pub(crate) sent_bytes_per_second: AtomicU64,
+    /// This node does not serve yet, because its clock disagrees with the only other one that it knows.
+    pub(crate) awaits_third_clock: AtomicBool,
     catch_ups: Mutex<CatchUps>,
     /// Bytes of the messages that this node has sent to its replicas, and received from its master.
     pub(crate) stream_sent_bytes: AtomicU64,
@@ -80,6 +84,8 @@ impl Status {
             memory_left: AtomicU64::new(u64::MAX),
             replicas: Mutex::default(),
             slow_writes: Mutex::default(),
+            sent_bytes_per_second: AtomicU64::new(0),
+            awaits_third_clock: AtomicBool::new(false),
             catch_ups: Mutex::default(),
             stream_sent_bytes: AtomicU64::new(0),
             stream_received_bytes: AtomicU64::new(0),

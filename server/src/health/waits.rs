@@ -7,8 +7,8 @@ use holdfast_protocol::node_line::{Fields, address_text, parse_parts};
 /// Shorter waits are not shown.
 const SHOWN_MS_MIN: u64 = 1000;
 /// The values of `slow_writes_cause` that blame the master itself, each with the name of the faulty part.
-const OWN_CAUSES: [(&str, &str); 3] =
-    [("own_process", "process"), ("own_disk", "disk"), ("own_link", "network")];
+const OWN_CAUSES: [(&str, &str); 4] =
+    [("own_process", "process"), ("own_disk", "disk"), ("own_link", "network"), ("full_link", "network")];
 
 fn replicas(own: &Fields) -> impl Iterator<Item = Fields> {
     own.iter().filter(|(name, _)| name.starts_with("sync_replica")).map(|(_, parts)| parse_parts(parts))

@@ -193,6 +193,9 @@ fn sample(node: &Node, elapsed_ms: u64) {
         rates.stream_input.sample(peers.stream_received_bytes(), elapsed_ms);
         rates.stream_output.sample(peers.stream_sent_bytes(), elapsed_ms);
     }
+    if let Some(cluster) = &node.cluster {
+        cluster.note_traffic(rates.output.per_second(), rates.stream_output.per_second());
+    }
 }
 
 /// Evicts keys as `maxmemory-policy` says even while no client writes, because `maxmemory` may have been

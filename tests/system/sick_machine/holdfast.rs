@@ -29,6 +29,13 @@ pub struct Holdfast {
     shards: usize,
 }
 
+impl Holdfast {
+    /// The address of the machine's first node.
+    pub fn address_on(&self, machine: usize) -> SocketAddr {
+        self.nodes[machine].address()
+    }
+}
+
 impl Store for Holdfast {
     const NAME: &str = "holdfast";
 

@@ -3,6 +3,7 @@
 
 mod combinations;
 mod etcd;
+mod full_link;
 mod holdfast;
 mod machines;
 mod run;

@@ -69,6 +69,8 @@ pub struct Echoes {
     /// When echoes were late or lost.
     failures_ms: VecDeque<u64>,
     has_last_failed: bool,
+    /// When an echo last failed because of this node's own traffic.
+    crowded_out_ms: Option<u64>,
     distrusted_until_ms: u64,
     /// When this node last heard no voter at all.
     outage_ms: Option<u64>,
@@ -127,6 +129,25 @@ impl Echoes {
         self.has_last_failed = true;
     }
 
+    /// Like [`Self::end`], while this node's own traffic fills its link. A failure then proves nothing, nor
+    /// do the failures that came before the traffic was noticed.
+    pub fn end_under_load(&mut self, now_ms: u64, outcome: EchoOutcome) {
+        let distrusted_until_ms = self.distrusted_until_ms;
+        self.end(now_ms, outcome);
+        if self.recent_failures(now_ms) > 0 {
+            self.crowded_out_ms = Some(now_ms);
+            self.failures_ms.clear();
+            self.losses_in_a_row = 0;
+            self.has_last_failed = false;
+            self.distrusted_until_ms = distrusted_until_ms;
+        }
+    }
+
+    /// Whether this node's own traffic has made an echo fail lately.
+    pub fn are_crowded_out(&self, now_ms: u64) -> bool {
+        self.crowded_out_ms.is_some_and(|ms| ms + WINDOW_MS >= now_ms)
+    }
+
     fn is_recent(&self, now_ms: u64) -> bool {
         self.passes_until_ms.is_some() || now_ms <= self.ended_ms + VALID_MS
     }
@@ -142,6 +163,7 @@ impl Echoes {
             && self.is_recent(now_ms)
             && self.passes_until_ms.is_none_or(|until_ms| now_ms <= until_ms)
             && self.recent_failures(now_ms) == 0
+            && !self.are_crowded_out(now_ms)
     }
 
     /// Whether several echoes were late or lost lately.

@@ -14,3 +14,5 @@ pub(crate) mod rebalance;
 pub mod stalls;
 /// Tests of this node's own link.
 pub mod echoes;
+/// Whether this node's own traffic has filled its link.
+pub(crate) mod link_load;

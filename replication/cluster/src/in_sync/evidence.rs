@@ -42,6 +42,8 @@ pub struct ReplicaDelay {
 pub struct CommitDelays {
     /// The time of slow disk operations that have ended since the last report.
     pub disk_pause_ms: u64,
+    /// How much this node has sent in the last second as replies and as full copies.
+    pub sent_bytes_per_second: u64,
     /// On a master: the replicas of the in-sync set.
     pub replicas: Vec<ReplicaDelay>,
 }

@@ -23,6 +23,8 @@ pub enum Culprit {
     OwnDisk,
     /// The master's link loses or delays large messages.
     OwnLink,
+    /// The master's replies or full copies fill its link. Another master would have the same load.
+    FullLink,
     /// This replica, or the link to it.
     Replica(NodeId),
 }
@@ -34,6 +36,7 @@ impl Culprit {
             Self::OwnProcess => "this machine's CPU limit, steal time and swap",
             Self::OwnDisk => "what else uses this machine's disk, and whether its provider throttles it",
             Self::OwnLink => "this machine's network for packet loss, delay and a wrong MTU",
+            Self::FullLink => "which clients fetch so much, with COMMANDLOG GET 10 large-reply",
             Self::Replica(_) => "that replica's processor, disk and network",
         }
     }

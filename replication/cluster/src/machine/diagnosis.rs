@@ -22,6 +22,7 @@ use alloc::vec::Vec;
 use holdfast_ids::{FormatLevel, NodeId, ShardId, Zone};
 
 use super::Cluster;
+use super::under_way::Diagnosis;
 use crate::election::echoes::EchoOutcome;
 use crate::gossip::view::Health;
 use crate::in_sync::evidence::{Blame, CommitDelays, Verdict, Verdicts};
@@ -42,12 +43,16 @@ const ECHO_FROM_WAITED_MS: u64 = FREQUENT_MS / 4;
 /// A master that has heard no voter on a third machine for this long is cut off. This is less than two lost
 /// echoes take, so the outage is known before they are.
 const OUTAGE_MS: u64 = 2000;
+/// On a link that is merely full, the log still advances within this time. After a longer stall, this node's
+/// traffic no longer excuses its echoes: the clients may use another link than the log does.
+const FULL_LINK_STALL_MS_MAX: u64 = 5000;
 
 impl Cluster {
     /// Takes the log stream's report, and tests this node's link if the report gives a reason.
     pub(super) fn on_delays(&mut self, now_ms: u64, delays: CommitDelays, out: &mut Outputs) {
         self.stalls.on_disk_pause(now_ms, delays.disk_pause_ms, self.settings.slow_replica_wait_ms);
         let are_replicas_slow = delays.all_stalled_ms() > 0 || delays.all_waited_ms() >= ECHO_FROM_WAITED_MS;
+        self.diagnosis.link_load.observe(now_ms, delays.sent_bytes_per_second, are_replicas_slow);
         self.diagnosis.delays = delays;
         if are_replicas_slow && self.hears_no_other_machine(now_ms) {
             self.diagnosis.echoes.note_outage(now_ms);
@@ -75,7 +80,12 @@ impl Cluster {
 
     pub(super) fn on_echo_done(&mut self, now_ms: u64, done: &Done) {
         let outcome = if let Done::Echoed(outcome) = done { *outcome } else { EchoOutcome::Refused };
-        self.diagnosis.echoes.end(now_ms, outcome);
+        let Diagnosis { echoes, link_load, delays, .. } = &mut self.diagnosis;
+        if link_load.is_heavy(now_ms) && delays.all_stalled_ms() <= FULL_LINK_STALL_MS_MAX {
+            echoes.end_under_load(now_ms, outcome);
+        } else {
+            echoes.end(now_ms, outcome);
+        }
     }
 
     pub(super) fn zone_of(&self, node: NodeId) -> Option<&Zone> {
@@ -179,7 +189,7 @@ impl Cluster {
         self.is_own_link_at_fault(now_ms).then_some(Culprit::OwnLink)
     }
 
-    /// On a master whose writes have waited most of the time lately, or whose link is faulty: the cause.
+    /// On a master that is sick, or whose writes have waited most of the time lately: the cause.
     pub fn slow_writes(&self, now_ms: u64) -> Option<SlowWrites> {
         if !self.registry.serves_slots(self.me) {
             return None;
@@ -192,8 +202,12 @@ impl Cluster {
             .map(|delay| (delay.waited_ms + delay.stalled_ms, delay.node));
         let longest = waits.max();
         let waited_ms = longest.map_or(0, |(ms, _)| ms).max(self.stalls.total_ms(now_ms));
-        let of_replica = longest.filter(|(ms, _)| *ms > MOSTLY_MS).map(|(_, node)| Culprit::Replica(node));
-        let culprit = self.own_fault(now_ms).or(of_replica)?;
+        let is_link_full = self.diagnosis.echoes.are_crowded_out(now_ms)
+            && self.diagnosis.delays.all_waited_ms() > FREQUENT_MS;
+        let other_cause = longest
+            .filter(|(ms, _)| *ms > MOSTLY_MS)
+            .map(|(_, node)| if is_link_full { Culprit::FullLink } else { Culprit::Replica(node) });
+        let culprit = self.own_fault(now_ms).or(other_cause)?;
         Some(SlowWrites { culprit, percent: (100 * waited_ms / WINDOW_MS).min(100) })
     }
 }

@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use holdfast_ids::NodeId;
 
 use crate::election::echoes::Echoes;
+use crate::election::link_load::LinkLoad;
 use crate::in_sync::evidence::CommitDelays;
 use crate::interface::GroupPart;
 use crate::interface::actions::Job;
@@ -129,6 +130,7 @@ pub struct Diagnosis {
     /// The log stream's latest report.
     pub delays: CommitDelays,
     pub echoes: Echoes,
+    pub link_load: LinkLoad,
     /// The driver's job for the running echo.
     pub echo_job: Option<Job>,
     /// The metadata leader, if it is on a sick machine and this node is the one to take over from it.

@@ -127,6 +127,45 @@ fn a_master_hands_over_if_its_link_is_too_slow_for_any_echo_although_the_log_adv
     assert!(w.run_until(3000, |w| w.master_of(1, 2) != 1).is_some());
 }
 
+fn send_replies(w: &mut World, bytes_per_second: u64) {
+    w.nodes.get_mut(&node_id(1)).unwrap().delays.sent_bytes_per_second = bytes_per_second;
+    w.run(1000);
+}
+
+#[test]
+fn a_master_stays_if_its_replies_fill_its_link_but_not_if_its_log_stalls_for_good() {
+    for replicas in [1, 2] {
+        let mut w = on_three_machines(replicas, FormatLevel::ECHOES);
+        send_replies(&mut w, 2 << 20);
+        break_link_of_master(&mut w);
+        delay_replicas(&mut w, 400, 12_000);
+        assert_eq!(w.run_until(90_000, |w| w.master_of(1, 2) != 1), None);
+        assert_eq!(blame_of_replica_4(&w), Blame::Unproven);
+        assert_eq!(w.core(1).slow_writes(w.now_ms).map(|slow| slow.culprit), Some(Culprit::FullLink));
+
+        // The waits are remembered for longer than the load lasts. No replica is to blame for them.
+        send_replies(&mut w, 0);
+        w.nodes.get_mut(&node_id(1)).unwrap().loses_large_packets = false;
+        w.run(15_000);
+        assert_eq!((blame_of_replica_4(&w), w.master_of(1, 2)), (Blame::Unproven, 1));
+
+        send_replies(&mut w, 2 << 20);
+        break_link_of_master(&mut w);
+        delay_replicas(&mut w, 6000, 12_000);
+        assert!(w.run_until(5000, |w| w.master_of(1, 2) != 1).is_some());
+    }
+}
+
+#[test]
+fn replies_that_a_link_has_always_carried_do_not_excuse_it() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    send_replies(&mut w, 2 << 20);
+    w.run(90_000);
+    break_link_of_master(&mut w);
+    delay_replicas(&mut w, 400, 12_000);
+    assert!(w.run_until(5000, |w| w.master_of(1, 2) != 1).is_some());
+}
+
 /// Lets the disks of these nodes stand still all the time, for 15 s.
 fn stall_disks(w: &mut World, nodes: &[u8]) {
     for n in nodes {

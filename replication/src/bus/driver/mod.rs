@@ -183,9 +183,12 @@ impl Driver {
         self.stream.sync_mark.follow_policy(self.cluster.view());
         self.stream.member.acknowledged.note(&self.store, self.cluster.view());
         self.feed(Input::HoldsKeys(self.store.slots().key_count() > 0)).await;
-        let disk_pause_ms = self.disk_pauses.take_ms(self.store.log());
-        self.feed(Input::Delays(CommitDelays { disk_pause_ms, replicas: self.stream.replicas.delays() }))
-            .await;
+        let delays = CommitDelays {
+            disk_pause_ms: self.disk_pauses.take_ms(self.store.log()),
+            sent_bytes_per_second: self.status.sent_bytes_per_second.load(Ordering::Relaxed),
+            replicas: self.stream.replicas.delays(),
+        };
+        self.feed(Input::Delays(delays)).await;
         self.feed_positions().await;
         self.feed(Input::CanVote(self.can_vote())).await;
         self.feed(Input::Group(self.group_part())).await;

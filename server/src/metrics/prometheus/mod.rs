@@ -327,8 +327,13 @@ fn replicas(all: &mut Families, view: &View, cluster: &Handle, write_ack: WriteA
         "Share of the last 20 s in which writes waited, if that is a problem",
     );
     // All replicas share one name, so any id will do.
-    let culprits =
-        [Culprit::OwnProcess, Culprit::OwnDisk, Culprit::OwnLink, Culprit::Replica(view.routes.me)];
+    let culprits = [
+        Culprit::OwnProcess,
+        Culprit::OwnDisk,
+        Culprit::OwnLink,
+        Culprit::FullLink,
+        Culprit::Replica(view.routes.me),
+    ];
     for cause in culprits.map(culprit_name) {
         let of_cause = slow.filter(|slow| culprit_name(slow.culprit) == cause);
         ratios.set(&[("cause", cause)], of_cause.map_or(0.0, |slow| slow.percent as f64 / 100.0));

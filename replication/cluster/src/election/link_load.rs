@@ -1,0 +1,47 @@
+//! Whether this node's own traffic has filled its link.
+//!
+//! Large replies and full copies share the link with the log and with the echoes, and delay both. That load
+//! would follow the shard to the next master, so it is no reason to hand over. A full link differs from a
+//! faulty one in what it carries: *more* than while writes were fast. On a link that begins to lose or delay
+//! packets, clients get less than before, or at best the same.
+
+/// Less traffic than this never counts as filling a link. It is about twice the rate that an echo needs.
+const BYTES_PER_SECOND_MIN: u64 = 400 << 10;
+/// The present traffic is an average over about this time.
+const PRESENT_MS: u64 = 3000;
+/// The usual traffic is an average over about this time, without the times in which writes were slow.
+const USUAL_MS: u64 = 60_000;
+/// A link stays full for this long after the traffic has ended, because sockets still hold data.
+const DRAINS_MS: u64 = 3000;
+
+/// The recent traffic of this node's replies and full copies.
+#[derive(Clone, Default, Debug)]
+pub struct LinkLoad {
+    present_bytes_per_second: u64,
+    usual_bytes_per_second: u64,
+    observed_ms: u64,
+    heavy_until_ms: u64,
+}
+
+impl LinkLoad {
+    /// Notes the traffic since the last call. Call it at each tick.
+    pub fn observe(&mut self, now_ms: u64, bytes_per_second: u64, are_replicas_slow: bool) {
+        let elapsed_ms = now_ms - core::mem::replace(&mut self.observed_ms, now_ms);
+        let averaged = |average: u64, over_ms: u64| {
+            let new_ms = elapsed_ms.min(PRESENT_MS);
+            (average * (over_ms - new_ms) + bytes_per_second * new_ms) / over_ms
+        };
+        self.present_bytes_per_second = averaged(self.present_bytes_per_second, PRESENT_MS);
+        if !are_replicas_slow {
+            self.usual_bytes_per_second = averaged(self.usual_bytes_per_second, USUAL_MS);
+        }
+        if self.present_bytes_per_second > BYTES_PER_SECOND_MIN.max(self.usual_bytes_per_second * 3 / 2) {
+            self.heavy_until_ms = now_ms + DRAINS_MS;
+        }
+    }
+
+    /// Whether the traffic is so much higher than usual that it explains late echoes.
+    pub fn is_heavy(&self, now_ms: u64) -> bool {
+        now_ms < self.heavy_until_ms
+    }
+}
