@@ -410,7 +410,7 @@ fn log(node: &Node, text: &mut String) {
 /// What `holdfast status` compares between the nodes, and what a restart or a failover would bring to light.
 fn safety(node: &Node, text: &mut String) {
     search::info_problems(node, text);
-    clock(text);
+    clock(node, text);
     let (passwords, related) = (node.users.file_passwords(), node.relatives.met());
     fields!(text,
         "settings_stored": node.stored_directives().join(" "),
@@ -461,7 +461,7 @@ fn safety(node: &Node, text: &mut String) {
     }
 }
 
-fn clock(text: &mut String) {
+fn clock(node: &Node, text: &mut String) {
     let ahead_ms = platform::machine_clock_ahead_ms().unwrap_or(0);
     fields!(text, "clock_ahead_ms": ahead_ms,);
     if ahead_ms.unsigned_abs() >= cluster_time::OFF_MS {
@@ -471,6 +471,11 @@ fn clock(text: &mut String) {
             "its machine's clock is {seconds:.1} s {side} the cluster's time, so the node ignores that clock"
         );
         let remedy = "check NTP on all machines (docs/operations/runbook/wrong-clock.md)";
+        line(text, format_args!("{PROBLEM_PREFIX}clock:{what}{BEFORE_REMEDY}{remedy}"));
+    } else if node.cluster.as_ref().is_some_and(|cluster| cluster.awaits_third_clock()) {
+        let what = "it does not serve yet, because its clock and another voter's disagree, and no third clock is known";
+        let remedy =
+            "start the third voter, or correct the wrong clock (docs/operations/runbook/wrong-clock.md)";
         line(text, format_args!("{PROBLEM_PREFIX}clock:{what}{BEFORE_REMEDY}{remedy}"));
     }
 }

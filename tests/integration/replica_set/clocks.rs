@@ -63,3 +63,18 @@ fn one_wrong_clock_is_named_and_changes_nothing_and_all_clocks_together_move_the
     set.nodes[1].set_clock(DAY_S);
     wait_until("the key to expire", || set.client(0).say("EXISTS key") == "0");
 }
+
+#[test]
+fn status_says_that_two_members_wait_because_their_clocks_disagree() {
+    let mut set = ReplicaSet::stopped(SUITE, "two-clocks", 3, &[]);
+    set.nodes[0].use_fake_clock();
+    set.restart_all();
+    set.form();
+    (0..3).for_each(|member| set.kill9(member));
+    set.nodes[0].set_clock(DAY_S);
+    (0..2).for_each(|member| set.restart(member));
+    set.wait_until("status to name the clocks", TIMEOUT, || {
+        let (Ok(text) | Err(text)) = tool(&format!("status --node {}", set.addresses()[1]));
+        (!text.contains("its clock and another voter's disagree")).then_some(text)
+    });
+}

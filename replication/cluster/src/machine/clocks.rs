@@ -13,6 +13,11 @@ impl Cluster {
         self.time.set_own_clocks(own);
     }
 
+    /// Whether this node does not serve yet, because its clock disagrees with the only other one that it knows.
+    pub fn awaits_third_clock(&self) -> bool {
+        self.time.awaits_third_clock()
+    }
+
     pub(super) fn on_clocks_of_pong(&mut self, now_ms: u64, pong: &Header, out: &mut Outputs) {
         match pong.clocks {
             None => self.time.on_pong_without_clocks(&self.registry, pong.sender),

@@ -194,6 +194,7 @@ impl Driver {
         self.feed(Input::Group(self.group_part())).await;
         self.feed(Input::Tick).await;
         self.status.set_slow_writes(self.cluster.slow_writes(platform::now_ms()));
+        self.status.awaits_third_clock.store(self.cluster.awaits_third_clock(), Ordering::Relaxed);
         self.ask_nodes_in_doubt();
         let now_ms = platform::now_ms();
         if !self.cluster.is_copy() && now_ms.saturating_sub(self.last_slow_tick_ms) >= SLOW_TICK_MS {
