@@ -69,6 +69,8 @@ pub struct Echoes {
     /// When echoes were late or lost.
     failures_ms: VecDeque<u64>,
     has_last_failed: bool,
+    /// When the last echo ended, unless it was lost.
+    got_through_ms: Option<u64>,
     /// When an echo last failed because of this node's own traffic.
     crowded_out_ms: Option<u64>,
     distrusted_until_ms: u64,
@@ -109,6 +111,7 @@ impl Echoes {
     /// Notes the outcome of the running echo.
     pub fn end(&mut self, now_ms: u64, outcome: EchoOutcome) {
         let Some(passes_until_ms) = self.passes_until_ms.take() else { return };
+        self.got_through_ms = (outcome != EchoOutcome::Lost).then_some(now_ms);
         if outcome == EchoOutcome::Refused {
             return;
         }
@@ -164,6 +167,11 @@ impl Echoes {
             && self.passes_until_ms.is_none_or(|until_ms| now_ms <= until_ms)
             && self.recent_failures(now_ms) == 0
             && !self.are_crowded_out(now_ms)
+    }
+
+    /// Whether the last echo is recent and was not lost. It may have been late.
+    pub fn has_one_got_through(&self, now_ms: u64) -> bool {
+        self.got_through_ms.is_some_and(|ms| now_ms <= ms + VALID_MS)
     }
 
     /// Whether several echoes were late or lost lately.

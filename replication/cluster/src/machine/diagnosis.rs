@@ -15,7 +15,9 @@
 //! | anything else | [`Blame::Unproven`] |
 //!
 //! Echoes count only for a shard's only replica. Several replicas that are late at once point to the master,
-//! whatever its echoes do. `retreat.rs` has what a master does when the fault is its own.
+//! whatever its echoes do. Whatever the blame, and also when the replica stops in order, a master drops its
+//! last replica only after an echo has got through. `retreat.rs` has what a master does when the fault is its
+//! own.
 
 use alloc::vec::Vec;
 
@@ -60,11 +62,36 @@ impl Cluster {
         if self.is_own_link_at_fault(now_ms) {
             self.diagnosis.echoes.distrust(now_ms);
         }
-        if !self.diagnosis.echoes.is_due(now_ms, are_replicas_slow) {
-            return;
+        if self.diagnosis.echoes.is_due(now_ms, are_replicas_slow) {
+            self.send_echo(now_ms, out);
         }
+    }
+
+    /// Whether this master may drop the last replica of its in-sync set now, as far as its own link is
+    /// concerned. If that is not known, an echo finds out. Small writes pass a link that loses large packets,
+    /// so the master may not have noticed its fault. But a replica that it drops could never catch up again.
+    pub(super) fn is_link_fit_to_go_alone(&mut self, now_ms: u64, out: &mut Outputs) -> bool {
+        let is_waived = !self.settings.needs_evidence || self.settings.last_replica_wait_ms == 0;
+        if is_waived
+            || self.diagnosis.echoes.has_one_got_through(now_ms)
+            || self.healthy_echo_voters().is_empty()
+        {
+            return true;
+        }
+        if self.diagnosis.echoes.is_due(now_ms, true) {
+            self.send_echo(now_ms, out);
+        }
+        false
+    }
+
+    fn healthy_echo_voters(&self) -> Vec<NodeId> {
         let mut voters = self.echo_voters();
         voters.retain(|voter| self.table.health(*voter) == Health::Fine);
+        voters
+    }
+
+    fn send_echo(&mut self, now_ms: u64, out: &mut Outputs) {
+        let voters = self.healthy_echo_voters();
         let table = &self.table;
         let usual_ms = |voter| table.get(voter).and_then(|peer| peer.round_trip.ms()).unwrap_or(0);
         if let Some(echo) = self.diagnosis.echoes.begin(now_ms, &voters, usual_ms) {

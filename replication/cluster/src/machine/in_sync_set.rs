@@ -64,6 +64,9 @@ impl Cluster {
         if !from.difference(&to).all(|node| has_lease && (is_steady || why(node) == OutOfSyncReason::Left)) {
             return;
         }
+        if to.len() == 1 && from.len() > 1 && !self.is_link_fit_to_go_alone(now_ms, out) {
+            return;
+        }
         out.events
             .extend(from.difference(&to).map(|node| Event::ReplicaLeavesSet { node: *node, why: why(node) }));
         out.events.extend(to.difference(&from).copied().map(Event::ReplicaJoinsSet));

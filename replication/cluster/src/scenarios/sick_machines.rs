@@ -3,7 +3,9 @@
 use holdfast_ids::FormatLevel;
 
 use super::*;
+use crate::in_sync::OutOfSyncReason;
 use crate::in_sync::evidence::{Blame, ReplicaDelay};
+use crate::in_sync::keeper::InSyncChange;
 use crate::interface::events::Culprit;
 
 /// Three shards on the machines a, b and c, with all replicas in sync. Master 1 is on a. Its replica 4 is on
@@ -73,6 +75,30 @@ fn a_master_whose_echoes_are_lost_blames_no_replica_steps_down_and_gets_no_shard
         w.propose(2, Change::SetInSync { shard: shard_id(1), expected, from, to });
         assert_eq!(w.run_until(30_000, |w| w.master_of(1, 2) == 1), None);
     }
+}
+
+#[test]
+fn a_master_lets_its_last_replica_leave_only_when_an_echo_gets_through() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    let is_alone_after_leave = |w: &mut World| {
+        for _ in 0..10 {
+            let own = &w.registry(1).shards[&shard_id(1)];
+            let plan = InSyncChange {
+                write_ack: None,
+                from: own.in_sync.clone(),
+                to: [node_id(1)].into(),
+                generation: own.generation,
+                why_dropped: [(node_id(4), OutOfSyncReason::Left)].into(),
+            };
+            w.command(1, Input::InSyncPlan(plan));
+            w.run(100);
+        }
+        w.registry(2).shards[&shard_id(1)].in_sync.len() == 1
+    };
+    break_link_of_master(&mut w);
+    assert!(!is_alone_after_leave(&mut w));
+    w.nodes.get_mut(&node_id(1)).unwrap().loses_large_packets = false;
+    assert!(is_alone_after_leave(&mut w));
 }
 
 #[test]
