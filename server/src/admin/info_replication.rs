@@ -141,7 +141,11 @@ pub fn slow_writes_problem(node: &Node) -> Option<(String, String)> {
             format!("{} acknowledges them late", address_text(&address.ip, address.port))
         }
     };
-    let what = format!("its writes have waited for {percent} % of the last 20 s, because {cause}");
+    let what = if percent == 0 {
+        cause
+    } else {
+        format!("writes have waited for {percent} % of the last 20 s, because {cause}")
+    };
     Some((what, format!("check {} (docs/operations/runbook/slow.md)", culprit.remedy())))
 }
 

@@ -89,6 +89,11 @@ impl Echoes {
             && now_ms >= self.began_ms + interval_ms
     }
 
+    /// Whether a master without a replica in sync sends an echo now: seldom, and at once after a loss.
+    pub fn is_due_while_alone(&self, now_ms: u64) -> bool {
+        self.is_due(now_ms, true) && (self.losses_in_a_row > 0 || now_ms >= self.began_ms + WATCH_INTERVAL_MS)
+    }
+
     /// Begins an echo to the next of `voters`. Returns `None` if there is no voter.
     pub fn begin(
         &mut self,

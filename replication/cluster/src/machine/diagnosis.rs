@@ -27,6 +27,7 @@ use super::Cluster;
 use super::under_way::Diagnosis;
 use crate::election::echoes::EchoOutcome;
 use crate::gossip::view::Health;
+use crate::in_sync::WriteAck;
 use crate::in_sync::evidence::{Blame, CommitDelays, Verdict, Verdicts};
 use crate::in_sync::pauses::{FREQUENT_MS, MOSTLY_MS, WINDOW_MS};
 use crate::interface::Outputs;
@@ -62,9 +63,23 @@ impl Cluster {
         if self.is_own_link_at_fault(now_ms) {
             self.diagnosis.echoes.distrust(now_ms);
         }
-        if self.diagnosis.echoes.is_due(now_ms, are_replicas_slow) {
+        let echoes = &self.diagnosis.echoes;
+        if echoes.is_due(now_ms, are_replicas_slow)
+            || echoes.is_due_while_alone(now_ms) && self.is_alone_beside_healthy_replica()
+        {
             self.send_echo(now_ms, out);
         }
+    }
+
+    /// Whether this node is a master without a replica in sync, although one of its replicas runs. The
+    /// master's link may be what keeps that replica from catching up.
+    fn is_alone_beside_healthy_replica(&self) -> bool {
+        self.registry.shard_of(self.me).is_some_and(|(_, own)| {
+            own.master == self.me
+                && own.write_ack == WriteAck::InSync
+                && own.in_sync.len() == 1
+                && own.replicas.iter().any(|replica| self.table.health(*replica) == Health::Fine)
+        })
     }
 
     /// Whether this master may drop the last replica of its in-sync set now, as far as its own link is
@@ -191,10 +206,11 @@ impl Cluster {
         waited_ms > FREQUENT_MS && 2 * self.stalls.total_ms(now_ms) < waited_ms
     }
 
-    /// Whether all replicas are slow, and the echoes show that this node's link is the cause.
+    /// Whether all replicas are slow or out of sync, and the echoes show that this node's link is the cause.
     pub(super) fn is_own_link_at_fault(&self, now_ms: u64) -> bool {
         let (delays, echoes) = (&self.diagnosis.delays, &self.diagnosis.echoes);
-        delays.all_stalled_ms() > 0 && echoes.is_link_broken(now_ms)
+        echoes.is_link_broken(now_ms)
+            && (delays.all_stalled_ms() > 0 || self.is_alone_beside_healthy_replica())
             || self.are_waits_caused_outside(now_ms, delays.all_waited_ms())
                 && echoes.is_link_unreliable(now_ms)
     }

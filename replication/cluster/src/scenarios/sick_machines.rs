@@ -102,6 +102,20 @@ fn a_master_lets_its_last_replica_leave_only_when_an_echo_gets_through() {
 }
 
 #[test]
+fn a_master_that_is_alone_says_when_its_link_keeps_its_replica_out() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    let own = &w.registry(1).shards[&shard_id(1)];
+    let (expected, from, to) = (own.expected(), own.in_sync.clone(), [node_id(1)].into());
+    w.propose(1, Change::SetInSync { shard: shard_id(1), expected, from, to });
+    let culprit = |w: &World| w.core(1).slow_writes(w.now_ms).map(|slow| slow.culprit);
+    for (loses_large_packets, expected) in [(false, None), (true, Some(Culprit::OwnLink)), (false, None)] {
+        w.nodes.get_mut(&node_id(1)).unwrap().loses_large_packets = loses_large_packets;
+        w.run(7000);
+        assert_eq!(culprit(&w), expected);
+    }
+}
+
+#[test]
 fn several_stalled_replicas_are_not_blamed_and_their_master_steps_down_even_without_echoes() {
     for level in [FormatLevel::FIRST, FormatLevel::ECHOES] {
         let mut w = on_three_machines(2, level);

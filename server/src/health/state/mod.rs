@@ -600,7 +600,7 @@ fn state_beside_answering_master(own: &Fields, master: &Fields, report: Option<&
     }
     let is_master_slow = waits::are_own_fault(master);
     let is_for_lateness = |report: &Fields| {
-        let causes = [Cause::Silent, Cause::Lag, Cause::LinkDown];
+        let causes = [Cause::Silent, Cause::Lag, Cause::LinkDown, Cause::Left];
         report.get("why").is_some_and(|why| causes.iter().any(|cause| cause.name() == why))
     };
     // With `write-ack local` there is no in-sync set: writes wait for no replica, and any replica may take
