@@ -1,5 +1,6 @@
-//! Tests of this node's own link. In an *echo* the node sends 64 KB to a voter on another machine, which
-//! confirms that they have arrived. Pings cannot replace that: they are small, and pass through a link that
+//! Tests of this node's own link. In an *echo* a voter on another machine fetches 64 KB from this node, as a
+//! replica would, and confirms that they have arrived.
+//! Pings cannot replace that: they are small, and pass through a link that
 //! drops large packets or has hardly any bandwidth left.
 //!
 //! A master sends echoes while its replicas are slow. If the echoes pass, the fault is on the replicas' side.
@@ -13,8 +14,9 @@ use crate::in_sync::pauses::WINDOW_MS;
 
 /// An echo passes if it takes no more than this time, plus [`ROUND_TRIPS`] usual round trips.
 const PASS_MS: u64 = 300;
-/// An echo uses a new connection: TCP, TLS and the hello need five round trips, and TCP's slow start three.
-const ROUND_TRIPS: u64 = 8;
+/// An echo uses two new connections. For each one, TCP, TLS and the hello need five round trips. The requests
+/// and TCP's slow start need four more.
+const ROUND_TRIPS: u64 = 14;
 /// An echo that has not passed counts as lost after this much more time.
 const LOST_AFTER_MS: u64 = 1200;
 /// The least time between the beginnings of two echoes while replicas are slow.

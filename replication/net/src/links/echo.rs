@@ -1,6 +1,7 @@
-//! Echoes, with which a node tests whether its link carries large messages ([`FrameKind::Echo`]). The answer
-//! is small, like an acknowledgement, so that an echo needs of the link what the log stream needs. A *two-way
-//! echo* comes back whole, because forwarded clients need large messages in both directions.
+//! Echoes, with which a node tests whether its link carries large messages ([`FrameKind::Echo`]). An echo
+//! needs of the link what the log stream needs: the other node connects, this node sends much, and little comes
+//! back. So the tested node asks another node to *fetch* 64 KB from it, and to report when they have arrived.
+//! A *two-way echo* comes back whole, because forwarded clients need large messages in both directions.
 
 use std::net::SocketAddr;
 
@@ -11,25 +12,28 @@ use crate::platform;
 use crate::wire::frame::FrameKind;
 use crate::wire::hello::Identity;
 
-/// The body of an echo.
+/// What is fetched in an echo.
 static BODY: [u8; FrameKind::Echo.body_max()] = [0; FrameKind::Echo.body_max()];
 /// The first byte of a two-way echo.
 const TWO_WAY: u8 = 1;
+/// The message that asks the other node to fetch [`BODY`] from the sender.
+const FETCH_FROM_ME: u8 = 2;
+/// The message that asks for [`BODY`].
+const SEND_BODY: u8 = 3;
 /// The body of a two-way echo. It is longer than a jumbo frame.
 static TWO_WAY_BODY: [u8; 10 << 10] = [TWO_WAY; 10 << 10];
-/// A node waits this long for the body of another node's echo.
-const BODY_WAIT_MS: u64 = 10_000;
+/// A node spends at most this long on another node's echo.
+const ANSWER_MS_MAX: u64 = 10_000;
 
-/// Sends an echo on a connection of its own, so that it neither waits behind other messages nor delays them.
+/// Sends an echo on connections of its own, so that it neither waits behind other messages nor delays them.
 pub async fn send(me: &Identity, address: SocketAddr, echo: Echo) -> EchoOutcome {
     let exchange = async {
-        let mut connection = match connect(me, address, FrameKind::Echo, Some(echo.to)).await {
+        let connection = match connect(me, address, FrameKind::Echo, Some(echo.to)).await {
             Ok((connection, _)) => connection,
             Err(error) if error.is_final() => return EchoOutcome::Refused,
             Err(_) => return EchoOutcome::Lost,
         };
-        let is_sent = connection.writer.send(&BODY).await.is_ok();
-        if is_sent && matches!(connection.reader.next().await, Ok(Some(_))) {
+        if is_answered(connection, &[FETCH_FROM_ME]).await {
             EchoOutcome::Answered
         } else {
             EchoOutcome::Lost
@@ -40,17 +44,32 @@ pub async fn send(me: &Identity, address: SocketAddr, echo: Echo) -> EchoOutcome
 
 /// Sends a two-way echo on a new connection of the kind [`FrameKind::Echo`], and returns whether it has come
 /// back. The caller bounds the time.
-pub async fn comes_back(mut connection: BusConnection) -> bool {
-    connection.writer.send(&TWO_WAY_BODY).await.is_ok()
-        && matches!(connection.reader.next().await, Ok(Some(_)))
+pub async fn comes_back(connection: BusConnection) -> bool {
+    is_answered(connection, &TWO_WAY_BODY).await
 }
 
-/// Answers another node's echo.
-pub async fn answer(mut connection: BusConnection) {
-    if let Some(Ok(Some(body))) = platform::within_ms(BODY_WAIT_MS, connection.reader.next()).await
-        && let Err(error) =
-            connection.writer.send(if body.first() == Some(&TWO_WAY) { &body[..] } else { &[] }).await
-    {
-        tracing::debug!(peer = %connection.peer, %error, "an echo could not be answered");
+async fn is_answered(mut connection: BusConnection, message: &[u8]) -> bool {
+    connection.writer.send(message).await.is_ok() && matches!(connection.reader.next().await, Ok(Some(_)))
+}
+
+/// Does this node's part in another node's echo. `peer_address` is that node's bus address, if it is known. A
+/// failure closes the connection without an answer.
+pub async fn answer(me: Identity, mut connection: BusConnection, peer_address: Option<SocketAddr>) {
+    let peer = connection.peer;
+    let answering = async {
+        let message = connection.reader.next().await.ok()??;
+        let answer: &[u8] = match *message.first()? {
+            TWO_WAY => &message,
+            SEND_BODY => &BODY,
+            FETCH_FROM_ME => {
+                let (back, _) = connect(&me, peer_address?, FrameKind::Echo, Some(peer)).await.ok()?;
+                is_answered(back, &[SEND_BODY]).await.then_some(&[])?
+            }
+            _ => return None,
+        };
+        connection.writer.send(answer).await.ok()
+    };
+    if platform::within_ms(ANSWER_MS_MAX, answering).await.flatten().is_none() {
+        tracing::debug!(%peer, "an echo could not be answered");
     }
 }

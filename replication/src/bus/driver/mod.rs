@@ -297,7 +297,8 @@ impl Driver {
                 self.services.receive_slots(*connection);
             }
             ConnectionEvent::Connected { kind: FrameKind::Echo, connection, .. } => {
-                platform::spawn(echo::answer(*connection));
+                let peer_address = self.book.bus_of(connection.peer);
+                platform::spawn(echo::answer(self.me.identity(), *connection, peer_address));
             }
             ConnectionEvent::Connected { kind, connection, from } => {
                 tracing::warn!(peer = %connection.peer, %from, ?kind, "this version does not know this kind of connection");
