@@ -282,11 +282,14 @@ impl Handle {
         self.status.set_memory_left(bytes);
     }
 
-    /// Notes what this node has sent in the last second, in bytes: to its clients, and to its replicas.
+    /// Notes what this node has sent in the last second, in bytes: to clients on other machines, and to its
+    /// replicas.
     pub fn note_traffic(&self, to_clients: u64, to_replicas: u64) {
-        // Back-pressure keeps the log itself from filling the link, but it does not apply to a full copy.
+        // What clients write does not count: a pipeline stays fast on a link that delays packets, so it would
+        // hide that fault.
         let is_copying = self.status.replicas().iter().any(|replica| !replica.online);
-        let bytes = to_clients + if is_copying { to_replicas } else { 0 };
+        let is_migrating = self.status.migrations.list().iter().any(|migration| !migration.stage.is_over());
+        let bytes = to_clients + if is_copying || is_migrating { to_replicas } else { 0 };
         self.status.sent_bytes_per_second.store(bytes, Ordering::Relaxed);
     }
 

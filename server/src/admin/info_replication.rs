@@ -134,7 +134,7 @@ pub fn slow_writes_problem(node: &Node) -> Option<(String, String)> {
         Culprit::OwnProcess => "its process stands still".to_owned(),
         Culprit::OwnDisk => "its disk stands still".to_owned(),
         Culprit::OwnLink => "its own network loses or delays large packets".to_owned(),
-        Culprit::FullLink => "its replies or a full copy fill its network link".to_owned(),
+        Culprit::FullLink => "its replies, a full copy or a slot migration fill its network link".to_owned(),
         Culprit::Replica(replica) => {
             let view = cluster.view();
             let address = &view.node(replica)?.record.address;

@@ -162,6 +162,12 @@ pub struct ClientInfo {
 }
 
 impl ClientInfo {
+    /// Whether the client runs on the machine whose port it has connected to.
+    pub fn is_on_this_machine(&self) -> bool {
+        let from = self.address.ip();
+        from.to_canonical().is_loopback() || from == self.local_address.ip()
+    }
+
     /// Resets the idle time when the client has sent or received bytes without completing a command.
     pub fn note_activity(&self) {
         self.last_command_at_ms.store(platform::wall_clock_ms(), Ordering::Relaxed);

@@ -194,7 +194,8 @@ fn sample(node: &Node, elapsed_ms: u64) {
         rates.stream_output.sample(peers.stream_sent_bytes(), elapsed_ms);
     }
     if let Some(cluster) = &node.cluster {
-        cluster.note_traffic(rates.output.per_second(), rates.stream_output.per_second());
+        rates.remote_output.sample(stats.remote_output_bytes.get(), elapsed_ms);
+        cluster.note_traffic(rates.remote_output.per_second(), rates.stream_output.per_second());
     }
 }
 

@@ -119,6 +119,7 @@ async fn release_replies(worker: Rc<Worker>) {
             waiter.end_waiting();
         }
         worker.node.stats.output_bytes.add(sent as u64);
+        worker.node.stats.remote_output_bytes.add(worker.gate.take_remote_bytes());
         worker.node.stats.writes.add(worker.gate.take_writes());
         if let Some(nanoseconds) = worker.gate.take_longest_wait_ns() {
             worker.node.stats.count_commit_wait(nanoseconds);

@@ -112,7 +112,6 @@ fn why_in_doubt(node: &Node) -> String {
 /// own machine. For that it uses its last known users.
 #[cold]
 fn may_run_in_doubt(node: &Node, session: &Session, Subject { id, spec, args, .. }: &Subject<'_>) -> bool {
-    let from = session.info.address.ip();
     if sabotage::is_on(Switch::OldUsersTrusted) {
         true
     } else if uses_data(spec) || spec.is_in(Category::Scripting) || *id == CommandId::Exec {
@@ -123,7 +122,7 @@ fn may_run_in_doubt(node: &Node, session: &Session, Subject { id, spec, args, ..
         // Refused, because these commands copy all data.
         false
     } else if spec.has(Flag::Admin) {
-        from.is_loopback() || from == session.info.local_address.ip()
+        session.info.is_on_this_machine()
     } else {
         !spec.has(Flag::Pubsub) || spec.name.ends_with("unsubscribe")
     }

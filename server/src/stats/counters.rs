@@ -71,6 +71,8 @@ pub struct Rates {
     pub input: Rate,
     /// Bytes to clients.
     pub output: Rate,
+    /// Bytes to clients on other machines.
+    pub remote_output: Rate,
     /// Bytes from the master.
     pub stream_input: Rate,
     /// Bytes to replicas.
@@ -209,6 +211,8 @@ pub struct Stats {
     pub input_bytes: Counter,
     /// Bytes sent to clients.
     pub output_bytes: Counter,
+    /// The part of `output_bytes` that went to other machines.
+    pub remote_output_bytes: Counter,
     /// Reads from clients' sockets.
     pub reads: Counter,
     /// How often replies were sent to a client.

@@ -5,12 +5,18 @@
 //! faulty one in what it carries: *more* than while writes were fast. On a link that begins to lose or delay
 //! packets, clients get less than before, or at best the same.
 
+use holdfast_ids::Lsn;
+
+use crate::in_sync::evidence::CommitDelays;
+
 /// Less traffic than this never counts as filling a link. It is about twice the rate that an echo needs.
 const BYTES_PER_SECOND_MIN: u64 = 400 << 10;
 /// The present traffic is an average over about this time.
 const PRESENT_MS: u64 = 3000;
-/// The usual traffic is an average over about this time, without the times in which writes were slow.
+/// The usual traffic is an average over about this much time in which writes were fast.
 const USUAL_MS: u64 = 60_000;
+/// A write that was fast shows for this long that the link is not full. Without writes, nothing shows that.
+const WRITE_COUNTS_MS: u64 = 5000;
 /// A link stays full for this long after the traffic has ended, because sockets still hold data.
 const DRAINS_MS: u64 = 3000;
 
@@ -20,19 +26,24 @@ pub struct LinkLoad {
     present_bytes_per_second: u64,
     usual_bytes_per_second: u64,
     observed_ms: u64,
+    log_end: Lsn,
+    log_grew_ms: u64,
     heavy_until_ms: u64,
 }
 
 impl LinkLoad {
     /// Notes the traffic since the last call. Call it at each tick.
-    pub fn observe(&mut self, now_ms: u64, bytes_per_second: u64, are_replicas_slow: bool) {
+    pub fn observe(&mut self, now_ms: u64, report: &CommitDelays, are_replicas_slow: bool) {
+        if core::mem::replace(&mut self.log_end, report.log_end) != report.log_end {
+            self.log_grew_ms = now_ms;
+        }
         let elapsed_ms = now_ms - core::mem::replace(&mut self.observed_ms, now_ms);
         let averaged = |average: u64, over_ms: u64| {
             let new_ms = elapsed_ms.min(PRESENT_MS);
-            (average * (over_ms - new_ms) + bytes_per_second * new_ms) / over_ms
+            (average * (over_ms - new_ms) + report.sent_bytes_per_second * new_ms) / over_ms
         };
         self.present_bytes_per_second = averaged(self.present_bytes_per_second, PRESENT_MS);
-        if !are_replicas_slow {
+        if !are_replicas_slow && now_ms < self.log_grew_ms + WRITE_COUNTS_MS {
             self.usual_bytes_per_second = averaged(self.usual_bytes_per_second, USUAL_MS);
         }
         if self.present_bytes_per_second > BYTES_PER_SECOND_MIN.max(self.usual_bytes_per_second * 3 / 2) {

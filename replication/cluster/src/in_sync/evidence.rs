@@ -7,7 +7,7 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use holdfast_ids::NodeId;
+use holdfast_ids::{Lsn, NodeId};
 
 use super::backlog::LIMIT_BYTES_MIN;
 
@@ -42,8 +42,11 @@ pub struct ReplicaDelay {
 pub struct CommitDelays {
     /// The time of slow disk operations that have ended since the last report.
     pub disk_pause_ms: u64,
-    /// How much this node has sent in the last second as replies and as full copies.
+    /// How much this node has sent to other machines in the last second: replies, full copies, and the data of
+    /// slots that arrive.
     pub sent_bytes_per_second: u64,
+    /// The end of this node's log.
+    pub log_end: Lsn,
     /// On a master: the replicas of the in-sync set.
     pub replicas: Vec<ReplicaDelay>,
 }

@@ -55,7 +55,7 @@ impl Cluster {
     pub(super) fn on_delays(&mut self, now_ms: u64, delays: CommitDelays, out: &mut Outputs) {
         self.stalls.on_disk_pause(now_ms, delays.disk_pause_ms, self.settings.slow_replica_wait_ms);
         let are_replicas_slow = delays.all_stalled_ms() > 0 || delays.all_waited_ms() >= ECHO_FROM_WAITED_MS;
-        self.diagnosis.link_load.observe(now_ms, delays.sent_bytes_per_second, are_replicas_slow);
+        self.diagnosis.link_load.observe(now_ms, &delays, are_replicas_slow);
         self.diagnosis.delays = delays;
         if are_replicas_slow && self.hears_no_other_machine(now_ms) {
             self.diagnosis.echoes.note_outage(now_ms);

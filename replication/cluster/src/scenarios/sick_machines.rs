@@ -197,13 +197,17 @@ fn a_master_stays_if_its_replies_fill_its_link_but_not_if_its_log_stalls_for_goo
 }
 
 #[test]
-fn replies_that_a_link_has_always_carried_do_not_excuse_it() {
-    let mut w = on_three_machines(1, FormatLevel::ECHOES);
-    send_replies(&mut w, 2 << 20);
-    w.run(90_000);
-    break_link_of_master(&mut w);
-    delay_replicas(&mut w, 400, 12_000);
-    assert!(w.run_until(5000, |w| w.master_of(1, 2) != 1).is_some());
+fn replies_do_not_excuse_a_link_that_has_carried_them_while_writes_were_fast() {
+    for (written_bytes, hands_over) in [(100, true), (0, false)] {
+        let mut w = on_three_machines(1, FormatLevel::ECHOES);
+        for _ in 0..90 {
+            w.nodes.get_mut(&node_id(1)).unwrap().delays.log_end.0 += written_bytes;
+            send_replies(&mut w, 2 << 20);
+        }
+        break_link_of_master(&mut w);
+        delay_replicas(&mut w, 400, 12_000);
+        assert_eq!(w.run_until(5000, |w| w.master_of(1, 2) != 1).is_some(), hands_over);
+    }
 }
 
 /// Lets the disks of these nodes stand still all the time, for 15 s.

@@ -186,6 +186,7 @@ impl Driver {
         let delays = CommitDelays {
             disk_pause_ms: self.disk_pauses.take_ms(self.store.log()),
             sent_bytes_per_second: self.status.sent_bytes_per_second.load(Ordering::Relaxed),
+            log_end: self.store.log().positions().written_lsn(),
             replicas: self.stream.replicas.delays(),
         };
         self.feed(Input::Delays(delays)).await;

@@ -153,7 +153,11 @@ impl Connection {
             () = session.info.wake.received() => {}
             writable = outlet.stream.writable(), if is_blocked => {
                 writable?;
-                worker.node.stats.output_bytes.add(outlet.resume() as u64);
+                let sent = outlet.resume() as u64;
+                worker.node.stats.output_bytes.add(sent);
+                if outlet.is_remote {
+                    worker.node.stats.remote_output_bytes.add(sent);
+                }
                 worker.node.stats.writes.add(1);
                 session.info.note_activity();
             }

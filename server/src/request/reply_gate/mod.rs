@@ -65,6 +65,8 @@ pub struct ReplyGate {
     spares: RefCell<Vec<Vec<u8>>>,
     /// See [`Self::take_writes`].
     writes: Cell<u64>,
+    /// See [`Self::take_remote_bytes`].
+    remote_bytes: Cell<u64>,
     /// See [`Self::take_longest_wait_ns`].
     longest_wait_ns: Cell<Option<u64>>,
 }
@@ -87,6 +89,7 @@ impl ReplyGate {
             era: Cell::default(),
             spares: RefCell::default(),
             writes: Cell::default(),
+            remote_bytes: Cell::default(),
             longest_wait_ns: Cell::default(),
         }
     }
@@ -213,6 +216,9 @@ impl ReplyGate {
         for (index, outlet) in due.drain(..).enumerate() {
             let bytes = outlet.send(sent_in_batch.get(index).copied().unwrap_or(0));
             sent += bytes;
+            if outlet.is_remote {
+                self.remote_bytes.update(|sum| sum + bytes as u64);
+            }
             self.writes.set(self.writes.get() + u64::from(bytes > 0));
             self.hold_rest(&mut held_outlets, outlet, &now_ns);
         }
@@ -222,6 +228,11 @@ impl ReplyGate {
     /// Returns the number of sends to clients since the last call, and resets it.
     pub fn take_writes(&self) -> u64 {
         self.writes.take()
+    }
+
+    /// Returns the bytes that were sent to other machines since the last call, and resets their count.
+    pub fn take_remote_bytes(&self) -> u64 {
+        self.remote_bytes.take()
     }
 
     /// Counts a write to the log as a wait if it blocks, as it does while a slow disk finishes a segment.

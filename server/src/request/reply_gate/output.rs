@@ -319,12 +319,15 @@ pub struct Outlet {
     pub info: Arc<ClientInfo>,
     /// Replies that were not sent yet.
     pub output: RefCell<Output>,
+    /// The output goes to another machine.
+    pub is_remote: bool,
 }
 
 impl Outlet {
     /// An outlet without output.
     pub fn new(stream: ToClient, info: Arc<ClientInfo>) -> Rc<Self> {
-        Rc::new(Self { stream, info, output: RefCell::default() })
+        let is_remote = matches!(stream, ToClient::Forwarded(_)) || !info.is_on_this_machine();
+        Rc::new(Self { stream, info, output: RefCell::default(), is_remote })
     }
 
     /// Sends what may be sent now, except for the first `sent_already` bytes. Wakes the connection's task
