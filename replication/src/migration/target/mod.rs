@@ -374,7 +374,8 @@ impl IncomingMigration<'_> {
         if let AfterWrite::Nothing = then {
             // Backpressure. After other messages the caller waits for the whole log to commit.
             let end = self.end_of_log();
-            self.wait_for_commit(Lsn(end.0.saturating_sub(UNCOMMITTED_BYTES_MAX))).await?;
+            let allowed_bytes = UNCOMMITTED_BYTES_MAX.min(self.context.replicas.backlog_bytes_max());
+            self.wait_for_commit(Lsn(end.0.saturating_sub(allowed_bytes))).await?;
         }
         Ok(then)
     }

@@ -21,7 +21,7 @@ impl Replicas {
             return false;
         }
         let backlog_bytes = positions.written_lsn().max(awaited).since(committed);
-        let must_wait = backlog_bytes > self.backlog_bytes_max.load(Ordering::Relaxed)
+        let must_wait = backlog_bytes > self.backlog_bytes_max()
             && !positions.commits_nothing()
             && !sabotage::is_on(Switch::WritersNotSlowed);
         if must_wait {
@@ -29,6 +29,11 @@ impl Replicas {
             self.writes_wait.notify_one();
         }
         must_wait
+    }
+
+    /// How many bytes of log the replicas can take without a noticeable delay of other writes.
+    pub fn backlog_bytes_max(&self) -> u64 {
+        self.backlog_bytes_max.load(Ordering::Relaxed)
     }
 
     /// Adjusts the limit of the backlog to the speed at which the log is being committed.
