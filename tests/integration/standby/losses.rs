@@ -233,6 +233,22 @@ fn a_standby_whose_writes_wait_for_its_minimum_of_replicas_says_so() {
 }
 
 #[test]
+fn a_source_that_lacks_its_replicas_appends_no_note_for_its_standby() {
+    let mut source = ReplicaSet::stopped(SUITE, "lacking-source", 3, &["--min-replicas-to-write", "1"]);
+    source.nodes[2].add_options(&["--witness", "yes"]);
+    source.restart_all();
+    source.form();
+    let ((_standby, to), from) = (lone_node("lacking-standby", &[]), source.addresses()[0].to_string());
+    source.stop(1);
+    let mut client = source.client(0);
+    let end: u64 = client.info("log_written_lsn");
+    // The first read of a new standby would be noted at once.
+    let service = Service::follow(&from, &to, &[]);
+    service.wait_until_caught_up(&to);
+    assert_eq!(client.info::<u64>("log_written_lsn"), end);
+}
+
+#[test]
 fn an_incomplete_standby_whose_files_are_deleted_still_gives_its_memory() {
     let ((source, from), (standby, to)) = (lone_node("rescue-source", &[]), lone_node("rescue-standby", &[]));
     source.client().run_all(&["SET k v", "ACL SETUSER blind on nopass ~* +@all -hf.standby|copy"]);

@@ -83,11 +83,12 @@ async fn wait(period_ms: u64, is_over: impl Fn() -> bool) {
     }
 }
 
-/// Checks that what was read since `era` is still part of the shard's history.
-fn check_era(node: &Node, era: u64) -> CommandResult {
-    match node.store.log().positions().era() == era {
-        true => Ok(()),
-        false => Err(text("TRYAGAIN This node has another role now")),
+/// Checks that what was read under this version of the log's history is still part of it.
+fn check_history(node: &Node, history_version: u64) -> CommandResult {
+    if node.store.log().positions().history_version() == history_version {
+        Ok(())
+    } else {
+        Err(text("TRYAGAIN This node has another role now"))
     }
 }
 
@@ -95,7 +96,7 @@ fn check_era(node: &Node, era: u64) -> CommandResult {
 pub fn read(node: &Arc<Node>, session: &Session, read: Read) -> CommandResult<Next> {
     let (node, has_slots) = (node.clone(), led_slots(node)?.count() > 0);
     let (log, from) = (node.store.log().clone(), Lsn(read.from.lsn));
-    let (era, history) = (log.positions().era(), log.epoch_history());
+    let (history_version, history) = (log.positions().history_version(), log.epoch_history());
     let has_diverged = !is_in_history(&log, read.from) || !is_in_history(&log, read.furthest);
     Ok(later(session.protocol, async move {
         let safe = || position_at(&history, safe_lsn(&*node).max(log.first_lsn()));
@@ -129,7 +130,7 @@ pub fn read(node: &Arc<Node>, session: &Session, read: Read) -> CommandResult<Ne
             Ok((source::read(node.store.log(), from, up_to, ANSWER_BYTES as u64), highest_token(node)))
         })
         .await?;
-        check_era(&node, era)?;
+        check_history(&node, history_version)?;
         let head = Head {
             now_ms,
             waited_ms,
@@ -196,8 +197,13 @@ fn note_needs(node: &Node, Read { standby, needed_lsn: lsn, format_level, .. }: 
             || lsn - needs.lsn >= NOTE_BYTES
             || needs.format_level != format_level
     });
-    // During a handover the log must not grow.
-    if !is_due || !node.accepts_writes() || node.store.log().health() != LogHealth::Good {
+    // During a handover the log must not grow. Without enough replicas, reads would wait for the note.
+    let log = node.store.log();
+    if !is_due
+        || !node.accepts_writes()
+        || log.health() != LogHealth::Good
+        || log.positions().lacks_replicas()
+    {
         return Ok(());
     }
     let mut scratch = Scratch::default();
@@ -243,7 +249,7 @@ pub fn copy(node: &Arc<Node>, session: &mut Session, slots: Vec<u16>) -> Command
     led_slots(node)?;
     let (permit, making, (sender, made)) =
         (thread_of(&node.standby.copying)?, node.clone(), mpsc::channel(1));
-    session.slot_copy = Some((node.store.log().positions().era(), Arc::new(made.into())));
+    session.slot_copy = Some((node.store.log().positions().history_version(), Arc::new(made.into())));
     platform::spawn_blocking(move || {
         let _permit = permit;
         make_images(&making, &slots, &|copied| {
@@ -294,7 +300,8 @@ fn make_images(node: &Node, slots: &[SlotId], send: &dyn Fn(Copied) -> bool) {
 
 /// HF.STANDBY COPY: the next pieces, once the log that they reflect is committed.
 pub fn copy_more(node: &Arc<Node>, session: &Session) -> CommandResult<Next> {
-    let ((era, made), node) = (session.slot_copy.clone().ok_or(text("ERR No copy was begun"))?, node.clone());
+    let ((history_version, made), node) =
+        (session.slot_copy.clone().ok_or(text("ERR No copy was begun"))?, node.clone());
     Ok(later(session.protocol, async move {
         let Some(next) = platform::within_ms(WAIT_MS, made.lock().await.recv()).await else {
             return Ok(Copied::default());
@@ -303,12 +310,12 @@ pub fn copy_more(node: &Arc<Node>, session: &Session) -> CommandResult<Next> {
         let end = node.store.log().end().lsn;
         node.store.log().submit(end).map_err(|error| CommandError::misconf(&error))?;
         while safe_lsn(&*node) < end {
-            check_era(&node, era)?;
+            check_history(&node, history_version)?;
             platform::sleep_ms(COMMIT_MS).await;
         }
         led_slots(&node)?;
         let end = position_at(&node.store.log().epoch_history(), end);
-        check_era(&node, era).map(|()| Copied { end, ..copied })
+        check_history(&node, history_version).map(|()| Copied { end, ..copied })
     }))
 }
 

@@ -88,7 +88,9 @@ pub fn look(node: &Node, request: &mut LockedSlots<'_>, is_full: bool) -> Comman
         if health != LogHealth::Good {
             return Err(CommandError::misconf(&health));
         } else if log.positions().lacks_replicas() {
-            return Err(CommandError::NoReplicas);
+            return Err(text(
+                "NOREPLICAS This master waits for its replicas: start them, or lower min-replicas-to-write",
+            ));
         }
     }
     request.select(DatabaseId::SYSTEM);
