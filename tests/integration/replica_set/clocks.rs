@@ -1,6 +1,7 @@
 //! Wrong clocks of real processes. The simulation has more orders of events (`WrongClock`).
 
 use holdfast_harness::client::Client;
+use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
 use holdfast_test_support::wait::{TIMEOUT, wait_until};
 
@@ -76,5 +77,24 @@ fn status_says_that_two_members_wait_because_their_clocks_disagree() {
     set.wait_until("status to name the clocks", TIMEOUT, || {
         let (Ok(text) | Err(text)) = tool(&format!("status --node {}", set.addresses()[1]));
         (!text.contains("its clock and another voter's disagree")).then_some(text)
+    });
+}
+
+#[test]
+fn keys_with_a_ttl_are_restored_although_the_founders_clock_is_ahead() {
+    let archive = format!("file://{}", SUITE.empty_directory("clock-archive").display());
+    let mut set =
+        ReplicaSet::stopped(SUITE, "clock-founder", 3, &["--archive", &archive, "--archive-delay", "1"]);
+    set.nodes[0].use_fake_clock();
+    set.nodes[0].set_clock(DAY_S);
+    set.restart_all();
+    set.form();
+    let (mut client, address) = (set.client(0), set.addresses()[0].to_string());
+    wait_until("the clocks to be compared", || client.info::<i64>("clock_ahead_ms") > 1000);
+    client.run_all(&["SET key 1 EX 3600"]);
+    let target = Node::temporary(SUITE.program, &[]);
+    set.wait_until("the key to be restored", TIMEOUT, || {
+        let restored = tool(&format!("restore --node {address} --into {}", target.address()));
+        (target.say("GET key") != "1").then(|| format!("{restored:?}"))
     });
 }
