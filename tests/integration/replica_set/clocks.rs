@@ -3,7 +3,7 @@
 use holdfast_harness::client::Client;
 use holdfast_harness::process::Node;
 use holdfast_harness::replica_set::ReplicaSet;
-use holdfast_test_support::wait::{TIMEOUT, wait_until};
+use holdfast_test_support::wait::{TIMEOUT, wait_for, wait_until};
 
 use super::SUITE;
 use crate::tool::tool;
@@ -95,6 +95,27 @@ fn keys_with_a_ttl_are_restored_although_the_founders_clock_is_ahead() {
     let target = Node::temporary(SUITE.program, &[]);
     set.wait_until("the key to be restored", TIMEOUT, || {
         let restored = tool(&format!("restore --node {address} --into {}", target.address()));
+        (target.say("GET key") != "1").then(|| format!("{restored:?}"))
+    });
+}
+
+#[test]
+fn a_restore_judges_expiry_by_the_time_of_its_target() {
+    // To these two nodes, the clock of the operator's machine is a day ahead.
+    let archive = format!("file://{}", SUITE.empty_directory("operator-archive").display());
+    let [source, target] =
+        [("operator-source", archive.as_str()), ("operator-target", "")].map(|(name, archive)| {
+            let options = ["--archive", archive, "--archive-delay", "1"];
+            let mut node = Node::from_program(SUITE.program, &SUITE.empty_directory(name), &options);
+            node.use_fake_clock();
+            node.set_clock(-DAY_S);
+            node.spawn();
+            node.wait_until_serves();
+            node
+        });
+    assert_eq!(source.say("SET key 1 EX 3600"), "OK");
+    wait_for("the key to be restored", TIMEOUT, || {
+        let restored = tool(&format!("restore --archive {archive} --into {}", target.address()));
         (target.say("GET key") != "1").then(|| format!("{restored:?}"))
     });
 }

@@ -13,7 +13,7 @@ use holdfast_ids::{ClusterId, DatabaseId, ShardId};
 use holdfast_lua::library_format;
 use holdfast_search::definitions::Definitions;
 use holdfast_server::partitioned::place::score_to_bytes;
-use holdfast_storage::platform::clock::wall_clock_ms;
+use holdfast_storage::platform::clock::{set_cluster_offset_ms, uptime_us, wall_clock_ms};
 use holdfast_storage::rdb::{Dialect, Payload};
 use holdfast_storage::slots::pieces::Piece;
 use holdfast_storage::types::ValueRef;
@@ -102,6 +102,20 @@ struct Sender<'s> {
 fn position_at(address: &str, login: &Login) -> Option<Position> {
     let (host, port) = writable_node(address, login).ok()?;
     Position::ask(&mut NodeClient::connect(&host, port, login).ok()?, "POSITION").ok()
+}
+
+/// Makes this program use the time of the server at `address`, because the clock of the operator's machine may be
+/// wrong. That time decides which keys have expired, and what `--until -10m` means. If the server does not tell
+/// its time, the machine's clock stays in use.
+pub(super) fn use_time_of(address: &str, login: &Login) {
+    let ask = || -> Result<(i64, i64)> {
+        let (host, port) = writable_node(address, login)?;
+        NodeClient::connect(&host, port, login)?.call(&["TIME"])
+    };
+    if let Ok((seconds, microseconds)) = ask() {
+        let time_ms = seconds.saturating_mul(1000).saturating_add(microseconds / 1000);
+        set_cluster_offset_ms(Some(time_ms.saturating_sub_unsigned(uptime_us() / 1000)));
+    }
 }
 
 /// The cluster of this node, if the node reports it.

@@ -130,6 +130,10 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
     }
     let (arguments, login) = (&arguments, arguments.from.login());
     let servers = arguments.into.as_ref().map(|into| Servers::for_target(into, login)).transpose()?;
+    let named_node = arguments.from.node.is_typed.then(|| arguments.from.node.data_address().ok()).flatten();
+    if let Some(address) = arguments.into.as_ref().or(named_node.as_ref()) {
+        into_cluster::use_time_of(address, login);
+    }
     if !arguments.quarantine.is_empty() {
         return from_quarantine(arguments, servers.as_ref());
     }
@@ -144,8 +148,9 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
     }
     let target = arguments.into.as_ref().and_then(|address| into_cluster::cluster_at(address, login));
     let archive = arguments.from.open()?;
-    let own = match Some(&arguments.from.node).filter(|node| node.is_typed) {
-        Some(node) => node.data_address().ok().and_then(|address| into_cluster::cluster_at(&address, login)),
+    let own = match named_node {
+        Some(address) => into_cluster::cluster_at(&address, login),
+        None if arguments.from.node.is_typed => None,
         // Do not assume the cluster of --into: it may be a new one that replaces the archived cluster.
         None if arguments.into.is_some() && arguments.until.is_none() && archive.catalogs.len() > 1 => None,
         None if arguments.into.is_some() => target,
