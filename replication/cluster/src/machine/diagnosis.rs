@@ -232,9 +232,12 @@ impl Cluster {
         self.is_own_link_at_fault(now_ms).then_some(Culprit::OwnLink)
     }
 
-    /// On a master that is sick, or whose writes have waited most of the time lately: the cause.
+    /// Why writes are slow, on a master that is sick or whose writes have waited most of the time lately. A sick
+    /// replica of the in-sync set reports that, too, because a master of version 1.0 does not.
     pub fn slow_writes(&self, now_ms: u64) -> Option<SlowWrites> {
-        if !self.registry.serves_slots(self.me) {
+        let (_, own) = self.registry.shard_of(self.me)?;
+        let is_awaited = own.write_ack == WriteAck::InSync && own.in_sync.contains(&self.me);
+        if !self.registry.serves_slots(own.master) || own.master != self.me && !is_awaited {
             return None;
         }
         let waits = self

@@ -229,7 +229,9 @@ fn a_master_with_a_stalling_disk_hands_over_but_equally_slow_disks_change_nothin
     delay_replicas(&mut w, 3000, 15_000);
     w.run(4000);
     assert_eq!((blame_of_replica_4(&w), w.master_of(1, 2)), (Blame::Unproven, 1));
-    assert_eq!(w.core(1).slow_writes(w.now_ms).map(|slow| slow.culprit), Some(Culprit::OwnDisk));
+    for n in [1, 4] {
+        assert_eq!(w.core(n).slow_writes(w.now_ms).map(|slow| slow.culprit), Some(Culprit::OwnDisk));
+    }
 }
 
 #[test]

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use holdfast_cluster::gossip::view::Health;
+use holdfast_cluster::in_sync::evidence::Blame;
 use holdfast_cluster::in_sync::{Condition, OutOfSyncReason, WriteAck, out_of_sync_reason};
 use holdfast_ids::NodeId;
 use holdfast_net::platform;
@@ -50,14 +51,17 @@ impl Replicas {
         if replica.is_leaving(now_ms) {
             return OutOfSyncReason::Left;
         }
-        out_of_sync_reason(&Condition {
+        let reason = out_of_sync_reason(&Condition {
             is_connected: replica.stage != Stage::Away,
             is_copying: matches!(replica.stage, Stage::Copying(_)),
             can_write: self.status.has_good_disk(node),
             owes_ms: replica.unacked.map(|(_, since_ms)| now_ms.saturating_sub(since_ms)),
             owes_sync_only: is_durable && target.is_some_and(|target| replica.progress.written >= target),
             silent_ms: now_ms.saturating_sub(replica.heard_ms),
-        })
+        });
+        // A replica that is slow again and again may owe nothing just now.
+        let is_often_slow = replica.delays.blame == Blame::Chronic || replica.delays.is_on_probation;
+        if reason == OutOfSyncReason::CatchingUp && is_often_slow { OutOfSyncReason::Lag } else { reason }
     }
 
     /// How many replicas are in sync, or will be in a moment: they keep up within `lag_max_ms`, or have yet
