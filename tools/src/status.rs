@@ -27,6 +27,9 @@ const PROBLEMS_SHOWN: usize = 10;
 const SLOTS_COLUMN: usize = 2;
 /// How long a node may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a node may take at the second attempt, which it gets unless the other nodes suspect it. Its link
+/// may merely be full.
+const SECOND_ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 /// For how long replicas that are reconnecting are asked again, before they count as a problem.
 const SETTLING_MAX: Duration = Duration::from_millis(1500);
 
@@ -109,7 +112,16 @@ pub(crate) fn ask(host: &str, port: u16, login: &Login) -> Result<ClusterState> 
 }
 
 fn ask_node(line: &NodeLine, login: &Login) -> Answer {
-    fields_of(line, login).unwrap_or_else(|error| {
+    match ask_node_within(ANSWER_TIMEOUT, line, login) {
+        Err(NoAnswer::Silent) if !line.has("fail") && !line.has("fail?") => {
+            ask_node_within(SECOND_ANSWER_TIMEOUT, line, login)
+        }
+        answer => answer,
+    }
+}
+
+fn ask_node_within(timeout: Duration, line: &NodeLine, login: &Login) -> Answer {
+    fields_of(timeout, line, login).unwrap_or_else(|error| {
         Err(match Failure::of(&error) {
             Failure::NotListening => NoAnswer::NotListening,
             failure if failure.is_refused_login() => NoAnswer::OtherPassword,
@@ -118,9 +130,9 @@ fn ask_node(line: &NodeLine, login: &Login) -> Answer {
     })
 }
 
-fn fields_of(line: &NodeLine, login: &Login) -> Result<Answer> {
-    let deadline = Instant::now() + ANSWER_TIMEOUT;
-    let mut client = NodeClient::connect_within(ANSWER_TIMEOUT, &line.host, line.port, login)?;
+fn fields_of(timeout: Duration, line: &NodeLine, login: &Login) -> Result<Answer> {
+    let deadline = Instant::now() + timeout;
+    let mut client = NodeClient::connect_within(timeout, &line.host, line.port, login)?;
     // Check the id: a node that has lost its disk starts as a new node at its old address.
     if client.call::<String>(&["CLUSTER", "MYID"])? != line.id {
         return Ok(Err(NoAnswer::AnotherNode));

@@ -52,3 +52,17 @@ fn status_announces_no_takeover_for_a_master_that_the_voters_have_not_given_up()
     assert_has(&text, &["NO ANSWER", "it may only be slow"]);
     assert!(!text.contains("master gone"), "{text}");
 }
+
+#[test]
+fn status_waits_for_a_slow_master_that_no_node_suspects() {
+    let set = ReplicaSet::formed(SUITE, "slow-answer", &[]);
+    set.pause(0);
+    let text = std::thread::scope(|scope| {
+        let status = scope.spawn(|| tool(&format!("status --node {}", set.addresses()[1])));
+        // This is longer than the first attempt may take.
+        std::thread::sleep(std::time::Duration::from_millis(1500));
+        set.resume(0);
+        status.join().unwrap().unwrap_or_else(|text| text)
+    });
+    assert!(!text.contains("NO ANSWER"), "{text}");
+}
