@@ -92,7 +92,7 @@ fn keys_with_a_ttl_are_restored_although_the_founders_clock_is_ahead() {
     let (mut client, address) = (set.client(0), set.addresses()[0].to_string());
     wait_until("the clocks to be compared", || client.info::<i64>("clock_ahead_ms") > 1000);
     client.run_all(&["SET key 1 EX 3600"]);
-    let target = Node::temporary(SUITE.program, &[]);
+    let target = Node::temporary(SUITE.binary, &[]);
     set.wait_until("the key to be restored", TIMEOUT, || {
         let restored = tool(&format!("restore --node {address} --into {}", target.address()));
         (target.say("GET key") != "1").then(|| format!("{restored:?}"))
@@ -106,7 +106,7 @@ fn a_restore_judges_expiry_by_the_time_of_its_target() {
     let [source, target] =
         [("operator-source", archive.as_str()), ("operator-target", "")].map(|(name, archive)| {
             let options = ["--archive", archive, "--archive-delay", "1"];
-            let mut node = Node::from_program(SUITE.program, &SUITE.empty_directory(name), &options);
+            let mut node = Node::new(SUITE.binary, &SUITE.empty_directory(name), &options);
             node.use_fake_clock();
             node.set_clock(-DAY_S);
             node.spawn();

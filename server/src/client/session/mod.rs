@@ -241,7 +241,7 @@ pub struct Session {
     pub audited_streams: Vec<&'static str>,
     /// The running request has changed what other threads check before they run one.
     pub has_intervened: bool,
-    /// The images that are made for it (HF.STANDBY COPY), and the log's era when that began.
+    /// The images that are made for it (HF.STANDBY COPY), and the log's history version when that began.
     pub slot_copy: Option<(u64, Arc<Mutex<Receiver<Copied>>>)>,
 }
 
