@@ -273,6 +273,13 @@ impl Simulation {
         {
             self.archive = Some(Archive::begin(may_lose));
         }
+        if scripted == ScriptedScenario::ArchivedMigrations {
+            // Nodes correct clocks that are far off. These differ as much as clocks can without a correction, so
+            // a restored time can be after a slot has left its source, and before it has reached its target.
+            for node in 0..self.nodes.len() {
+                self.world.set_clock(node, [-95_000, 0, 95_000][self.layout.machine(node) % 3]);
+            }
+        }
         if matches!(scripted, ScriptedScenario::LeftAloneWithoutData | ScriptedScenario::HandOverOfThree) {
             // These need a member that lags and is still in the in-sync set.
             self.nodes.iter().for_each(|node| node.add_option("slow-replica-wait", "60000"));
