@@ -32,6 +32,8 @@ pub enum Packets {
     Percent(u8),
     /// The packets that are larger than this many bytes.
     LargerThan(u16),
+    /// The same, but only on connections that the packets' receiver has opened.
+    ToDialerLargerThan(u16),
 }
 
 /// The machines and the bridge. They are removed when this is dropped.
@@ -146,6 +148,8 @@ impl Network {
             Packets::All => String::new(),
             Packets::Percent(percent) => format!("numgen random mod 100 < {percent} "),
             Packets::LargerThan(bytes) => format!("meta length > {bytes} "),
+            // Linux gives outgoing connections these ports, and no node of a test listens there.
+            Packets::ToDialerLargerThan(bytes) => format!("tcp dport >= 32768 meta length > {bytes} "),
         };
         let mut command = String::from("nft add table inet loss ; ");
         command += "add chain inet loss arriving { type filter hook input priority 0 ; }";

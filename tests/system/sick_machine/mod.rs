@@ -28,11 +28,10 @@ use store::Store;
 
 const SUITE: Suite = crate::suite("sick_machine");
 
-fn lose_large_packets_of_the_master(layout: Layout) {
+fn destroy_sick_master(sickness: Sickness, layout: Layout) {
     require_programs(&["ip", "nft"]);
-    let combination =
-        Combination { sickness: Sickness::LargePacketsLost, place: Place::Master, load: Load::Light, layout };
-    let directory = SUITE.empty_directory(&format!("{layout:?}"));
+    let combination = Combination { sickness, place: Place::Master, load: Load::Light, layout };
+    let directory = SUITE.empty_directory(&format!("{sickness:?}-{layout:?}"));
     if let Err(error) = run::<Holdfast>(&directory, combination, Destruction::WhenWritesAreServed) {
         panic!("{error:#}\nThe logs are in {}", directory.display());
     }
@@ -40,12 +39,18 @@ fn lose_large_packets_of_the_master(layout: Layout) {
 
 #[test]
 fn timed_a_replica_set_survives_a_master_that_loses_large_packets_and_is_destroyed() {
-    lose_large_packets_of_the_master(Layout::ReplicaSet);
+    destroy_sick_master(Sickness::LargePacketsLost, Layout::ReplicaSet);
 }
 
 #[test]
 fn timed_three_shards_survive_a_machine_that_loses_large_packets_and_is_destroyed() {
-    lose_large_packets_of_the_master(Layout::ShardsWithOneReplica);
+    destroy_sick_master(Sickness::LargePacketsLost, Layout::ShardsWithOneReplica);
+}
+
+#[test]
+#[ignore = "it takes 15 s: .ci/stress real-sick-machines-1"]
+fn timed_a_master_keeps_its_only_replica_if_only_its_accepted_connections_lose_large_packets() {
+    destroy_sick_master(Sickness::LargeAnswersLost, Layout::WithWitness);
 }
 
 /// Prints one row for each combination. Returns the rows of those that have failed.

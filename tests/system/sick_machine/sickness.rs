@@ -18,6 +18,9 @@ pub enum Sickness {
     HeavyLoss,
     /// Packets above 1,400 bytes are lost in both directions.
     LargePacketsLost,
+    /// Outgoing packets above 1,400 bytes are lost, but only on the connections that the machine has accepted.
+    /// The log flows on those. This sickness has a test of its own, and is not in [`Self::ALL`].
+    LargeAnswersLost,
     OutgoingLost,
     IncomingLost,
     /// The link carries 8 Mbit/s, which is half of what the bulk writers offer.
@@ -79,6 +82,7 @@ impl Sickness {
             Self::LightLoss => patient.lose_both_ways(Packets::Percent(5))?,
             Self::HeavyLoss => patient.lose_both_ways(Packets::Percent(30))?,
             Self::LargePacketsLost => patient.lose_both_ways(Packets::LargerThan(1400))?,
+            Self::LargeAnswersLost => patient.lose_outgoing(Packets::ToDialerLargerThan(1400))?,
             Self::OutgoingLost => patient.lose_outgoing(Packets::All)?,
             Self::IncomingLost => network.lose(&patient.others(), machine, Packets::All)?,
             Self::LowBandwidth => network.limit_bandwidth(machine, 8)?,
