@@ -168,12 +168,17 @@ impl Network {
         self.run_on(to, "nft flush table inet loss")
     }
 
-    /// Limits the machine's link in both directions, also for clients. Packets wait for at most 50 ms.
+    /// Limits the machine's link in both directions, also for clients. Packets wait for at most `queue`.
     ///
     /// # Errors
     /// When the kernel refuses.
-    pub fn limit_bandwidth(&self, machine: usize, mbit_per_second: u32) -> anyhow::Result<()> {
-        let limit = format!("root tbf rate {mbit_per_second}mbit burst 16kb latency 50ms");
+    pub fn limit_bandwidth(
+        &self,
+        machine: usize,
+        mbit_per_second: u32,
+        queue: Duration,
+    ) -> anyhow::Result<()> {
+        let limit = format!("root tbf rate {mbit_per_second}mbit burst 16kb latency {}ms", queue.as_millis());
         run("tc", &format!("qdisc replace dev {} {limit}", self.machines[machine].cable))?;
         self.run_on(machine, &format!("tc qdisc replace dev eth0 {limit}"))
     }

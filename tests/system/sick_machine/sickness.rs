@@ -85,7 +85,7 @@ impl Sickness {
             Self::LargeAnswersLost => patient.lose_outgoing(Packets::ToDialerLargerThan(1400))?,
             Self::OutgoingLost => patient.lose_outgoing(Packets::All)?,
             Self::IncomingLost => network.lose(&patient.others(), machine, Packets::All)?,
-            Self::LowBandwidth => network.limit_bandwidth(machine, 8)?,
+            Self::LowBandwidth => network.limit_bandwidth(machine, 8, Duration::from_millis(50))?,
             Self::WrongClock => (patient.set_clock)(24 * 3600)?,
             Self::Delay => {
                 let _line = network.delay(machine, Duration::from_millis(400))?;
