@@ -293,7 +293,8 @@ impl Handle {
         self.status.sent_bytes_per_second.store(bytes, Ordering::Relaxed);
     }
 
-    /// Whether this node does not serve yet, because its clock disagrees with the only other one that it knows.
+    /// Whether this node does not serve yet, because its clock disagrees with the only other one that it
+    /// knows.
     pub fn awaits_third_clock(&self) -> bool {
         self.status.awaits_third_clock.load(Ordering::Relaxed)
     }

@@ -238,8 +238,9 @@ struct Archive {
     uploads_from_ms: Cell<Option<u64>>,
 }
 
-/// [`role`], except that the master of a cluster that is being formed does not upload yet. Until the cluster has
-/// three voters, its time is that of one machine. If that clock is ahead, the archive would begin in the future.
+/// [`role`], except that the master of a cluster that is being formed does not upload yet. Until the cluster
+/// has three voters, its time is that of one machine. If that clock is ahead, the archive would begin in the
+/// future.
 fn role_once_formed(node: &dyn Host, uploads_from_ms: &Cell<Option<u64>>) -> Role {
     let role = role(node);
     if !role.leads {

@@ -18,8 +18,8 @@ pub enum Sickness {
     HeavyLoss,
     /// Packets above 1,400 bytes are lost in both directions.
     LargePacketsLost,
-    /// Outgoing packets above 1,400 bytes are lost, but only on the connections that the machine has accepted.
-    /// The log flows on those. This sickness has a test of its own, and is not in [`Self::ALL`].
+    /// Outgoing packets above 1,400 bytes are lost, but only on the connections that the machine has
+    /// accepted. The log flows on those. This sickness has a test of its own, and is not in [`Self::ALL`].
     LargeAnswersLost,
     OutgoingLost,
     IncomingLost,

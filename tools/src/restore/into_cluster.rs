@@ -104,9 +104,9 @@ fn position_at(address: &str, login: &Login) -> Option<Position> {
     Position::ask(&mut NodeClient::connect(&host, port, login).ok()?, "POSITION").ok()
 }
 
-/// Makes this program use the time of the server at `address`, because the clock of the operator's machine may be
-/// wrong. That time decides which keys have expired, and what `--until -10m` means. If the server does not tell
-/// its time, the machine's clock stays in use.
+/// Makes this program use the time of the server at `address`, because the clock of the operator's machine
+/// may be wrong. That time decides which keys have expired, and what `--until -10m` means. If the server does
+/// not tell its time, the machine's clock stays in use.
 pub(super) fn use_time_of(address: &str, login: &Login) {
     let ask = || -> Result<(i64, i64)> {
         let (host, port) = writable_node(address, login)?;

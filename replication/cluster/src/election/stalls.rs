@@ -56,8 +56,8 @@ impl Stalls {
         2 * self.of_disk.total_ms(now_ms) > self.total_ms(now_ms)
     }
 
-    /// Whether the pauses take most of the time, or take a large part of it and persist. A short episode, such
-    /// as three pauses while a virtual machine is moved, is no sickness.
+    /// Whether the pauses take most of the time, or take a large part of it and persist. A short episode,
+    /// such as three pauses while a virtual machine is moved, is no sickness.
     pub fn are_sickness(&self, now_ms: u64) -> bool {
         let do_persist = self.frequent_since_ms.is_some_and(|since_ms| since_ms + WINDOW_MS <= now_ms);
         self.total_ms(now_ms) > if do_persist { SICK_MS } else { MOSTLY_MS }

@@ -13,7 +13,8 @@ impl Cluster {
         self.time.set_own_clocks(own);
     }
 
-    /// Whether this node does not serve yet, because its clock disagrees with the only other one that it knows.
+    /// Whether this node does not serve yet, because its clock disagrees with the only other one that it
+    /// knows.
     pub fn awaits_third_clock(&self) -> bool {
         self.time.awaits_third_clock()
     }

@@ -232,8 +232,8 @@ impl Cluster {
         self.is_own_link_at_fault(now_ms).then_some(Culprit::OwnLink)
     }
 
-    /// Why writes are slow, on a master that is sick or whose writes have waited most of the time lately. A sick
-    /// replica of the in-sync set reports that, too, because a master of version 1.0 does not.
+    /// Why writes are slow, on a master that is sick or whose writes have waited most of the time lately. A
+    /// sick replica of the in-sync set reports that, too, because a master of version 1.0 does not.
     pub fn slow_writes(&self, now_ms: u64) -> Option<SlowWrites> {
         let (_, own) = self.registry.shard_of(self.me)?;
         let is_awaited = own.write_ack == WriteAck::InSync && own.in_sync.contains(&self.me);

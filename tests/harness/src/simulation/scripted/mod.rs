@@ -274,8 +274,9 @@ impl Simulation {
             self.archive = Some(Archive::begin(may_lose));
         }
         if scripted == ScriptedScenario::ArchivedMigrations {
-            // Nodes correct clocks that are far off. These differ as much as clocks can without a correction, so
-            // a restored time can be after a slot has left its source, and before it has reached its target.
+            // Nodes correct clocks that are far off. These differ as much as clocks can without a correction,
+            // so a restored time can be after a slot has left its source, and before it has reached its
+            // target.
             for node in 0..self.nodes.len() {
                 self.world.set_clock(node, [-95_000, 0, 95_000][self.layout.machine(node) % 3]);
             }
