@@ -1,6 +1,5 @@
 //! Uploads to the archive, and makes backups, each on a thread of its own. No client waits for these threads.
 
-use std::cell::Cell;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -33,9 +32,6 @@ const ERASE_PERIOD_MS: u64 = 600_000;
 const FOLDER_READING: u64 = 16;
 /// A backup ends when its client has fetched no object for this long.
 const BACKUP_TIMEOUT_MS: u64 = 120_000;
-
-/// An empty cluster waits at most this long for its third voter before its archive begins.
-const FORMING_MS_MAX: u64 = 10_000;
 
 /// This node's role for the archive.
 pub fn role(node: &dyn Host) -> Role {
@@ -234,36 +230,12 @@ struct Archive {
     setup: ArchivedSetup,
     /// A check has a thread of its own: its listing may take longer than `archive-delay`.
     checking: Option<JoinHandle<Result<Findings>>>,
-    /// From when on this node uploads even if its cluster's time is unknown; `None` until it first leads.
-    uploads_from_ms: Cell<Option<u64>>,
-}
-
-/// [`role`], except that the master of a cluster that is being formed does not upload yet. Until the cluster
-/// has three voters, its time is that of one machine. If that clock is ahead, the archive would begin in the
-/// future.
-fn role_once_formed(node: &dyn Host, uploads_from_ms: &Cell<Option<u64>>) -> Role {
-    let role = role(node);
-    if !role.leads {
-        return role;
-    }
-    let now_ms = platform::monotonic_ms();
-    let may_be_forming = node.cluster().is_some()
-        && platform::machine_clock_ahead_ms().is_none()
-        && node.store().slots().key_count() == 0;
-    let from_ms = if may_be_forming { uploads_from_ms.get().unwrap_or(now_ms + FORMING_MS_MAX) } else { 0 };
-    uploads_from_ms.set(Some(from_ms));
-    Role { leads: now_ms >= from_ms, ..role }
 }
 
 impl Archive {
     fn open(url: &str, key_file: &str) -> Result<Self> {
         let objects = holdfast_archive::platform::open(url, true, key_file)?;
-        Ok(Self {
-            uploader: Uploader::new(objects),
-            setup: ArchivedSetup::default(),
-            checking: None,
-            uploads_from_ms: Cell::default(),
-        })
+        Ok(Self { uploader: Uploader::new(objects), setup: ArchivedSetup::default(), checking: None })
     }
 
     fn step(&mut self, node: &dyn Host, config: &Config) -> Result<bool> {
@@ -275,8 +247,7 @@ impl Archive {
             self.uploader.take(thread.join().unwrap_or_else(panicked));
         }
         self.uploader.setup = Some(self.setup.current(node));
-        let role_now = || role_once_formed(node, &self.uploads_from_ms);
-        let has_more = self.uploader.step(node.store(), &role_now, settings(config))?;
+        let has_more = self.uploader.step(node.store(), &|| role(node), settings(config))?;
         if let Some(check) = self.uploader.next_check(node.store(), settings(config)) {
             match threads::spawn("archive-check", move || check.run()) {
                 Ok(thread) => self.checking = Some(thread),

@@ -145,6 +145,7 @@ fn timeline_at(
     // A shard was empty before its first record.
     let has_index = |timeline: &Timeline, at_ms| {
         timeline.indexes.iter().any(|index| index.at_ms <= at_ms || index.end == Lsn::ZERO)
+            || timeline.first_ms().is_some_and(|first_ms| first_ms <= at_ms)
     };
     let has_begun = |timeline: &&Timeline| {
         let said_ms =

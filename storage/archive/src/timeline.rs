@@ -242,9 +242,18 @@ impl Timeline {
         self.chunks.last().map(|chunk| chunk.end).max(of_index).unwrap_or_default()
     }
 
-    /// The first moment that it can restore, ms since 1970.
+    /// The first moment that it can restore, ms since 1970. That is the time of its first index, unless the
+    /// clock was ahead then. For example, the founder of a cluster uses its own clock until there are three
+    /// voters.
     pub fn first_ms(&self) -> Option<u64> {
-        self.indexes.first().map(|index| index.at_ms)
+        let index = self.indexes.first()?;
+        let of_later_log =
+            self.chunks.iter().filter(|chunk| chunk.first >= index.end).map(|chunk| chunk.name.newest_ms);
+        let complete = self.complete.iter().filter(|complete| Lsn(complete.lsn) >= index.end);
+        let later_times = of_later_log.chain(complete.map(|complete| complete.at_ms));
+        let after_step_back =
+            later_times.filter(|ms| *ms > 0 && ms.saturating_add(CLOCKS_DIFFER_MS_MAX) < index.at_ms);
+        Some(after_step_back.min().unwrap_or(index.at_ms))
     }
 
     /// The earliest moment that the timeline could ever restore, even if since deleted; ms since 1970.
@@ -270,8 +279,9 @@ impl Timeline {
         let span = |(first, end, newest_ms): (Lsn, Lsn, u64)| {
             let mut within = self.indexes.iter().filter(|index| index.from >= first && index.end <= end);
             let index = within.find(|index| is_whole(**index))?;
+            let is_first = self.indexes.first() == Some(index);
             Some((
-                index.at_ms,
+                self.first_ms().filter(|_| is_first).unwrap_or(index.at_ms),
                 if end == self.end() && self.check_end().is_ok() {
                     self.last_ms()
                 } else {

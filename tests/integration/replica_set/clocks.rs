@@ -91,6 +91,10 @@ fn keys_with_a_ttl_are_restored_although_the_founders_clock_is_ahead() {
     set.form();
     let (mut client, address) = (set.client(0), set.addresses()[0].to_string());
     wait_until("the clocks to be compared", || client.info::<i64>("clock_ahead_ms") > 1000);
+    wait_until("the archive to begin in the past", || {
+        let from_s = client.info::<i64>("archive_restorable_from_ms") / 1000;
+        (1..=seconds_of(&mut client)).contains(&from_s)
+    });
     client.run_all(&["SET key 1 EX 3600"]);
     let target = Node::temporary(SUITE.binary, &[]);
     set.wait_until("the key to be restored", TIMEOUT, || {

@@ -14,7 +14,7 @@ use crate::error::{ArchiveError, Result, if_valid};
 use crate::names::{IndexName, LogName, Object, TimelineId};
 use crate::objects::Objects;
 use crate::setup::Setup;
-use crate::timeline::DISORDER_MS_MAX;
+use crate::timeline::{CLOCKS_DIFFER_MS_MAX, DISORDER_MS_MAX};
 
 /// An object is uploaded when it has about this many bytes.
 pub(super) const OBJECT_BYTES: usize = 8 << 20;
@@ -239,6 +239,10 @@ impl Step<'_> {
             // Do not lower `complete_ms`: a delayed round may have uploaded records beyond its target LSN.
             let known_ms = Some(self.progress.complete_ms).filter(|ms| *ms <= clock::wall_clock_ms());
             self.progress.complete_ms = at_ms.max(known_ms.unwrap_or_default());
+            // The archive may have begun while the clock was ahead.
+            if self.progress.restorable_from_ms > Some(at_ms + CLOCKS_DIFFER_MS_MAX) {
+                self.progress.restorable_from_ms = Some(at_ms);
+            }
         }
         Ok(is_due)
     }
