@@ -197,13 +197,17 @@ fn note_needs(node: &Node, Read { standby, needed_lsn: lsn, format_level, .. }: 
             || lsn - needs.lsn >= NOTE_BYTES
             || needs.format_level != format_level
     });
-    // During a handover the log must not grow. Without enough replicas, reads would wait for the note.
+    // During a handover the log must not grow.
     let log = node.store.log();
-    if !is_due
-        || !node.accepts_writes()
-        || log.health() != LogHealth::Good
-        || log.positions().lacks_replicas()
-    {
+    if !is_due || !node.accepts_writes() || log.health() != LogHealth::Good {
+        return Ok(());
+    }
+    if log.positions().lacks_replicas() {
+        // A record could not be committed now, and reads would wait for it. INFO still shows that the standby
+        // reads.
+        if let Some(needs) = node.standby.notes.lock().needs.get_mut(&standby) {
+            needs.heard_ms = heard_ms;
+        }
         return Ok(());
     }
     let mut scratch = Scratch::default();

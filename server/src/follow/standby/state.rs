@@ -84,14 +84,16 @@ pub fn look(node: &Node, request: &mut LockedSlots<'_>, is_full: bool) -> Comman
     }
     // The reply would wait for as long as the disk is full, or replicas are missing.
     let (log, health) = (node.store.log(), node.store.log().health());
-    if log.positions().reached(node.ack_level()) < log.end().lsn {
-        if health != LogHealth::Good {
-            return Err(CommandError::misconf(&health));
-        } else if log.positions().lacks_replicas() {
-            return Err(text(
-                "NOREPLICAS This master waits for its replicas: start them, or lower min-replicas-to-write",
-            ));
-        }
+    let reached = log.positions().reached(node.ack_level());
+    if health != LogHealth::Good && reached < log.end().lsn {
+        return Err(CommandError::misconf(&health));
+    }
+    if log.positions().lacks_replicas()
+        && reached < node.store.slots().with(SlotId::default(), |slot| slot.newest_lsn())
+    {
+        return Err(text(
+            "NOREPLICAS This master waits for its replicas: start them, or lower min-replicas-to-write",
+        ));
     }
     request.select(DatabaseId::SYSTEM);
     let (notes, notes_bytes) =
