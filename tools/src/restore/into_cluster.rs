@@ -105,16 +105,20 @@ fn position_at(address: &str, login: &Login) -> Option<Position> {
 }
 
 /// Makes this program use the time of the server at `address`, because the clock of the operator's machine
-/// may be wrong. That time decides which keys have expired, and what `--until -10m` means. If the server does
-/// not tell its time, the machine's clock stays in use.
+/// may be wrong. If the server cannot be reached, nothing changes: a later step reports that, if it needs the
+/// server.
 pub(super) fn use_time_of(address: &str, login: &Login) {
-    let ask = || -> Result<(i64, i64)> {
-        let (host, port) = writable_node(address, login)?;
-        NodeClient::connect(&host, port, login)?.call(&["TIME"])
-    };
-    if let Ok((seconds, microseconds)) = ask() {
-        let time_ms = seconds.saturating_mul(1000).saturating_add(microseconds / 1000);
-        set_cluster_offset_ms(Some(time_ms.saturating_sub_unsigned(uptime_us() / 1000)));
+    let connected =
+        writable_node(address, login).and_then(|(host, port)| NodeClient::connect(&host, port, login));
+    let Ok(mut client) = connected else { return };
+    match client.call::<(i64, i64)>(&["TIME"]) {
+        Ok((seconds, microseconds)) => {
+            let time_ms = seconds.saturating_mul(1000).saturating_add(microseconds / 1000);
+            set_cluster_offset_ms(Some(time_ms.saturating_sub_unsigned(uptime_us() / 1000)));
+        }
+        Err(error) => print_line(format!(
+            "WARNING: using this machine's clock, because the command TIME has failed: {error}"
+        )),
     }
 }
 

@@ -131,10 +131,14 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
     let (arguments, login) = (&arguments, arguments.from.login());
     let servers = arguments.into.as_ref().map(|into| Servers::for_target(into, login)).transpose()?;
     let named_node = arguments.from.node.is_typed.then(|| arguments.from.node.data_address().ok()).flatten();
-    if let Some(address) = arguments.into.as_ref().or(named_node.as_ref()) {
-        into_cluster::use_time_of(address, login);
-    }
+    // The source's time decides what `--until -10m` means, and the target's time which keys have expired.
+    let use_time_of = |address: Option<&String>| {
+        address.into_iter().for_each(|address| into_cluster::use_time_of(address, login))
+    };
+    use_time_of(named_node.as_ref().or(arguments.into.as_ref()));
+    let use_time_of_target = || use_time_of(arguments.into.as_ref().filter(|_| named_node.is_some()));
     if !arguments.quarantine.is_empty() {
+        use_time_of_target();
         return from_quarantine(arguments, servers.as_ref());
     }
     // clap waives `requires` when another option, such as --archive, excludes the required one.
@@ -148,8 +152,8 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
     }
     let target = arguments.into.as_ref().and_then(|address| into_cluster::cluster_at(address, login));
     let archive = arguments.from.open()?;
-    let own = match named_node {
-        Some(address) => into_cluster::cluster_at(&address, login),
+    let own = match &named_node {
+        Some(address) => into_cluster::cluster_at(address, login),
         None if arguments.from.node.is_typed => None,
         // Do not assume the cluster of --into: it may be a new one that replaces the archived cluster.
         None if arguments.into.is_some() && arguments.until.is_none() && archive.catalogs.len() > 1 => None,
@@ -170,6 +174,7 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
         Some(name) => moment::choose_loss(&archive, catalog, name)?,
         None => moment::choose(&archive, catalog, arguments.until.as_deref())?,
     };
+    use_time_of_target();
     chosen.lines.iter().for_each(print_line);
     let is_newest = arguments.until.is_none() && arguments.lost_writes.is_none();
     let setups = Setups::read(&*catalog.objects, &chosen.cuts, is_newest);
