@@ -12,7 +12,7 @@ use super::machines::Machines;
 use super::sickness::Sickness;
 use super::store::Store;
 
-const READERS: usize = 40;
+const READERS: usize = 100;
 /// A master with a faulty link hands over well within this time.
 const OBSERVED: Duration = Duration::from_secs(35);
 
@@ -28,7 +28,7 @@ fn timed_a_master_stays_while_readers_fill_its_link_and_says_why_writes_are_slow
     let connect = || Client::connect_to(store.address_on(machine), OBSERVED).unwrap();
     let (mut writer, readers) = (connect(), Vec::from_iter((0..READERS).map(|_| connect())));
     assert!(writer.call(&["SET", "large", &"x".repeat(200_000)]).is_ok());
-    machines.network.limit_bandwidth(machine, 15, Duration::from_millis(500)).unwrap();
+    machines.network.limit_bandwidth(machine, 15, Duration::from_secs(1)).unwrap();
 
     let (has_ended, began) = (AtomicBool::new(false), Instant::now());
     let mut last_write = Ok(true);
