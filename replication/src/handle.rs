@@ -289,7 +289,8 @@ impl Handle {
         // hide that fault.
         let is_copying = self.status.replicas().iter().any(|replica| !replica.online);
         let is_migrating = self.status.migrations.list().iter().any(|migration| !migration.stage.is_over());
-        let bytes = to_clients + if is_copying || is_migrating { to_replicas } else { 0 };
+        let to_other_shards = self.status.migrated_bytes.swap(0, Ordering::Relaxed);
+        let bytes = to_clients + to_other_shards + if is_copying || is_migrating { to_replicas } else { 0 };
         self.status.sent_bytes_per_second.store(bytes, Ordering::Relaxed);
     }
 

@@ -45,6 +45,8 @@ pub struct Status {
     slow_writes: Mutex<Option<SlowWrites>>,
     /// See [`holdfast_cluster::in_sync::evidence::CommitDelays::sent_bytes_per_second`].
     pub(crate) sent_bytes_per_second: AtomicU64,
+    /// Bytes that slot migrations have sent since `sent_bytes_per_second` was last set.
+    pub(crate) migrated_bytes: AtomicU64,
     /// This node does not serve yet, because its clock disagrees with the only other one that it knows.
     pub(crate) awaits_third_clock: AtomicBool,
     catch_ups: Mutex<CatchUps>,
@@ -85,6 +87,7 @@ impl Status {
             replicas: Mutex::default(),
             slow_writes: Mutex::default(),
             sent_bytes_per_second: AtomicU64::new(0),
+            migrated_bytes: AtomicU64::new(0),
             awaits_third_clock: AtomicBool::new(false),
             catch_ups: Mutex::default(),
             stream_sent_bytes: AtomicU64::new(0),
@@ -252,6 +255,11 @@ impl Status {
     pub fn set_replicas(&self, replicas: Vec<ReplicaInfo>) {
         *self.replicas.lock() = replicas;
         self.replicas_changed.notify_waiters();
+    }
+
+    /// Counts a message that the source of a slot migration sends.
+    pub(crate) fn count_migrated_bytes(&self, bytes: usize) {
+        self.migrated_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Why this master's writes have been slow lately; `None` if they have not.

@@ -43,7 +43,7 @@ pub struct CommitDelays {
     /// The time of slow disk operations that have ended since the last report.
     pub disk_pause_ms: u64,
     /// How much this node has sent to other machines in the last second: replies, full copies, and the data
-    /// of slots that arrive.
+    /// of migrating slots.
     pub sent_bytes_per_second: u64,
     /// The end of this node's log.
     pub log_end: Lsn,

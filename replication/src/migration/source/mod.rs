@@ -569,6 +569,7 @@ impl OutgoingMigration<'_> {
 
     async fn send(&mut self, message: &Message<'_>) -> Result<(), SourceError> {
         let bytes = message.encode()?;
+        self.context.status.count_migrated_bytes(bytes.len());
         let timeout_ms = self.context.node_timeout_ms;
         let sent = platform::within_ms(timeout_ms, self.writer.send(&bytes)).await;
         let Err(error) = sent.ok_or(PeerError::Silent(timeout_ms))? else { return Ok(()) };
