@@ -121,6 +121,7 @@ pub fn culprit_name(culprit: Culprit) -> &'static str {
         Culprit::OwnProcess => "own_process",
         Culprit::OwnDisk => "own_disk",
         Culprit::OwnLink => "own_link",
+        Culprit::PathToVoters => "path_to_voters",
         Culprit::FullLink => "full_link",
         Culprit::Replica(_) => "replica",
     }
@@ -134,6 +135,9 @@ pub fn slow_writes_problem(node: &Node) -> Option<(String, String)> {
         Culprit::OwnProcess => "its process stands still".to_owned(),
         Culprit::OwnDisk => "its disk stands still".to_owned(),
         Culprit::OwnLink => "its own network loses or delays large packets".to_owned(),
+        Culprit::PathToVoters => {
+            "no replica answers, and large packets do not pass between it and the other voters".to_owned()
+        }
         Culprit::FullLink => "its replies, a full copy or a slot migration fill its network link".to_owned(),
         Culprit::Replica(replica) => {
             let view = cluster.view();

@@ -23,6 +23,9 @@ pub enum Culprit {
     OwnDisk,
     /// The master's link loses or delays large messages.
     OwnLink,
+    /// No replica answers, and large messages do not pass between the master and the voters on other
+    /// machines. The fault may be on either side.
+    PathToVoters,
     /// The master's replies or full copies fill its link. Another master would have the same load.
     FullLink,
     /// This replica, or the link to it.
@@ -36,6 +39,9 @@ impl Culprit {
             Self::OwnProcess => "this machine's CPU limit, steal time and swap",
             Self::OwnDisk => "what else uses this machine's disk, and whether its provider throttles it",
             Self::OwnLink => "this machine's network for packet loss, delay and a wrong MTU",
+            Self::PathToVoters => {
+                "the network of this machine and of the other voters, and start the replica. To continue with one copy instead: CONFIG SET last-replica-wait 0"
+            }
             Self::FullLink => "which clients fetch so much, with COMMANDLOG GET 10 large-reply",
             Self::Replica(_) => "that replica's processor, disk and network",
         }

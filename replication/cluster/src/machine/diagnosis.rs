@@ -67,7 +67,7 @@ impl Cluster {
         if echoes.is_due(now_ms, are_replicas_slow)
             || echoes.is_due_while_alone(now_ms) && self.is_alone_beside_healthy_replica()
         {
-            self.send_echo(now_ms, out);
+            self.send_echo(now_ms, &self.healthy_echo_voters(), out);
         }
     }
 
@@ -78,7 +78,7 @@ impl Cluster {
             own.master == self.me
                 && own.write_ack == WriteAck::InSync
                 && own.in_sync.len() == 1
-                && own.replicas.iter().any(|replica| self.table.health(*replica) == Health::Fine)
+                && self.healthy_replicas().next().is_some()
         })
     }
 
@@ -87,16 +87,25 @@ impl Cluster {
     /// so the master may not have noticed its fault. But a replica that it drops could never catch up again.
     pub(super) fn is_link_fit_to_go_alone(&mut self, now_ms: u64, out: &mut Outputs) -> bool {
         let is_waived = !self.settings.needs_evidence || self.settings.last_replica_wait_ms == 0;
-        if is_waived
-            || self.diagnosis.echoes.has_one_got_through(now_ms)
-            || self.healthy_echo_voters().is_empty()
-        {
+        let mut partners = self.healthy_echo_voters();
+        if is_waived || partners.is_empty() || self.diagnosis.echoes.has_one_got_through(now_ms) {
             return true;
         }
         if self.diagnosis.echoes.is_due(now_ms, true) {
-            self.send_echo(now_ms, out);
+            // A replica that stops in order can show that the link works, too. So a sick third machine does
+            // not hold up a restart.
+            partners.extend(
+                self.healthy_replicas().filter(|replica| self.zone_of(*replica) != self.zone_of(self.me)),
+            );
+            self.send_echo(now_ms, &partners, out);
         }
         false
+    }
+
+    /// The replicas of this node's shard that it does not suspect.
+    fn healthy_replicas(&self) -> impl Iterator<Item = NodeId> {
+        let replicas = self.registry.shard_of(self.me).into_iter().flat_map(|(_, own)| &own.replicas);
+        replicas.copied().filter(|replica| self.table.health(*replica) == Health::Fine)
     }
 
     fn healthy_echo_voters(&self) -> Vec<NodeId> {
@@ -105,11 +114,11 @@ impl Cluster {
         voters
     }
 
-    fn send_echo(&mut self, now_ms: u64, out: &mut Outputs) {
-        let voters = self.healthy_echo_voters();
+    /// Sends an echo to the next of `partners`.
+    fn send_echo(&mut self, now_ms: u64, partners: &[NodeId], out: &mut Outputs) {
         let table = &self.table;
         let usual_ms = |voter| table.get(voter).and_then(|peer| peer.round_trip.ms()).unwrap_or(0);
-        if let Some(echo) = self.diagnosis.echoes.begin(now_ms, &voters, usual_ms) {
+        if let Some(echo) = self.diagnosis.echoes.begin(now_ms, partners, usual_ms) {
             self.diagnosis.echo_job = Some(self.start_work(Work::Echo(echo), out));
         }
     }
@@ -229,7 +238,10 @@ impl Cluster {
                 Culprit::OwnProcess
             });
         }
-        self.is_own_link_at_fault(now_ms).then_some(Culprit::OwnLink)
+        // Without a replica, only the echoes point to the link, and they may fail at their other end.
+        let culprit =
+            if self.healthy_replicas().next().is_some() { Culprit::OwnLink } else { Culprit::PathToVoters };
+        self.is_own_link_at_fault(now_ms).then_some(culprit)
     }
 
     /// Why writes are slow, on a master that is sick or whose writes have waited most of the time lately. A

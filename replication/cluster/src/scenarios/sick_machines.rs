@@ -97,7 +97,10 @@ fn a_master_lets_its_last_replica_leave_only_when_an_echo_gets_through() {
     };
     break_link_of_master(&mut w);
     assert!(!is_alone_after_leave(&mut w));
-    w.nodes.get_mut(&node_id(1)).unwrap().loses_large_packets = false;
+    // Now the third machine is the sick one. The replica's echo shows that.
+    for (n, loses_large_packets) in [(1, false), (3, true), (5, true)] {
+        w.nodes.get_mut(&node_id(n)).unwrap().loses_large_packets = loses_large_packets;
+    }
     assert!(is_alone_after_leave(&mut w));
 }
 
@@ -113,6 +116,17 @@ fn a_master_that_is_alone_says_when_its_link_keeps_its_replica_out() {
         w.run(7000);
         assert_eq!(culprit(&w), expected);
     }
+}
+
+#[test]
+fn a_master_without_a_living_replica_does_not_claim_that_lost_echoes_are_its_own_fault() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    w.kill(4);
+    w.run(2 * TIMEOUT_MS);
+    break_link_of_master(&mut w);
+    delay_replicas(&mut w, 3000, 0);
+    w.run(2000);
+    assert_eq!(w.core(1).slow_writes(w.now_ms).map(|slow| slow.culprit), Some(Culprit::PathToVoters));
 }
 
 #[test]

@@ -331,6 +331,7 @@ fn replicas(all: &mut Families, view: &View, cluster: &Handle, write_ack: WriteA
         Culprit::OwnProcess,
         Culprit::OwnDisk,
         Culprit::OwnLink,
+        Culprit::PathToVoters,
         Culprit::FullLink,
         Culprit::Replica(view.routes.me),
     ];

@@ -85,7 +85,8 @@ impl World {
             Work::Echo(echo) => {
                 let passes = self.is_up(echo.to)
                     && self.connected(id, echo.to)
-                    && !self.nodes[&id].loses_large_packets;
+                    && !self.nodes[&id].loses_large_packets
+                    && !self.nodes[&echo.to].loses_large_packets;
                 Done::Echoed(if passes { EchoOutcome::Answered } else { EchoOutcome::Lost })
             }
             Work::CloseSlots => Done::SlotsClosed(self.nodes[&id].contents),
