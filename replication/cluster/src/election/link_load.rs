@@ -8,6 +8,7 @@
 use holdfast_ids::Lsn;
 
 use crate::in_sync::evidence::CommitDelays;
+use crate::in_sync::pauses::Pauses;
 
 /// Less traffic than this never counts as filling a link. It is about twice the rate that an echo needs.
 const BYTES_PER_SECOND_MIN: u64 = 400 << 10;
@@ -20,6 +21,10 @@ const WRITE_COUNTS_MS: u64 = 5000;
 /// A link stays full for this long after the traffic has ended, because sockets still hold data.
 const DRAINS_MS: u64 = 3000;
 
+/// A link is congested if packets wait this much longer than usual. A write crosses the link twice: as log,
+/// and as its reply.
+const CONGESTED_MS: u64 = 150;
+
 /// The recent traffic of this node's replies and full copies.
 #[derive(Clone, Default, Debug)]
 pub struct LinkLoad {
@@ -29,11 +34,14 @@ pub struct LinkLoad {
     log_end: Lsn,
     log_grew_ms: u64,
     heavy_until_ms: u64,
+    /// The times in which this node's traffic has delayed its pings, and so its writes.
+    congestion: Pauses,
 }
 
 impl LinkLoad {
-    /// Notes the traffic since the last call. Call it at each tick.
-    pub fn observe(&mut self, now_ms: u64, report: &CommitDelays, are_replicas_slow: bool) {
+    /// Notes the traffic since the last call. Call it at each tick. `queue_ms` is how much longer than usual
+    /// the latest pings to all replicas have taken.
+    pub fn observe(&mut self, now_ms: u64, report: &CommitDelays, are_replicas_slow: bool, queue_ms: u64) {
         if core::mem::replace(&mut self.log_end, report.log_end) != report.log_end {
             self.log_grew_ms = now_ms;
         }
@@ -43,7 +51,12 @@ impl LinkLoad {
             (average * (over_ms - new_ms) + report.sent_bytes_per_second * new_ms) / over_ms
         };
         self.present_bytes_per_second = averaged(self.present_bytes_per_second, PRESENT_MS);
-        if !are_replicas_slow && now_ms < self.log_grew_ms + WRITE_COUNTS_MS {
+        let has_writes = now_ms < self.log_grew_ms + WRITE_COUNTS_MS;
+        let is_congested = queue_ms > CONGESTED_MS;
+        if has_writes && is_congested && self.is_heavy(now_ms) {
+            self.congestion.note(now_ms, elapsed_ms);
+        }
+        if has_writes && !is_congested && !are_replicas_slow {
             self.usual_bytes_per_second = averaged(self.usual_bytes_per_second, USUAL_MS);
         }
         if self.present_bytes_per_second > BYTES_PER_SECOND_MIN.max(self.usual_bytes_per_second * 3 / 2) {
@@ -51,8 +64,39 @@ impl LinkLoad {
         }
     }
 
+    /// For how long this node's own traffic has delayed its writes lately.
+    pub fn congested_ms(&self, now_ms: u64) -> u64 {
+        self.congestion.total_ms(now_ms)
+    }
+
     /// Whether the traffic is so much higher than usual that it explains late echoes.
     pub fn is_heavy(&self, now_ms: u64) -> bool {
         now_ms < self.heavy_until_ms
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_is_congested_while_heavy_traffic_delays_pings_and_there_are_writes() {
+        let congested_ms = |sent_bytes_per_second, queue_ms, written_bytes: u64| {
+            let mut load = LinkLoad::default();
+            for tick in 100..300 {
+                let report = CommitDelays {
+                    sent_bytes_per_second,
+                    log_end: Lsn(tick * written_bytes),
+                    ..CommitDelays::default()
+                };
+                load.observe(100 * tick, &report, false, queue_ms);
+            }
+            load.congested_ms(30_000)
+        };
+        assert!(congested_ms(2 << 20, 200, 1) > 19_000);
+        assert_eq!(
+            [congested_ms(1000, 200, 1), congested_ms(2 << 20, 100, 1), congested_ms(2 << 20, 200, 0)],
+            [0; 3]
+        );
     }
 }

@@ -55,7 +55,10 @@ impl Cluster {
     pub(super) fn on_delays(&mut self, now_ms: u64, delays: CommitDelays, out: &mut Outputs) {
         self.stalls.on_disk_pause(now_ms, delays.disk_pause_ms, self.settings.slow_replica_wait_ms);
         let are_replicas_slow = delays.all_stalled_ms() > 0 || delays.all_waited_ms() >= ECHO_FROM_WAITED_MS;
-        self.diagnosis.link_load.observe(now_ms, &delays, are_replicas_slow);
+        let round_trips =
+            delays.replicas.iter().filter_map(|replica| Some(self.table.get(replica.node)?.round_trip));
+        let queue_ms = round_trips.filter_map(|trip| Some(trip.latest_ms() - trip.ms()?)).min().unwrap_or(0);
+        self.diagnosis.link_load.observe(now_ms, &delays, are_replicas_slow, queue_ms);
         self.diagnosis.delays = delays;
         if are_replicas_slow && self.hears_no_other_machine(now_ms) {
             self.diagnosis.echoes.note_outage(now_ms);
@@ -252,20 +255,21 @@ impl Cluster {
         if !self.registry.serves_slots(own.master) || own.master != self.me && !is_awaited {
             return None;
         }
-        let waits = self
-            .diagnosis
-            .delays
-            .replicas
-            .iter()
-            .map(|delay| (delay.waited_ms + delay.stalled_ms, delay.node));
-        let longest = waits.max();
-        let waited_ms = longest.map_or(0, |(ms, _)| ms).max(self.stalls.total_ms(now_ms));
-        let is_link_full = self.diagnosis.echoes.are_crowded_out(now_ms)
-            && self.diagnosis.delays.all_waited_ms() > FREQUENT_MS;
-        let other_cause = longest
-            .filter(|(ms, _)| *ms > MOSTLY_MS)
-            .map(|(_, node)| if is_link_full { Culprit::FullLink } else { Culprit::Replica(node) });
-        let culprit = self.own_fault(now_ms).or(other_cause)?;
+        let Diagnosis { delays, echoes, link_load, .. } = &self.diagnosis;
+        let waits = delays.replicas.iter().map(|delay| (delay.waited_ms + delay.stalled_ms, delay.node));
+        let (replica_ms, slowest) = waits.max().unwrap_or((0, self.me));
+        let congested_ms = link_load.congested_ms(now_ms);
+        let is_link_full = echoes.are_crowded_out(now_ms) && delays.all_waited_ms() > FREQUENT_MS;
+        let culprit = if let Some(culprit) = self.own_fault(now_ms) {
+            culprit
+        } else if congested_ms > MOSTLY_MS || is_link_full && replica_ms > MOSTLY_MS {
+            Culprit::FullLink
+        } else if replica_ms > MOSTLY_MS {
+            Culprit::Replica(slowest)
+        } else {
+            return None;
+        };
+        let waited_ms = replica_ms.max(congested_ms).max(self.stalls.total_ms(now_ms));
         Some(SlowWrites { culprit, percent: (100 * waited_ms / WINDOW_MS).min(100) })
     }
 }
