@@ -10,8 +10,9 @@ use anyhow::{Result, anyhow, ensure};
 use clap::Args;
 use holdfast_ids::Cause;
 use holdfast_protocol::node_line::Fields;
-use holdfast_server::health::report::{NO_LEADER, Node, NodeStats, POWER_CUT_PRICE, Safety};
-use holdfast_server::health::state::{self, Answer, ClusterState, NoAnswer};
+use holdfast_server::health::node_state::{NodeState, Takeover};
+use holdfast_server::health::report::{Node, NodeStats, POWER_CUT_PRICE, Safety};
+use holdfast_server::health::state::{Answer, ClusterState, NoAnswer};
 use holdfast_server::health::{memory_limit, safety, standby, summary};
 
 use crate::client::errors::Failure;
@@ -148,12 +149,8 @@ fn fields_of(timeout: Duration, line: &NodeLine, login: &Login) -> Result<Answer
 
 /// Whether all that is wrong with the nodes may be the reconnecting that follows a planned failover.
 fn is_settling(cluster: &ClusterState) -> bool {
-    let has_just_left = |state: &str| {
-        state.starts_with("OUT OF SYNC") && [" 0 s", " 1 s"].iter().any(|it| state.ends_with(it))
-    };
-    let reconnects =
-        |node: &Node| ["link down", "joining"].contains(&node.state.as_str()) || has_just_left(&node.state);
-    cluster.nodes.iter().any(reconnects) && cluster.nodes.iter().all(|node| node.stats.is_some())
+    cluster.nodes.iter().any(|node| node.state.may_be_reconnecting())
+        && cluster.nodes.iter().all(|node| node.stats.is_some())
 }
 
 fn show(arguments: &StatusArguments) -> Result<ExitCode> {
@@ -282,15 +279,19 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
 
 /// For each shard that waits for a master which may never come back: the command that lets another node lead.
 fn ways_out(cluster: &ClusterState) -> String {
-    let may_succeed =
-        |node: &Node| node.is_well || [state::WILL_TAKE_OVER, NO_LEADER].contains(&&*node.state);
+    let may_succeed = |node: &Node| {
+        node.is_well
+            || matches!(node.state, NodeState::MasterGone(Takeover::Expected | Takeover::AwaitsLeader))
+    };
     let has_successor =
         |node: &Node| cluster.nodes.iter().any(|other| other.master == node.master && may_succeed(other));
     // `accept-loss` is refused for all but the member with the longest log.
     let is_behind = |node: &Node| {
         cluster.nodes.iter().any(|other| other.master == node.master && other.written_lsn > node.written_lsn)
     };
-    let waits = |node: &&Node| node.state == state::OUT_OF_SYNC && !has_successor(node) && !is_behind(node);
+    let waits = |node: &&Node| {
+        node.state == NodeState::MasterGone(Takeover::OutOfSync) && !has_successor(node) && !is_behind(node)
+    };
     let line = |node: &Node| {
         let address = &node.address;
         let was_in_sync = |other: &Node| other.master == node.master && other.after_power_cut.is_some();
@@ -388,7 +389,7 @@ fn row(node: &Node, wide: bool) -> Vec<(String, Colour)> {
             Some(0) => ("0".to_owned(), Colour::Green),
             Some(bytes) => (human_bytes(bytes), Colour::Yellow),
         },
-        (node.state.clone(), if node.is_well { Colour::Green } else { Colour::Red }),
+        (node.state.to_string(), if node.is_well { Colour::Green } else { Colour::Red }),
     ];
     if wide {
         let waits_for = node.writes_wait_for.as_deref().map(|waits_for| waits_for.replace(',', " + "));
@@ -418,7 +419,7 @@ mod tests {
             slots: if is_master { vec!["10923-16383".into()] } else { Vec::new() },
             keys: Some(12_345_678),
             behind_bytes: (!is_master).then_some(0),
-            state: if is_master { "ok" } else { "in sync" }.into(),
+            state: if is_master { NodeState::Ok } else { NodeState::InSync },
             is_well: true,
             stats: Some(NodeStats {
                 used_memory: 3 << 30,
@@ -499,20 +500,20 @@ mod tests {
 
     #[test]
     fn a_shard_whose_newest_writes_may_be_lost_is_shown_with_the_way_out() {
-        let replica = |state: &str| Node {
+        let replica = |takeover| Node {
             address: "10.0.0.1:7000".into(),
             master: Some("aa".into()),
-            state: state.into(),
+            state: NodeState::MasterGone(takeover),
             ..Node::default()
         };
         let shown = |nodes| text(&ClusterState { nodes, ..ClusterState::default() }, Painter::plain(), false);
         let command = "holdfast cluster accept-loss 10.0.0.1:7000\n";
-        assert!(shown(vec![replica(state::OUT_OF_SYNC)]).ends_with(command));
-        let cut = || Node { after_power_cut: Some(AfterPowerCut::Unsynced), ..replica(state::OUT_OF_SYNC) };
+        assert!(shown(vec![replica(Takeover::OutOfSync)]).ends_with(command));
+        let cut = || Node { after_power_cut: Some(AfterPowerCut::Unsynced), ..replica(Takeover::OutOfSync) };
         assert_eq!(shown(vec![cut(), cut()]).matches(POWER_CUT_PRICE).count(), 1);
-        let with_successor = vec![replica(state::OUT_OF_SYNC), replica(state::WILL_TAKE_OVER)];
+        let with_successor = vec![replica(Takeover::OutOfSync), replica(Takeover::Expected)];
         assert!(!shown(with_successor).contains(command));
-        let fuller = Node { address: "other".into(), written_lsn: Some(1), ..replica(state::OUT_OF_SYNC) };
-        assert!(!shown(vec![replica(state::OUT_OF_SYNC), fuller]).contains(command));
+        let fuller = Node { address: "other".into(), written_lsn: Some(1), ..replica(Takeover::OutOfSync) };
+        assert!(!shown(vec![replica(Takeover::OutOfSync), fuller]).contains(command));
     }
 }

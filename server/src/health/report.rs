@@ -4,33 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-/// State of a master that may not lead, because its directory may be older than what was acknowledged.
-pub const LACKS_WRITES: &str = "DOWN: may lack its shard's newest writes";
+use super::node_state::NodeState;
+
 /// What `accept-loss` costs when a member was in sync until a power cut.
 pub const POWER_CUT_PRICE: &str =
     "lose about a second of writes, more on slow disks, from before the power cut";
-/// State of a replica in sync whose master is gone, and that is configured not to take over.
-pub const NOT_PROMOTED: &str = "master gone: MAY NOT TAKE OVER";
-/// State of a replica in sync whose master has failed, while no living node leads the metadata group.
-pub const NO_LEADER: &str = "master gone: THE VOTERS HAVE NO LEADER";
-/// State of a replica that is out of sync while its master's own process, disk or link holds writes up.
-pub const BEHIND_SLOW_MASTER: &str = "OUT OF SYNC: its master is slow";
-/// State of a master that has fewer replicas than `min-replicas-to-write`.
-pub const TOO_FEW_REPLICAS: &str = "TAKES NO WRITES: too few replicas";
-/// State of a node that runs and refuses the password.
-pub const OTHER_PASSWORD: &str = "NOT CHECKED: it refuses this password";
-/// State of a node that the asked node does not hear, and at whose address the password is refused. An empty
-/// node may have taken the address.
-pub const UNHEARD_AND_REFUSED: &str = "NOT HEARD, and a node at its address refuses this password";
-/// State of a node whose files were deleted while it ran.
-pub const FILES_DELETED: &str = "TAKES NO WRITES: files_deleted";
-
-/// State of a master that its replica can reach, but the asking node cannot.
-pub const CUT_OFF: &str = "CUT OFF from this node; its replica hears it";
-/// State of a node at whose address another one answers.
-pub const ANOTHER_NODE: &str = "GONE: another node has its address";
-/// State of a node that runs, but does not report its stats.
-pub const HANGS: &str = "HANGS: probably its disk";
 /// The field that a hanging node returns in place of its INFO.
 pub const HANGS_FIELD: &str = "info_hangs";
 /// A node may name a problem itself, in a field of INFO: `problem_NAME:WHAT | REMEDY`. So a tool also reports
@@ -83,8 +61,8 @@ pub struct Node {
     /// Why an empty node does not take its place, or why it joins no cluster (`cluster-auto-join`).
     #[serde(skip)]
     pub obstacle: Option<holdfast_cluster::Obstacle>,
-    /// Its state in a few words.
-    pub state: String,
+    /// Its state.
+    pub state: NodeState,
     /// Its memory, disk and so on; `None` here and below when the node does not answer.
     pub stats: Option<NodeStats>,
     /// Number of keys.

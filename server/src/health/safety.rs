@@ -2,13 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_ids::{Cause, FormatLevel};
-
-use super::report::{
-    ANOTHER_NODE, AfterPowerCut, BEHIND_SLOW_MASTER, CUT_OFF, FILES_DELETED, HANGS, LACKS_WRITES, NO_LEADER,
-    NOT_PROMOTED, Node, POWER_CUT_PRICE, Problem, Shard, TOO_FEW_REPLICAS, human_bytes,
-};
-use super::{differences, placement, standby};
+use super::node_state::NodeState;
+use super::report::{Node, Problem, Shard, human_bytes};
+use super::{differences, placement, remedies, standby};
 use crate::platform::time::utc;
 
 /// The percentage of `maxmemory` from which memory is a problem, on nodes that refuse writes when full.
@@ -63,7 +59,7 @@ pub fn problems(nodes: &[Node], now_s: u64) -> Vec<Problem> {
     let of_nodes =
         dead.into_iter().chain(living).flat_map(|node| {
             let found = [
-                state(node, nodes),
+                remedies::for_state(node, nodes),
                 fork(node),
                 vote(node),
                 keys_without_slots(node),
@@ -122,129 +118,6 @@ fn of_replica_set(nodes: &[Node]) -> Vec<Problem> {
 
 type Found = Option<(String, String)>;
 
-fn state(node: &Node, nodes: &[Node]) -> Found {
-    if node.is_well {
-        return None;
-    }
-    match node.obstacle {
-        Some(obstacle) if nodes.len() == 1 => {
-            return Some((
-                format!("it is empty, and does not join: {obstacle}"),
-                obstacle.remedy().to_owned(),
-            ));
-        }
-        Some(obstacle) if !node.is_alive => {
-            let what = format!("{}. An empty node waits to take its place: {obstacle}", node.state);
-            return Some((what, obstacle.remedy().to_owned()));
-        }
-        _ => {}
-    }
-    let begins = |text: &str| node.state.starts_with(text);
-    let is_down = |cause: Cause| node.state.strip_prefix("DOWN: ") == Some(cause.name());
-    let most_voters_run = || {
-        let voters = || nodes.iter().filter(|node| node.votes);
-        2 * voters().filter(|node| node.is_alive).count() > voters().count()
-    };
-    let remedy = match () {
-        () if node.state == LACKS_WRITES => return Some((node.state.clone(), way_to_lead(node, nodes))),
-        () if begins(ANOTHER_NODE) && nodes.iter().any(|new| new.is_alive && new.address == node.address) => {
-            "nothing if the new member has cluster-auto-join; else, when it is in sync: holdfast cluster remove"
-        }
-        () if begins(ANOTHER_NODE) => {
-            let mut way_out = format!(
-                "bring its directory back; if that is lost: CLUSTER FORGET {}, then holdfast cluster add",
-                node.id
-            );
-            let mut members = nodes.iter().flat_map(|it| &it.stats).map(|it| &it.safety);
-            if let Some(own) = members.find(|it| it.format_level > u64::from(FormatLevel::FIRST.0)) {
-                way_out += &format!(". First install holdfast {}: an older one cannot join", own.version);
-            }
-            return Some((node.state.clone(), way_out));
-        }
-        () if begins("TAKES NO WRITES: fenced") || begins("TAKES NO WRITES: switching") => {
-            return standby::closed(node);
-        }
-        () if node.state == HANGS => {
-            "bring its disk back. If a master's disk hangs for long, a replica in sync takes over"
-        }
-        () if node.is_unchecked => {
-            "correct its requirepass, or finish the change of the password (docs/operations/secret.md)"
-        }
-        () if begins(FILES_DELETED) => {
-            "DO NOT STOP IT before another member or holdfast backup has its data (docs/operations/runbook/files-deleted.md)"
-        }
-        () if begins("PAUSED") => "wait for the end of CLIENT PAUSE, or send this node CLIENT UNPAUSE",
-        () if begins("BUSY") => "wait, or send this node SCRIPT KILL",
-        () if is_down(Cause::SlotUnassigned) && nodes.len() == 1 => {
-            "it is in no cluster: holdfast cluster create, or add it to one: holdfast cluster add"
-        }
-        // A member that is joining may not know the master yet.
-        () if is_down(Cause::SlotUnassigned)
-            && node.is_of_replica_set
-            && nodes.iter().any(|node| !node.slots.is_empty()) =>
-        {
-            "nothing if it has just joined; else its log says why"
-        }
-        () if is_down(Cause::SlotUnassigned) && node.is_of_replica_set => {
-            "the replica set has no master: holdfast cluster create, with all its members"
-        }
-        () if is_down(Cause::SlotUnassigned) => "give the slots a master: CLUSTER ADDSLOTSRANGE",
-        // A node that has just joined has not heard the voters yet, although they run.
-        () if begins("DOWN") && nodes.iter().all(|node| node.is_alive)
-            || is_down(Cause::Minority) && most_voters_run() =>
-        {
-            "if it lasts, look at its log, its cluster-secret and the network between the nodes"
-        }
-        () if begins("FAILED: most") || begins(CUT_OFF) => {
-            "look at the network between the nodes, and at its log"
-        }
-        () if node.is_late => {
-            "it is not marked as failed, so it may only be slow: check its process, disk and network (docs/operations/runbook/slow.md). If it is down, start it"
-        }
-        () if !node.is_alive => "start it; if its disk or machine is lost, replace it",
-        () if node.state == TOO_FEW_REPLICAS => "start or add replicas, or lower min-replicas-to-write",
-        () if node.state == NOT_PROMOTED => {
-            "start its master, or send this replica CLUSTER FAILOVER FORCE: it has replica-priority 0 or cluster-replica-no-failover"
-        }
-        () if begins("TAKES NO WRITES: import") => {
-            "holdfast import --switch, or --cancel (docs/operations/import-live.md)"
-        }
-        () if begins("TAKES NO WRITES") => "free space on its disk, or replace the disk",
-        () if begins("master gone: WILL") => "nothing: it takes over in a moment",
-        () if node.state == NO_LEADER => {
-            "it takes over when the voters have elected a leader. If this lasts, check their disks and the network between them"
-        }
-        () if node.state == BEHIND_SLOW_MASTER => "repair its master; this replica then returns by itself",
-        () if is_down(Cause::Minority) || begins("master gone: NO MAJORITY") => {
-            "start the nodes that do not answer; if most are lost for good: holdfast cluster recover (docs/operations/runbook/majority-lost.md)"
-        }
-        () if begins("master gone") || begins("DOWN") => "start the nodes that do not answer",
-        () if [Cause::Silent, Cause::Lag, Cause::Disk]
-            .iter()
-            .any(|why| begins(&format!("OUT OF SYNC: {}", why.name()))) =>
-        {
-            "it returns when it keeps up: check its processor, disk and network (docs/operations/runbook/slow.md)"
-        }
-        () => "nothing if it was just started; else its log says why",
-    };
-    Some((node.state.clone(), remedy.to_owned()))
-}
-
-/// The remedy for a master that may lack its shard's newest writes.
-fn way_to_lead(master: &Node, nodes: &[Node]) -> String {
-    let members = || nodes.iter().filter(|node| node.master.as_ref() == Some(&master.id)).chain([master]);
-    if members().any(|node| node.after_power_cut == Some(AfterPowerCut::Synced) && !node.is_never_promoted) {
-        return "nothing: a member has synced every write, so the election ends by itself".to_owned();
-    }
-    let choice = match members().any(|node| node.after_power_cut.is_some()) {
-        true => format!("start the nodes that do not answer, or {POWER_CUT_PRICE}"),
-        false => "start the nodes that have the newest writes; if their data are lost for good".to_owned(),
-    };
-    // Name the member with the longest log, because `accept-loss` is refused for any other.
-    let fullest = members().max_by_key(|node| node.written_lsn).unwrap_or(master);
-    format!("{choice}: holdfast cluster accept-loss {}", fullest.address)
-}
-
 fn fork(node: &Node) -> Found {
     let note = node.stats.as_ref().map(|stats| &stats.fork_note).filter(|note| !note.is_empty())?;
     let what = "the cluster's history has forked: acknowledged writes may be only in this node's quarantine";
@@ -253,7 +126,7 @@ fn fork(node: &Node) -> Found {
 }
 
 fn vote(node: &Node) -> Found {
-    (node.cannot_vote && node.state != FILES_DELETED).then(|| {
+    (node.cannot_vote && node.state != NodeState::FILES_DELETED).then(|| {
         let what = "it cannot vote: its metadata log cannot be written, or it is stopping";
         (what.to_owned(), "look at its log and its disk, and restart it".to_owned())
     })
@@ -321,7 +194,7 @@ fn disk(node: &Node) -> Found {
     let stats = node.stats.as_ref()?;
     let (free, needed) = (stats.disk_free_bytes?, stats.checkpoint_needs_bytes?);
     // A node that takes no writes for this reason says so in its state.
-    (free < needed && !node.state.starts_with("TAKES NO WRITES")).then(|| {
+    (free < needed && !matches!(node.state, NodeState::TakesNoWrites(_))).then(|| {
         let what = format!(
             "its disk is nearly full: {} free, a checkpoint may need {}",
             human_bytes(free),
@@ -474,6 +347,7 @@ pub fn date(seconds: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use super::super::node_state::Silence;
     use super::super::report::NodeStats;
     use super::*;
 
@@ -489,7 +363,6 @@ mod tests {
             is_well: true,
             is_alive: true,
             is_copy: true,
-            state: "ok".into(),
             stats: Some(NodeStats::default()),
             ..Node::default()
         };
@@ -556,7 +429,9 @@ mod tests {
         let refused = found(|_, stats| stats.refused_nodes = 1);
         assert_eq!(refused, ["it and a node refuse each other: they have different secrets"]);
         let dead = found(|node, _| {
-            (node.is_well, node.is_alive, node.state) = (false, false, "NO ANSWER".into());
+            node.state = NodeState::NoReport(Silence::NoAnswer, None);
+            node.is_well = false;
+            node.is_alive = false;
         });
         assert_eq!(dead, ["NO ANSWER"]);
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
-use holdfast_server::health::report::FILES_DELETED;
+use holdfast_server::health::node_state::NodeState;
 use holdfast_server::health::state::ClusterState;
 
 use crate::client::errors::Failure;
@@ -170,16 +170,17 @@ fn judge(cluster: &ClusterState, named: &[(&str, Option<&str>)]) -> Result<()> {
             "{address} is a member, and is not named. Name all members, unless this member leaves for good. In that case, first: {drain}holdfast cluster remove {address}"
         );
     }
-    if let Some(node) = cluster.nodes.iter().find(|node| node.state == FILES_DELETED) {
+    if let Some(node) = cluster.nodes.iter().find(|node| node.state == NodeState::FILES_DELETED) {
         let voters = || cluster.nodes.iter().filter(|node| node.votes);
-        let lost_votes = voters().filter(|node| node.state == FILES_DELETED || node.stats.is_none()).count();
+        let lost_votes =
+            voters().filter(|node| node.state == NodeState::FILES_DELETED || node.stats.is_none()).count();
         ensure!(
             cluster.shards.iter().all(|shard| shard.copies > 0) && lost_votes * 2 < voters().count(),
             "the files of {} were deleted, and the others lack a copy or a majority. First make a backup: docs/operations/runbook/files-deleted.md",
             node.address
         );
     }
-    let mut nodes = cluster.nodes.iter().filter(|node| node.state != FILES_DELETED);
+    let mut nodes = cluster.nodes.iter().filter(|node| node.state != NodeState::FILES_DELETED);
     if let Some(node) = nodes.find(|node| node.stats.iter().any(|it| !it.safety.damage.is_empty())) {
         bail!("the next start of {} may fail. Repair that first: holdfast status says how", node.address);
     }

@@ -1,6 +1,7 @@
 //! Tests of the judgement of nodes and clusters.
 
 use super::*;
+use holdfast_ids::Cause;
 use holdfast_protocol::node_line::parse_nodes;
 
 const NODES: &str = "aa 10.0.0.1:7000@17000 master - 0 0 1 connected 0-16383\n\
@@ -22,7 +23,7 @@ fn states(master: Option<&str>, replica: Option<&str>) -> (String, String, bool)
         parse_nodes(&NODES.replace("master", if master.is_some() { "master" } else { "master,fail" })),
         vec![answer(master), answer(replica)],
     );
-    (cluster.nodes[0].state.clone(), cluster.nodes[1].state.clone(), cluster.is_well)
+    (cluster.nodes[0].state.to_string(), cluster.nodes[1].state.to_string(), cluster.is_well)
 }
 
 #[test]
@@ -69,7 +70,10 @@ fn a_node_that_refuses_writes_or_cannot_vote_or_lead_is_never_well() {
     }
     let barred = parse_nodes(&NODES.replace("slave", "slave,nofailover"));
     let answers = vec![Err(NoAnswer::NotListening), Ok(fields(replica))];
-    assert_eq!(ClusterState::of(&Fields::new(), barred, answers).nodes[1].state, NOT_PROMOTED);
+    assert_eq!(
+        ClusterState::of(&Fields::new(), barred, answers).nodes[1].state.to_string(),
+        "master gone: MAY NOT TAKE OVER"
+    );
 }
 
 #[test]
@@ -77,15 +81,18 @@ fn a_master_that_only_the_asking_node_misses_is_not_called_dead() {
     let answers = vec![Err(NoAnswer::CutOff), Ok(fields("master_link_status:up in_sync:1"))];
     let cluster = ClusterState::of(&Fields::new(), parse_nodes(NODES), answers);
     assert_eq!((cluster.down_reason, cluster.problems.len()), (None, 1));
-    assert_eq!([&*cluster.nodes[0].state, &cluster.nodes[1].state], [CUT_OFF, "in sync"]);
+    assert_eq!(
+        [0, 1].map(|index| cluster.nodes[index].state.to_string()),
+        ["CUT OFF from this node; its replica hears it", "in sync"]
+    );
 }
 
 #[test]
 fn after_a_power_cut_a_loss_is_proposed_only_without_a_synced_member() {
     let log = |kind: &str| format!("log_may_lack_writes:1 log_after_power_cut:{kind}");
-    assert_eq!(states(None, Some(&log("synced in_sync:1"))).1, WILL_TAKE_OVER);
-    assert_eq!(states(None, Some(&log("synced in_sync:0"))).1, OUT_OF_SYNC);
-    assert_eq!(states(None, Some(&log("unsynced in_sync:1"))).1, OUT_OF_SYNC);
+    assert_eq!(states(None, Some(&log("synced in_sync:1"))).1, "master gone: WILL TAKE OVER");
+    assert_eq!(states(None, Some(&log("synced in_sync:0"))).1, "master gone: OUT OF SYNC");
+    assert_eq!(states(None, Some(&log("unsynced in_sync:1"))).1, "master gone: OUT OF SYNC");
     let remedy = |kind: &str| {
         let master = fields(&format!("{} cluster_down_reason:{}", log(kind), Cause::NoLease.name()));
         let answers = vec![Ok(master), Err(NoAnswer::Silent)];
@@ -99,7 +106,7 @@ fn after_a_power_cut_a_loss_is_proposed_only_without_a_synced_member() {
 fn a_lone_node_has_a_state_too() {
     let of = |text| {
         let state = ClusterState::for_lone_node("h", 1, fields(text));
-        (state.nodes[0].role, state.nodes[0].state.clone(), state.is_well)
+        (state.nodes[0].role, state.nodes[0].state.to_string(), state.is_well)
     };
     assert_eq!(of("role:master"), ("master", "ok".into(), true));
     assert_eq!(of("role:slave master_link_status:up"), ("replica", "follows".into(), true));
@@ -151,7 +158,7 @@ fn a_node_that_refuses_the_password_is_neither_well_nor_a_copy() {
     let replica = "log_health:good master_link_status:up in_sync:1";
     let hidden_master = cluster(NODES, [None, Some(replica)]);
     assert!(!hidden_master.is_well && hidden_master.shards[0].copies == 1, "{hidden_master:?}");
-    assert_eq!(hidden_master.nodes[0].state, OTHER_PASSWORD);
+    assert_eq!(hidden_master.nodes[0].state.to_string(), "NOT CHECKED: it refuses this password");
     let master = "log_health:good sync_replica0:id=bb,in_sync=yes";
     assert!(!cluster(NODES, [Some(master), None]).is_well);
 }
@@ -181,8 +188,11 @@ fn nodes_that_could_not_be_checked_never_count_towards_serving() {
         assert_eq!(headline(refusing, "fail?").0, "DOWN", "{refusing:?}");
     }
     let two_disks_lost = state(&["aa", "bb"], "fail?");
-    assert_eq!(two_disks_lost.nodes[0].state, UNHEARD_AND_REFUSED);
-    assert_eq!(two_disks_lost.nodes[2].state, "master gone: NO MAJORITY");
+    assert_eq!(
+        two_disks_lost.nodes[0].state.to_string(),
+        "NOT HEARD, and a node at its address refuses this password"
+    );
+    assert_eq!(two_disks_lost.nodes[2].state.to_string(), "master gone: NO MAJORITY");
 }
 
 #[test]
@@ -221,22 +231,25 @@ fn a_takeover_is_announced_only_if_the_master_has_failed_and_the_voters_can_deci
         let replica = fields(&format!("master_link_status:down in_sync:{in_sync}"));
         let answers = vec![Err(answer), Ok(replica), third.map(fields).ok_or(Silent)];
         let cluster = ClusterState::of(&fields("cluster_metadata_voters:aa,bb,cc"), lines, answers);
-        cluster.nodes.into_iter().find(|node| node.id == "bb").unwrap().state
+        cluster.nodes.into_iter().find(|node| node.id == "bb").unwrap().state.to_string()
     };
     let leads = Some("cluster_metadata_leader:cc");
-    assert_eq!(state("fail", Silent, 1, leads), WILL_TAKE_OVER);
+    assert_eq!(state("fail", Silent, 1, leads), "master gone: WILL TAKE OVER");
     for (flag, answer) in [("", Silent), ("fail?", Silent), ("", NotListening)] {
         assert_eq!(state(flag, answer, 1, leads), "in sync", "{flag} {answer:?}");
     }
-    assert_eq!(state("fail", Silent, 1, Some("cluster_metadata_leader:aa")), NO_LEADER);
-    assert_eq!(state("fail", Silent, 1, Some("")), NO_LEADER);
+    assert_eq!(
+        state("fail", Silent, 1, Some("cluster_metadata_leader:aa")),
+        "master gone: THE VOTERS HAVE NO LEADER"
+    );
+    assert_eq!(state("fail", Silent, 1, Some("")), "master gone: THE VOTERS HAVE NO LEADER");
     assert_eq!(state("fail", Silent, 1, None), "master gone: NO MAJORITY");
     assert_eq!(
         state("", Silent, 0, leads),
         "OUT OF SYNC",
         "no loss is proposed for a master that may be slow"
     );
-    assert_eq!(state("", NotListening, 0, leads), OUT_OF_SYNC);
+    assert_eq!(state("", NotListening, 0, leads), "master gone: OUT OF SYNC");
 }
 
 #[test]
@@ -247,7 +260,7 @@ fn no_replica_is_blamed_for_a_master_that_is_slow_itself() {
     };
     for cause in ["own_process", "own_disk", "own_link"] {
         assert_eq!(state(cause, "in_sync=yes"), "in sync");
-        assert_eq!(state(cause, "in_sync=no,why=silent"), BEHIND_SLOW_MASTER);
+        assert_eq!(state(cause, "in_sync=no,why=silent"), "OUT OF SYNC: its master is slow");
         assert_eq!(state(cause, "in_sync=no,why=disk"), "OUT OF SYNC: disk");
     }
     assert_eq!(state("replica", "in_sync=yes"), "link down");
