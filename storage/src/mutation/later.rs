@@ -18,7 +18,10 @@ impl Mutation<'_> {
             }
             mutations_of!(Json) => FormatLevel::DOCUMENTS,
             Self::Restore { value, .. } => value_format::format_level(value),
-            _ => FormatLevel::FIRST,
+            Self::SetString { .. } | Self::SetInteger { .. } | Self::Delete { .. } => FormatLevel::FIRST,
+            mutations_of!(
+                Expiry, TwoKeys, MoreItems, Databases, String, Hash, List, Set, SortedSet, Stream
+            ) => FormatLevel::FIRST,
         }
     }
 }

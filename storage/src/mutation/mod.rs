@@ -40,6 +40,7 @@ pub(crate) mod split;
 use holdfast_ids::{DatabaseId, FormatLevel};
 use serde::de::SeqAccess;
 
+use crate::mutations_of;
 pub use crate::types::list::ListEnd;
 use crate::types::stream::{Counters, StreamId};
 pub(crate) use body::peek_key;
@@ -278,7 +279,10 @@ impl Mutation<'_> {
             | Self::IdempotencyExpired { count, .. } => *count > 10_000,
             Self::SortedSetRemoveRange { count, .. } => *count > 1000,
             Self::SpliceString { offset, .. } => *offset > 16 << 20,
-            _ => false,
+            mutations_of!(Replacing, Expiry, MoreItems, Databases, Hash, Set, Json) => false,
+            mutations_of!(@ Rename ListPush ListSet ListInsert ListRemove ListTrim) => false,
+            mutations_of!(@ SortedSetAdd SortedSetRemove StreamAdd StreamDelete StreamSet GroupSet) => false,
+            mutations_of!(@ ConsumerSet Claim Acknowledge Release IdempotencySet IdempotencyAdd) => false,
         }
     }
 
