@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use holdfast_commands::context::{CommandResult, DataContext};
 use holdfast_ids::DatabaseId;
-use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_protocol::command_table::errors::{CommandError, RunAgain};
 use holdfast_storage::platform::sabotage::{self, Switch};
 
 use crate::definitions::FIRST_SLOT;
@@ -16,7 +16,7 @@ use crate::schema::Schema;
 /// A command reads about this many keys into its index, before it waits for the builder to read the rest.
 const HELPED_KEYS: usize = 4096;
 
-/// The handler of an FT command. [`CommandError::SlotClosed`] means that the request has to be run again a
+/// The handler of an FT command. [`CommandError::RunAgain`] means that the request has to be run again a
 /// little later: it waits for an index.
 pub type SearchHandler = fn(&mut SearchContext<'_, '_, '_>) -> CommandResult;
 
@@ -74,7 +74,7 @@ impl SearchContext<'_, '_, '_> {
         }
         let state = self.indexes.state.read();
         if state.has_uncommitted && !data.has_changes() {
-            return Err(CommandError::SlotClosed);
+            return Err(RunAgain::IndexNotReady.into());
         }
         let result = read(&state);
         drop(state);
@@ -125,7 +125,7 @@ impl SearchContext<'_, '_, '_> {
                     self.indexes.build(data, Some(&schema.name), keys_max, self.room_bytes);
                     has_helped = true;
                 }
-                _ => return Err(CommandError::SlotClosed),
+                _ => return Err(RunAgain::IndexNotReady.into()),
             }
         }
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use holdfast_commands::context::{CommandResult, DataContext};
 use holdfast_ids::SlotId;
-use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_protocol::command_table::errors::{CommandError, RunAgain};
 use holdfast_storage::platform::clock;
 use holdfast_storage::platform::sabotage::{self, Switch};
 use holdfast_storage::slots::LockedSlots;
@@ -188,6 +188,6 @@ impl SearchContext<'_, '_, '_> {
                 _ => self.call.reply.truncate_to(start),
             }
         }
-        Err(CommandError::SlotClosed)
+        Err(RunAgain::DataChanged.into())
     }
 }

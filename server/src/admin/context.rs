@@ -76,7 +76,7 @@ pub fn log_outcome(command: Box<AuditedCommand>, result: CommandResult<Next>) ->
         }
         Ok(Next::Reply | Next::Blocked | Next::Close) => command.log_done(),
         // The command will be retried, and is logged then.
-        Err(CommandError::SlotClosed) => {}
+        Err(CommandError::RunAgain(_)) => {}
         Err(ref error) => command.log_error(&error.to_string()),
     }
     result

@@ -4,7 +4,7 @@
 use holdfast_cluster::gossip::view::{DownReason, Owner, Routes, ShardRoute, View};
 use holdfast_cluster::registry::change::NodeAddress;
 use holdfast_ids::{Epoch, SlotId};
-use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_protocol::command_table::errors::{CommandError, RunAgain};
 use holdfast_protocol::command_table::{CommandSpec, Flag};
 
 use crate::config::{Config, EndpointType};
@@ -65,7 +65,7 @@ pub fn is_down_for_other_slots(down: DownReason) -> bool {
 /// Checks whether this node serves `slot` for this request. It does whenever [`Routes::serves`] says so.
 ///
 /// # Errors
-/// The redirection or refusal that Redis gives. [`CommandError::SlotClosed`]: the request has to wait.
+/// The redirection or refusal that Redis gives. [`CommandError::RunAgain`]: the request has to wait.
 pub fn may_serve(
     routes: &Routes,
     slot: SlotId,
@@ -77,7 +77,7 @@ pub fn may_serve(
         return Err(CommandError::ClusterDownUnbound);
     }
     if routes.held_for.is_some() && !sabotage::is_on(Switch::LeaseIgnored) {
-        return Err(CommandError::SlotClosed);
+        return Err(RunAgain::OwnerUnsettled.into());
     }
     let reads_old_data = matches!(owner, Owner::MyMaster(_)) && request.readonly_client;
     if let Some(down) = routes.down.filter(|_| !sabotage::is_on(Switch::LeaseIgnored)) {
@@ -234,7 +234,10 @@ mod tests {
         routes.shards[1].mine = true;
         assert!(matches!(owner_of_all(&routes), Owner::MyMaster(_)));
         let read = Request { readonly_command: true, readonly_client: true };
-        assert_eq!(may_serve(&routes, ANY_SLOT, read, &Config::default()), Err(CommandError::SlotClosed));
+        assert_eq!(
+            may_serve(&routes, ANY_SLOT, read, &Config::default()),
+            Err(RunAgain::OwnerUnsettled.into())
+        );
         assert!(matches!(on_own_port(&routes), OnOwnPort::Waits));
     }
 

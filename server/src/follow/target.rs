@@ -3,7 +3,7 @@
 //! position up to which the source was read.
 
 use holdfast_ids::{DatabaseId, SlotId};
-use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult, RunAgain};
 use holdfast_storage::is_note;
 use holdfast_storage::log::LogHealth;
 use holdfast_storage::slots::{LockedSlots, Scratch};
@@ -61,12 +61,12 @@ pub fn under_locks<T>(
 ) -> CommandResult<T> {
     node.may_append(&node.config.snapshot())?;
     if node.scripts.has_long_running() && !node.store.slots().are_unlocked(slots, false) {
-        return Err(CommandError::SlotClosed);
+        return Err(RunAgain::SlotBusy.into());
     }
     let mut scratch = Scratch::for_import();
     let mut data = node.store.lock(slots, request.now_ms(), &mut scratch);
     if !data.may_change() {
-        return Err(CommandError::SlotClosed);
+        return Err(RunAgain::OwnerUnsettled.into());
     }
     let done = work(&mut data);
     let committed = blocking::commit_and_serve(node, data, None);

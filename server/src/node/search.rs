@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 
 use holdfast_commands::context::{CommandResult, DataContext};
 use holdfast_ids::{DatabaseId, FormatLevel};
-use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_protocol::command_table::errors::{CommandError, RunAgain};
 use holdfast_protocol::command_table::{Flag, resolve};
 use holdfast_protocol::resp::as_client::write_request;
 use holdfast_protocol::resp::{Protocol, ReplyWriter};
@@ -57,7 +57,7 @@ impl Node {
     /// Runs an FT command.
     ///
     /// # Errors
-    /// The command's error. [`CommandError::SlotClosed`]: it has to wait for an index.
+    /// The command's error. [`CommandError::RunAgain`]: it has to wait for an index.
     pub fn search(
         &self,
         session: &Session,
@@ -72,7 +72,7 @@ impl Node {
     /// As [`Self::search`], for a request of its own. A long search goes on in another thread.
     ///
     /// # Errors
-    /// [`CommandError::SlotClosed`] also while that runs.
+    /// [`CommandError::RunAgain`] also while that runs.
     pub fn search_or_hand_off(
         self: &Arc<Self>,
         session: &mut Session,
@@ -82,7 +82,7 @@ impl Node {
         let history = (call.data.era(), self.store.slots().reloads());
         session.long_search.take_if(|search| search.history != history);
         let found = match session.long_search.as_mut().map(|search| (search.found.try_recv(), search)) {
-            Some((Err(TryRecvError::Empty), _)) => return Err(CommandError::SlotClosed),
+            Some((Err(TryRecvError::Empty), _)) => return Err(RunAgain::SearchRunning.into()),
             Some((found, search)) => found.ok().inspect(|found| search.took_ns = found.took_ns),
             None => None,
         };
@@ -126,7 +126,7 @@ impl Node {
             }
             drop(is_running);
         });
-        Err(CommandError::SlotClosed)
+        Err(RunAgain::SearchRunning.into())
     }
 
     fn search_at_length(

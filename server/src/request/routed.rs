@@ -116,7 +116,7 @@ pub(super) fn check_route(
             // A script without flags is not known to write. On a replica its first write is refused.
             request.readonly_command &= !scripting::says_that_it_writes(node, call);
             match route::may_serve(routes, slot, request, &node.config.snapshot()) {
-                Err(CommandError::SlotClosed) => return Err(Stop::TryAgain),
+                Err(CommandError::RunAgain(_)) => return Err(Stop::TryAgain),
                 checked => checked?,
             }
         }

@@ -239,7 +239,7 @@ fn has_watched_key_changed(session: &Session, data: &mut LockedSlots<'_>) -> boo
 /// still run. A blocking command does not wait ([`Call::reply_at_once`]).
 ///
 /// # Errors
-/// [`CommandError::SlotClosed`] when the transaction has to be run again, and [`CommandError::Aborted`] when
+/// [`CommandError::RunAgain`] when the transaction has to be run again, and [`CommandError::Aborted`] when
 /// it has hit a limit. The caller rolls it back in both cases.
 fn run_each<'c>(
     node: &Arc<Node>,
@@ -274,7 +274,7 @@ fn run_each<'c>(
         match next.and_then(|next| call.reply_at_once(&next, &mut context.reply).map(|()| next)) {
             Ok(Next::Close) => after_all = Next::Close,
             Ok(_) => {}
-            Err(CommandError::SlotClosed) => return Err(CommandError::SlotClosed),
+            Err(again @ CommandError::RunAgain(_)) => return Err(again),
             Err(error) if error.aborts_group() => {
                 session.select(selected);
                 return Err(CommandError::Aborted(error.to_string().into()));

@@ -112,7 +112,7 @@ pub(super) fn run_under_locks(
     } else if needs.writes && (data.has_changes() || !matches!(next, Ok(Next::Reply) | Err(_))) {
         output.make_pops_final();
     }
-    if let Err(error @ (CommandError::SlotClosed | CommandError::Aborted(_))) = &mut next {
+    if let Err(error @ (CommandError::RunAgain(_) | CommandError::Aborted(_))) = &mut next {
         roll_back(node, session, &mut data, events, error)?;
     }
 
@@ -202,7 +202,7 @@ fn date_at_end(data: &mut LockedSlots<'_>, turn: &mut Turn) {
 /// error's text.
 ///
 /// # Errors
-/// [`Stop::TryAgain`] for [`CommandError::SlotClosed`].
+/// [`Stop::TryAgain`] for [`CommandError::RunAgain`].
 #[cold]
 fn roll_back(
     node: &Node,
@@ -211,7 +211,7 @@ fn roll_back(
     events: Option<&Recorder>,
     error: &mut CommandError,
 ) -> Result<(), Stop> {
-    let is_run_again = *error == CommandError::SlotClosed;
+    let is_run_again = matches!(error, CommandError::RunAgain(_));
     if data.has_changes() {
         let _long = node.scripts.begin_long_work();
         // Truncate the text for the log, because a script can choose it.

@@ -10,7 +10,7 @@ use holdfast_lua::function_libraries::{FunctionInfo, Library, LibrarySet, librar
 use holdfast_lua::library_format::{decode_dump, encode_dump};
 use holdfast_lua::scripts::{CodeKind, KillTarget, Sha};
 use holdfast_protocol::command_table::arguments::{OptionReader, integer_or, is};
-use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_protocol::command_table::errors::{CommandError, RunAgain};
 use holdfast_protocol::resp::{Arguments, ReplyWriter};
 use holdfast_protocol::{glob, help};
 use holdfast_storage::is_note;
@@ -96,7 +96,11 @@ fn seen_by(node: &Node, session: &Session) -> Arc<LibrarySet> {
 /// Has the request run again if the libraries have changed since they were read. They cannot be read now,
 /// because it holds slots.
 fn check_current(node: &Node, loaded: &LibrarySet) -> CommandResult {
-    if node.store.slots().system_version() == loaded.version { Ok(()) } else { Err(CommandError::SlotClosed) }
+    if node.store.slots().system_version() == loaded.version {
+        Ok(())
+    } else {
+        Err(RunAgain::LibrariesChanged.into())
+    }
 }
 
 /// Makes the reply wait until the records of the `loaded` libraries are committed.
@@ -296,12 +300,15 @@ impl<'l> Changes<'l> {
     /// Makes the changes in `data`, which may lock any slot.
     ///
     /// # Errors
-    /// [`CommandError::SlotClosed`] if the request has to run again. Nothing is changed then.
+    /// [`CommandError::RunAgain`] if the request has to run again. Nothing is changed then.
     fn apply(&self, node: &Node, data: &mut LockedSlots<'_>) -> CommandResult {
         let old = self.removed.iter().filter_map(|name| Some((name, self.loaded.libraries.get(name)?.slot)));
         let mut slots = old.clone().map(|(_, slot)| slot).chain(self.new.iter().map(|(_, new)| new.slot));
-        if !slots.all(|slot| data.hold(slot)) || !data.may_change() {
-            return Err(CommandError::SlotClosed);
+        if !slots.all(|slot| data.hold(slot)) {
+            return Err(RunAgain::SlotBusy.into());
+        }
+        if !data.may_change() {
+            return Err(RunAgain::OwnerUnsettled.into());
         }
         // No other change of libraries runs now: each has the multi-slot lock to itself.
         check_current(node, self.loaded)?;

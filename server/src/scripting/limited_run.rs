@@ -7,7 +7,7 @@ use holdfast_commands::context::{CommandResult, DataContext};
 use holdfast_lua::errors::take_own_limit;
 use holdfast_lua::function_libraries::ScriptFlags;
 use holdfast_lua::scripts::{CodeKind, TimeLimit};
-use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_protocol::command_table::errors::{CommandError, RunAgain};
 use holdfast_protocol::resp::Arguments;
 
 use super::redis_call::{Permissions, RedisCalls};
@@ -20,7 +20,7 @@ use crate::node::Node;
 /// for the client.
 ///
 /// # Errors
-/// The script's error. [`CommandError::SlotClosed`] when the request has to be run again, and
+/// The script's error. [`CommandError::RunAgain`] when the request has to be run again, and
 /// [`CommandError::Aborted`] when a limit has ended the script. The caller rolls back in both cases.
 pub fn run_limited(
     node: &Arc<Node>,
@@ -56,7 +56,7 @@ pub fn run_limited(
     context.data.select(selected);
     if running.begins_again() {
         // Returned even if the script has caught the error.
-        return Err(CommandError::SlotClosed);
+        return Err(RunAgain::ScriptRestarts.into());
     }
     let error = result.as_ref().err().map(CommandError::to_string);
     match (running.aborted(), error) {

@@ -12,7 +12,7 @@ use holdfast_commands::context::{CommandResult, DataContext};
 use holdfast_ids::SlotId;
 use holdfast_lua::memory;
 use holdfast_lua::scripts::RunningScript;
-use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_protocol::command_table::errors::{CommandError, RunAgain};
 use holdfast_protocol::command_table::{CommandId, CommandSpec, Flag, RowNumber, resolve};
 use holdfast_protocol::resp::{Arguments, Protocol, ReplyWriter};
 use holdfast_storage::platform::heap;
@@ -171,7 +171,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         let running = self.running;
         let Err(error) = running.run_command(|| self.run(args)) else { return true };
         let (stats, text) = (&self.node.stats, error.to_string());
-        if error == CommandError::SlotClosed {
+        if matches!(error, CommandError::RunAgain(_)) {
             running.begin_again();
             return self.refuse(&text);
         }
@@ -377,13 +377,15 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         };
         match check() {
             Ok(()) => {}
-            Err(CommandError::SlotClosed) => return Err(CommandError::SlotClosed),
+            Err(again @ CommandError::RunAgain(_)) => return Err(again),
             Err(CommandError::ClusterDown | CommandError::ClusterDownReadOnly) => {
                 let text = "ERR Script attempted to execute a command while the cluster is down";
                 return Err(CommandError::OwnLimit(text.into()));
             }
             // This node was still the master when the script began, so retry the request.
-            Err(_) if node.is_replica() && self.data.has_changes() => return Err(CommandError::SlotClosed),
+            Err(_) if node.is_replica() && self.data.has_changes() => {
+                return Err(RunAgain::OwnerUnsettled.into());
+            }
             Err(_) => return Err(not_here()),
         }
         if !self.may.use_several_slots && self.data.ids().next().is_some() {
@@ -391,14 +393,17 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             return Err(CommandError::Text(text.into()));
         }
         let reads_replica = node.is_replica() && request.readonly_client;
-        match self.data.hold_if(slot, || check().is_ok()) {
+        let reason = match self.data.hold_if(slot, || check().is_ok()) {
             Ok(()) if self.data.may_change() || reads_replica => return Ok(()),
             // The slot is being handed over to another master, or has been just before it was locked.
-            Ok(()) | Err(NotHeld::NotServed) => {}
-            // On its next run, the script takes the multi-slot lock at its start.
-            Err(NotHeld::Busy) => node.scripts.note_slots(self.name, true),
-        }
-        Err(CommandError::SlotClosed)
+            Ok(()) | Err(NotHeld::NotServed) => RunAgain::OwnerUnsettled,
+            Err(NotHeld::Busy) => {
+                // On its next run, the script takes the multi-slot lock at its start.
+                node.scripts.note_slots(self.name, true);
+                RunAgain::SlotBusy
+            }
+        };
+        Err(reason.into())
     }
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use holdfast_commands::context::{CommandResult, DataContext};
 use holdfast_ids::{DatabaseId, SlotId};
 use holdfast_lua::scripts::Sha;
-use holdfast_protocol::command_table::errors::CommandError;
+use holdfast_protocol::command_table::errors::{CommandError, RunAgain};
 use holdfast_storage::keyspace::Keyspace;
 use holdfast_storage::mutation::{DeleteReason, Mutation, SmallList};
 use holdfast_storage::slots::LockedSlots;
@@ -72,8 +72,11 @@ fn hold(node: &Node, session: &Session, data: &mut LockedSlots<'_>) -> CommandRe
         Err(CommandError::ReadOnly) => session.info.is_of_service_port,
         Err(_) => false,
     };
-    if stores && !(data.hold(SlotId::default()) && data.may_change()) {
-        return Err(CommandError::SlotClosed);
+    if stores && !data.hold(SlotId::default()) {
+        return Err(RunAgain::SlotBusy.into());
+    }
+    if stores && !data.may_change() {
+        return Err(RunAgain::OwnerUnsettled.into());
     }
     Ok(stores)
 }
@@ -89,7 +92,7 @@ fn change(node: &Node, data: &mut LockedSlots<'_>, mutation: &Mutation<'_>) {
 /// SCRIPT LOAD of a script that compiles.
 ///
 /// # Errors
-/// [`CommandError::SlotClosed`] if the request has to run again.
+/// [`CommandError::RunAgain`] if the request has to run again.
 pub fn load(
     node: &Node,
     session: &Session,
@@ -131,7 +134,7 @@ fn delete_all(node: &Node, data: &mut LockedSlots<'_>) {
 /// As [`load`].
 pub fn list(node: &Node, context: &mut DataContext<'_, '_>, wants_texts: bool) -> CommandResult {
     if node.scripts.has_long_running() && !node.store.slots().are_unlocked(&[SlotId::default()], false) {
-        return Err(CommandError::SlotClosed);
+        return Err(RunAgain::SlotBusy.into());
     }
     let DataContext { data, reply, .. } = context;
     data.select(DatabaseId::SYSTEM);

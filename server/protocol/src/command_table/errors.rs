@@ -83,9 +83,8 @@ pub enum CommandError {
     CrossSlot,
     /// A part of a partitioned sorted set cannot answer at the moment. The requesting node retries.
     TryAgain,
-    /// A script needs a slot that is in use or is being handed over to another master, or the node holds
-    /// requests. The request is rolled back and run again, so no client sees this error.
-    SlotClosed,
+    /// The request cannot run yet. Its changes are rolled back and it is run again, so no client sees this error.
+    RunAgain(RunAgain),
     /// The command exceeds a limit that Redis does not have. Holds the complete error text.
     OwnLimit(Cow<'static, str>),
     /// A transaction or script hit a limit midway and must be rolled back. Holds the complete error text.
@@ -115,6 +114,45 @@ pub enum CommandError {
     Partitioned,
     /// Any other error: the whole text, which begins with the code.
     Text(Cow<'static, str>),
+}
+
+/// Why a request has to be run again.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RunAgain {
+    /// This node's role is changing, or the slot is migrating to another shard.
+    OwnerUnsettled,
+    /// Another request, such as a long script, holds a slot that this request needs.
+    SlotBusy,
+    /// One of a script's commands had to be run again, so the whole script starts over.
+    ScriptRestarts,
+    /// The function libraries have changed since the request read them.
+    LibrariesChanged,
+    /// A search index is still being built, or contains changes that are not committed yet.
+    IndexNotReady,
+    /// The data changed during each attempt of a search to read them at one point in time.
+    DataChanged,
+    /// A long search is running on another thread.
+    SearchRunning,
+}
+
+impl RunAgain {
+    const fn text(self) -> &'static str {
+        match self {
+            Self::OwnerUnsettled => "TRYAGAIN The slot is being handed over to another master",
+            Self::SlotBusy => "TRYAGAIN Another request is using the slot",
+            Self::ScriptRestarts => "TRYAGAIN The script has to start again",
+            Self::LibrariesChanged => "TRYAGAIN The function libraries have just changed",
+            Self::IndexNotReady => "TRYAGAIN The search index is not ready yet",
+            Self::DataChanged => "TRYAGAIN The data changed during the search",
+            Self::SearchRunning => "TRYAGAIN The search is still running",
+        }
+    }
+}
+
+impl From<RunAgain> for CommandError {
+    fn from(reason: RunAgain) -> Self {
+        Self::RunAgain(reason)
+    }
 }
 
 // Every command returns a `Result` with this error, so it must stay small.
@@ -263,7 +301,7 @@ impl fmt::Display for CommandError {
             Self::TryAgain => "TRYAGAIN The part of the set cannot answer now",
             Self::OwnLimit(text) => text,
             Self::Aborted(text) => text,
-            Self::SlotClosed => "TRYAGAIN The slot is being handed over to another master",
+            Self::RunAgain(reason) => reason.text(),
             Self::ClusterDown => "CLUSTERDOWN The cluster is down",
             Self::ClusterDownReadOnly => "CLUSTERDOWN The cluster is down and only accepts read commands",
             Self::ClusterDownUnbound => "CLUSTERDOWN Hash slot not served",

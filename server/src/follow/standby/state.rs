@@ -2,7 +2,7 @@
 
 use holdfast_cluster::gossip::view::Owner;
 use holdfast_ids::{DatabaseId, SlotId, SlotRange};
-use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult, RunAgain};
 use holdfast_protocol::resp::ReplyWriter;
 use holdfast_storage::MigrationNote;
 use holdfast_storage::log::LogHealth;
@@ -80,7 +80,7 @@ pub fn look(node: &Node, request: &mut LockedSlots<'_>, is_full: bool) -> Comman
     let Ok(slots) = led_slots(node) else { return Ok(identity(node)) };
     let wanted: Vec<SlotId> = if is_full { SlotId::all().collect() } else { vec![SlotId::default()] };
     if node.scripts.has_long_running() && !node.store.slots().are_unlocked(&wanted, false) {
-        return Err(CommandError::SlotClosed);
+        return Err(RunAgain::SlotBusy.into());
     }
     // The reply would wait for as long as the disk is full, or replicas are missing.
     let (log, health) = (node.store.log(), node.store.log().health());
