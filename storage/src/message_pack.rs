@@ -4,7 +4,7 @@
 use std::fmt;
 use std::io::ErrorKind;
 
-use holdfast_ids::NEEDS_NEWER;
+use holdfast_ids::{NEEDS_NEWER, frozen_texts};
 use rmp_serde::decode::Error;
 use serde::de::{
     self, Deserialize, DeserializeSeed, Deserializer, EnumAccess, IgnoredAny, MapAccess, SeqAccess,
@@ -49,7 +49,9 @@ fn classify(error: Error) -> Unreadable {
     let text = error.to_string();
     // serde tells this case only in words, and then lists all variants.
     match text.split_once(", expected") {
-        Some((what, _)) if what.starts_with("unknown variant") => Unreadable::Newer(what.to_owned()),
+        Some((what, _)) if what.starts_with(frozen_texts::foreign::UNKNOWN_VARIANT) => {
+            Unreadable::Newer(what.to_owned())
+        }
         _ => Unreadable::Malformed(text),
     }
 }

@@ -48,7 +48,7 @@ pub use aggregate::{aggregate, check_aggregation, cursor};
 pub use context::{SearchContext, SearchHandler};
 pub use indexes::{IndexStatus, Indexes};
 pub use info::{info, list};
-pub use query::{Limit, needs_more_steps};
+pub use query::Limit;
 pub use search::search;
 
 #[cfg(test)]

@@ -86,18 +86,10 @@ fn read(lines: &[Line], config: &Config) -> Result<UserRules, String> {
             let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
             let has_all_channels = config.new_users_have_all_channels();
             let user = User::new(name, has_all_channels).with(&words, has_all_channels);
-            let why = |why: String| {
-                // Quote the bad rule only if it is a command rule. Any other may be a password that lacks its
-                // `>`.
-                let is_shown = why.contains("Unknown command");
-                let why = if is_shown {
-                    why.replace("Error in ACL SETUSER modifier ", "")
-                } else {
-                    why.rsplit("': ").next().unwrap_or(&why).to_owned()
-                };
-                format!("Error in user declaration '{name}': {why}")
-            };
-            rules.insert(name.to_owned(), user.map_err(why)?.text());
+            let user = user.map_err(|error| {
+                format!("Error in user declaration '{name}': {}", error.without_secrets())
+            })?;
+            rules.insert(name.to_owned(), user.text());
             Ok(())
         };
         errors.extend(read_line().err().map(|why: String| format!("{origin}: {why}")));

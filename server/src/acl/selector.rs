@@ -11,7 +11,7 @@ use holdfast_storage::number::parse_i64;
 pub type RuleError = &'static str;
 
 pub const SYNTAX: RuleError = "Syntax error";
-const UNKNOWN: RuleError = "Unknown command or category name in ACL";
+pub const UNKNOWN_COMMAND: RuleError = "Unknown command or category name in ACL";
 const AFTER_ALL_KEYS: RuleError = "Adding a pattern after the * pattern changes nothing, because all keys are allowed. Put 'resetkeys' before it";
 const AFTER_ALL_CHANNELS: RuleError = "Adding a pattern after the * pattern changes nothing, because all channels are allowed. Put \
     'resetchannels' before it";
@@ -168,7 +168,8 @@ impl Selector {
             CommandId::all().for_each(|id| self.set_command(id, is_allowed));
             self.command_rules.clear();
         } else if name.starts_with('@') {
-            let category = Category::ALL.iter().find(|category| category.name() == name).ok_or(UNKNOWN)?;
+            let category =
+                Category::ALL.iter().find(|category| category.name() == name).ok_or(UNKNOWN_COMMAND)?;
             for id in CommandId::all() {
                 if id.spec().is_in(*category) {
                     self.set_command(id, is_allowed);
@@ -178,8 +179,8 @@ impl Selector {
                 }
             }
         } else if let Some((command, word)) = name.split_once('|') {
-            let id = CommandId::lookup(command.as_bytes()).ok_or(UNKNOWN)?;
-            let subcommand = |word: &str| id.spec().subcommand(word.as_bytes()).ok_or(UNKNOWN);
+            let id = CommandId::lookup(command.as_bytes()).ok_or(UNKNOWN_COMMAND)?;
+            let subcommand = |word: &str| id.spec().subcommand(word.as_bytes()).ok_or(UNKNOWN_COMMAND);
             match word.split_once('|') {
                 None if !is_allowed || !word.is_empty() && !id.spec().subcommands.is_empty() => {
                     self.rows[RowNumber::of(id, subcommand(word)?).number()] = is_allowed;
@@ -189,10 +190,10 @@ impl Selector {
                 Some((word, _)) if is_allowed => {
                     return subcommand(word).and(Err("Allowing first-arg of a subcommand is not supported"));
                 }
-                Some(_) => return Err(UNKNOWN),
+                Some(_) => return Err(UNKNOWN_COMMAND),
             }
         } else {
-            self.set_command(CommandId::lookup(name.as_bytes()).ok_or(UNKNOWN)?, is_allowed);
+            self.set_command(CommandId::lookup(name.as_bytes()).ok_or(UNKNOWN_COMMAND)?, is_allowed);
         }
         // Earlier rules about the same name, or about its subcommands, have no effect any more.
         let is_replaced = |rule: &str| {

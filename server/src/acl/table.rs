@@ -528,7 +528,7 @@ impl Users {
             let user = User::from_text(name, &text).inspect_err(|why| {
                 tracing::error!(
                     user = name,
-                    why,
+                    %why,
                     "another version has stored this user, who has no permissions on this node"
                 );
             });

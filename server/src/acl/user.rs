@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ring::digest::{SHA256, digest};
 use subtle::ConstantTimeEq;
 
-use super::selector::{RuleError, SYNTAX, Selector};
+use super::selector::{RuleError, SYNTAX, Selector, UNKNOWN_COMMAND};
 
 /// A client runs as this user until it logs in as a different one.
 pub const DEFAULT: &str = "default";
@@ -34,6 +34,40 @@ pub struct User {
     /// The selector without parentheses, then the others.
     pub selectors: Vec<Selector>,
     has_all_permissions: bool,
+}
+
+/// Why a user's rules are rejected. The texts are Redis's, where Redis has the same error.
+#[derive(PartialEq, Eq, Debug, thiserror::Error)]
+pub enum RulesError {
+    /// One rule is invalid.
+    #[error("Error in ACL SETUSER modifier '{rule}': {why}")]
+    BadRule {
+        /// The rule. It may be a password that lacks its `>`.
+        rule: String,
+        /// What is wrong with it.
+        why: RuleError,
+    },
+    /// The selector that begins with this word has no closing parenthesis.
+    #[error("Unmatched parenthesis in acl selector starting at '{0}'.")]
+    UnclosedSelector(String),
+    /// The stored text of the rules would be read back with another meaning.
+    #[error("A pattern within a selector must not end with a parenthesis")]
+    AmbiguousSelector,
+    /// The rules exceed a limit.
+    #[error("A user has at most {RULES_MAX} rules, of {RULES_BYTES_MAX} bytes together")]
+    TooMany,
+}
+
+impl RulesError {
+    /// The error's text for a log or a terminal. It quotes an invalid rule only if that is a command rule,
+    /// because any other may be a password.
+    pub fn without_secrets(&self) -> String {
+        match self {
+            Self::BadRule { rule, why } if *why == UNKNOWN_COMMAND => format!("'{rule}': {why}"),
+            Self::BadRule { why, .. } => (*why).to_owned(),
+            _ => self.to_string(),
+        }
+    }
 }
 
 impl User {
@@ -70,7 +104,7 @@ impl User {
     ///
     /// # Errors
     /// As [`Self::with`].
-    pub fn from_text(name: &str, text: &str) -> Result<Self, String> {
+    pub fn from_text(name: &str, text: &str) -> Result<Self, RulesError> {
         Self::new(name, false).applied(&text.split(' ').map(str::as_bytes).collect::<Vec<_>>(), false)
     }
 
@@ -104,30 +138,30 @@ impl User {
     ///
     /// # Errors
     /// The first rule that is refused, and why, in Redis's words.
-    pub fn with(self, rules: &[&[u8]], has_all_channels: bool) -> Result<Self, String> {
+    pub fn with(self, rules: &[&[u8]], has_all_channels: bool) -> Result<Self, RulesError> {
         let user = self.applied(rules, has_all_channels)?;
         // Users are stored as text, so the text must parse back to the same user. With a rule such as `(~a)
         // +get)` it would not.
         let text = user.text();
         match Self::from_text(&user.name, &text) {
             Ok(again) if again.text() == text && again.selectors.len() == user.selectors.len() => Ok(user),
-            Err(why) if why.starts_with("A user has") => Err(why),
-            _ => Err("A pattern within a selector must not end with a parenthesis".to_owned()),
+            Err(RulesError::TooMany) => Err(RulesError::TooMany),
+            _ => Err(RulesError::AmbiguousSelector),
         }
     }
 
-    fn applied(mut self, rules: &[&[u8]], has_all_channels: bool) -> Result<Self, String> {
+    fn applied(mut self, rules: &[&[u8]], has_all_channels: bool) -> Result<Self, RulesError> {
         let spaces = |rule: &&[u8]| rule.iter().filter(|byte| byte.is_ascii_whitespace()).count();
         if rules.iter().map(|rule| rule.len()).sum::<usize>() > RULES_BYTES_MAX
             || rules.len() + rules.iter().map(spaces).sum::<usize>() > RULES_MAX
         {
-            return Err(format!("A user has at most {RULES_MAX} rules, of {RULES_BYTES_MAX} bytes together"));
+            return Err(RulesError::TooMany);
         }
         for rule in with_joined_selectors(rules)? {
             self.apply(&rule, has_all_channels).map_err(|why| {
                 // A wrong password must not get into a log.
                 let shown = if rule.starts_with(b"<") { b"<..." } else { &rule[..] };
-                format!("Error in ACL SETUSER modifier '{}': {why}", String::from_utf8_lossy(shown))
+                RulesError::BadRule { rule: String::from_utf8_lossy(shown).into_owned(), why }
             })?;
         }
         self.has_all_permissions = self.selectors[0].allows_everything();
@@ -232,16 +266,13 @@ fn checked_hash(hash: &[u8]) -> Result<String, RuleError> {
 }
 
 /// The rules, with each selector joined into one. A selector may span several arguments.
-fn with_joined_selectors(words: &[&[u8]]) -> Result<Vec<Vec<u8>>, String> {
+fn with_joined_selectors(words: &[&[u8]]) -> Result<Vec<Vec<u8>>, RulesError> {
     let (mut rules, mut rest) = (Vec::new(), words);
     while let [first, ..] = rest {
         let last =
             if first.starts_with(b"(") { rest.iter().position(|word| word.ends_with(b")")) } else { Some(0) };
         let Some(last) = last else {
-            return Err(format!(
-                "Unmatched parenthesis in acl selector starting at '{}'.",
-                String::from_utf8_lossy(first)
-            ));
+            return Err(RulesError::UnclosedSelector(String::from_utf8_lossy(first).into_owned()));
         };
         rules.push(rest[..=last].join(&b' '));
         rest = &rest[last + 1..];

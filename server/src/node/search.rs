@@ -10,7 +10,7 @@ use holdfast_protocol::command_table::errors::{CommandError, RunAgain};
 use holdfast_protocol::command_table::{Flag, resolve};
 use holdfast_protocol::resp::as_client::write_request;
 use holdfast_protocol::resp::{Protocol, ReplyWriter};
-use holdfast_search::{Limit, SearchContext, SearchHandler, needs_more_steps};
+use holdfast_search::{Limit, SearchContext, SearchHandler};
 use holdfast_storage::slots::{Indexer as _, Scratch};
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{oneshot, watch};
@@ -99,7 +99,7 @@ impl Node {
         };
         let done = self.run_search(call, run, None, limit, &check_prefix);
         drop(check_prefix);
-        if !done.as_ref().is_err_and(needs_more_steps) {
+        if done != Err(RunAgain::SearchTooLong.into()) {
             return done;
         }
         let ((sender, found), (is_running, running)) = (oneshot::channel(), watch::channel(()));

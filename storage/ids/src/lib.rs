@@ -19,6 +19,8 @@ mod token_base;
 mod cause;
 /// Which formats a node may write.
 mod format_level;
+/// The parts of error texts that programs recognise.
+pub mod frozen_texts;
 
 pub use cause::Cause;
 pub use database::{DATABASE_COUNT_MAX, DatabaseId};

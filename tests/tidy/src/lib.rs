@@ -34,6 +34,8 @@ mod book;
 mod habits;
 /// Commands that random tests do not send.
 mod vocabulary;
+/// Code that decides by the wording of a message.
+mod wording;
 
 use std::sync::LazyLock;
 
@@ -139,6 +141,12 @@ fn every_unsafe_block_says_why_it_is_valid() {
 #[test]
 fn comments_are_no_wider_than_the_code() {
     expect_none(&habits::wide_comments(&SOURCES));
+}
+
+#[test]
+fn no_decision_depends_on_the_wording_of_a_message() {
+    expect_none(&wording::matches_of_prose(&SOURCES));
+    expect_none(&wording::frozen_texts_without_a_message(&SOURCES));
 }
 
 #[test]

@@ -13,6 +13,7 @@ use std::process::ExitCode;
 
 use anyhow::{Result, anyhow, bail, ensure};
 use clap::Args;
+use holdfast_ids::frozen_texts;
 use holdfast_protocol::resp::quoting;
 use holdfast_server::config::secrets::password_positions;
 use redis::Value;
@@ -179,7 +180,7 @@ fn run(session: &mut Session, words: &[Vec<u8>], is_raw: bool) -> Result<bool> {
         stdout().write_all(&[&text[..], b"\n"].concat())?;
         if let Value::ServerError(error) = &reply {
             if error.code() == "READONLY"
-                && error.details().is_some_and(|it| it.contains("read only replica"))
+                && error.details().is_some_and(|it| it.contains(frozen_texts::READ_ONLY_REPLICA))
             {
                 eprintln!(
                     "holdfast: this is a replica's own port. A service-port leads to the master: holdfast status lists them"

@@ -1,6 +1,7 @@
 //! Why a request to a node has failed: as a [`Failure`] for code, and in plain words for the screen. The
 //! client library's own texts contain the names of its types.
 
+use holdfast_ids::frozen_texts;
 use redis::{ErrorKind, RedisError, ServerError};
 
 const NOT_TLS: &str = "the port does not speak TLS";
@@ -50,12 +51,12 @@ impl Failure {
 
     /// Whether the server does not have the command.
     pub fn is_unknown_command(&self) -> bool {
-        self.is_err_with("unknown command")
+        self.is_err_with(frozen_texts::UNKNOWN_COMMAND)
     }
 
     /// Whether the port has refused CLUSTER: it is that of a lone node, or a `service-port`.
     pub fn is_without_cluster(&self) -> bool {
-        self.is_err_with("cluster support disabled")
+        self.is_err_with(frozen_texts::CLUSTER_DISABLED)
     }
 
     /// Whether there is no sign that the node runs.

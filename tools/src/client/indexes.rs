@@ -1,6 +1,7 @@
 //! Makes search indexes and their aliases.
 
 use anyhow::{Context as _, Result};
+use holdfast_ids::frozen_texts;
 
 use super::retry::through_failovers;
 use super::servers::Servers;
@@ -19,7 +20,7 @@ pub(crate) fn create(target: &Servers, commands: &[Command]) -> Result<String> {
         let words = Vec::from_iter(command.iter().map(String::as_str));
         let run = || target.connect(&target.layout()?.masters[0])?.call::<()>(&words);
         match through_failovers(run) {
-            Err(error) if format!("{error:#}").contains("already exists") => kept.push(words[1]),
+            Err(error) if format!("{error:#}").contains(frozen_texts::INDEX_EXISTS) => kept.push(words[1]),
             done => {
                 let taken = format!("; these names were taken already: {}", kept.join(" "));
                 let taken = if kept.is_empty() { "" } else { &taken };

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_ids::frozen_texts;
 use holdfast_protocol::node_line::parse_fields;
 pub use holdfast_protocol::node_line::{NodeLine, address_text, parse_nodes};
 use holdfast_server::config::BUS_PORT_OFFSET;
@@ -73,9 +74,7 @@ impl NodeClient {
             Self { connection, host: host.to_owned(), port, uses_tls: login.uses_tls(), address };
         match login.auth_command().map(|args| client.call::<()>(&args)) {
             // Tolerate a node without a password: a first password may not have reached all nodes yet.
-            Some(Err(error)) if !Failure::of(&error).is_err_with("without any password configured") => {
-                Err(error)
-            }
+            Some(Err(error)) if !Failure::of(&error).is_err_with(frozen_texts::NO_PASSWORD) => Err(error),
             _ => Ok(client),
         }
     }

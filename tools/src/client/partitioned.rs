@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result};
 use holdfast_commands::partitioned_set::Directory;
+use holdfast_ids::frozen_texts;
 use holdfast_protocol::glob;
 use redis::cmd;
 
@@ -42,7 +43,7 @@ pub(crate) fn restore_key(
 
 /// Whether [`restore_key`] was refused only because the key has another value.
 pub(crate) fn is_occupied(refusal: &str) -> bool {
-    refusal.starts_with("BUSYKEY Target key")
+    refusal.starts_with(frozen_texts::KEY_EXISTS)
 }
 
 /// The partitioned sorted sets and parts that some nodes have.

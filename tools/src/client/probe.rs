@@ -1,5 +1,6 @@
 //! Tells a node that is stopped from one that cannot be reached.
 
+use holdfast_ids::frozen_texts;
 use std::io::{self, ErrorKind};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
@@ -18,7 +19,7 @@ pub fn is_stopped(host: &str, port: u16) -> bool {
 /// Whether the name server has said that a name does not exist. If it does not answer, the node may well run.
 /// `std` passes on only the text of `getaddrinfo`'s error; these are glibc's and musl's.
 fn is_unknown_name(error: &io::Error) -> bool {
-    ["not known", "No address", "does not resolve"].iter().any(|text| error.to_string().contains(text))
+    frozen_texts::foreign::UNKNOWN_HOST.iter().any(|text| error.to_string().contains(text))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use holdfast_ids::frozen_texts;
 use redis::ServerError;
 
 use super::errors::Failure;
@@ -21,8 +22,12 @@ pub(crate) fn is_passing(error: &ServerError) -> bool {
 fn passes(failure: &Failure) -> bool {
     match failure {
         // A standby, a fenced node and the target of an import stay closed until an operator acts.
-        Failure::Reply { code, details } if code == "READONLY" => !details.starts_with("this node is"),
-        Failure::Reply { .. } => failure.has_code(&PASSING) || failure.is_err_with("the outcome is unknown"),
+        Failure::Reply { code, details } if code == "READONLY" => {
+            !details.starts_with(frozen_texts::CLOSED_BY_OPERATOR)
+        }
+        Failure::Reply { .. } => {
+            failure.has_code(&PASSING) || failure.is_err_with(frozen_texts::OUTCOME_UNKNOWN)
+        }
         Failure::NotListening | Failure::NoAnswer | Failure::ConnectionLost => true,
         Failure::NotTls | Failure::Other => false,
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_ids::frozen_texts;
 use holdfast_search::definitions::check_command;
 use redis::Value;
 
@@ -34,7 +35,7 @@ pub(super) fn read(source: &mut NodeClient) -> Result<Vec<Command>> {
 
 /// The second reply is that of a sharded cluster of holdfast.
 fn has_no_search(failure: &Failure) -> bool {
-    failure.is_unknown_command() || failure.is_err_with("has no search")
+    failure.is_unknown_command() || failure.is_err_with(frozen_texts::NO_SEARCH)
 }
 
 /// Makes the indexes at the target. Returns a line for the operator, if there are any.
@@ -75,11 +76,11 @@ pub(super) fn prepare(
     };
     made.retain(|command| wanted.contains(command) && names.contains(&command[1]));
     for name in names.iter().filter(|name| made.iter().all(|command| command[1] != **name)) {
-        apply(&["FT.DROPINDEX", name], "Unknown Index name")?;
+        apply(&["FT.DROPINDEX", name], frozen_texts::NO_SUCH_INDEX)?;
     }
     for command in wanted {
         if !made.contains(command) {
-            apply(&Vec::from_iter(command.iter().map(String::as_str)), "already exists")?;
+            apply(&Vec::from_iter(command.iter().map(String::as_str)), frozen_texts::INDEX_EXISTS)?;
             made.insert(command.clone());
         }
         ask(&["FT.INFO", &command[1]]).with_context(|| format!("the index {} is not built", command[1]))?;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail, ensure};
+use holdfast_ids::frozen_texts;
 use holdfast_protocol::resp::as_client::write_request;
 use parking_lot::Mutex;
 use redis::Value;
@@ -170,7 +171,8 @@ impl Master {
                     let text = format!("{address}: {}", text_of(&error));
                     target.trouble.lock().take_if(|_| has_failed && !is_passing(&error));
                     ensure!(error.code() != "STALE", StartOver(text));
-                    let hint = match text.contains("DB index") || text.contains("SELECT") {
+                    let hint = match text.contains(frozen_texts::NO_SUCH_DATABASE) || text.contains("SELECT")
+                    {
                         true => {
                             " (`databases` says how many a node has, `cluster-databases` how many a cluster has)"
                         }

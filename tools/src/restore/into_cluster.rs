@@ -9,7 +9,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_commands::locks::is_lock;
 use holdfast_commands::partitioned_set::Directory;
-use holdfast_ids::{ClusterId, DatabaseId, ShardId};
+use holdfast_ids::{ClusterId, DatabaseId, ShardId, frozen_texts};
 use holdfast_lua::library_format;
 use holdfast_search::definitions::Definitions;
 use holdfast_server::partitioned::place::score_to_bytes;
@@ -155,7 +155,9 @@ fn check_databases(source: &dyn Source, masters: &[(String, u16)], login: &Login
     for mut master in masters.iter().filter_map(|(host, port)| NodeClient::connect(host, *port, login).ok()) {
         numbers.truncate(numbers.partition_point(|number| {
             !master.call::<()>(&["SELECT", &number.to_string()]).is_err_and(|error| {
-                ["out of range", "in cluster mode"].iter().any(|it| Failure::of(&error).is_err_with(it))
+                [frozen_texts::OUT_OF_RANGE, frozen_texts::NOT_IN_CLUSTER_MODE]
+                    .iter()
+                    .any(|it| Failure::of(&error).is_err_with(it))
             })
         }));
     }

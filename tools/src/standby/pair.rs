@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
+use holdfast_ids::frozen_texts;
 use holdfast_storage::standby::format::{
     Id, Link, Origin, Phase, Position, Progress, Role, ShardProgress, SlotState, Standing, State, Step,
     encode,
@@ -337,7 +338,7 @@ impl Pair {
         let standby = &mut self.sides[1];
         match standby.change(changes, CHANGE_TIMEOUT) {
             Err(error)
-                if ["is not empty", "holdfast import"]
+                if [frozen_texts::NOT_EMPTY, frozen_texts::IMPORT_TARGET]
                     .iter()
                     .any(|it| Failure::of(&error).is_err_with(it)) =>
             {

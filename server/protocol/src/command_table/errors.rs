@@ -83,7 +83,8 @@ pub enum CommandError {
     CrossSlot,
     /// A part of a partitioned sorted set cannot answer at the moment. The requesting node retries.
     TryAgain,
-    /// The request cannot run yet. Its changes are rolled back and it is run again, so no client sees this error.
+    /// The request cannot run yet. Its changes are rolled back and it is run again, so no client sees this
+    /// error.
     RunAgain(RunAgain),
     /// The command exceeds a limit that Redis does not have. Holds the complete error text.
     OwnLimit(Cow<'static, str>),
@@ -131,6 +132,8 @@ pub enum RunAgain {
     IndexNotReady,
     /// The data changed during each attempt of a search to read them at one point in time.
     DataChanged,
+    /// A search needs more steps than a worker may spend on it. It has to run on another thread.
+    SearchTooLong,
     /// A long search is running on another thread.
     SearchRunning,
 }
@@ -144,6 +147,7 @@ impl RunAgain {
             Self::LibrariesChanged => "TRYAGAIN The function libraries have just changed",
             Self::IndexNotReady => "TRYAGAIN The search index is not ready yet",
             Self::DataChanged => "TRYAGAIN The data changed during the search",
+            Self::SearchTooLong => "TRYAGAIN The search needs a thread of its own",
             Self::SearchRunning => "TRYAGAIN The search is still running",
         }
     }

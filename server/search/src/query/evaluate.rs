@@ -6,7 +6,7 @@ use std::ops::RangeBounds as _;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use holdfast_commands::geo::distance_m;
-use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
+use holdfast_protocol::command_table::errors::{CommandResult, RunAgain};
 
 use super::syntax::{Condition, Pattern, Probe, Words};
 use crate::document::{Document, Value};
@@ -25,7 +25,7 @@ pub(crate) struct Work<'w> {
 pub enum Limit<'l> {
     /// Never.
     Usual,
-    /// After so many steps of about 10 ns: see [`needs_more_steps`].
+    /// After so many steps of about 10 ns: the search then fails with [`RunAgain::SearchTooLong`].
     Brief(usize),
     /// It runs on a thread of its own.
     Apart {
@@ -34,14 +34,6 @@ pub enum Limit<'l> {
         /// Called before it keeps all other commands out.
         before_excluding: &'l dyn Fn(),
     },
-}
-
-/// The error of a search that has had too few steps. No client sees it.
-const TOO_LONG: &str = "TRYAGAIN The search needs a thread of its own";
-
-/// Whether a command has failed only because of [`Limit::Brief`]. It has changed nothing then.
-pub fn needs_more_steps(error: &CommandError) -> bool {
-    matches!(error, CommandError::Text(text) if **text == *TOO_LONG)
 }
 
 impl<'w> Work<'w> {
@@ -65,7 +57,7 @@ impl<'w> Work<'w> {
     pub fn check(&self) -> CommandResult {
         match self.left.get() {
             Some(_) => Ok(()),
-            None if matches!(self.limit, Limit::Brief(_)) => Err(CommandError::Text(TOO_LONG.into())),
+            None if matches!(self.limit, Limit::Brief(_)) => Err(RunAgain::SearchTooLong.into()),
             None => Err(refused("the query takes too long: give it fewer or narrower conditions")),
         }
     }

@@ -11,8 +11,8 @@ mod tokens;
 /// Reads a query.
 mod parse;
 
+pub use evaluate::Limit;
 pub(crate) use evaluate::{Evaluator, Statistics, Work};
-pub use evaluate::{Limit, needs_more_steps};
 pub(crate) use nearest::ordered;
 pub(crate) use parse::Settings;
 pub(crate) use syntax::{Condition, Pattern, Probe, Query, Words};
