@@ -23,5 +23,5 @@ mod queued;
 mod serving;
 
 pub use queued::BlockedRequest;
-pub use serving::{commit_and_serve, serve};
+pub use serving::{Served, commit_and_serve, serve};
 pub use wait::Answer;

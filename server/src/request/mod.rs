@@ -4,7 +4,7 @@
 //! |---|---|
 //! | admit: password and permissions, subscriptions, MULTI, pauses | `admission.rs` |
 //! | check: route, memory, disk, whether this node may write | `needs.rs` |
-//! | lock slots, revalidate, call, serve blocked clients, commit, notify, gate the reply | `under_locks.rs`, top to bottom |
+//! | lock, validate, execute, commit, gate | `under_locks/`, one file for each step |
 //! | count, refuse, or roll back and retry | [`run_request`], `retry.rs` |
 //!
 //! "Call" is [`Call::run`]: once (`command.rs`), for each queued command (`transaction.rs`), or for each

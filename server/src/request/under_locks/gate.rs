@@ -1,0 +1,109 @@
+//! Step 5 of a request: marks its reply with the LSN that must be safe before the reply may be sent.
+
+use std::sync::Arc;
+
+use holdfast_ids::Lsn;
+use holdfast_protocol::command_table::CommandId;
+use holdfast_storage::log::ReplyPoint;
+
+use super::commit::{Answered, Committed};
+use super::run::{Request, Run};
+use crate::admin::context::Next;
+use crate::admin::wait;
+use crate::call::Call;
+use crate::call::dispatch::Handler;
+use crate::client::session::{ReplyMode, Session};
+use crate::node::Node;
+use crate::platform::probe;
+use crate::platform::sabotage::{self, Switch};
+use crate::request::needs::Reads;
+use crate::request::outcome::{LaterReply, Outcome, Stop};
+use crate::request::reply_gate::Output;
+
+impl Run<'_> {
+    /// Gates the reply, and returns what the connection does next.
+    ///
+    /// # Errors
+    /// The handler's error. The caller writes and gates it.
+    #[inline(always)]
+    pub(super) fn gate(&mut self, committed: Committed) -> Result<Outcome, Stop> {
+        let Answered { next, reply, point, keys_lsn, waits_for_disk, as_master } = match committed {
+            Committed::Answered(answered) => answered,
+            Committed::Blocked(blocked) => return Ok(Outcome::Blocked(blocked)),
+        };
+        let Request { call, needs, .. } = self.request;
+        let outcome = match next? {
+            Next::Reply => Outcome::Done,
+            Next::Close => Outcome::Close,
+            next => return Ok(later(next, call, point.era)),
+        };
+        let is_ungated = sabotage::is_on(Switch::ReadsNotGated) && !needs.writes
+            || sabotage::is_on(Switch::TokensUnsafe) && matches!(call.handler, Handler::Durable(_));
+        let lsn = if is_ungated { Lsn::ZERO } else { keys_lsn.unwrap_or(point.lsn) };
+        if needs.reads == Reads::Keys {
+            witness_execution(self.node, self.session, lsn, as_master);
+        }
+        if waits_for_disk && !is_ungated {
+            let point = ReplyPoint { lsn, era: point.era };
+            return Ok(when_durable(self.node, self.session, call, point, self.output, reply.start));
+        }
+        // A reply that the client does not want is dropped, however long it is.
+        if self.session.reply_mode == ReplyMode::On {
+            self.output.break_if_incomplete(reply.output_bytes_max);
+        }
+        self.output.gate(lsn);
+        Ok(outcome)
+    }
+}
+
+/// The outcome of a command whose reply is not written yet.
+#[inline(never)]
+fn later(next: Next, call: &Call<'_>, era: u64) -> Outcome {
+    let point = ReplyPoint { lsn: Lsn::ZERO, era };
+    match next {
+        Next::Reply | Next::Close | Next::Blocked => unreachable!("the request has dealt with these"),
+        Next::ReplyLater(reply) => Outcome::later(reply, call.row(), point, false),
+        Next::ReplyAfterWait(reply) => Outcome::later(reply, call.row(), point, true),
+        Next::AnswerLater(reply) => {
+            // A client may send all its commands, close its side, and then read the replies. So most commands
+            // keep running. MIGRATE is cancelled, because its timeout is chosen by the client. A pop is
+            // cancelled, so that it removes no member for a client that has disconnected.
+            let ends_with_client =
+                matches!(call.id, CommandId::Migrate | CommandId::Zpopmin | CommandId::Zpopmax);
+            Outcome::Later(LaterReply {
+                reply,
+                row: call.row(),
+                ends_with_client,
+                is_wanted: true,
+                is_held: false,
+                is_last: false,
+            })
+        }
+    }
+}
+
+/// Holds back the reply that begins at `start` until this node's disk has the log up to `point`.
+#[inline(never)]
+fn when_durable(
+    node: &Arc<Node>,
+    session: &Session,
+    call: &Call<'_>,
+    point: ReplyPoint,
+    output: &mut Output,
+    start: usize,
+) -> Outcome {
+    let reply = output.bytes[start..].to_vec();
+    output.truncate(start);
+    Outcome::later(wait::when_durable(node.clone(), point, session.protocol, reply), call.row(), point, true)
+}
+
+/// Tells a simulation what was executed and under which epoch.
+fn witness_execution(node: &Node, session: &Session, lsn: Lsn, as_master: bool) {
+    probe::command_executed(|| probe::ExecutedCommand {
+        client: session.info.id,
+        shard: node.store.shard_id(),
+        epoch: node.store.log().epoch().number(),
+        lsn,
+        as_master,
+    });
+}
