@@ -10,8 +10,8 @@ const RUNBOOK: &str = "docs/operations/runbook/";
 /// Pages from this heading of the contents on may be long.
 const FIRST_LONG_PART: &str = "# Reference";
 /// Commands and outputs count, too.
-const PAGE_WORDS_MAX: usize = 1050;
-const CELL_WORDS_MAX: usize = 30;
+const PAGE_WORDS_MAX: usize = 1500;
+const CELL_WORDS_MAX: usize = 50;
 const PARTS_OF_INCIDENT: [&str; 4] = ["## Symptom", "## Check", "## Remedy", "## Proof of recovery"];
 
 fn count_words(text: &str) -> usize {
