@@ -1,6 +1,7 @@
 //! Copies data between nodes (the log stream, slot migrations, repairs), and drives the cluster core
 //! (`holdfast-cluster`) and the metadata group (`holdfast-raft`) over the bus (`holdfast-net`). This crate
-//! parses no Redis command, but words its refusals as Redis replies. Modules in layer order, lowest first.
+//! parses no Redis commands, but it phrases its errors as Redis replies. Modules in layer order, lowest
+//! first.
 
 /// What a member knows of its own log, and up to where two logs are the same.
 mod log_span;

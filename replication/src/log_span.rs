@@ -1,8 +1,9 @@
-//! What a member knows of its own log, and up to where the logs of two members are the same.
+//! What a member knows about its own log, and how to find the position up to which the logs of two members
+//! are identical.
 //!
 //! An epoch has one master, and its first record is at one LSN. If both histories contain an epoch with the
-//! same start, everything below that start is the same. The logs then agree up to the lower of the two LSNs
-//! at which that epoch ends in them.
+//! same start, everything below that start is identical. The epoch may end at a different LSN in each log,
+//! and the logs agree up to the lower of these two LSNs.
 
 use holdfast_ids::{Epoch, LogPoint, Lsn};
 use holdfast_storage::log::{EpochHistory, Log};

@@ -1,7 +1,8 @@
-//! Sends messages that clients publish (PUBLISH) to the other nodes: at most once, in the order in which this
-//! node sent them. They have connections of their own, so that gossip never waits for them. A node that does
-//! not read them in time misses some. So does a node that the network cuts off; when it can be reached again,
-//! it gets new messages at once, or after the node timeout at the latest.
+//! Sends messages that clients publish (PUBLISH) to the other nodes. Messages are delivered at most once, in
+//! the order in which this node sent them. They use separate connections, so that gossip never waits for
+//! them. A node that does not read the messages in time misses some, and so does a node that is cut off by
+//! the network. When such a node is reachable again, it receives new messages at once, or after the node
+//! timeout at the latest.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,10 +1,10 @@
-//! A lone node: one without a cluster and without a replica set. It has no bus and no replicas, and begins
-//! the epochs of its log by itself. It numbers them as a cluster does, so that it can become a cluster's
-//! first member.
+//! A lone node is a node that is in no cluster and no replica set. It has no bus and no replicas, and it
+//! begins the epochs of its log without an election. It numbers the epochs as a cluster does, so that it can
+//! later become a cluster's first member.
 //!
-//! A member's directory is read-only until an operator sends REPLICAOF NO ONE. From then on its log has
-//! records that no other member has. The log's epochs mark it as detached, and no cluster accepts the
-//! directory any more.
+//! If a lone node is started on the directory of a cluster member, the directory is read-only until an
+//! operator sends REPLICAOF NO ONE. From then on, its log contains records that no other member holds. The
+//! log's epochs mark the directory as detached, and no cluster accepts it any more.
 
 use std::io;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! How long this node's disk takes for a sync. Raft does nothing else while it waits for one, so the group's
-//! time limits grow by multiples of this time. On a fast disk the limits are unchanged.
+//! Tracks how long this node's disk takes for a sync. Raft does nothing else while it waits for a sync, so
+//! the metadata group's time limits grow by multiples of this time. On a fast disk the limits are unchanged.
 
 use std::sync::Arc;
 

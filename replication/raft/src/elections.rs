@@ -1,13 +1,15 @@
-//! Decides when this node stands for election: only if a majority of voters has not heard from a leader
-//! lately either. So a node that was cut off for a while, or has a bad connection, does not unseat a leader
-//! that all others hear. Nor does a node whose log is too short to win. (This is the pre-vote of Ongaro's
-//! dissertation, section 9.6. openraft 0.9 has none; its own elections are off.)
+//! Decides when this node stands for election as Raft leader. It does so only if a majority of the voters has
+//! not heard from a leader recently either. So a node that was cut off for a while, or has a bad connection,
+//! does not unseat a leader that all other nodes can hear. Nor does a node whose log is too short to win.
+//! (This is the pre-vote of Ongaro's dissertation, section 9.6. openraft 0.9 does not support pre-vote, so
+//! its own elections are disabled.)
 //!
 //! A leader counts as gone when it has been silent for a while. It counts as gone at once when its host
-//! refuses connections: then its process has ended, and a shard whose master ended with it waits for the next
-//! leader.
+//! refuses connections. In that case the leader's process has ended, and a shard whose master ran in the same
+//! process is waiting for the next leader.
 //!
-//! A member can also take over from a living leader, with its consent (section 3.10 of the dissertation).
+//! A member can also take over from a live leader, with that leader's consent (section 3.10 of the
+//! dissertation).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Why a node cannot take part in the metadata group.
+//! The reasons why a node cannot take part in the metadata group.
 
 use super::log_store::LogStoreError;
 

@@ -1,6 +1,6 @@
-//! Asks other members whether the cluster has forgotten this node. If the node was away for long, the group
-//! has removed it from Raft's membership. Then no leader sends to it any more, and its own registry still
-//! contains it.
+//! Asks other members whether the cluster has forgotten this node. If the node was offline for a long time,
+//! the metadata group has removed it from Raft's membership. No leader sends anything to the node then, so
+//! the node's own registry still lists it as a member.
 
 use std::time::Duration;
 

@@ -1,9 +1,10 @@
 //! Keeps the two sides of a fork of the group's log apart, and decides which side has lost.
 //!
-//! openraft takes a log whose committed entries differ from its own for a bug, and panics. So no request of
-//! the other side reaches it. The side with a leader wins, because a majority stands behind that leader. A
-//! node of the other side reports [`crate::GroupState::has_lost_fork`], and its driver joins the group anew.
-//! [`holdfast_cluster::registry::lineage`] says how forks come about.
+//! When openraft sees a log whose committed entries differ from its own, it assumes a bug and panics. So this
+//! module keeps all requests of the other side from reaching openraft. The side with a leader wins, because a
+//! majority supports that leader. A node on the losing side reports [`crate::GroupState::has_lost_fork`], and
+//! its driver rejoins the group from scratch. [`holdfast_cluster::registry::lineage`] explains how forks
+//! arise.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

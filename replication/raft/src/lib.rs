@@ -1,6 +1,7 @@
-//! The metadata group, on openraft: it puts changes of the registry in one order and stores them. What a
-//! change means is decided by [`holdfast_cluster::Registry::apply`]. In a large cluster only some nodes are
-//! members of the group; all others sync the registry from them. Modules in layer order, lowest first.
+//! The metadata group, built on openraft. The group orders the changes of the registry and stores them.
+//! [`holdfast_cluster::Registry::apply`] decides what a change means. In a large cluster only some nodes are
+//! members of the group, and all other nodes sync the registry from them. Modules in layer order, lowest
+//! first.
 
 /// openraft's access to tasks, timers and random numbers.
 mod runtime;

@@ -1,6 +1,6 @@
-//! Remembers which entries each member has acknowledged to the leader. A member that later lacks them has
-//! lost its log. Raft does not expect that and must not see such an answer. The member has to leave the group
-//! and join it again.
+//! Remembers which entries each member has acknowledged to the leader. A member that later lacks these
+//! entries has lost its log. Raft does not expect such a loss, so it must not see that member's answer. The
+//! member has to leave the group and join it again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,7 +1,8 @@
-//! Makes Raft's membership follow the registry: the nodes that are in the metadata group
-//! ([`holdfast_cluster::Registry::is_in_group`]) are at least learners, the registry's voters vote, and all
-//! others leave. The former voters vote until the registry has confirmed the new ones. The leader does this,
-//! one step at a time, and tries again after each change and from time to time.
+//! Makes Raft's membership follow the registry. The nodes that are in the metadata group
+//! ([`holdfast_cluster::Registry::is_in_group`]) are at least learners, the registry's voters are Raft's
+//! voters, and all other nodes are removed. The former voters keep voting until the registry has confirmed
+//! the new ones. The leader changes the membership one step at a time, and retries after each change and
+//! periodically.
 
 use std::collections::{BTreeMap, BTreeSet};
 

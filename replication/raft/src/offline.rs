@@ -1,13 +1,16 @@
-//! Works on the metadata group's log while its node does not run: reads the log's state, and begins a new
-//! group from that state when a majority of the voters is lost for good. The new registry is made by
-//! [`holdfast_cluster::registry::recover`].
+//! Works on the metadata group's log while the node is stopped. It reads the log's state, and begins a new
+//! group from that state when a majority of the voters is permanently lost.
+//! [`holdfast_cluster::registry::recover`] builds the new registry.
 //!
-//! Only the directory `metadata/` changes, by records appended to its log. The node that begins the new group
-//! gets one batch of four records, all or nothing: Begin (the new cluster's id, founder), Snapshot (the new
-//! registry; this node is Raft's only member), Purge (up to the snapshot's index, which is one above the last
-//! existing entry) and Vote (the next term, for this node). Every other survivor gets two: Begin (the new
-//! cluster's id, not founder) and Synced (the nodes that it can ask). Readers treat everything before a Begin
-//! as void.
+//! Only the directory `metadata/` changes, and only by appending records to its log. The node that begins the
+//! new group gets one atomic batch of four records:
+//! * Begin, with the new cluster's id, marks this node as the founder.
+//! * Snapshot contains the new registry, and makes this node Raft's only member.
+//! * Purge reaches up to the snapshot's index, which is one above the last existing entry.
+//! * Vote is a vote for this node in the next term.
+//!
+//! Every other survivor gets two records: Begin (with the new cluster's id, but not as the founder) and
+//! Synced (with the nodes that the survivor can ask). Readers ignore everything before a Begin.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -1,5 +1,6 @@
-//! Publishes the metadata group's decisions to the rest of this node. They come from Raft, or, on a node
-//! outside the group, from registry sync (`registry_sync/client.rs`). The newer of the two is published.
+//! Publishes the metadata group's decisions to the rest of this node. The decisions come from Raft or, on a
+//! node outside the group, from registry sync (`registry_sync/client.rs`). The newer of the two states is
+//! published.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Raft's intervals and limits. Those that include syncs grow with the time that this node's disk takes.
+//! Raft's intervals and time limits. Those that include disk syncs grow with the sync time of this node's
+//! disk.
 
 use holdfast_ids::ClusterId;
 use openraft::{Config, SnapshotPolicy};

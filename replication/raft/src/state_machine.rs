@@ -1,6 +1,6 @@
-//! The registry as Raft's state machine. Committed changes are applied to it in order, and each new registry
-//! is published. It is kept in memory; the group's log on disk holds the newest snapshot and the entries
-//! after it.
+//! The registry as Raft's state machine. Committed changes are applied in order, and each new registry is
+//! published. The registry is kept in memory. The group's log on disk holds the newest snapshot and the
+//! entries after that snapshot.
 
 use std::io::Cursor;
 use std::sync::Arc;

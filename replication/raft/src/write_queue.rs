@@ -1,6 +1,6 @@
-//! Keeps the leader's queue of changes short. Raft syncs each change separately, and sends nothing before its
-//! queue is empty. Nodes propose a change again every second until they see it. On a slow disk the queue
-//! would therefore grow faster than it drains.
+//! Keeps the leader's queue of changes short. Raft syncs each change separately, and sends nothing until its
+//! queue is empty. Nodes retry a proposal every second until they see the change. Without a limit, the queue
+//! would therefore grow faster than it drains on a slow disk.
 
 use holdfast_cluster::Change;
 use holdfast_storage::platform::locks::Mutex;

@@ -1,4 +1,4 @@
-//! On a node that does not own the slots: asks their master to move them to another one.
+//! Runs on a node that does not own the slots: asks the slots' master to move them to another master.
 
 use std::sync::Arc;
 

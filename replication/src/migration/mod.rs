@@ -1,14 +1,14 @@
-//! Moves slots from a source master to a target master of another shard, while clients use them: the slots
-//! are copied, then closed for a moment, then one change of the registry gives them to the target's shard.
+//! Moves slots from a source master to the master of another shard (the target) while clients use them. The
+//! slots are copied and then briefly closed, and then one registry change assigns them to the target's shard.
 //! Modules in layer order, lowest first.
 //!
-//! | step | done by | if a master fails during it |
+//! | step | done by | if a master fails during the step |
 //! |---|---|---|
-//! | images, then the log's records of the slots | source → target, which logs them | the migration ends; the target drops what it received |
-//! | the slots are closed, the last records are sent | source | as before |
-//! | all of it is committed at the target | target | as before |
-//! | [`MoveSlots`](holdfast_cluster::Change::MoveSlots), valid while both shard configs are unchanged | metadata group | it is done, or void |
-//! | the target serves the slots, the source drops them | both | their successors do it, because notes in the slots tell them |
+//! | The slot images are sent, then the slots' log records. | source → target, which logs them | The migration ends, and the target discards what it received. |
+//! | The slots are closed, and the last records are sent. | source | The same as above. |
+//! | Everything received is committed at the target. | target | The same as above. |
+//! | [`MoveSlots`](holdfast_cluster::Change::MoveSlots) is applied. It is valid while both shard configs are unchanged. | metadata group | The change either takes effect or is void. |
+//! | The target serves the slots, and the source deletes them. | both | The next master completes the step, because notes in the slots tell it to. |
 
 /// Shared by source and target: the registry, proposals and their outcome.
 pub mod context;

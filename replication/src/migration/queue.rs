@@ -1,9 +1,9 @@
-//! At the source: queues requests for single slots, and moves all queued slots in one migration.
-//! [`holdfast_cluster::slots::migration_queue`] has the rules.
+//! Runs at the source: queues requests for single slots, and moves all queued slots in one migration. The
+//! rules are in [`holdfast_cluster::slots::migration_queue`].
 //!
-//! A queued migration is a note in its slot, committed before the client is answered. So the shard's next
-//! master, or this one after a restart, finds it and continues. A failed migration is retried with the target
-//! shard's current master.
+//! A queued migration is stored as a note in its slot, and the note is committed before the client is
+//! answered. So the shard's next master, or this master after a restart, finds the note and continues the
+//! migration. A failed migration is retried with the target shard's current master.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Answers another member that asks for log bytes or an image: reads them from this node's files, verifies
-//! them, and sends nothing from beyond the point where the two logs diverge.
+//! Answers another member that asks for log bytes or a slot image. This node reads the bytes from its files
+//! and verifies them. It sends nothing from beyond the point where the two logs diverge.
 
 use holdfast_ids::{Epoch, Lsn, ShardId};
 use holdfast_net::wire::log_stream::Message;

@@ -1,7 +1,7 @@
-//! Repairs damage found at a start. Before the data are opened, this node asks the other members of its shard
-//! for the damaged bytes. It finds those members in its stored registry. The bus does not run yet, so the
-//! others see this node as down and replace it if it was the master. The node serves nothing until the damage
-//! is repaired, and tries again until then.
+//! Repairs damage that is found at startup. Before the data is opened, this node asks the other members of
+//! its shard for intact copies of the damaged bytes. It finds those members in its stored registry. The bus
+//! is not running yet, so the other members see this node as down, and replace it if it was the master. The
+//! node serves nothing and keeps retrying until the damage is repaired.
 
 use std::net::SocketAddr;
 use std::path::Path;

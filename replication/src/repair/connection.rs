@@ -1,4 +1,4 @@
-//! The connection on which a node asks another member of its shard for log bytes or an image.
+//! The connection on which a node asks another member of its shard for log bytes or a slot image.
 
 use std::net::SocketAddr;
 use std::ops::Range;

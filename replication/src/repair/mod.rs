@@ -1,6 +1,7 @@
-//! Repairs damage in this node's log with bytes from other members of its shard, since the members' logs hold
-//! the same bytes. The member that answers verifies them, and the node that asked verifies them again before
-//! it writes them to its log ([`holdfast_storage::repair`]). Modules in layer order, lowest first.
+//! Repairs damage in this node's log with bytes from other members of its shard, which is possible because
+//! the members' logs hold the same bytes. The answering member verifies the bytes, and the asking node
+//! verifies them again before it writes them to its log ([`holdfast_storage::repair`]). Modules in layer
+//! order, lowest first.
 
 /// The request for bytes of a damaged log.
 pub(crate) mod question;

@@ -1,5 +1,5 @@
-//! The request for log bytes or an image that a node sends to another member of its shard. It describes the
-//! asking node's own log.
+//! The request for log bytes or a slot image that a node sends to another member of its shard. The request
+//! describes the asking node's own log.
 
 use holdfast_ids::{Epoch, LogPoint, Lsn, ShardId, SlotId};
 use holdfast_net::wire::log_stream::Message;

@@ -1,4 +1,5 @@
-//! Asks the other members of this node's shard, one after the other, for log bytes that are damaged here.
+//! Asks the other members of this node's shard, one after the other, for log bytes that are damaged on this
+//! node.
 
 use std::ops::Range;
 use std::sync::Arc;

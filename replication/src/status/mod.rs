@@ -1,6 +1,6 @@
-//! Status of this node and its cluster. The driver and the tasks that copy data fill it; the server reads it
-//! through the [`Handle`](crate::handle::Handle). Nothing here decides anything. Modules in layer order,
-//! lowest first.
+//! The status of this node and its cluster. The driver and the tasks that copy data update the status, and
+//! the server reads it through the [`Handle`](crate::handle::Handle). This module makes no decisions. Modules
+//! in layer order, lowest first.
 
 /// The connections between a master and its replicas.
 pub mod replication;

@@ -1,6 +1,6 @@
-//! At the replica: receives a full copy. Images are loaded into the slots, and their bytes are written
-//! unchanged to image files. The log begins at the LSN at which the copy began. The images are taken at
-//! different times, so the data are consistent only when the log has reached the newest image.
+//! Runs at the replica: receives a full copy. Slot images are loaded into the slots, and their bytes are
+//! written unchanged to image files. The log begins at the LSN at which the copy began. The images are taken
+//! at different times, so the data is consistent only once the log has reached the newest image.
 
 use holdfast_ids::{Epoch, Lsn, SLOT_COUNT, ShardId};
 use holdfast_net::wire::log_stream::CopyProgress;

@@ -1,6 +1,6 @@
-//! This node as a member of its shard: the log positions that it reports to others, and its fence, the epoch
-//! below which it accepts nothing. All code that changes the log because a master asked for it goes through
-//! here.
+//! This node as a member of its shard: the log positions that it reports to other nodes, and its election
+//! fence, which is the oldest epoch that it still accepts. All code that changes the log at a master's
+//! request goes through this module.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

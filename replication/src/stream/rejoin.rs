@@ -1,5 +1,5 @@
-//! Decides how a replica continues with a master: from where their logs diverge, or with a full copy. A pure
-//! function: it touches no log.
+//! Decides how a replica resumes replication from a master: either from the point where their logs diverge,
+//! or with a full copy. This is a pure function, which touches no log.
 
 use holdfast_ids::Lsn;
 

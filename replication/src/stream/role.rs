@@ -1,6 +1,6 @@
 //! Makes this node master or replica, as the cluster core decides. One task carries out the actions one after
-//! the other, because some of them wait for the disk. It reports when each is done, and where the log ends
-//! then.
+//! the other, because some of them wait for the disk. The task reports when each action is done, and where
+//! the log ends at that time.
 
 use std::sync::Arc;
 

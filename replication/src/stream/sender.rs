@@ -1,10 +1,11 @@
-//! At the master: sends the log and full copies to one replica. It reads the log's files; what was written
-//! just now is still in the kernel's page cache. So a slow or absent replica costs the master only the memory
-//! of one chunk and of the socket's buffer.
+//! Runs at the master: sends the log and full copies to one replica. The sender reads the log's files, whose
+//! most recently written bytes are still in the kernel's page cache. So for a slow or absent replica, the
+//! master needs only the memory for one chunk and for the socket's buffer.
 //!
-//! Sending and receiving are [`platform::shared`] tasks: the worker that has written a few records sends them
-//! itself, and takes the acknowledgement that its replies wait for. That saves two of the six thread switches
-//! of a write. Everything else runs on the thread of the streams, which also stands in for a busy worker.
+//! Sending and receiving are [`platform::shared`] tasks: a worker that has written a few records sends them
+//! itself, and also reads the acknowledgement that its replies wait for. This saves two of the six thread
+//! switches of a write. Everything else runs on the streams' thread, which also takes over when a worker is
+//! busy.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

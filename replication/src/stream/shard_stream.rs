@@ -1,4 +1,4 @@
-//! The parts of a node that copy its shard's log, connected with each other.
+//! Connects the components of a node that replicate its shard's log.
 
 use std::sync::Arc;
 

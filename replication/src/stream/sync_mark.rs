@@ -1,6 +1,7 @@
-//! Keeps the directory's mark that every acknowledgement has waited for the disk. With it, this member's log
-//! decides an election after a power cut. Acknowledgements follow the mark, and the mark follows
-//! `appendfsync`, so no order of CONFIG SET, restarts and power cuts leaves a mark that is not true.
+//! Maintains a mark in the data directory which says that every acknowledgement has waited for a disk sync.
+//! With this mark, the member's log can decide an election after a power cut. Acknowledgements follow the
+//! mark, and the mark follows `appendfsync`. So no sequence of CONFIG SET, restarts and power cuts can leave
+//! a mark that is false.
 
 use std::error::Error;
 use std::sync::Arc;

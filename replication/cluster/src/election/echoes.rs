@@ -1,7 +1,6 @@
-//! Tests of this node's own link. In an *echo* a voter on another machine fetches 64 KB from this node, as a
-//! replica would, and confirms that they have arrived.
-//! Pings cannot replace that: they are small, and pass through a link that
-//! drops large packets or has hardly any bandwidth left.
+//! Tests of this node's own network link. In an *echo*, a voter on another machine fetches 64 KB from this
+//! node, as a replica would, and confirms that the data has arrived. Pings cannot replace this test, because
+//! they are small enough to pass through a link that drops large packets or has hardly any bandwidth left.
 //!
 //! A master sends echoes while its replicas are slow. If the echoes pass, the fault is on the replicas' side.
 //! If they fail, it is on this node's side.

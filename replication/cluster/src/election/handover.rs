@@ -1,7 +1,8 @@
-//! Planned failover (CLUSTER FAILOVER). The replica asks for it through the shard config, the master holds
-//! writes and reports the end of its log, and the replica catches up and is promoted. Abort and promotion are
-//! compare-and-sets on one shard config, so that writes resume only once the promotion can no longer happen.
-//! A master that is about to stop begins the handover itself.
+//! Planned failover (CLUSTER FAILOVER), called a *handover*. The replica requests the handover through the
+//! shard config. The master pauses writes and reports the end of its log. The replica then catches up and is
+//! promoted. Both abort and promotion are compare-and-set operations on the same shard config, so writes
+//! resume only once the promotion can no longer happen. A master that is about to stop begins the handover
+//! itself.
 
 use holdfast_ids::{Epoch, LogPoint, NodeId, ShardId};
 

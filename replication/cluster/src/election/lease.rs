@@ -1,22 +1,23 @@
-//! Decides whether this node may serve now. A master serves only while it has a lease. After a start, or
-//! after it was in a minority, a node serves only once its registry is as new as those of the voters.
-//! `cluster-require-full-coverage` is checked last. A node that has only just stopped serving holds requests
-//! instead of refusing them.
+//! Decides whether this node may serve clients now. A master serves only while it holds a lease. After a
+//! start, or after it was in a minority, a node serves only once its registry is as new as the voters'
+//! registries. `cluster-require-full-coverage` is checked last. A node that has only just stopped serving
+//! delays requests instead of rejecting them.
 //!
-//! A master has a lease while a majority of the voters has answered pings that it sent less than a lease time
-//! (`durations.rs`) ago by its own clock. A voter that knows of an election grants the old master no more
-//! leases, and tells the metadata leader when it granted the last one. No member is promoted before a
-//! majority of the voters has granted nothing for 9/8 of the lease time by *their* clocks, or the old master
-//! itself says that it has stopped. Any two majorities share a voter, so two masters never serve at once, as
-//! long as clocks' rates differ by less than an eighth. The clocks may show different times. While voters
-//! change, a promotion needs majorities of both sets, until no master holds a lease from the former voters.
+//! A master holds a lease while a majority of the voters has answered its recent pings. A ping is recent if
+//! the master sent it less than one lease time (`durations.rs`) ago, by the master's own clock. A voter that
+//! knows of an election grants the old master no more leases, and tells the metadata leader when it granted
+//! the last one. No member is promoted until a majority of the voters has granted no lease for 9/8 of the
+//! lease time by *their* clocks, or until the old master itself reports that it has stopped. Any two
+//! majorities share a voter, so two masters never serve at once, as long as the clocks' rates differ by less
+//! than an eighth. The clocks may show different times. While the set of voters changes, a promotion needs a
+//! majority of both the old and the new set, until no master holds a lease from the former voters.
 //!
-//! For the same reason it does not matter why an election began. When the voters wrongly declare a master
-//! dead, its clients have to wait for a moment, but there is never a second master.
+//! For the same reason, it does not matter why an election began. If the voters wrongly declare a master
+//! dead, its clients have to wait briefly, but there is never a second master.
 //!
-//! A change of voters interrupts no master. Leases that the former voters granted stay valid until they run
-//! out, and meanwhile the master asks the new voters. So a promotion also needs a majority of the former
-//! voters until all such leases have run out.
+//! A change of voters does not interrupt any master. Leases that the former voters granted stay valid until
+//! they expire, and meanwhile the master asks the new voters for a lease. This is why a promotion also needs
+//! a majority of the former voters until all such leases have expired.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;

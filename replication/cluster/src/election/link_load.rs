@@ -1,9 +1,10 @@
-//! Whether this node's own traffic has filled its link.
+//! Detects whether this node's own traffic has saturated its network link.
 //!
-//! Large replies and full copies share the link with the log and with the echoes, and delay both. That load
-//! would follow the shard to the next master, so it is no reason to hand over. A full link differs from a
-//! faulty one in what it carries: *more* than while writes were fast. On a link that begins to lose or delay
-//! packets, clients get less than before, or at best the same.
+//! Large replies and full copies share the link with the log stream and with the echoes (the tests of the
+//! link), and delay both. Such load would follow the shard to the next master, so it is no reason for a
+//! handover. The throughput distinguishes a saturated link from a faulty one. A saturated link carries *more*
+//! than it did while writes were fast. On a link that begins to lose or delay packets, clients receive less
+//! than before, or at best the same.
 
 use holdfast_ids::Lsn;
 

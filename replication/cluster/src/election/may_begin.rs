@@ -1,6 +1,7 @@
-//! Whether a node may begin to lead the shard whose shard config names it as master. If its data may lack
-//! acknowledged writes, an election among the in-sync set has to come first. The freshest member wins the
-//! election, which may be the node itself. (Which members may win is in [`crate::election::promotion`].)
+//! Decides whether a node that the shard config names as master may begin to act as master. If the node's
+//! data may lack acknowledged writes, the in-sync set must hold an election first. The member with the
+//! freshest log wins, and that may be the node itself. ([`crate::election::promotion`] defines which members
+//! may win.)
 
 use holdfast_ids::ShardId;
 

@@ -1,4 +1,4 @@
-//! Decides which member leads a shard, and when it may serve. Modules in layer order, lowest first.
+//! Decides which member is master of a shard, and when it may serve. Modules in layer order, lowest first.
 
 /// Decides whether this node may serve now.
 pub mod lease;

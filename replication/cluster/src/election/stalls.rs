@@ -1,6 +1,6 @@
-//! Whether this node's process or disk stands still so often that the node should not be master, and when it
-//! tries to hand over. The measure for the process is how late the core's ticks come. Their thread runs no
-//! commands, so load and long commands do not count.
+//! Decides whether this node's process or disk stalls so often that the node should not be master, and when
+//! the node attempts a handover. Stalls of the process are measured by how late the core's ticks arrive. The
+//! thread that produces the ticks runs no commands, so load and long commands do not count as stalls.
 
 use crate::in_sync::pauses::{FREQUENT_MS, MOSTLY_MS, Pauses, WINDOW_MS};
 

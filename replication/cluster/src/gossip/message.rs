@@ -1,6 +1,6 @@
 //! The messages that nodes exchange over the gossip connections, as plain data. `replication/net/src/wire`
-//! encodes them. Times are ages in milliseconds, so that the nodes' clocks need not agree. Only
-//! [`PongClocks`] has clock readings.
+//! encodes them. Times are sent as ages in milliseconds, so that the nodes' clocks need not agree. Only
+//! [`PongClocks`] contains clock readings.
 
 use alloc::string::String;
 use alloc::vec::Vec;

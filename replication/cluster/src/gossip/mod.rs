@@ -1,5 +1,5 @@
 //! Gossip: nodes ping each other, report what they know, and suspect nodes that are silent. Gossip only
-//! suspects; the registry decides. Modules in layer order, lowest first.
+//! raises suspicions; decisions are made in the registry. Modules in layer order, lowest first.
 
 /// The messages between nodes, as plain data.
 pub mod message;

@@ -1,5 +1,6 @@
-//! What this node knows about each other member: when it was last heard and what it last reported. The
-//! failure detector and gossip decide by these data; the table itself decides nothing.
+//! What this node knows about every other member: when the member was last heard from, and what it last
+//! reported. The failure detector and gossip base their decisions on this table. The table itself decides
+//! nothing.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

@@ -1,5 +1,5 @@
-//! A small random number generator (splitmix64). The driver gives the seed, so that a run can be replayed
-//! from it.
+//! A small random number generator (splitmix64). The driver supplies the seed, so that a run can be replayed
+//! from the same seed.
 
 /// A random number generator.
 #[derive(Clone, Debug)]

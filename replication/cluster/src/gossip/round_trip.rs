@@ -1,6 +1,6 @@
-//! The usual round trip to another node: the shortest one of the last half hour or more. An average would not
-//! do, because a sick link raises its own average until it seems well. The time limit lets a link that has
-//! become longer for good count as normal in the end.
+//! The usual round-trip time to another node, which is the shortest one measured in the last half hour or
+//! more. An average would not work, because a faulty link raises its own average until it looks healthy. Old
+//! measurements expire, so that a link that has become permanently slower eventually counts as normal.
 
 /// A round trip is remembered for at least this long, and at most twice as long.
 const PERIOD_MS: u64 = 30 * 60_000;

@@ -1,8 +1,9 @@
 //! Back-pressure: how much of a master's log may be uncommitted before pipelining clients have to wait.
 //!
 //! Every write waits behind the whole backlog. So the limit is the amount of log that the replicas can
-//! acknowledge within a target time. It is found by measuring how long a backlog takes to commit, much as TCP
-//! finds its congestion window. For example, if 4 MB take 400 ms and the target is 100 ms, the limit is 1 MB.
+//! acknowledge within a target time. The master finds the limit by measuring how long a backlog takes to
+//! commit, much as TCP finds its congestion window. For example, if 4 MB take 400 ms and the target is 100
+//! ms, the limit is 1 MB.
 
 use holdfast_ids::Lsn;
 

@@ -1,8 +1,8 @@
 //! What a master's log stream and its cluster core tell each other about late replicas.
 //!
-//! The log stream sees only that acknowledgements are late ([`CommitDelays`]). That does not show on which
-//! machine the fault is. The core knows more: the voters' verdicts, each replica's own reports, and the
-//! echoes that test this node's link. From these it decides whom to blame ([`Verdict`]).
+//! The log stream sees only that acknowledgements are late ([`CommitDelays`]), which does not show which
+//! machine is at fault. The core knows more: the voters' verdicts, each replica's own reports, and the echoes
+//! that test this node's link. From this evidence the core decides which node to blame ([`Verdict`]).
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

@@ -1,7 +1,7 @@
-//! A master's part in keeping its shard's in-sync set: which members its writes wait for, and what it asks of
-//! the metadata group. The shard config decides which members are in the set. A proposal with an unknown
-//! outcome can take effect at any time until the shard config's generation changes. Until then the master
-//! must allow for it having taken effect already.
+//! The master's part in maintaining its shard's in-sync set: which members its writes wait for, and which
+//! changes it proposes to the metadata group. The shard config defines which members are in the set. A
+//! proposal with an unknown outcome can take effect at any time until the shard config's generation changes.
+//! Until then, the master must allow for the possibility that the proposal has already taken effect.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
-//! How far members have acknowledged the log, why a replica is out of the in-sync set, and when to ask for a
-//! smaller or larger set. Pure functions of what members reported; `keeper` has the state of a master that
-//! uses them.
+//! Computes how far members have acknowledged the log, why a replica is out of the in-sync set, and when to
+//! propose a smaller or larger set. These are pure functions of the members' reports. `keeper` holds the
+//! state of a master that uses them.
 
 /// A master's part in keeping the in-sync set: the committed LSN, and which changes of the set it asks for.
 pub mod keeper;

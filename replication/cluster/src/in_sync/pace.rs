@@ -1,6 +1,7 @@
-//! Whether a replica is slow beside the other replicas. It is slow if it stays behind the fastest one for
-//! `slow-replica-wait`, plus two of its own shortest round trips, plus the time that the fastest one needed.
-//! So neither distance nor a record that keeps all replicas busy makes it slow.
+//! Decides whether a replica is slow compared with the other replicas. A replica is slow if it stays behind
+//! the fastest replica for the sum of three times: `slow-replica-wait`, twice its own shortest round trip,
+//! and the time that the fastest replica needed. So a replica does not count as slow because it is far away,
+//! or because a record keeps all replicas busy.
 
 use holdfast_ids::Lsn;
 

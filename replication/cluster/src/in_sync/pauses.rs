@@ -1,4 +1,4 @@
-//! How much of the recent past something has stood still: a process, a disk, or a replica's acknowledgements.
+//! Measures for how much of the recent past a process, a disk, or a replica's acknowledgements have stalled.
 
 use alloc::collections::VecDeque;
 

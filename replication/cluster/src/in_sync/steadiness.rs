@@ -1,4 +1,4 @@
-//! Whether a replica lags, and whether it has been steady for long enough to join the in-sync set.
+//! Decides whether a replica lags, and whether it has been steady for long enough to join the in-sync set.
 
 use alloc::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Admin requests to the core, from clients and from the server, and their errors.
+//! Admin requests that clients and the server send to the core, and the errors that these requests can
+//! return.
 
 use alloc::string::String;
 use alloc::vec::Vec;

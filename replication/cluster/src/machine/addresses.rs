@@ -1,6 +1,6 @@
-//! Members whose addresses have changed. Each node states its addresses when it connects to another one.
-//! Updating the registry takes a majority of the voters. Until then, nodes that have found a member tell the
-//! others where it is.
+//! Tracks members whose addresses have changed. Each node states its addresses when it connects to another
+//! node. Updating the registry requires a majority of the voters. Until the registry is updated, nodes that
+//! have found a member tell the other nodes its new address.
 
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -1,9 +1,9 @@
-//! `cluster-auto-join`: an empty node asks its seeds for a vacancy, and meets the first that has one. Later
-//! the metadata leader removes the silent member that it has replaced. `registry/vacancy.rs` has the rules
-//! that protect data.
+//! `cluster-auto-join`: an empty node asks its seeds for a vacancy (a place in the cluster that it may take),
+//! and meets the first seed that offers one. Later, the metadata leader removes the silent member that the
+//! new node has replaced. The rules that protect data are in `registry/vacancy.rs`.
 //!
-//! The enquiry changes nothing, so all seeds are asked at once. It also keeps the node free for `holdfast
-//! cluster create`: a node that is meeting another one admits none.
+//! The enquiry changes nothing, so all seeds are asked at once. Asking first also keeps the node available
+//! for `holdfast cluster create`, because a node that is meeting another node does not admit any node itself.
 
 use alloc::string::String;
 

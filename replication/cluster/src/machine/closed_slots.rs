@@ -1,5 +1,5 @@
-//! A node that is about to give up its data takes no writes: they would be acknowledged and lost. This
-//! applies while it is reset, and while it asks another cluster to admit it.
+//! A node that is about to discard its data accepts no writes, because they would be acknowledged and then
+//! lost. This applies while the node is being reset, and while it asks another cluster to admit it.
 
 use super::Cluster;
 use super::under_way::{ClosedSlots, ToJoin};

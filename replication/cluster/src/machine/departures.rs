@@ -1,15 +1,17 @@
-//! Takes a node out of its cluster, its shard, the in-sync set or the voters: CLUSTER RESET, FORGET and
-//! REPLICATE, and an orderly stop. All use the same stages, and skip the ones that they do not need:
+//! Removes a node from its cluster, its shard, the in-sync set or the voters. This covers CLUSTER RESET,
+//! FORGET and REPLICATE, and an orderly stop. All of them use the same stages, and skip those that they do
+//! not need:
 //!
-//! 1. RESET closes the slots, and looks at what they hold.
-//! 2. Another member must have the node's data, and must answer now.
+//! 1. RESET closes the slots, and checks what they contain.
+//! 2. Another member must hold the node's data, and must be responding now.
 //! 3. If the metadata group needs the node's vote, the vote moves to another node, and the departure restarts
 //!    at stage 1.
 //! 4. The change is proposed.
 //!
-//! A node that is being reset gives up its lease, because its successor does not wait for the lease to
-//! expire. If the reset fails, the slots reopen, but only once no proposal can remove the node any more: the
-//! metadata leader may have died before it answered, and the next one may commit the change.
+//! A node that is being reset releases its lease, because its successor does not wait for the lease to
+//! expire. If the reset fails, the slots reopen, but only once no proposal can remove the node any more. This
+//! is because the metadata leader may have died before it answered, and the next leader may still commit the
+//! change.
 
 use alloc::vec::Vec;
 use core::ops::ControlFlow::{self, Break, Continue};

@@ -1,23 +1,25 @@
-//! Finds out on which machine the fault is when a master's writes are slow.
+//! Determines which machine is at fault when a master's writes are slow.
 //!
-//! Late acknowledgements alone do not show that: the master's own link may be the cause. If the master
-//! dropped its last replica then, the only copy of new writes would be on the sick machine. So the master
-//! needs evidence. The first row that applies decides:
+//! Late acknowledgements alone do not show which machine is at fault, because the master's own link may be
+//! the cause. If the master dropped its last replica in that case, the only copy of new writes would be on
+//! the faulty machine. So the master needs evidence, such as echoes, which test its own link. The first row
+//! that applies decides:
 //!
 //! | what the master knows | blame |
 //! |---|---|
 //! | An empty node waits to take the replica's place | [`Blame::DiskLost`] |
-//! | The voters have marked the replica FAIL, or it reports a failed disk or incomplete data | [`Blame::Proven`] |
+//! | The voters have marked the replica FAIL, or the replica reports a failed disk or incomplete data | [`Blame::Proven`] |
 //! | The shard has several replicas, and the operator accepts one copy (`last-replica-wait 0`) | [`Blame::Proven`] |
 //! | Writes often wait for the replica while the master runs well, and either the replica reports that it stalls, or many echoes have passed | [`Blame::Chronic`] |
-//! | It is the only replica, and the last echoes to a third machine have passed | [`Blame::Proven`] |
-//! | It is the only replica, and no echo is possible | [`Blame::Proven`] |
+//! | The replica is the only one, and the last echoes to a third machine have passed | [`Blame::Proven`] |
+//! | The replica is the only one, and no echo is possible | [`Blame::Proven`] |
 //! | anything else | [`Blame::Unproven`] |
 //!
-//! Echoes count only for a shard's only replica. Several replicas that are late at once point to the master,
-//! whatever its echoes do. Whatever the blame, and also when the replica stops in order, a master drops its
-//! last replica only after an echo has got through. `retreat.rs` has what a master does when the fault is its
-//! own.
+//! Echoes count as evidence only against a shard's only replica. If several replicas are late at once, the
+//! master is the likely cause, regardless of its echoes. A master drops its last replica only after an echo
+//! has succeeded, unless `last-replica-wait` is 0 or no healthy voter is available for an echo. This holds
+//! for every kind of blame, and also when the replica shuts down cleanly. `retreat.rs` describes what a
+//! master does when the fault is its own.
 
 use alloc::vec::Vec;
 

@@ -1,6 +1,6 @@
-//! Decides when a master proposes a change of the in-sync set. The change itself is planned by the log stream
-//! ([`crate::in_sync::keeper`]), because the rule for acknowledging writes has to follow the plan before the
-//! change is proposed.
+//! Decides when a master proposes a change of the in-sync set. The log stream plans the change itself
+//! ([`crate::in_sync::keeper`]), because the rule for acknowledging writes must already follow the plan
+//! before the change is proposed.
 
 use super::Cluster;
 use crate::in_sync::keeper::InSyncChange;

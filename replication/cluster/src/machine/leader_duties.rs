@@ -1,6 +1,6 @@
-//! What the metadata leader's core does for the whole cluster: it begins elections for failed masters,
-//! conducts them, and keeps the voters spread. Everything it needs is in the registry and the node table, so
-//! that the next leader can go on where this one stopped.
+//! The metadata leader's duties for the whole cluster: it begins elections for failed masters, conducts them,
+//! and keeps the voters spread out. All state that these duties need is in the registry and the node table,
+//! so that the next leader can continue where this one stopped.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

@@ -1,5 +1,5 @@
-//! A node that is in no cluster founds one of its own: after CLUSTER RESET, or after its cluster has
-//! forgotten it, even if it was offline then.
+//! A node that is in no cluster founds a cluster of its own. This happens after CLUSTER RESET, and after its
+//! cluster has forgotten the node, even if the node was offline at the time.
 
 use alloc::string::String;
 use alloc::sync::Arc;

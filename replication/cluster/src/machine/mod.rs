@@ -1,5 +1,5 @@
-//! The core itself: it passes each input to the parts and turns their answers into outputs. Only this module
-//! knows all parts; the parts have the rules.
+//! The core itself, which passes each input to its components and turns their answers into outputs. Only this
+//! module knows all components. The rules are in the components.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;

@@ -1,8 +1,8 @@
 //! Detects a data directory that was restored from an older snapshot. A snapshot of a running node records
-//! the same incarnations as the node, so only the log shows that it is older. A master with replicas in sync
-//! compares its log with theirs. A master that is alone in sync relies on the voters: they remember how much
-//! of its log was on its disk, also across their own restarts, and report that in their answer to its first
-//! ping.
+//! the same incarnations as the node, so only the log reveals that the snapshot is older. A master with
+//! in-sync replicas compares its log with theirs. A master that is the only in-sync member relies on the
+//! voters. The voters remember, even across their own restarts, how much of the master's log was on the
+//! master's disk. They report this position in their answer to the master's first ping.
 
 use alloc::collections::BTreeMap;
 

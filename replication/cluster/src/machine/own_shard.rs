@@ -1,5 +1,5 @@
-//! What the core does for its own shard: it reports where its log stands, and begins and carries out
-//! failovers that were asked for.
+//! What the core does for its own shard: it reports the position of this node's log, and it begins and
+//! carries out requested failovers.
 
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -1,4 +1,4 @@
-//! Answers pings, and records the leases that the answers to this node's own pings grant.
+//! Answers pings, and records the leases that this node is granted in the answers to its own pings.
 
 use super::Cluster;
 use crate::election::lease;

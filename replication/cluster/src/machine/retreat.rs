@@ -1,5 +1,5 @@
-//! What a node gives up when its own process, disk or link is sick: its shard, and the lead of the metadata
-//! group. `diagnosis.rs` finds out whether that is the case.
+//! When a node's own process, disk or link is faulty, the node steps down as master of its shard and as
+//! leader of the metadata group. `diagnosis.rs` determines whether the fault is the node's own.
 
 use holdfast_ids::{NodeId, ShardId};
 

@@ -1,5 +1,5 @@
-//! Operations that the core has begun and not finished. The files of the same names in `machine/` advance
-//! each operation.
+//! Operations that the core has begun and not finished. Each operation is advanced by the file of the same
+//! name in `machine/`.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;

@@ -1,18 +1,19 @@
-//! The users lease. A change of the ACL users is answered only when no node applies the old ACL rules any
-//! more.
+//! The users lease, which is a node's time-limited permission to use its copy of the ACL users. A command
+//! that changes the ACL users is answered only when no node applies the old ACL rules any more.
 //!
-//! A voter's pong confirms the pinging node's users if they are at least as new as the voter's. With
+//! A voter's pong confirms the pinging node's users if they are at least as new as the voter's own. With
 //! confirmations from a majority of the voters, a node may use its users for one node timeout, measured from
-//! when it sent the pings. After that it serves no data.
+//! when it sent the pings. After that time, the node serves no data.
 //!
-//! So the node that has made a change waits, for each other node, until one of these is true:
-//! * That node has reported the new version.
-//! * A majority of the voters has the new version, and has not confirmed an older one to that node for 9/8 of
-//!   the node timeout. Voters report how long a suspected node has been silent, so one that has been gone for
-//!   long delays nothing.
+//! So the node that made a change waits until, for every other node, one of these conditions is true:
+//! * The other node has reported the new version.
+//! * A majority of the voters holds the new version, and has not confirmed an older version to the other node
+//!   for 9/8 of the node timeout. Voters report how long a suspected node has been silent, so a node that has
+//!   been gone for a long time causes no delay.
 //!
-//! The node timeout is used, and not the much shorter lease of a master, because every node pings the voters
-//! often enough for it anyway. The price: a change is slow just after a node has fallen silent.
+//! This lease lasts one node timeout, which is much longer than a master's lease, because every node already
+//! pings the voters often enough for that duration. The drawback is that a change is slow just after a node
+//! has fallen silent.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

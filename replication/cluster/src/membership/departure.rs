@@ -1,5 +1,5 @@
-//! Checks whether a node may leave. It must not take away the last copy of a shard's data, or a vote without
-//! which the metadata group has no majority. `machine/departures.rs` takes a node through these rules.
+//! Checks whether a node may leave. Its departure must not remove the last copy of a shard's data, or a vote
+//! that the metadata group needs for a majority. `machine/departures.rs` applies these rules step by step.
 
 use holdfast_ids::NodeId;
 

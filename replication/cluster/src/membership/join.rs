@@ -1,6 +1,6 @@
 //! CLUSTER MEET: decides which of two nodes joins the other's cluster, and keeps track of the handshake. A
-//! node that is alone and holds no keys can give up its cluster. Two clusters that each have several nodes,
-//! or keys, are never merged.
+//! node that is alone in its cluster and holds no keys can abandon that cluster. Two clusters are never
+//! merged if each of them has several nodes or holds keys.
 
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -1,6 +1,7 @@
-//! `cluster-allow-replica-migration`: a master of slots without a living replica gets one from a shard that
-//! has enough. Pure. Every replica decides for itself, and all replicas that see the same state choose the
-//! same one. That replica moves as by CLUSTER REPLICATE, so its master lets it out of the in-sync set first.
+//! `cluster-allow-replica-migration`: a master that owns slots and has no live replica receives one from a
+//! shard that has enough replicas. This module is pure. Every replica decides for itself, and all replicas
+//! that see the same state choose the same replica. The chosen replica moves as it would with CLUSTER
+//! REPLICATE, so its master removes it from the in-sync set first.
 
 use core::cmp::Reverse;
 

@@ -1,7 +1,7 @@
 //! Node identity. Every *start* (process run) of a node has a number ([`Incarnation`]), and lists the earlier
 //! starts of its data directory. This exposes two kinds of impostor: a process started on a copy of a running
-//! node's directory, and one started on a directory restored from an older copy. All members judge each
-//! connection by [`KnownStart::judge`]; a refused start takes no part in the cluster.
+//! node's directory, and one started on a directory restored from an older copy. All members check each
+//! connection with [`KnownStart::judge`]. A start that is rejected takes no part in the cluster.
 //!
 //! [`Incarnation`]: holdfast_ids::Incarnation
 //! [`KnownStart::judge`]: crate::membership::starts::KnownStart::judge

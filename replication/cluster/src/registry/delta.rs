@@ -1,5 +1,5 @@
-//! The difference between two versions of the registry. Nodes outside the metadata group get the registry
-//! this way: the first time all of it, then what has changed since the version that they have.
+//! The difference between two versions of the registry. Nodes outside the metadata group receive the registry
+//! in this form: first the whole registry, and then only what has changed since the version that they hold.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;

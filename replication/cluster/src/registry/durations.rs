@@ -4,11 +4,12 @@
 //! not node by node.
 //!
 //! A change of the lease's length goes through the same steps as a change of voters, although the voters stay
-//! the same. While a master may still hold a lease of the former length, masters use the shorter of the two
-//! lengths, and a successor waits for the longer one.
+//! the same. As long as any master may still hold a lease of the former length, masters use the shorter of
+//! the two lengths, and a successor waits for the longer one.
 //!
-//! Members that run the previous version cannot read these values. Until every member has reported, each node
-//! uses its own configured node timeout, and a lease lasts eight tenths of it, as in that version.
+//! Members that run the previous version cannot read these values. Until every member has reported its
+//! values, each node uses its own configured node timeout, and a lease lasts eight tenths of that timeout, as
+//! in the previous version.
 
 use alloc::collections::BTreeMap;
 

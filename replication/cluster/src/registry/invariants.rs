@@ -1,5 +1,5 @@
-//! What holds for every registry, and for every step from one to the next. Builds with debug assertions check
-//! it after each change, so every test, model and simulated run does.
+//! The invariants of every registry, and of every step from one registry to the next. Builds with debug
+//! assertions check them after each change, so every test, model and simulated run checks them.
 
 use alloc::vec::Vec;
 

@@ -1,9 +1,10 @@
-//! Which leaders of the metadata group have made a registry, so that two registries can be told to have
-//! forked.
+//! Records which leaders of the metadata group have produced a registry, so that a fork between two
+//! registries can be detected.
 //!
-//! Raft assumes that no voter forgets. A voter whose disk has gone back in time can form a majority with one
-//! that was away, and they decide anew what was decided already: under the same terms, indexes and versions.
-//! So each leader stamps its changes with a random number, and the registry remembers where each began.
+//! Raft assumes that no voter loses its state. But a voter whose disk was rolled back to an earlier state can
+//! form a majority with a voter that was offline. Together they decide again what was already decided, under
+//! the same terms, indexes and versions. To detect this, each leader stamps its changes with a random number,
+//! and the registry remembers where each stamp began.
 
 use alloc::vec::Vec;
 

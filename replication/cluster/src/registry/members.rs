@@ -1,4 +1,4 @@
-//! Changes of the members: they join, leave, start again, and become replicas.
+//! Registry changes that concern members: they join, leave, restart, and become replicas.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

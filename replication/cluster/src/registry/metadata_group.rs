@@ -1,4 +1,5 @@
-//! Changes of the metadata group: its voters and learners, and the durations that leases depend on.
+//! Registry changes that concern the metadata group: its voters and learners, and the durations that leases
+//! depend on.
 
 use alloc::collections::BTreeSet;
 

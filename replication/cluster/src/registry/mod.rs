@@ -1,6 +1,6 @@
 //! The metadata state machine: the members, the owners of slots, every shard's config, and the voters.
 //! `apply` is deterministic and uses no clock, so that all nodes that applied the same changes hold equal
-//! registries. It alone decides whether a change takes effect; openraft only puts the changes in one order.
+//! registries. Only `apply` decides whether a change takes effect; openraft merely orders the changes.
 
 /// The incarnation that a process claims, and whether it descends from the recorded one.
 pub(crate) mod start_claim;

@@ -1,4 +1,4 @@
-//! The reasons for which an empty node does not join by itself, and their remedies.
+//! The reasons why an empty node does not join automatically, and their remedies.
 
 use core::fmt;
 

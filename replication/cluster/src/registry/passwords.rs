@@ -1,8 +1,9 @@
-//! Which passwords are valid in a cluster, and which are retired. Without this record a member with an old
-//! file would accept a password that the others have given up.
+//! Records which passwords are valid in a cluster, and which are retired. Without this record, a member with
+//! an outdated file would accept a password that the other members no longer accept.
 //!
-//! Each member reports the passwords in its files. They become the valid ones when most members report the
-//! same. A password that stops being valid is *retired*: only a change of the stored users revives it.
+//! Each member reports the passwords in its files. These passwords become the valid ones when most members
+//! report the same passwords. A password that stops being valid is *retired*. Only a change of the stored
+//! users can make a retired password valid again.
 
 use alloc::borrow::ToOwned;
 use alloc::collections::{BTreeMap, BTreeSet};

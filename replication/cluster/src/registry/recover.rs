@@ -1,11 +1,12 @@
-//! Disaster recovery (`holdfast cluster recover`): makes a new registry when a majority of the voters is gone
-//! for good and an operator says which nodes are left. Pure; the caller works offline and has the registry of
-//! one survivor only.
+//! Disaster recovery (`holdfast cluster recover`): builds a new registry when a majority of the voters is
+//! permanently lost and an operator has named the surviving nodes. This module is pure. The caller works
+//! offline, and has the registry of only one survivor.
 //!
-//! The result cannot be as safe as a majority's decision, because it is unknown what the lost nodes decided
-//! later and what they acknowledged without a survivor. The survivors become a cluster with a new id, so that
-//! a lost node that returns is a stranger. Every shard gets an epoch that the lost nodes cannot have reached.
-//! Where possible, each shard's master is a survivor from its last known in-sync set.
+//! The result cannot be as safe as a majority's decision, because nobody knows what the lost nodes decided
+//! later, or which writes they acknowledged without a survivor. The survivors become a cluster with a new id,
+//! so that a lost node that returns is not recognized as a member. Every shard gets an epoch that the lost
+//! nodes cannot have reached. Where possible, each shard's master is a survivor from the shard's last known
+//! in-sync set.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;

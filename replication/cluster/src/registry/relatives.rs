@@ -1,5 +1,6 @@
-//! What a registry knows of other clusters with the same data: its ancestors and its successor by `holdfast
-//! cluster recover`, and the other cluster of a pair. These decide whether it takes writes.
+//! What a registry knows about other clusters with the same data: the ancestors from which this cluster was
+//! recovered with `holdfast cluster recover`, the successor that was recovered from it, and the other cluster
+//! in a pair of source and standby. These relatives determine whether the cluster accepts writes.
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;

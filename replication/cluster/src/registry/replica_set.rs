@@ -1,11 +1,11 @@
-//! The changes that a replica set refuses. These things are always true of a registry:
+//! The changes that a replica set rejects. These invariants hold for every registry:
 //!
 //! * All members have the same `replica-set`, or none has one.
-//! * In a replica set one shard has all slots, or no shard has any.
-//! * A witness is the only member of a shard without slots. So no log is streamed to it, and no election has
-//!   it as a candidate.
+//! * In a replica set, one shard owns all slots, or no shard owns any.
+//! * A witness is the only member of a shard without slots. So no log is streamed to a witness, and it is
+//!   never a candidate in an election.
 //!
-//! Slots are balanced, and replicas migrate, only between shards that have slots. So neither happens in a
+//! Slot balancing and replica migration happen only between shards that own slots. So neither happens in a
 //! replica set.
 
 use alloc::string::String;

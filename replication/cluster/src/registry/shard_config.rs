@@ -1,6 +1,7 @@
 //! The shard config: a shard's epoch, master, replicas, in-sync set, incarnations, and the election or
-//! handover under way. It changes by compare-and-set only; this file has the rules for that and the refusals.
-//! It holds neither addresses nor the shard's slots.
+//! handover in progress. A shard config changes only by compare-and-set. This file defines the rules for such
+//! changes, and the reasons for rejecting them. A shard config contains neither addresses nor the shard's
+//! slots.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;

@@ -1,6 +1,6 @@
-//! Which shard owns which slots, as the fewest possible ranges in slot order, so that two tables with the
-//! same ownership compare equal. The table knows no nodes; a shard config names the node that serves the
-//! shard.
+//! Records which shard owns which slots. Ownership is stored as the fewest possible ranges in slot order, so
+//! that two tables with the same ownership compare equal. The table does not refer to nodes; the shard config
+//! names the node that serves a shard.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

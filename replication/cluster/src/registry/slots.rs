@@ -1,4 +1,4 @@
-//! Changes of the slots' owners.
+//! Registry changes that concern the ownership of slots.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

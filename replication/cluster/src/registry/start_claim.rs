@@ -1,5 +1,5 @@
-//! The incarnation that a process claims, and whether it descends from the recorded one.
-//! `membership/starts.rs` has the rules that also need to know where the node was last heard.
+//! The incarnation that a process claims, and whether it descends from the recorded incarnation. Rules that
+//! also depend on where the node was last heard from are in `membership/starts.rs`.
 
 use alloc::vec::Vec;
 

@@ -1,4 +1,5 @@
-//! The cluster's users, as the registry holds them. Their rules are text, as ACL LIST shows it.
+//! The cluster's users, as the registry stores them. Their rules are stored as text, in the form that ACL
+//! LIST shows.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;

@@ -1,4 +1,4 @@
-//! Changes of the users and of the passwords in the members' files.
+//! Registry changes that concern the users, and the passwords in the members' files.
 
 use alloc::borrow::ToOwned;
 

@@ -1,9 +1,10 @@
-//! `cluster-auto-join`: where an empty node may join without a person, and when the member that it replaces
-//! may be removed. These are the rules that protect data. The registry applies them again when a change is
-//! committed, so a delayed proposal does no harm. `machine/auto_join.rs` adds which nodes answer.
+//! `cluster-auto-join`: decides where an empty node may join without an operator, and when the member that it
+//! replaces may be removed. These are the rules that protect data. The registry applies them again when a
+//! change is committed, so a delayed proposal does no harm. `machine/auto_join.rs` additionally considers
+//! which nodes are responding.
 //!
-//! Two nodes are namesakes if they announce the same host and port. A node that has lost its disk is a
-//! namesake of the member that it was.
+//! Two nodes are *namesakes* if they announce the same host and port. A node that has lost its disk is a
+//! namesake of the member that it used to be.
 
 use alloc::vec::Vec;
 

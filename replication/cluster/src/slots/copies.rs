@@ -1,5 +1,6 @@
-//! How many copies of its keys a shard has. After a migration the source deletes all its copies of the slots.
-//! So holdfast's own commands and `cluster-rebalance-slots` move no slots to a shard with fewer copies. Pure.
+//! Counts how many copies of its keys a shard has. After a migration, the source deletes all its copies of
+//! the slots. So holdfast's own commands and `cluster-rebalance-slots` never move slots to a shard with fewer
+//! copies. This module is pure.
 
 use alloc::collections::BTreeSet;
 use core::fmt;

@@ -1,6 +1,6 @@
-//! The outcome of a proposed slot migration. The masters of both shards derive it from each new registry,
-//! whatever answer they got to the proposal, because the answer may have got lost and the proposal may still
-//! be on its way.
+//! The outcome of a proposed slot migration. The masters of both shards derive the outcome from each new
+//! registry, regardless of the answer that they received to the proposal. This is because the answer may have
+//! been lost, and the proposal may still be in transit.
 
 use holdfast_ids::{ShardId, SlotRange};
 

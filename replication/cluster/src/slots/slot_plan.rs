@@ -1,5 +1,5 @@
-//! Which slots move so that each master has its share. `holdfast cluster rebalance` carries out the whole
-//! plan; `cluster-rebalance-slots` carries out only its first slots. Pure.
+//! Plans which slots must move so that each master owns its share. `holdfast cluster rebalance` carries out
+//! the whole plan, whereas `cluster-rebalance-slots` moves only the plan's first slots. This module is pure.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;

@@ -1,7 +1,7 @@
-//! The addresses of members, shared by all tasks that dial. A member is known by its id, which it proves in
-//! each hello; an address is only where it was last found. The registry has the addresses that a majority of
-//! the voters agreed on. A member that has moved is dialed at the address that it, or another member,
-//! reports.
+//! The addresses of members, shared by all tasks that dial. A member is identified by its id, which it proves
+//! in each hello (the handshake of a connection). An address only says where the member was last found. The
+//! registry holds the addresses that a majority of the voters agreed on. A member that has moved is dialed at
+//! the address that it, or another member, reports.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -1,5 +1,5 @@
 //! Dials one node for one purpose. Gossip, the metadata group, the log stream and slot migrations all use
-//! this.
+//! this module.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,8 +1,8 @@
 //! Echoes, with which a node tests whether its link carries large messages ([`FrameKind::Echo`]). An echo
-//! needs of the link what the log stream needs: the other node connects, this node sends much, and little
-//! comes back. So the tested node asks another node to *fetch* 64 KB from it, and to report when they have
-//! arrived. A *two-way echo* comes back whole, because forwarded clients need large messages in both
-//! directions.
+//! uses the link in the same way as the log stream: the other node connects, this node sends a lot of data,
+//! and little comes back. So the tested node asks another node to *fetch* 64 KB from it, and to report when
+//! the data has arrived. In a *two-way echo* the whole message is sent back, because forwarded clients need
+//! large messages in both directions.
 
 use std::net::SocketAddr;
 

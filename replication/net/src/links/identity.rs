@@ -1,4 +1,4 @@
-//! This node's identity for hellos.
+//! The identity that this node presents in a hello (the handshake of a connection).
 
 use std::sync::Arc;
 

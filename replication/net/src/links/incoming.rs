@@ -1,4 +1,5 @@
-//! Listens: does the hello, reads gossip, and hands connections for other purposes to the driver.
+//! Accepts connections: performs the hello handshake, reads gossip, and hands connections for other purposes
+//! to the driver.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! The bus's connections: this node listens, dials, and reads what arrives. This module knows no rule of the
-//! cluster: the driver decides which message goes to which node. A node sends gossip over the connection that
-//! it dialed and receives it over the one that the other node dialed, so that each side notices a broken path
-//! by itself.
+//! The bus's connections: this node listens, dials, and reads what arrives. This module contains no cluster
+//! rules; the driver decides which message goes to which node. A node sends gossip over the connection that
+//! it dialed, and receives gossip over the connection that the other node dialed. This lets each side detect
+//! a broken path independently.
 //!
 //! Modules in layer order, lowest first.
 

@@ -1,5 +1,4 @@
-//! What can go wrong while two nodes talk on a connection: the errors that all kinds of connections have in
-//! common.
+//! The errors that all kinds of connections between two nodes have in common.
 
 use bytes::Bytes;
 use tokio::io::AsyncRead;

@@ -1,6 +1,6 @@
-//! Limits the connections that have not proved the secret yet. At the limit, a new connection does not wait:
-//! another connection that is still in its hello is closed instead. So an attacker cannot keep a node out by
-//! connecting and staying silent.
+//! Limits the number of connections that have not yet proved that they know the secret. At the limit, a new
+//! connection does not wait. Instead, another connection that is still in its hello handshake is closed. So
+//! an attacker cannot lock a node out by connecting and staying silent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

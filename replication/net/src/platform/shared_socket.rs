@@ -1,9 +1,9 @@
-//! A connection whose input is read by a thread that waits for it anyway: a worker whose replies wait for a
-//! replica's acknowledgement. Its reader is a [`shared`](super::shared) task.
+//! A connection whose input is read by a thread that is waiting for that input anyway, namely a worker whose
+//! replies wait for a replica's acknowledgement. The connection's reader is a [`shared`](super::shared) task.
 //!
-//! A socket of tokio wakes its runtime's thread with every packet. This one wakes only the threads that watch
-//! it. Its own thread watches whenever no other does, and else reads every [`CHECK_PERIOD_MS`], because the
-//! others may be busy with a long command.
+//! A tokio socket wakes its runtime's thread for every packet. This socket wakes only the threads that watch
+//! it. The socket's own thread watches it whenever no other thread does. Otherwise the own thread reads once
+//! every [`CHECK_PERIOD_MS`], because the other threads may be busy with a long command.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};

@@ -1,6 +1,6 @@
-//! A task that the thread which wakes it may run, instead of waking the task's own thread. Waking a sleeping
-//! thread costs about as much as a request. It is one future under one lock, so what the task does and in
-//! which order does not depend on the thread.
+//! A task that may be run by the thread that wakes it, so that the task's own thread need not be woken.
+//! Waking a sleeping thread costs about as much as serving a request. The task is one future under one lock,
+//! so its actions and their order do not depend on which thread runs it.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;

@@ -1,4 +1,4 @@
-//! Sockets and tasks of a simulation. Every task is a local one: all nodes share a thread, and a paused node
+//! Sockets and tasks of a simulation. All tasks are local, because all nodes share one thread. A paused node
 //! is a set of local tasks that is not polled.
 
 use std::future::Future;

@@ -1,10 +1,10 @@
-//! Which certificate a node shows on the bus, and which ones it accepts. A certificate alone never admits a
-//! node: the hello demands the secret in any case.
+//! Decides which certificate a node presents on the bus, and which certificates it accepts. A certificate
+//! alone never admits a node, because the hello handshake always requires the secret.
 //!
-//! By default a node shows a self-signed certificate, and accepts any. With the operator's certificate
-//! authorities it accepts only certificates that they have signed and not revoked. Even a dialer's
-//! certificate must be valid for server authentication; a client-only one is refused. Names are not compared,
-//! because nodes change their addresses.
+//! By default, a node presents a self-signed certificate and accepts any certificate. If the operator has
+//! configured certificate authorities, the node accepts only certificates that they have signed and not
+//! revoked. Even the dialing node's certificate must be valid for server authentication; a client-only
+//! certificate is rejected. Names are not compared, because nodes change their addresses.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};

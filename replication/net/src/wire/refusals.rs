@@ -1,5 +1,5 @@
-//! Remembers which refused hellos were logged, so that a peer that tries again every second does not fill the
-//! log. The memory is bounded, since a refused peer may claim any node id.
+//! Remembers which rejected hellos have been logged, so that a peer that retries every second does not fill
+//! the log. The number of entries is bounded, because a rejected peer may claim any node id.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,11 +1,11 @@
-//! The secrets that a node proves and accepts in a hello.
+//! The secrets that a node proves and accepts in a hello (the handshake of a connection).
 //!
-//! With `cluster-secret` these are that secret and the one that it replaces. A cluster on one machine may run
-//! without `cluster-secret`. Then two things take its place:
+//! If `cluster-secret` is set, these are the configured secret and the secret that it replaces. A cluster on
+//! one machine may run without `cluster-secret`. Two other secrets are then used instead:
 //!
-//! * The member key (`member_key.rs`). It does not depend on the users, so members stay in touch however the
-//!   users change, even a member that was down meanwhile.
-//! * The password with which a client gets all permissions, for nodes that are to join. Such a node is told
+//! * The member key (`member_key.rs`). It does not depend on the users, so members can still connect after
+//!   any change of the users, even a member that was down during the change.
+//! * For nodes that want to join: the password that gives a client all permissions. Such a node is then told
 //!   the member key. A node that may have missed a change of the users accepts no password.
 
 use std::collections::BTreeSet;

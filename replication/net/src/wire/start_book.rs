@@ -1,6 +1,6 @@
-//! Tracks the current start (incarnation) of each other member. All connections share one `StartBook`. In a
-//! hello, each side uses it to check that the peer is the node that it claims to be, and not a copy of it
-//! ([`holdfast_cluster::KnownStart`]).
+//! Tracks the current start (incarnation) of every other member. All connections share one `StartBook`.
+//! During the hello handshake, each side uses it to check that the peer is the node that it claims to be, and
+//! not a copy of that node ([`holdfast_cluster::KnownStart`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

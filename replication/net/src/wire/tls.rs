@@ -1,8 +1,9 @@
-//! TLS 1.3 on the two halves of a connection. rustls does all of the protocol; this module moves its bytes.
+//! TLS 1.3 on the two halves of a connection. rustls implements the whole protocol; this module only moves
+//! the bytes.
 //!
 //! The read and write halves are independent, unlike those of tokio-rustls: a connection can move to another
-//! runtime, and either half can be dropped alone. Each write becomes one system call, and one record if it
-//! fits into one.
+//! runtime, and either half can be dropped alone. Each write becomes one system call, and one TLS record if
+//! it fits into a record.
 //!
 //! No `close_notify` is sent or required. Truncation is harmless: frames carry their length, and the end of
 //! the stream has no meaning in the protocol.

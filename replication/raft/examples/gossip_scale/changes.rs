@@ -1,5 +1,6 @@
-//! Measures what the metadata group and registry sync send while nothing changes, and what a change of the
-//! registry, a failover and a new node cost: messages, and the time until every node has the result.
+//! Measures what the metadata group and registry sync send while nothing changes. Also measures the cost of a
+//! registry change, a failover and a new node, both in messages and in the time until every node has received
+//! the result.
 
 use holdfast_cluster::gossip::random::Random;
 use holdfast_cluster::{Change, NodeRecord, Registry};

@@ -1,4 +1,4 @@
-//! Makes the nodes of a cluster, and the registry that they have agreed on.
+//! Creates the nodes of a cluster, and the registry that they have agreed on.
 
 use holdfast_cluster::gossip::random::Random;
 use holdfast_cluster::registry::change::{NodeAddress, NodeRecord};

@@ -1,5 +1,6 @@
-//! The metadata group of a cluster and the registry sync of all nodes outside it, in virtual time. Every node
-//! runs its real part (`member.rs`) on a simulated machine; the machines' network is simulated, too.
+//! Runs a cluster's metadata group, and the registry sync of all nodes outside the group, in virtual time.
+//! Every node runs its real code (`member.rs`) on a simulated machine. The network between the machines is
+//! simulated, too.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

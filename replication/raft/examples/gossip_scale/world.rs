@@ -1,8 +1,8 @@
-//! Runs many cluster cores in one process. Messages take a few milliseconds, and the network can be cut in
-//! two. Without a metadata group the registry never changes, and no node owns a slot, so that no node that
-//! comes back has to be replaced first. With one, the masters own all slots, and failed ones are replaced.
-//! Everything follows from one seed. This world is simpler than the core's own test world, so that a thousand
-//! nodes fit.
+//! Runs many cluster cores in one process. Messages take a few milliseconds, and the network can be split in
+//! two. Without a metadata group, the registry never changes. No node owns a slot in that case, so that a
+//! returning node does not have to be replaced first. With a metadata group, the masters own all slots, and
+//! failed masters are replaced. One seed determines the whole run. This world is simpler than the core's own
+//! test world, so that it can hold a thousand nodes.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};

@@ -1,4 +1,5 @@
-//! Compares the committed entries with a proposed change, and with a leader's entries to find a fork.
+//! Compares the committed entries with a proposed change. Also compares them with a leader's entries, to
+//! detect a fork.
 
 use holdfast_cluster::Change;
 use openraft::raft::AppendEntriesRequest;

@@ -1,4 +1,4 @@
-//! The log as openraft uses it: its two traits for storage.
+//! Implements openraft's two storage traits for the log.
 
 use std::fmt::Debug;
 use std::io;

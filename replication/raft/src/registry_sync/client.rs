@@ -1,7 +1,7 @@
-//! Syncs this node's registry while the node is outside the metadata group: asks members of the group for
-//! news, publishes the answers, and keeps the registry on disk. After a restart it begins with the copy on
-//! its disk, which may be old. That is safe: the voters grant no lease to a master that does not know its
-//! shard's newest state.
+//! Syncs this node's registry while the node is outside the metadata group. It asks members of the group for
+//! updates, publishes the answers, and stores the registry on disk. After a restart the node begins with the
+//! copy on its disk, which may be outdated. This is safe, because the voters grant no lease to a master that
+//! does not know its shard's newest state.
 
 use std::pin::Pin;
 use std::sync::Arc;

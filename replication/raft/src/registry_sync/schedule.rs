@@ -1,10 +1,10 @@
-//! Decides which member of the metadata group a node outside the group asks for news, and checks the answers.
-//! The node asks one member, its sync source, again and again. The sync source answers as soon as something
-//! has changed. Gossip shows whether other nodes have a newer registry: a node that stays behind asks the
-//! node that has it, and changes its sync source.
+//! Decides which member of the metadata group a node outside the group asks for updates, and checks the
+//! answers. The node repeatedly asks one member, called its *sync source*. The sync source answers as soon as
+//! something has changed. Gossip shows whether other nodes hold a newer registry. A node that stays behind
+//! asks the node that holds the newer registry, and changes its sync source.
 //!
-//! This module has no socket and no clock. A node in the group uses it, too, but asks no other node while
-//! Raft keeps it current.
+//! This module uses no socket and no clock. A node in the group also uses this module, but asks no other node
+//! while Raft keeps its registry current.
 
 use std::sync::Arc;
 

@@ -1,5 +1,6 @@
-//! Makes a sync source's answers: what has changed in the registry since the version that the asking node
-//! has, or all of it. This module has no socket and no clock; `client.rs` and `answers.rs` use it.
+//! Builds a sync source's answers. An answer contains either the whole registry, or what has changed since
+//! the version that the asking node holds. This module uses no socket and no clock. `client.rs` and
+//! `answers.rs` call it.
 
 use std::cmp::Ordering;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Notices when writes or acknowledgements wait for this node's disk. Writes of the log are sampled at each
-//! tick, so that they need not read the clock once more.
+//! Detects when writes or acknowledgements wait for this node's disk. Log writes are sampled at each tick, so
+//! that the writes themselves need no additional clock reading.
 
 use holdfast_storage::log::{Log, SLOW_OPERATION_MS};
 

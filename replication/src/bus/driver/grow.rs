@@ -1,6 +1,7 @@
-//! A lone node's first start as a member. It founds a cluster that continues its log. In a replica set it
-//! also takes all slots, so that its clients are served at once. A node that has never had a write takes no
-//! slots: it may be one of several that `holdfast cluster create` is about to form.
+//! Handles the first start of a formerly lone node as a member. The node founds a cluster that continues its
+//! log. In a replica set the node also takes all slots, so that its clients are served at once. A node that
+//! has never received a write takes no slots, because it may be one of several nodes that
+//! `holdfast cluster create` is about to form into a cluster.
 
 use holdfast_cluster::interface::OwnRecord;
 use holdfast_cluster::registry::change::Change;

@@ -1,5 +1,5 @@
-//! Makes, fetches and keeps the member key of a cluster without `cluster-secret`.
-//! [`holdfast_net::wire::secrets`] has the rules.
+//! Creates, fetches and stores the member key of a cluster without `cluster-secret`. The rules are in
+//! [`holdfast_net::wire::secrets`].
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 

@@ -1,4 +1,4 @@
-//! How this node changes its cluster: it joins another one, or founds one of its own.
+//! Moves this node to a different cluster: the node either joins another cluster, or founds one of its own.
 
 use std::io;
 

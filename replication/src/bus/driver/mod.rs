@@ -1,7 +1,8 @@
-//! Passes inputs to the cluster core, and carries out its actions. The driver owns the sockets and the clock.
-//! Only the core decides which node may lead, is in sync or may leave. On its own the driver only stops this
-//! node: when the registry names another master, and on a member's verdict about its directory
-//! (`own_start.rs`). Its duties are listed in the documentation of [`holdfast_cluster`].
+//! Passes inputs to the cluster core, and carries out the core's actions. The driver owns the sockets and the
+//! clock. Only the core decides which node may be master, is in sync or may leave. The only thing that the
+//! driver decides on its own is to stop this node. It does so when the registry names another master, and
+//! after a member's verdict about this node's directory (`own_start.rs`). The driver's duties are listed in
+//! the documentation of [`holdfast_cluster`].
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;

@@ -1,4 +1,4 @@
-//! Opens the node's part in its cluster, and connects all parts.
+//! Opens this node's cluster components, and connects them to each other.
 
 use std::sync::Arc;
 

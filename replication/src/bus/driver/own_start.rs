@@ -1,6 +1,6 @@
-//! Reacts when other members reject this process: because another process runs with the same node id, or
-//! because its data directory is an old snapshot ([`holdfast_cluster::KnownStart`]), or because it is on the
-//! losing side of a fork.
+//! Reacts when other members reject this process. They do so if another process runs with the same node id,
+//! if this process's data directory is an old snapshot ([`holdfast_cluster::KnownStart`]), or if this process
+//! is on the losing side of a fork.
 
 use holdfast_cluster::Verdict;
 use holdfast_cluster::interface::{Input, OwnRecord};

@@ -1,5 +1,5 @@
-//! Shared by the source and the target of a migration: the registry, this node's mastership, proposals and
-//! their outcome, and the end of interrupted migrations.
+//! What the source and the target of a migration share: the registry, whether this node is master, proposals
+//! and their outcome, and the cleanup of interrupted migrations.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! The source's side of a migration: slots of this shard go to the master of another one. Clients use them
-//! until the target has nearly everything. Then the slots are closed for some milliseconds, in which the last
-//! records are sent and the registry gives the slots to the target's shard. If anything fails before that,
-//! the slots stay here and are served.
+//! The source's side of a migration, which moves slots of this shard to the master of another shard. Clients
+//! use the slots until the target has received nearly everything. Then the slots are closed for a few
+//! milliseconds, during which the last records are sent and the registry assigns the slots to the target's
+//! shard. If anything fails before that assignment, this shard keeps the slots and continues to serve them.
 
 use std::borrow::Cow;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! The target's side of a migration: receives slots from another shard's master and writes them to this
-//! shard's log. They are hidden from clients until the registry gives them to this shard. If it does not, the
-//! received data are dropped.
+//! shard's log. The slots are hidden from clients until the registry assigns them to this shard. If the
+//! registry does not, the received data is discarded.
 
 use std::pin::pin;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Applies the records that the store has left for later, while further ones are logged and acknowledged.
+//! Applies the received records that the store has deferred, while further records are logged and
+//! acknowledged.
 
 use std::sync::atomic::Ordering;
 

@@ -1,5 +1,5 @@
-//! At the replica: connects to the master, tells it what this node has, applies what the master sends, and
-//! acknowledges it. Repeats that until it is told to stop.
+//! Runs at the replica: connects to the master, reports what this node already holds, applies what the master
+//! sends, and acknowledges it. The receiver repeats these steps until it is told to stop.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

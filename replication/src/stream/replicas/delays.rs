@@ -1,5 +1,5 @@
-//! Measures how long each replica takes for its acknowledgements. The cluster core uses that to find out on
-//! which machine a fault is ([`holdfast_cluster::in_sync::evidence`]).
+//! Measures how long each replica takes to acknowledge. The cluster core uses these delays to determine which
+//! machine is at fault ([`holdfast_cluster::in_sync::evidence`]).
 
 use holdfast_cluster::in_sync::WriteAck;
 use holdfast_cluster::in_sync::evidence::ReplicaDelay;

@@ -1,6 +1,6 @@
-//! How many replicas must have a write before it is acknowledged: `min-replicas-to-write`, and one replica in
-//! a shard that has several. Only members of the committed in-sync set count, because no election may promote
-//! any other replica.
+//! Decides how many replicas must hold a write before it is acknowledged: at least `min-replicas-to-write`,
+//! and at least one in a shard that has several replicas. Only members of the committed in-sync set count,
+//! because an election may not promote any other replica.
 
 use holdfast_cluster::in_sync::{MINIMUM_WAIT_MS, WriteAck};
 use holdfast_ids::Lsn;

@@ -1,4 +1,4 @@
-//! A master's state of its replicas. It decides which part of the log is kept for them, which writes may be
+//! A master's state for its replicas. It decides which part of the log is kept for them, which writes may be
 //! acknowledged to clients, which replicas should be in the in-sync set, and what clients are shown.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,6 @@
-//! Status of the replicas and the in-sync set, for clients: what a write waits for, and which replicas are
-//! out of the set and why. It is computed when a client asks, so that acknowledgements do not become slower.
+//! The status of the replicas and the in-sync set, for clients: what a write waits for, and which replicas
+//! are out of the set and why. The status is computed only when a client asks, so that it does not slow down
+//! acknowledgements.
 
 use std::collections::BTreeSet;
 

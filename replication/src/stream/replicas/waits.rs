@@ -1,5 +1,5 @@
-//! Finds out, while writes wait, whom they wait for, and whether that replica is slow. The core's ticks are
-//! too rare for that. Nothing runs here while nothing is written.
+//! While writes wait, determines which replica they wait for, and whether that replica is slow. The core's
+//! ticks are too infrequent for this purpose. This module does no work while there are no writes.
 
 use holdfast_cluster::in_sync::WriteAck;
 use holdfast_cluster::in_sync::pace::{Pace, STEP_MS};

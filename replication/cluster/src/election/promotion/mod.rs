@@ -1,6 +1,7 @@
-//! Elections: which members may win, which one is the freshest, and when enough members have answered. Pure:
-//! what is known about the members goes in, a decision comes out. The member with the highest (epoch, LSN)
-//! reported after the fence wins, never merely the one that answered first.
+//! The rules of elections: which members may win, which one has the freshest log, and when enough members
+//! have answered. These are pure functions, which take what is known about the members and return a decision.
+//! The winner is the member that reports the highest (epoch, LSN) after the election fence was raised. A
+//! member never wins merely because it answered first.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;

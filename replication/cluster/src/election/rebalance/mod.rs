@@ -1,12 +1,12 @@
-//! `cluster-rebalance-masters`: when a machine is back and its nodes are in sync, masters move until they are
-//! spread evenly over the machines again (`cluster-zone`, by default the address). Pure; the metadata leader
-//! proposes the result, and the handover works as for CLUSTER FAILOVER. No data is copied: each shard stays
-//! on the machines that it is on.
+//! `cluster-rebalance-masters`: when a machine has returned and its nodes are in sync, masters move until
+//! they are spread evenly over the machines again. A machine is identified by `cluster-zone`, or by default
+//! by its address. This module is pure: the metadata leader proposes the result, and the handover works as
+//! for CLUSTER FAILOVER. No data is copied, because each shard stays on the same machines.
 //!
 //! Masters never move back and forth. Each handover moves a master to a machine with at least two fewer
 //! masters, or is one step in a chain of handovers that does so. No handover begins before the whole cluster
-//! has been healthy and unchanged for a while. That time doubles after a failed handover, and when a new
-//! master fails soon: on a flapping machine, each failure costs its clients a failover.
+//! has been healthy and unchanged for a while. This waiting time doubles after a failed handover, and when a
+//! new master fails soon, because each failure of a flapping machine means another failover for its clients.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;

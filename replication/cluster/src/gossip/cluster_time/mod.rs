@@ -1,8 +1,8 @@
 //! The cluster's time is the median of the voters' clocks, so one wrong clock among three has no effect.
 //!
-//! Every pong carries its sender's clock. This node keeps each clock as an *offset*: how far that clock is
+//! Every pong carries its sender's clock. This node stores each clock as an *offset*: how far that clock is
 //! ahead of this machine's uptime. An offset stays valid when this machine's own clock jumps, and while the
-//! other node is away. So a failover leaves three clocks to choose from.
+//! other node is unreachable. So there are still three clocks to choose from after a failover.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

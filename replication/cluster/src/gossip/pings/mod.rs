@@ -1,7 +1,7 @@
-//! Decides which nodes to ping now, and what to tell them about other nodes. Every second a node pings the
-//! stalest of a few random nodes, and also every node that it has not heard of for too long. A message
-//! reports on a few random members and, when a voter sends it, on the suspected ones. For the cost with many
-//! nodes see docs/internals/gossip-scale.md.
+//! Decides which nodes to ping now, and what to tell them about other nodes. Every second, a node picks a few
+//! random nodes and pings the one for which its information is oldest. It also pings every node that it has
+//! not heard of for too long. A message reports on a few random members. A voter's message also reports on
+//! the suspected members. For the cost in a large cluster, see docs/internals/gossip-scale.md.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;

@@ -1,9 +1,12 @@
-//! Chooses the members of the metadata group. There are five voters, or seven with more than five zones
-//! (machines). They are spread so that the loss of one zone, or of any two processes, leaves a majority
-//! (docs/reference/guarantees.md lists which other failures do). A vote moves as soon as its node cannot use
-//! it any more. In a small cluster all other nodes are members as well. In a large one only some are, the
-//! learners; they are the sync sources of the remaining nodes, and can become voters at once. Pure; the
-//! metadata leader proposes the results as `Change::SetVoters` and `Change::SetLearners`.
+//! Chooses the members of the metadata group. There are five voters, or seven if there are more than five
+//! zones (machines). The voters are spread so that a majority survives the loss of one zone, or of any two
+//! processes. (docs/reference/guarantees.md lists the other failures that a majority survives.) A vote moves
+//! to another node as soon as its node can no longer use it.
+//!
+//! In a small cluster, all other nodes are members of the group as well. In a large cluster only some are.
+//! These non-voting members are the *learners*. The remaining nodes sync the registry from them, and a
+//! learner can become a voter at once. This module is pure: the metadata leader proposes the results as
+//! `Change::SetVoters` and `Change::SetLearners`.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;

@@ -1,16 +1,16 @@
 //! The migration queue. `redis-cli --cluster reshard` requests one slot after the other. The source master
-//! queues each request, answers, and moves all queued slots in one migration. Pure; the source master
-//! decides.
+//! queues each request, answers it, and moves all queued slots in one migration. This module is pure, and the
+//! source master makes its decisions with it.
 //!
-//! Queuing changes no owner. The source serves the slot until the migration hands it over, as in any
-//! migration. The rules here only keep an early answer from misleading the client:
+//! Queuing a slot does not change its owner. The source serves the slot until the migration hands it over, as
+//! in any migration. The rules in this module only keep an early answer from misleading the client:
 //!
 //! | rule | why |
 //! |---|---|
-//! | The first slot of a series of requests, or a single slot, moves before the answer. | A single command is complete when it is answered, and a target that refuses slots is reported at once. |
+//! | The first slot of a series of requests, or a single slot, moves before the answer. | A single command is complete when it is answered, and a target that rejects slots is reported at once. |
 //! | The answer waits while too much is queued. | When `redis-cli` exits, only a short queue is left to move. |
-//! | The answer for a shard's last slot waits until all have moved. | The emptied master can be removed, or made a replica, at once. |
-//! | After a failure the next request is refused. | The tool stops, and shows the reason. |
+//! | The answer for a shard's last slot waits until all slots have moved. | The emptied master can be removed, or made a replica, at once. |
+//! | After a failure, the next request is rejected. | The tool stops, and shows the reason. |
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;

@@ -1,11 +1,13 @@
 //! `cluster-rebalance-slots`: when one master has many more slots than the others, it gives some of them to
-//! the master with the fewest, a few at a time. Pure; the metadata leader decides, and the slots move as by
-//! CLUSTER MIGRATESLOTS. Nodes do not tell each other how many bytes they hold, so slots are counted.
+//! the master with the fewest, a few at a time. This module is pure. The metadata leader decides, and the
+//! slots move as they do with CLUSTER MIGRATESLOTS. The balance is measured in slots, because nodes do not
+//! tell each other how many bytes they hold.
 //!
-//! No migration undoes another one: a master gives only what it has above its share, and gets no more than
-//! its share. Nothing begins while slots move for another reason, for example because a master is being
-//! drained. A master without slots gets none: it was drained, or it is new and `holdfast cluster add` has to
-//! give it the libraries of functions first. No slots move to a shard with fewer copies than they have now.
+//! No migration undoes another one, because a master gives away only slots above its share, and receives no
+//! more than its share. No migration begins while slots move for another reason, for example because a master
+//! is being drained. A master without slots receives none: either it was drained, or it is new and
+//! `holdfast cluster add` has to give it the function libraries first. Slots never move to a shard that keeps
+//! fewer copies than their current shard.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
