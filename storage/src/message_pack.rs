@@ -1,5 +1,6 @@
-//! Reads MessagePack that a later version may have written. A struct is an array of its fields, and rmp-serde
-//! refuses an array that is longer than the struct. [`decode`] skips such further fields, at any depth.
+//! Reads MessagePack that a later version may have written. A struct is encoded as an array of its fields,
+//! and rmp-serde rejects an array that is longer than the struct. [`decode`] skips such extra fields, at any
+//! depth.
 
 use std::fmt;
 use std::io::ErrorKind;

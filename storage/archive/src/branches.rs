@@ -1,9 +1,9 @@
 //! Decides which timelines of a shard follow each other and which have forked, without using a clock.
 //!
 //! A master that begins a timeline records the *tips* (current ends) of the timelines that its log follows.
-//! Such a predecessor is *succeeded* only while it stays at that tip, that is, until it gets more log or a
-//! new writer claims it. A timeline without a successor is a *head*. A shard with two heads has forked, and
-//! only the operator knows which branch is the right one.
+//! Such a predecessor counts as *succeeded* only while it stays at that tip, that is, until more log is added
+//! to it or a new writer claims it. A timeline without a successor is a *head*. A shard with two heads has
+//! forked, and only the operator knows which branch is the right one.
 
 use crate::contents::Tip;
 use crate::timeline::Timeline;

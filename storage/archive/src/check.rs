@@ -1,6 +1,6 @@
 //! A master's check of its shard's archive. The check lists all objects, deletes expired ones, re-reads some,
-//! and reports missing ones. It may take longer than `archive-delay`, so it does not depend on the node and
-//! can run on its own thread. `upload/checks.rs` acts on the findings.
+//! and reports missing ones. A check may take longer than `archive-delay`, so it is independent of the node's
+//! state and can run on its own thread. `upload/checks.rs` acts on the findings.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

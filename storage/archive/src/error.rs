@@ -1,4 +1,4 @@
-//! Why the archive cannot be used.
+//! The reasons why the archive cannot be used.
 
 use holdfast_ids::NEEDS_NEWER;
 

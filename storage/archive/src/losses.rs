@@ -1,6 +1,6 @@
-//! Finds archived writes that a failover has lost. They are no part of the shard's history, so no ordinary
-//! moment needs them. A new master that lacks them either replaces them with its newer epoch, or begins a new
-//! timeline (`upload/resume.rs`).
+//! Finds archived writes that were lost in a failover. These writes are not part of the shard's history, so
+//! no ordinary restore needs them. A new master that lacks them either replaces them with its newer epoch, or
+//! begins a new timeline (`upload/resume.rs`).
 
 use holdfast_ids::{Epoch, Lsn};
 

@@ -1,6 +1,6 @@
-//! Finds the cut, which is the position of a moment in a shard's log, and the index from which to reach it.
-//! Within a shard a moment is exact. Across shards, a restore to a time is exact only up to the clock skew
-//! between their masters.
+//! Finds the *cut*, which is the position in a shard's log at which a restore ends, and the index of slot
+//! images from which the restore can reach the cut. Within a shard, the restored point in time is exact.
+//! Across shards, a restore to a time is exact only up to the clock skew between their masters.
 
 use holdfast_ids::{Epoch, Lsn, ShardId};
 

@@ -1,4 +1,5 @@
-//! A folder or an S3 bucket as the archive's storage, and the threads that read ahead in it.
+//! Uses a folder or an S3 bucket as the archive's storage, and provides the threads that read ahead in that
+//! storage.
 
 use std::collections::VecDeque;
 use std::io::Read as _;

@@ -1,4 +1,5 @@
-//! Deletes objects that no moment within `archive-keep` needs. Backups stay unless they have an expiry time.
+//! Deletes objects that are not needed to restore any point in time within `archive-keep`. Backups are kept
+//! unless they have an expiry time.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,6 @@
-//! Rebuilds the slots as of a moment: loads each shard's images and replays its log up to the cut, with the
-//! code that a restart uses. A slot that migrated near the cut may then be in two shards, or in none.
-//! `Ownership` decides which copy is restored.
+//! Rebuilds the slots as of a point in time. It loads each shard's slot images and replays the shard's log up
+//! to the cut (the position of that point in the log), with the same code that a restart uses. A slot that
+//! migrated near the cut may then be in two shards, or in none. `Ownership` decides which copy is restored.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,10 +1,11 @@
-//! A timeline: an unbroken run of a shard's log, with its indexes. A master begins a new timeline when it
-//! cannot continue the last one: it has released log that the archive lacks, or its log differs.
+//! A timeline is an unbroken run of a shard's log, with its indexes of slot images. A master begins a new
+//! timeline when it cannot continue the last one, either because it has already released log that the archive
+//! lacks, or because its log differs from the archived log.
 //!
-//! Chunks may overlap, because an old master may still upload while its successor begins. Within an epoch the
-//! same LSN means the same bytes. A newer epoch takes precedence from its first LSN on: an older epoch's
-//! records beyond that LSN were lost in a way that docs/reference/guarantees.md allows. Every other
-//! difference begins a new timeline (`branches.rs`).
+//! Chunks may overlap, because an old master may still be uploading when its successor begins. Within an
+//! epoch, the same LSN means the same bytes. A newer epoch takes precedence from its first LSN on, because an
+//! older epoch's records beyond that LSN were lost in a way that docs/reference/guarantees.md allows. Every
+//! other difference begins a new timeline (`branches.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

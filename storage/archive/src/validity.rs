@@ -1,5 +1,5 @@
-//! Re-reads objects, and finds which moments of a timeline can be restored. A master's check, `restore
-//! --verify`, and a restore's choice of index all use these rules.
+//! Re-reads objects, and determines which points in time of a timeline can be restored. A master's check,
+//! `restore --verify`, and a restore's choice of index all use these rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

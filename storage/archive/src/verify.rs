@@ -1,5 +1,5 @@
-//! Verifies a whole archive without a node: reads every object, and finds the moments and restore points that
-//! cannot be restored.
+//! Verifies a whole archive without a node: reads every object, and finds the points in time and the restore
+//! points that cannot be restored.
 
 use holdfast_ids::ShardId;
 

@@ -1,4 +1,5 @@
-//! One number for all that a node may write, on disk and on the bus. docs/internals/formats.md has the rules.
+//! The format level: one version number for everything that a node may write, on disk and on the bus. The
+//! rules are in docs/internals/formats.md.
 
 use core::fmt;
 use core::sync::atomic::{AtomicBool, Ordering};

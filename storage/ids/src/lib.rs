@@ -1,6 +1,6 @@
 #![no_std]
-//! The basic terms of holdfast: slot, LSN, epoch and ids, and nothing else. The crate is `no_std`, so that no
-//! clock, socket, file or task can get in here.
+//! The basic terms of holdfast: slot, LSN, epoch and ids, and nothing else. The crate is `no_std`, so that it
+//! cannot use a clock, socket, file or task.
 extern crate alloc;
 #[cfg(test)]
 extern crate std;

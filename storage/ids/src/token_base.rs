@@ -1,8 +1,9 @@
 //! The part of a fencing token that all slots of a master share.
 //!
-//! A token is the sum of this base and the sequence of the slot's next record. The sequence makes tokens grow
-//! while no write is lost. The base makes them grow past lost writes: by an epoch where the loss is known,
-//! and by the clock where it is not, as after a disk has gone back in time.
+//! A token is the sum of this base and the sequence number of the slot's next record. The sequence number
+//! makes tokens grow as long as no write is lost. The base keeps tokens growing when writes are lost. If the
+//! loss is known, the base grows with the epoch. If the loss is not known, for example after a disk was
+//! rolled back to an earlier state, the base grows with the clock.
 
 use crate::Epoch;
 

@@ -1,7 +1,9 @@
 //! A document in memory. A value of up to 4 KB is one block of text, and so is a string of any length. A
-//! larger container is a list of parts. A part is a run of small items, or one large item.
+//! larger object or array (a *container*) is a list of parts. A part is a run of small items, or one large
+//! item.
 //!
-//! A clone shares all of that. A change then copies only the containers and the block on its way.
+//! A clone shares all of this memory. A later change copies only the affected block and the containers on the
+//! path to it.
 
 use std::hash::BuildHasher as _;
 use std::ops::Range;

@@ -1,5 +1,5 @@
-//! Places in a document, and the changes that can be made there. The log holds these, so a replay evaluates
-//! no path and computes no number.
+//! Places in a document, and the edits that can be made at a place. The log stores places and edits, so a
+//! replay does not evaluate any path or compute any number.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;

@@ -1,6 +1,7 @@
-//! JSON documents. A document is kept as its own compact text, so it takes hardly more memory than that, and
-//! reading all of it is a copy. A large one is cut into blocks, so that a change costs by what it changes.
-//! This crate knows no keys and no log. Modules in layer order, lowest first.
+//! JSON documents. A document is stored as its own compact text, so it takes hardly more memory than that
+//! text, and reading the whole document is a plain copy. A large document is split into blocks, so that the
+//! cost of an update is proportional to the part that changes. This crate knows nothing about keys or the
+//! log. Modules in layer order, lowest first.
 
 /// Finds the parts of a compact text.
 mod scan;

@@ -1,4 +1,5 @@
-//! Finds the parts of a compact text. Only [`Text`](crate::Text) makes such texts, so they are valid.
+//! Finds the parts of a compact JSON text. Only [`Text`](crate::Text) produces such texts, so they are known
+//! to be valid.
 
 use std::ops::Range;
 

@@ -1,5 +1,5 @@
-//! Loads images: those of all slots on several threads, or the image of one slot. Every chunk is verified
-//! before its entries are used, and each image must be exactly the one that the manifest names.
+//! Loads slot images: either those of all slots on several threads, or the image of one slot. Every chunk is
+//! verified before its entries are used, and each image must be exactly the one that the manifest names.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 

@@ -1,6 +1,7 @@
-//! Checkpoints: images of the slots, which allow the log below them to be removed, and the manifest that says
-//! where the images are. The order on disk is always: images synced → log durable and committed as far as
-//! they reach → manifest durable → log removed.
+//! Checkpoints consist of slot images, which allow the log below them to be removed, and the manifest, which
+//! says where the images are. The steps on disk always happen in this order: the images are synced, the log
+//! becomes durable and committed as far as the images reach, the manifest becomes durable, and then the log
+//! is removed.
 
 /// FORMAT: slot images, for checkpoints, full copies, slot migration and backups.
 pub mod image_format;

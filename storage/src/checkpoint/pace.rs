@@ -1,7 +1,7 @@
 //! Limits how much a checkpoint pass delays commands. The pass works for a few hundred microseconds and then
-//! rests for a multiple of that time, so it occupies a core that also serves clients only for short moments.
-//! When the log grows faster than the pass proceeds, the pass no longer rests: it must finish before the log
-//! has grown by as much as the pass will release.
+//! pauses for a multiple of that time. So if it shares a processor core with clients' commands, it occupies
+//! that core only briefly. When the log grows faster than the pass proceeds, the pass stops pausing, because
+//! it must finish before the log has grown by as much as the pass will release.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

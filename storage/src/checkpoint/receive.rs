@@ -1,9 +1,9 @@
-//! Stores images from another node (a full copy, a migrated slot, a backup) in this node's image files. Each
-//! chunk is verified and stored unchanged. Images that were made durable need not be sent again when the copy
-//! is interrupted.
+//! Stores slot images from another node (a full copy, a migrated slot, a backup) in this node's image files.
+//! Each chunk is verified and stored unchanged. If the copy is interrupted, images that are already durable
+//! need not be sent again.
 //!
-//! Unlike a pass, this module does not check that the log covers the images: the caller starts a log that
-//! continues from them.
+//! Unlike a checkpoint pass, this module does not check that the log covers the images, because the caller
+//! starts a log that continues from them.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
-//! Compacts image files that hold mostly superseded images. The images in them that are still the newest of
-//! their slots are copied together into new files, byte for byte, and the old files are removed. This runs at
-//! the end of a pass, never during one.
+//! Compacts image files that hold mostly superseded slot images. The images that are still the newest of
+//! their slots are copied byte for byte into new files, and the old files are removed. Compaction runs at the
+//! end of a checkpoint pass, never during one.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,6 @@
-//! Images of slots. An image is made while the slot serves commands: in one step when it is small, in several
-//! when it is large. Images are loaded into slots at a start and during a full copy.
+//! Makes and loads slot images. An image is made while the slot serves commands: in one step if the slot is
+//! small, and in several steps if it is large. Images are loaded into slots at startup and during a full
+//! copy.
 
 use std::borrow::Cow;
 

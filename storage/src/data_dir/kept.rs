@@ -1,6 +1,6 @@
-//! Quarantines the data of a whole directory, as a data directory of their own. This happens when the node
-//! was removed from its cluster, or when a copy from a master replaces data from before the node's last
-//! start. No size limit removes these data. They can be read without a cluster.
+//! Quarantines the data of a whole directory, in the form of a separate data directory. This happens when the
+//! node was removed from its cluster, or when a copy from a master replaces data from before the node's last
+//! start. This data is never deleted because of a size limit, and it can be read without a cluster.
 
 use std::path::{Path, PathBuf};
 

@@ -1,5 +1,5 @@
 //! Limits the disk space of quarantined data: the truncated tails of logs after a failover, logs that a full
-//! copy replaced, and damaged segments. Beyond a limit the oldest are removed.
+//! copy replaced, and damaged segments. When the limit is exceeded, the oldest data is removed.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
 //! Follows an open log. Replicas, migrations, the archive, psync replicas and standbys are all served through
-//! a [`Cursor`]; each says how far the log may be read for it.
+//! a [`Cursor`]. Each of these consumers specifies how far the log may be read for it.
 
 use holdfast_ids::Lsn;
 

@@ -1,12 +1,13 @@
-//! Decides when the durable watermark is written: the position in a segment's header up to which the log is
-//! known to be durable. Every explicit sync writes it. When syncs follow each other as fast as the disk
-//! allows, it is written only once in [`WATERMARK_PERIOD`]. The reason is that the watermark is in the header
-//! block of the segment, so that the next sync has to write a second place in the file. Measured in a virtual
-//! machine (ext4, 4000 bytes and an fdatasync, over and over): 290 µs, of which 52 µs of processor time,
-//! without a watermark; 420 µs and 85 µs with a watermark each time.
+//! Decides when the durable watermark is written. The watermark is a position, stored in a segment's header,
+//! up to which the log is known to be durable. Every explicit sync writes the watermark. When syncs follow
+//! each other as fast as the disk allows, the watermark is written only once per [`WATERMARK_PERIOD`]. The
+//! reason is that the watermark is in the segment's header block, so the next sync has to write to a second
+//! place in the file. In a measurement in a virtual machine (ext4, repeatedly writing 4000 bytes and calling
+//! fdatasync), one round took 290 µs without a watermark, including 52 µs of processor time. With a watermark
+//! in every round, it took 420 µs, including 85 µs of processor time.
 //!
-//! So the records that were made durable last may lie above the watermark for that long. If they are damaged
-//! and the machine loses its power at the same moment, the damage is taken for a torn tail.
+//! So the records that were made durable last may lie above the watermark for up to one such period. If these
+//! records are damaged and the machine loses power at the same time, the damage is mistaken for a torn tail.
 //!
 //! [`WATERMARK_PERIOD`]: crate::log::durable_watermark::WATERMARK_PERIOD
 

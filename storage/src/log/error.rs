@@ -1,5 +1,5 @@
-//! Errors of the log, one type per operation. They say where the problem is, what state is left, and what to
-//! do.
+//! Errors of the log, with one type per operation. Each error says where the problem is, what state the
+//! operation has left behind, and what to do.
 
 use std::io;
 use std::path::PathBuf;

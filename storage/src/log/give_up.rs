@@ -1,10 +1,11 @@
 //! Quarantines the beginning of a log when that part has damage or a gap, but slot images cover all of it
-//! (row J of `recovery/rows.rs`). Nothing is lost; but a replica that still needs records of this part gets a
-//! full copy.
+//! (row J of `recovery/rows.rs`). No data is lost, but a replica that still needs records from this part gets
+//! a full copy.
 //!
-//! If the damage reaches into the segment with the first record that is still needed, a new segment takes the
-//! needed records over. It begins where the images end. Once the new segment has its final file name, a start
-//! continues there, whatever is left of the older files. So an interruption does no harm.
+//! If the damage reaches into the segment that contains the first record that is still needed, the needed
+//! records are copied into a new segment, which begins where the images end. Once the new segment has its
+//! final file name, the next start continues from that segment, regardless of what is left of the older
+//! files. So an interruption does no harm.
 
 use std::io;
 use std::path::Path;

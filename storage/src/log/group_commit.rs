@@ -1,11 +1,12 @@
-//! Makes written records durable. Each log has a thread that calls fdatasync as often as `appendfsync` says,
-//! while the workers go on executing commands and writing records.
+//! Makes written records durable. Each log has a thread that calls fdatasync as often as `appendfsync`
+//! requires, while the workers continue to execute commands and write records.
 //!
 //! * Under `everysec` the thread also tells the disk to begin writing early, a megabyte at a time. Without
-//!   that, one fdatasync for a whole second of records stalled the worker on the same core for 4 ms or more.
-//! * Under `always` the thread also writes the records that were appended during the previous sync. A write
-//!   can stand still for milliseconds while the file system commits the sync before it, and every reply has
-//!   to wait for its sync anyway.
+//!   these early writes, one fdatasync for a whole second of records stalled the worker on the same core for
+//!   4 ms or more.
+//! * Under `always` the thread also writes the records that were appended during the previous sync. This is
+//!   because a write can block for milliseconds while the file system commits the preceding sync, and every
+//!   reply has to wait for its sync anyway.
 //!
 //! In a simulated world a task replaces the thread.
 

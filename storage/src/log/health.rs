@@ -1,5 +1,5 @@
-//! Whether the log accepts records: a full disk, from which it recovers, and errors after which it accepts
-//! nothing more.
+//! Tracks whether the log accepts records. The log recovers from a full disk, but after certain other errors
+//! it accepts no more records.
 
 use std::io;
 use std::sync::atomic::Ordering;

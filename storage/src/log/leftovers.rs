@@ -1,4 +1,4 @@
-//! Files in a log's directory that its next run does not need.
+//! Files in a log's directory that are not needed the next time that the log is opened.
 
 use std::io;
 use std::path::Path;

@@ -1,5 +1,6 @@
-//! A group of records that is too long to be kept in memory. The log takes only whole groups, so until a
-//! command has ended, or its last piece has reached a replica, its records wait in a temporary file.
+//! A group of records that is too long to be kept in memory. The log accepts only whole groups, so the
+//! records wait in a temporary file until the command has ended or, on a replica, until the group's last
+//! piece has arrived.
 
 use std::io;
 use std::path::Path;

@@ -1,5 +1,5 @@
 //! Measures how long the disk has been busy with one operation. A disk that hangs returns no error, and the
-//! thread that waits for it can report nothing, so another thread has to check.
+//! thread that waits for the disk cannot report anything, so another thread has to check.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,5 +1,6 @@
-//! How far the log is written, durable and committed. Any thread can read these positions, which are plain
-//! atomics. Code that waits for a position subscribes, and reads the position again when it is woken.
+//! The positions up to which the log is written, durable and committed. Any thread can read these positions,
+//! which are plain atomics. Code that waits for a position subscribes, and reads the position again when it
+//! is woken.
 
 use std::sync::Arc;
 

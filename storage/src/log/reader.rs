@@ -1,6 +1,6 @@
 //! Reads a log offline, without changing anything. The node may be stopped or running. `holdfast wal` uses
-//! this. The records are read by [`super::recovery`]; this module deals with what a running node changes
-//! meanwhile.
+//! this module. [`super::recovery`] reads the records, and this module handles the changes that a running
+//! node makes meanwhile.
 //!
 //! [`super::recovery`]: crate::log::recovery
 

@@ -1,6 +1,6 @@
-//! Disk space that the log keeps in reserve for when its disk is full. Most of it is then used to write the
-//! records that wait in memory, or by a checkpoint that releases log. The rest lets a restarting node write
-//! its new incarnation. Writes are accepted only while the reserve is complete.
+//! Disk space that the log keeps in reserve for when its disk is full. Most of the reserve is then used to
+//! write the records that wait in memory, or by a checkpoint that releases log. The rest lets a restarting
+//! node write its new incarnation. Writes are accepted only while the reserve has its full size.
 
 use std::io;
 use std::path::{Path, PathBuf};

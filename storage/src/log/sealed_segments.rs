@@ -1,4 +1,4 @@
-//! The full segments of an open log: which there are, and how their files are released.
+//! The list of an open log's full segments, and how their files are released.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,4 +1,5 @@
-//! One segment file: how it is made, filled, sealed and recycled. When that happens is decided elsewhere.
+//! One segment file: how it is created, filled, sealed and recycled. Other modules decide when each step
+//! happens.
 
 use std::io;
 use std::ops::Range;

@@ -1,7 +1,7 @@
 //! Wakes the log's thread when there is work for it. No wake-up is lost: the thread's next pass sees
-//! everything that a worker appended before it woke the thread. This also holds for a worker that did not
-//! wake the thread because another one had just done so. (`tests/threads` checks this in every order of
-//! steps.)
+//! everything that a worker appended before it woke the thread. This also holds for a worker that skipped the
+//! wake-up because another worker had just woken the thread. (`tests/threads` checks this under every
+//! interleaving.)
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Migrations that a node knows nothing of, because an unclean failover has removed them from its log. The
-//! registry still has them.
+//! Migrations that a node does not know about, because an unclean failover has removed them from its log. The
+//! registry still records these migrations.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,11 +1,11 @@
-//! One node's storage side of a slot migration between two shards. Incoming data are written as records of
-//! this shard's log, like any other change, so that replicas, restarts and images need no special handling.
-//! Data that have left are deleted in the same way.
+//! The storage side of a slot migration between two shards, on one node. Incoming data is written as records
+//! of this shard's log, like any other change, so that replicas, restarts and slot images need no special
+//! handling. Data that has moved to the other shard is deleted in the same way.
 //!
 //! This module does not decide who owns a slot. It makes sure that clients neither see nor change a slot
-//! while its owner is being decided. It deletes a slot's keys only when two conditions hold: a note among the
-//! slot's data says that it was migrating ([`crate::slots::notes`]), and the caller's function, called while
-//! the slot is held, says that another shard owns it.
+//! while its owner is being decided. It deletes a slot's keys only when two conditions hold. First, a note
+//! stored with the slot's data says that the slot was migrating ([`crate::slots::notes`]). Second, the
+//! caller's callback, which runs while the slot is locked, says that another shard owns the slot.
 
 pub mod missed;
 

@@ -1,6 +1,6 @@
-//! Groups of mutations, for matches without a wildcard. A match names the mutations that it deals with one by
-//! one, and the others by their groups. So a new mutation or data type does not compile until every such
-//! match says what to do with it.
+//! Groups of mutations, for match expressions without a wildcard. A match lists the mutations that it handles
+//! individually, and covers the others by naming their groups. So a new mutation or data type does not
+//! compile until every such match handles it.
 
 /// The pattern of all mutations in these groups: `mutations_of!(Hash, Set)`.
 ///

@@ -1,4 +1,4 @@
-//! Recognises the mutations of later versions.
+//! Recognises mutations that were written by later versions of holdfast.
 
 use holdfast_ids::FormatLevel;
 

@@ -1,6 +1,6 @@
-//! Writes MessagePack (msgpack.org, "Specification"): each number and length in its shortest form. Written by
-//! hand, because every write passes here, and a generic serializer would cost as much as the rest of the
-//! record together.
+//! Writes MessagePack (msgpack.org, "Specification"), with each number and length in its shortest form. This
+//! encoder is hand-written because every write goes through it, and a generic serializer would cost as much
+//! as all the other work for the record.
 
 /// Marker of an array of up to [`FIX_ARRAY_MAX`] elements, without its length.
 pub(super) const FIX_ARRAY: u8 = 0x90;

@@ -1,6 +1,6 @@
-//! Replaces sled in a simulated world, where sled cannot have its thread. The same rows are in one file,
-//! which is replaced as a whole. As with sled, a power cut may leave the newest rows, older ones, a file that
-//! cannot be read, or none.
+//! Replaces sled in a simulated world, where sled cannot run its thread. The same rows are stored in one
+//! file, which is replaced as a whole. As with sled, a power cut may leave the newest rows, older rows, an
+//! unreadable file, or no file.
 //!
 //! ```text
 //! rows   u32 little-endian count of entries; each: u32 length, key  u32 length, value;

@@ -1,6 +1,6 @@
 //! The arithmetic of INCRBYFLOAT and HINCRBYFLOAT: x87's 80-bit `long double` in software, so that results
-//! equal those of Redis on every machine. It has only what these commands need: parsing as `strtold` does,
-//! addition, and printing as `%.17Lf` without trailing zeros.
+//! equal those of Redis on every machine. This module implements only what these commands need: parsing as
+//! `strtold` does, addition, and printing as `%.17Lf` without trailing zeros.
 
 use std::fmt;
 use std::ops::{Add, Neg};

@@ -1,5 +1,5 @@
 //! Parses and prints numbers as Redis does: integers (`string2ll`) and doubles (`string2d`, `d2string`).
-//! [`crate::number::long_double`] has the extended precision of INCRBYFLOAT.
+//! [`crate::number::long_double`] implements the extended precision of INCRBYFLOAT.
 
 /// The extended precision in which INCRBYFLOAT computes.
 pub mod long_double;

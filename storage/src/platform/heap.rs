@@ -1,4 +1,5 @@
-//! What mimalloc holds, and how it returns free memory to the system (MEMORY MALLOC-STATS, PURGE).
+//! Reports how much memory mimalloc holds, and returns free memory to the system (MEMORY MALLOC-STATS,
+//! PURGE).
 #![expect(unsafe_code, reason = "mimalloc has these functions only in C")]
 
 use std::ffi::{CStr, c_char, c_int, c_long, c_void};

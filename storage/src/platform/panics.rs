@@ -1,7 +1,7 @@
-//! Ends a node's process when one of its threads panics. The thread may have left memory half changed, which
-//! must not be read any more; a replica takes over. Only panics of sled are survived, because sled holds
-//! nothing but an index. Tests and simulations run many nodes in one process and keep Rust's own rule: a
-//! panic ends only its thread.
+//! Ends a node's process when one of its threads panics. The thread may have left data in memory half
+//! changed, and such data must not be read any more. A replica then takes over. The process survives only
+//! panics in sled, because sled holds nothing but an index. Tests and simulations run many nodes in one
+//! process, so they keep Rust's default, in which a panic ends only its own thread.
 
 use std::cell::Cell;
 use std::panic::PanicHookInfo;

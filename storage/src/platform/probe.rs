@@ -1,5 +1,5 @@
-//! Tells the simulation what a simulated node does, at the moment it happens, so that its checkers need not
-//! infer it from outside. Without the feature `simulation` the calls compile to nothing.
+//! Reports each action of a simulated node to the simulation as it happens, so that the simulation's checkers
+//! need not infer it from outside. Without the feature `simulation`, the calls compile to nothing.
 
 use holdfast_ids::Lsn;
 

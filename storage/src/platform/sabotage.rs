@@ -1,7 +1,7 @@
-//! Sabotage: switches that each break one safety rule, to prove that the simulation's checkers notice.
-//! In a release build [`is_on`] is the constant `false`, and the compiler removes all code that depends on a
-//! switch. Rules that only real threads can show are broken with `set_in_process`, which only the tests' own
-//! program calls.
+//! Sabotage: switches that each break one safety rule, to prove that the simulation's checkers detect the
+//! violation. In a release build [`is_on`] is the constant `false`, and the compiler removes all code that
+//! depends on a switch. Some violations show up only with real threads. Those rules are broken with
+//! `set_in_process`, which only the tests' own program calls.
 //!
 //! To add a switch: add a variant here that says which rule it breaks; put `if sabotage::is_on(Switch::X)` at
 //! the one place that enforces the rule; add a test that sets the switch and expects a check to fail within a

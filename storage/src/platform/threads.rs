@@ -1,6 +1,6 @@
-//! Threads. A simulated world has none: all its nodes share one thread. There, [`run_in_parallel`] lets the
-//! caller do the work, [`at_most`] returns 1, starting a thread is an error, and [`sleep`] panics where it
-//! would stop all nodes.
+//! Threads. A simulated world cannot start threads, because all its nodes share one thread. In a simulation,
+//! [`run_in_parallel`] does the work on the calling thread, [`at_most`] returns 1, starting a thread is an
+//! error, and [`sleep`] panics where it would stop all nodes.
 //!
 //! [`run_in_parallel`]: crate::platform::threads::run_in_parallel
 //! [`at_most`]: crate::platform::threads::at_most

@@ -1,5 +1,5 @@
-//! Reads a payload's type and contents as a value. The functions return `None` when the bytes describe no
-//! value: a collection must not be empty, and must not have a field or member twice.
+//! Reads a payload's type and contents as a value. The functions return `None` when the bytes do not describe
+//! a valid value. For example, a collection must not be empty, and must not contain a field or member twice.
 
 use std::borrow::Cow;
 

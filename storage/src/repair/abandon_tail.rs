@@ -1,10 +1,10 @@
-//! Gives up the tail of a closed log when the rest of the shard does not have that tail: the node was
-//! replaced as master before any other member had those records. If they are damaged, no member can repair
-//! them, and the log could never be opened.
+//! Discards the tail of a closed log when no other member of the shard holds that tail. This happens when the
+//! node was replaced as master before any other member had received those records. If the records are
+//! damaged, no member can repair them, so the log could otherwise never be opened.
 //!
-//! Only the durable watermarks change: they say from here on that the log was durable up to the given LSN. So
-//! the next start takes bad bytes above it for a torn tail, which it removes. The valid records before them
-//! stay until the new master has this node truncate its log.
+//! Only the durable watermarks change: afterwards they say that the log was durable up to the given LSN. So
+//! the next start treats bad bytes above that LSN as a torn tail, and removes them. The valid records before
+//! the bad bytes stay until the new master tells this node to truncate its log.
 
 use std::path::{Path, PathBuf};
 

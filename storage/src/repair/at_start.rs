@@ -1,6 +1,6 @@
-//! Repairs the log of a node whose start found damage below the durable watermark. Another member of the
-//! shard provides the lost bytes, which are verified before they are put back. Damaged images are handled by
-//! [`Store::open_damaged`].
+//! Repairs the log of a node that found damage below the durable watermark at startup. Another member of the
+//! shard provides the lost bytes, which are verified before they are written back. Damaged slot images are
+//! handled by [`Store::open_damaged`].
 //!
 //! [`Store::open_damaged`]: crate::store::Store::open_damaged
 

@@ -1,6 +1,6 @@
-//! Looks for damage in image files while the node runs: in the header, in the chunks' headers, and in the
-//! newest image of each slot. It only reads. Errors in an image that was replaced meanwhile, or in its
-//! removed file, do not count as damage.
+//! Looks for damage in image files while the node runs: in the file header, in the chunk headers, and in the
+//! newest slot image of each slot. The check only reads. If an image was replaced during the check, errors in
+//! that image or in its removed file do not count as damage.
 
 use crate::checkpoint::image_files::{ChunkPlace, ImageFile, ImageFileError};
 use crate::checkpoint::manifest::Manifest;

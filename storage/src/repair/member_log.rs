@@ -1,6 +1,6 @@
 //! Reads records for the repair of a closed log from the files of another member of the shard. That member
-//! must be stopped, or its files must have been copied here. Even if both logs are damaged, they may together
-//! contain everything.
+//! must be stopped, or its files must have been copied to this machine. Even if both logs are damaged,
+//! together they may contain every record.
 
 use std::path::{Path, PathBuf};
 

@@ -1,20 +1,20 @@
 //! Damage on the disk: how it is found, and how it is repaired. All members of a shard have the same log, so
 //! bytes that one member has lost can be fetched from another.
 //!
-//! | damage | found by | repaired |
+//! | damage | found by | repair |
 //! |---|---|---|
-//! | in a full segment of a running node | the [`scrub`], which reads all full segments and images again and again; a sender that needs the segment for a replica | [`open_log`] writes a complete new segment, with the lost bytes from another member |
-//! | in a slot image of a running node | the [`scrub`] | the next checkpoint makes new images from memory |
-//! | in the log, at a start, in a part that slot images hold | `Log::open_covered` | that part is quarantined: nothing is lost without it |
-//! | in the rest of the log, at a start | `Log::open`: bytes below the durable watermark are not what was written | [`at_start`]: other members give the lost records, before the node serves anything |
-//! | in a slot image, or its file is lost, at a start | `Store::open` | `Store::open_damaged`: the node cannot be master, and copies everything from its master |
-//! | in the log, at a start, where the shard's master has other records | the same | [`abandon_tail`] gives up the end of the log: this node was replaced as master before any member had it |
-//! | no member has the bytes | all of these | an operator decides: [`salvage`] says what would be lost, and lets the node go on with the rest |
+//! | in a full segment of a running node | the [`scrub`], which repeatedly reads all full segments and slot images, or a sender that needs the segment for a replica | [`open_log`] writes a complete new segment, with the lost bytes from another member. |
+//! | in a slot image of a running node | the [`scrub`] | The next checkpoint makes new images from memory. |
+//! | in the log, at startup, in a part that slot images cover | `Log::open_covered` | The part is quarantined, which loses no data. |
+//! | in the rest of the log, at startup | `Log::open`, when bytes below the durable watermark are not what was written | [`at_start`] fetches the lost records from other members, before the node serves anything. |
+//! | in a slot image, or its file is lost, at startup | `Store::open` | With `Store::open_damaged`, the node cannot be master, and copies everything from its master. |
+//! | in the log, at startup, where the shard's master holds different records | the same | [`abandon_tail`] discards the end of the log, because this node was replaced as master before any member had received those records. |
+//! | no member holds the bytes | all of these | An operator decides. [`salvage`] reports what would be lost, and lets the node continue with the rest. |
 //!
-//! What another member sends is verified before it is used (CRC, LSN, epoch). A repaired file is written
-//! beside the damaged one, verified and synced, and only then takes its name; a copy of the damaged file is
-//! kept. So a repair that is interrupted changes nothing. The messages between members are in
-//! `holdfast-replication` (`replication/src/repair/`).
+//! Data from another member is verified before it is used (CRC, LSN, epoch). A repaired file is written
+//! beside the damaged one, verified and synced, and only then replaces the damaged file. A copy of the
+//! damaged file is kept. So an interrupted repair changes nothing. The messages between members are defined
+//! in `holdfast-replication` (`replication/src/repair/`).
 //!
 //! The modules are listed in layer order, lowest first.
 //!

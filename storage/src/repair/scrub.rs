@@ -1,6 +1,6 @@
-//! The background scrub: slowly reads everything that only a restart would read otherwise, namely sealed
-//! segments and slot images. It reports damage and repairs it, from memory or with bytes from another member
-//! of the shard.
+//! The background scrub, which slowly reads everything that otherwise only a restart would read: sealed
+//! segments and slot images. The scrub reports damage and repairs it, from memory or with bytes from another
+//! member of the shard.
 
 use std::collections::{BTreeSet, VecDeque};
 

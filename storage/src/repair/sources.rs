@@ -1,5 +1,5 @@
-//! Where lost bytes come from: another member of the shard has the same log. What it sends is verified here
-//! before it is used.
+//! The sources of lost bytes, which are other members of the shard, because they hold the same log. This
+//! module verifies what a member sends before it is used.
 
 use std::io;
 use std::ops::Range;

@@ -1,9 +1,9 @@
 //! Begins a new log in place of a closed one, at an LSN that no member's log has reached. The old segments
-//! are kept as evidence. All data that are to survive must be in slot images before this is called.
+//! are kept as evidence. All data that is to survive must be in slot images before this module is called.
 //!
-//! The new segment is created before the first old one is moved. Until the last one has been moved, a start
-//! finds that records are missing between them, and refuses to run. If a crash interrupts this, the same call
-//! completes it.
+//! The new segment is created before the first old segment is moved. Until the last old segment has been
+//! moved, a starting node finds that records are missing between the old and the new segments, and refuses to
+//! run. If a crash interrupts the operation, repeating the same call completes it.
 
 use std::io;
 use std::path::{Path, PathBuf};

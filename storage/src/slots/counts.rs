@@ -1,5 +1,5 @@
-//! Counts of keys, by database and slot. They are read without a slot's lock, so that eviction, RANDOMKEY
-//! and SCAN find the slots with keys without visiting the others.
+//! Counts of keys, by database and slot. The counts are read without a slot's lock, so that eviction,
+//! RANDOMKEY and SCAN can find the slots that contain keys without visiting the empty ones.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;

@@ -1,6 +1,7 @@
-//! Defragmentation. When most keys of one size are deleted, the few that remain keep the allocator's pages of
-//! that size from being freed. A pass moves every key to newly allocated memory, which fills some of these
-//! pages and empties the others. It changes no data, so the log does not learn of it.
+//! Defragmentation. When most keys of one size are deleted, the few that remain prevent the allocator from
+//! freeing its pages for that size. A defragmentation pass moves every key to newly allocated memory, which
+//! fills some of these pages and empties the others. The pass changes no data, so it writes nothing to the
+//! log.
 
 use holdfast_ids::{DatabaseId, SlotId};
 

@@ -1,5 +1,5 @@
-//! Finds the slots, and the databases of a slot, that have expired keys or fields. The caller deletes these
-//! through mutations.
+//! Finds the slots, and the databases of a slot, that contain expired keys or fields. The caller deletes
+//! those keys and fields through mutations.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};

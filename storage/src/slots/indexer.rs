@@ -1,5 +1,6 @@
-//! How indexes follow the slots. They learn of a command's changes all at once, after its records are in the
-//! log and before its slots are unlocked. So it is on a replica with each group of records.
+//! How search indexes follow changes of the slots. An index is told about all of a command's changes at once,
+//! after the command's records are in the log and before its slots are unlocked. A replica does the same for
+//! each group of records.
 
 use holdfast_ids::Lsn;
 

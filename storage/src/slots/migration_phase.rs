@@ -1,4 +1,4 @@
-//! How far a slot's migration has come.
+//! The phases of a slot's migration.
 
 /// A slot's migration phase. Only the masters know it, in memory. State that replicas need, or that must
 /// survive a master, is kept as a note among the slot's data ([`crate::slots::notes`]).

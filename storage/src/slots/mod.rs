@@ -1,7 +1,7 @@
-//! The 16384 slots, each under its own lock. Commands read and change them through a [`LockedSlots`]: it
+//! The 16384 slots, each under its own lock. Commands read and change slots through a [`LockedSlots`], which
 //! holds the locks of the slots that the command needs, applies the command's mutations, and appends the
-//! records to the log before it releases the locks. So the order of a slot's records in the log is the order
-//! of execution, and every change has its record. The modules are listed in layer order, lowest first.
+//! records to the log before it releases the locks. So a slot's records appear in the log in the order of
+//! execution, and every change is logged. The modules are listed in layer order, lowest first.
 //!
 //! [`LockedSlots`]: crate::slots::LockedSlots
 

@@ -1,4 +1,5 @@
-//! A pop that can be undone, and what has happened to its key since. This is only in the master's memory.
+//! A pop that can be undone, and what has happened to its key since the pop. This state exists only in the
+//! master's memory.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

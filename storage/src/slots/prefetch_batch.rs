@@ -1,8 +1,8 @@
-//! Prefetches the memory that a batch of requests or records will need. Finding a key takes several dependent
-//! memory reads. But sixteen independent reads run in parallel in the time of one. So the batch is prefetched
-//! stage by stage: first all slots, then the lines of their tables, then the blocks of the keys. When the
-//! whole batch is about one key, the members of its value are prefetched instead. Prefetching changes no data
-//! and may be left out.
+//! Prefetches the memory that a batch of requests or records will need. Finding a key takes several memory
+//! reads that depend on each other. But sixteen independent reads can run in parallel in the time of one. So
+//! the batch is prefetched stage by stage: first all slots, then the lines of their hash tables, then the
+//! blocks of the keys. When the whole batch concerns one key, the members of that key's value are prefetched
+//! instead. Prefetching changes no data and may be skipped.
 
 use holdfast_ids::{DatabaseId, Lsn, SLOT_COUNT, SlotId};
 use smallvec::SmallVec;

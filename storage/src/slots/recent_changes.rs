@@ -1,11 +1,12 @@
-//! Which keys the newest records of a slot have changed, so that a read of another key need not wait for
-//! these records. Queues keep all their keys in one slot, and its newest record is hardly ever committed.
+//! Tracks which keys the newest records of a slot have changed, so that a read of another key need not wait
+//! for these records to be committed. This matters for queues, which keep all their keys in one slot, so that
+//! the slot's newest record is hardly ever committed.
 //!
-//! The rule: a key has the same value at every LSN from `RecentChanges::lsn_of` on. So once the log is safe
-//! up to there, no failover can take back what the read has shown.
+//! The invariant is that a key has the same value at every LSN from `RecentChanges::lsn_of` on. So once the
+//! log is safe up to that LSN, no failover can roll back what the read has returned.
 //!
-//! A slot has this only after a read had to wait. It can be dropped at any time: reads then wait for the
-//! slot's newest record again.
+//! A slot tracks its recent changes only after a read has had to wait. This state can be dropped at any time,
+//! and reads then wait for the slot's newest record again.
 
 use std::collections::VecDeque;
 

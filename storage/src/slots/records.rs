@@ -1,6 +1,6 @@
-//! The changes of one command, transaction or script in one slot, encoded as the records that its commit
-//! appends. This is one record, unless its body would exceed the log's record size. Several records of a
-//! command form a group, which is applied as a whole or not at all.
+//! The changes of one command, transaction or script in one slot, encoded as the records that are appended
+//! when it commits. The changes form one record, unless that record's body would exceed the log's maximum
+//! record size. Several records of a command form a group, which is applied as a whole or not at all.
 
 use holdfast_ids::{DatabaseId, Epoch, SlotId, SlotSequence};
 

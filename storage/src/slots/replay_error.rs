@@ -1,4 +1,4 @@
-//! Why a record of the log cannot be applied to a slot.
+//! The reasons why a record of the log cannot be applied to a slot.
 
 use holdfast_ids::{Lsn, SlotId, SlotSequence};
 

@@ -1,13 +1,13 @@
-//! A lock that keeps commands out of *all* slots, without the cost of locking 16384 of them. KEYS needs it:
-//! its answer depends on the slots that have no keys, too.
+//! A lock that keeps commands out of *all* slots, without the cost of locking 16384 of them. KEYS needs this
+//! lock, because its answer also depends on the slots that contain no keys.
 //!
-//! It is a reader-writer lock in parts, so that workers share no cache line (Linux's "big reader lock"). A
-//! command with one slot holds one part, its *stripe*, as a reader. A command with more slots needs no
-//! stripe. The multi-slot lock keeps it out, because the command that closes the stripes holds that lock,
-//! too.
+//! It is a reader-writer lock that is split into parts, so that workers share no cache line (Linux's "big
+//! reader lock"). A command with one slot holds one part, its *stripe*, as a reader. A command with several
+//! slots needs no stripe. The multi-slot lock keeps such a command out, because a command that closes the
+//! stripes also holds the multi-slot lock.
 //!
-//! A stripe is entered *after* the slot is locked, and never waited for with a slot held. So a script that
-//! holds slots can close the stripes, and can lock any slot afterwards.
+//! A command enters its stripe *after* it has locked its slot, and never waits for a stripe while it holds a
+//! slot. So a script that holds slots can close the stripes, and can lock any slot afterwards.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

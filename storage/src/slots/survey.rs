@@ -1,5 +1,6 @@
-//! Stats for INFO that have no running total, because one would cost every command time. They are collected
-//! on request. Locked slots are skipped instead of waited for, so a command that holds slots may ask.
+//! Stats for INFO that are not kept as running totals, because updating a total would slow down every
+//! command. These stats are collected on request. Locked slots are skipped instead of waited for, so even a
+//! command that holds slots may request the stats.
 
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -1,4 +1,5 @@
-//! The changes of a slot that indexes have yet to follow. Indexes cover hashes and documents in database 0.
+//! The changes of a slot that have not been applied to the search indexes yet. Indexes cover hashes and
+//! documents in database 0.
 
 use std::cell::Cell;
 

@@ -1,4 +1,4 @@
-//! Clients that watch keys of the held slots, or are blocked on them.
+//! Clients that watch keys of the locked slots, or are blocked on such keys.
 
 use holdfast_ids::DatabaseId;
 

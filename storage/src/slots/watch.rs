@@ -1,6 +1,6 @@
-//! Clients that must be told when a key changes: those that WATCH it, and those blocked until it has
-//! something for them (BLPOP …). This state belongs to a slot and is guarded by the slot's lock. A slot
-//! without such clients has none of it.
+//! Clients that must be told when a key changes: those that WATCH the key, and those that are blocked until
+//! the key contains data for them (BLPOP …). This state belongs to a slot and is guarded by the slot's lock.
+//! The state does not exist in a slot without such clients.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,5 +1,5 @@
-//! The storage side of a standby: a second cluster that applies this one's log. `holdfast standby follow`
-//! reads each shard of the source, and sends steps to the masters of the standby
+//! The storage side of a standby, which is a second cluster that applies the log of a source cluster.
+//! `holdfast standby follow` reads each shard of the source, and sends steps to the masters of the standby
 //! (`docs/design/decisions/0023-the-standby.md`). Modules in layer order, lowest first.
 
 /// FORMAT: the notes of source and standby, and what they exchange with the service.

@@ -1,4 +1,4 @@
-//! The source's side of a standby: reads the log, and keeps the writes that a promoted standby lacks.
+//! The source's side of a standby: reads the log, and preserves the writes that a promoted standby lacks.
 
 use std::collections::BTreeSet;
 use std::io;

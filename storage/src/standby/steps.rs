@@ -1,5 +1,5 @@
-//! Reads and writes the notes of [`super::format`], and applies steps. All functions that take
-//! [`LockedSlots`] need slot 0 among them.
+//! Reads and writes the notes of [`super::format`], and applies steps. Every function that takes
+//! [`LockedSlots`] requires slot 0 to be among the locked slots.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! What a checkpoint pass needs of the store: the changed slots, and the guarantee that an image covers no
-//! record that a failover could truncate.
+//! What a checkpoint pass needs from the store: the changed slots, and the guarantee that a slot image covers
+//! no record that a failover could truncate.
 
 use std::cell::{Cell, OnceCell};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! When checkpoints are made, and which part of the log is released afterwards.
+//! Decides when checkpoints are made, and which part of the log is released afterwards.
 
 use std::io;
 use std::sync::atomic::Ordering;

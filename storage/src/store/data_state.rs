@@ -1,4 +1,4 @@
-//! Whether the node has its shard's data.
+//! Tracks whether the node holds its shard's data.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 

@@ -1,5 +1,6 @@
-//! Makes writes wait when the log grows faster than checkpoints free it. A checkpoint needs space for its
-//! images before it can free log. If writes took that space, no checkpoint could free anything any more.
+//! Makes writes wait when the log grows faster than checkpoints free it. A checkpoint needs disk space for
+//! its slot images before it can free log. If writes used up that space, no checkpoint could ever free
+//! anything again.
 
 use std::sync::atomic::Ordering;
 

@@ -1,4 +1,4 @@
-//! Whether writes may take more of the disk, decided from a few sizes.
+//! Decides from a few sizes whether writes may use more disk space.
 
 use std::sync::atomic::AtomicU64;
 

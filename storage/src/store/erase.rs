@@ -1,5 +1,6 @@
-//! Erases the bytes of deleted values from the node's own disk. Otherwise, on a node with few writes, they
-//! can stay indefinitely: in the log, in segments that wait to be overwritten, and in outdated images.
+//! Erases the bytes of deleted values from the node's own disk. Without this, on a node with few writes, the
+//! bytes can remain indefinitely in the log, in segments that wait to be overwritten, and in outdated slot
+//! images.
 
 use std::io;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! Why the data of a directory cannot be used.
+//! The reasons why the data of a directory cannot be used.
 
 use std::path::PathBuf;
 

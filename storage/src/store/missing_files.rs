@@ -1,5 +1,5 @@
-//! Notices files that were deleted, replaced or cut short while the node runs. The kernel lets a process go
-//! on writing to a deleted file, so no write fails.
+//! Detects files that were deleted, replaced or truncated while the node runs. No write fails in these cases:
+//! for example, the kernel lets a process continue to write to a deleted file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

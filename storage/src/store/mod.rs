@@ -1,5 +1,5 @@
-//! [`Store`]: a node's data directory with its slots, log and checkpoints. Upper crates open and use them
-//! through it. The modules are listed in layer order, lowest first.
+//! [`Store`]: a node's data directory with its slots, log and checkpoints. Higher-level crates open and use
+//! these parts through the store. The modules are listed in layer order, lowest first.
 //!
 //! [`Store`]: crate::store::Store
 

@@ -1,4 +1,5 @@
-//! Writes keys into a new data directory. They go straight to its log, so they need not fit into memory.
+//! Writes keys into a new data directory. The keys go straight to the directory's log, so they need not fit
+//! into memory.
 
 use std::path::Path;
 use std::sync::Arc;

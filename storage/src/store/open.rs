@@ -1,4 +1,4 @@
-//! Opens the data of a directory: loads the images, then replays the log from where they end.
+//! Opens the data of a directory: loads the slot images, then replays the log from where the images end.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,5 +1,6 @@
 //! The first records of a group that a master sends in several pieces, because the group is too long for one
-//! piece. They wait in a temporary file until the group is complete, because the log takes only whole groups.
+//! piece. These records wait in a temporary file until the group is complete, because the log accepts only
+//! whole groups.
 
 use holdfast_ids::Lsn;
 

@@ -1,4 +1,4 @@
-//! Takes the records that a master sends: writes them to the log, then applies them to the slots.
+//! Receives the records that a master sends: writes them to the log, then applies them to the slots.
 
 use std::sync::Arc;
 use std::time::Duration;

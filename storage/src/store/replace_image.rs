@@ -1,5 +1,6 @@
-//! Replaces a damaged image, found at a start, by one from another member of the shard. That member has gone
-//! on meanwhile, so it makes an image of a past state of the slot: one that the damaged node's log reaches.
+//! Replaces a damaged slot image that was found at startup with one from another member of the shard. That
+//! member's log has advanced meanwhile, so the member makes an image of a past state of the slot, namely a
+//! state that the damaged node's log reaches.
 
 use holdfast_ids::{Lsn, SlotId};
 

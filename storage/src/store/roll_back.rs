@@ -1,10 +1,11 @@
-//! Rolls back the uncommitted changes of a transaction or script. No old values are kept for that, because
-//! every command would pay for them. The changed slots are loaded again from their images and the log, which
-//! reads the slots' images and records twice.
+//! Rolls back the uncommitted changes of a transaction or script. Old values are not kept for this purpose,
+//! because keeping them would slow down every command. Instead, the changed slots are reloaded from their
+//! slot images and the log. A rollback reads these images and records twice.
 //!
-//! A checkpoint may run meanwhile. It cannot release a record that a locked slot still needs, because it has
-//! to lock the slot to mark it as imaged. But it can replace the slot's image, and release log that has no
-//! record of the slot. The slot's sequence numbers are checked to make sure that no record is missing.
+//! A checkpoint may run meanwhile. The checkpoint cannot release a record that a locked slot still needs,
+//! because it has to lock the slot to mark it as imaged. But it can replace the slot's image, and release log
+//! that contains no record of the slot. The slot's sequence numbers are checked to make sure that no record
+//! is missing.
 
 use std::collections::BTreeMap;
 

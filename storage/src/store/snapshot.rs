@@ -1,4 +1,5 @@
-//! All data as of one moment, read while commands go on; and a file to keep them in until they are sent.
+//! A snapshot of all data as of one point in time, which is read while commands continue, and a file that
+//! holds the snapshot until it is sent.
 
 use std::collections::BTreeMap;
 use std::io;

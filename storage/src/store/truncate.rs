@@ -1,4 +1,4 @@
-//! Truncates the log, and reloads the slots that have changes from the removed tail.
+//! Truncates the log, and reloads the slots that contain changes from the removed tail.
 
 use std::path::PathBuf;
 

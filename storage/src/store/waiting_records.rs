@@ -1,6 +1,6 @@
-//! Records of the master that are in this node's log, and not in its slots yet: applying them takes long, or
-//! a client's command holds one of the slots. The log accepts further records meanwhile, so that the master
-//! does not wait.
+//! The master's records that are in this node's log but have not been applied to its slots yet, because
+//! applying them takes a long time or because a client's command holds one of the slots. The log accepts
+//! further records meanwhile, so that the master does not wait.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! A vector in chunks: growth never moves more than one chunk of elements. For vectors that can have millions
-//! of elements.
+//! A vector that is stored in chunks, so that growth never moves more than one chunk of elements. It is meant
+//! for vectors that can have millions of elements.
 
 use std::ops::{Index, IndexMut};
 

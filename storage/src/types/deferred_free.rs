@@ -3,13 +3,12 @@
 //! A string is a single allocation of any length, and is freed at once.
 //!
 //! The thread runs at lower priority than the workers. While its backlog is too large, new values go to a
-//! second thread with normal priority; only the largest collections are then handed over, and the others are
-//! freed at once, so that commands that produce garbage slow down. The keys of an emptied slot are handed
-//! over even then, unless they are very few, because FLUSHALL empties all slots while it holds all their
-//! locks.
+//! second thread with normal priority. Only the largest collections are handed over then. The others are
+//! freed at once, which slows down the commands that produce garbage. The keys of an emptied slot are still
+//! handed over, unless they are very few, because FLUSHALL empties all slots while it holds all their locks.
 //!
-//! Garbage counts for the memory margin. So a backlog does not grow beyond `maxmemory`: the caller then frees
-//! its collection itself.
+//! Garbage counts towards the memory margin (the bound on the node's total memory). So the backlog may not
+//! grow beyond `maxmemory`. At that limit, the caller frees its collection itself.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};

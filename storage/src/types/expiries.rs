@@ -1,5 +1,5 @@
-//! Expiry indexes: `(expiry, hash of the name)`, soonest first. They exist for keys, and for the fields of a
-//! large hash.
+//! Expiry indexes, whose entries are `(expiry, hash of the name)`, soonest first. Such indexes exist for
+//! keys, and for the fields of a large hash.
 
 use super::rank_tree::RankTree;
 

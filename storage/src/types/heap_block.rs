@@ -1,6 +1,6 @@
-//! A heap block behind a pointer of eight bytes: a header, a word, and any number of bytes. Keys with small
-//! values, members of large collections and packed runs are such blocks. A table of blocks needs eight bytes
-//! per entry.
+//! A heap block behind a pointer of eight bytes. A block contains a header, a word, and any number of bytes.
+//! Keys with small values, members of large collections and packed runs are stored in such blocks. A table of
+//! blocks needs eight bytes per entry.
 //!
 //! ```text
 //! HeapBlock<H, W> → | header H | word W | length u32 or u16 | bytes … |

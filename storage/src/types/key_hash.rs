@@ -1,4 +1,4 @@
-//! Hashes of keys, and the order in which scans walk.
+//! Hashes of keys, and the order in which scans visit keys.
 
 use std::hash::{BuildHasher, Hasher};
 use std::sync::{LazyLock, OnceLock};

@@ -7,9 +7,9 @@
 //! The seconds are the low 24 bits of the monotonic clock in seconds. As in Redis they wrap around, so a key
 //! that has been idle for 194 days looks recently used.
 //!
-//! The frequency is Redis's LFU counter: a new key has 5, and each use raises it by 1 with a probability that
-//! falls as the counter grows. 255 stands for about a million uses. It falls by 1 in each minute without a
-//! use. It is counted only while an eviction policy needs it.
+//! The frequency is Redis's LFU counter. It starts at 5 for a new key, and each use raises it by 1 with a
+//! probability that falls as the counter grows. 255 stands for about a million uses. The counter falls by 1
+//! in each minute without a use. It is maintained only while an eviction policy needs it.
 
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,8 +1,10 @@
-//! Directives that data types and data commands read. They are global in the process; the server's
-//! `Config::apply_global_limits` sets them. Most are the sizes up to which a collection keeps its small form.
+//! Configuration directives that data types and data commands read. They are global to the process, and the
+//! server's `Config::apply_global_limits` sets them. Most of them are the sizes up to which a collection
+//! keeps its small encoding.
 //!
-//! The members of a shard may have different values. So a limit either changes only how a value is stored, or
-//! its effect is written into the mutation, as with the defaults for a stream's IDMP retention.
+//! The members of a shard may be configured with different values. So a limit must either change only how a
+//! value is stored, or have its effect written into the mutation. The defaults for a stream's IDMP retention
+//! are an example of the second kind.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 

@@ -1,6 +1,6 @@
-//! How a long string grows. The allocator copies a block that grows, so the string is in memory twice for a
-//! moment. A very long one therefore reserves addresses for all that it can become. They take no memory until
-//! they are written.
+//! How a long string grows. The allocator copies a block when it grows, so the string is briefly in memory
+//! twice. A very long string therefore reserves address space for its maximum length. The reserved addresses
+//! use no memory until they are written to.
 
 use crate::platform::heap;
 

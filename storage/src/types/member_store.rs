@@ -1,6 +1,6 @@
-//! Storage for the members of a large sorted set. Each member has a number of four bytes, which stands for it
-//! in the table of members and in the ordered tree. So these need neither pointers nor a second copy of a
-//! member.
+//! Storage for the members of a large sorted set. Each member has a four-byte number, which represents the
+//! member in the table of members and in the ordered tree. So the table and the tree need neither pointers
+//! nor a second copy of a member.
 //!
 //! The number is an index into `places`, and free places are reused. When there are clearly more free places
 //! than taken ones, members move from the end into free places, so that memory shrinks with the number of

@@ -1,6 +1,6 @@
-//! The data types: what a key can hold, in memory. A small collection is one packed run of bytes; a large one
-//! is a table or a tree that grows without a pause. Clients see the form only in OBJECT ENCODING. Modules in
-//! layer order, lowest first.
+//! The data types: what a key can hold, in memory. A small collection is one packed run of bytes. A large
+//! collection is a table or a tree that grows without pausing commands. Clients see the encoding only in
+//! OBJECT ENCODING. Modules in layer order, lowest first.
 
 /// Directives that data types and data commands read, such as the sizes of small collections.
 pub mod limits;

@@ -1,6 +1,6 @@
-//! Strings stored back to back in one block; each is its length in LEB128, then its bytes. Small collections
-//! and the nodes of lists are such runs. They need no allocation per element and have no unused bytes. To
-//! find an element, the run is walked.
+//! A *packed run*: strings stored back to back in one block, each as its length in LEB128 followed by its
+//! bytes. Small collections and the nodes of lists are packed runs. A run needs no allocation per element and
+//! has no unused bytes. Finding an element requires a linear scan of the run.
 
 use super::heap_block::{HeapBlock, Word};
 

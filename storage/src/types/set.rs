@@ -1,6 +1,6 @@
-//! A set: members without order. A small set of integers is a sorted run, in which each takes as many bytes
-//! as the widest needs. Any other small set is one packed run. A large set is a table of blocks, one for each
-//! member.
+//! A set of unordered members. A small set of integers is a sorted run, in which each integer takes as many
+//! bytes as the widest one needs. Any other small set is one packed run (strings stored back to back). A
+//! large set is a table of blocks, one for each member.
 
 use std::borrow::Cow;
 

@@ -1,6 +1,6 @@
-//! Remembers the byte offsets of the last elements in a list's last node. A packed run can only be walked
-//! from its front, and without the offsets each pop at the tail would walk it twice. On nodes of 40 elements
-//! that was a seventh of RPOP's processor time.
+//! Remembers the byte offsets of the last elements in a list's last node. A packed run can only be traversed
+//! from its front, so without the offsets each pop at the tail would traverse the run twice. On nodes of 40
+//! elements, these traversals took a seventh of RPOP's processor time.
 
 use super::packed::Packed;
 

@@ -1,9 +1,9 @@
 //! Schedules checks of the archive, and repairs the damage that they find.
 //!
-//! A *look* lists only the objects needed to restore the newest moment. It costs three listings, and can only
-//! raise a suspicion of damage (`doubt`). A *check* (`check.rs`) lists the whole shard, and only a check
-//! without findings clears the suspicion. Missing log is uploaded again while the node has it; everything
-//! else is repaired by a new index.
+//! A *look* lists only the objects that are needed to restore the newest point in time. It takes three
+//! listings, and can only raise a suspicion of damage (`doubt`). A *check* (`check.rs`) lists the whole
+//! shard, and only a check without findings clears the suspicion. Missing log is uploaded again if the node
+//! still holds it. All other damage is repaired by uploading a new index.
 
 use std::sync::Arc;
 

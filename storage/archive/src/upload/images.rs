@@ -1,5 +1,6 @@
-//! Uploads the images for one index. They are made from memory, one slot after the other, while commands go
-//! on. A slot that has had no record since the last index keeps its image, for some time.
+//! Uploads the slot images for one index. The images are made from memory, one slot after the other, while
+//! commands continue to run. If a slot has had no new record since the last index, its previous image is
+//! reused for a limited time.
 
 use std::collections::BTreeMap;
 

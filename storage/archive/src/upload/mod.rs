@@ -1,7 +1,7 @@
-//! Uploads one shard: its log, and now and then the images of the slots that have changed. Only a master
-//! uploads, and only log that is committed and on its own disk. So the same LSN in the same epoch is always
-//! the same bytes, and an old master's last upload does no harm. Before each upload, the master reads the
-//! claim in the timeline's `complete` object to detect any other writer.
+//! Uploads one shard: its log, and periodically the images of the slots that have changed. Only a master
+//! uploads, and it uploads only log that is committed and on its own disk. So the same LSN in the same epoch
+//! always holds the same bytes, and an old master's last upload does no harm. Before each upload, the master
+//! reads the claim in the timeline's `complete` object to detect any other writer.
 
 /// The state of a step, and the upload of log.
 mod step;

@@ -1,6 +1,6 @@
 //! Finds where a new master continues the archive: in a timeline whose log is a prefix of the master's log,
-//! or in a new timeline. The master claims that timeline before it uploads anything else. No other log is
-//! ever replaced.
+//! or in a new timeline. The master claims that timeline before it uploads anything else. It never replaces
+//! any other log.
 
 use std::collections::BTreeSet;
 

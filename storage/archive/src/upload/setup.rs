@@ -1,4 +1,4 @@
-//! Keeps a master's users and its configuration in its timeline.
+//! Stores a master's users and configuration in the master's timeline.
 
 use std::sync::Arc;
 

@@ -1,8 +1,9 @@
-//! JSONPath (RFC 9535) as Redis has it: without functions, and with the older form that begins with a dot or
-//! a name.
+//! JSONPath (RFC 9535) as Redis supports it: without functions, and with the legacy syntax that begins with a
+//! dot or a name.
 //!
-//! The crates for JSONPath do not serve here. `serde_json_path` reads only a `serde_json::Value`, and
-//! `jsonpath-rust` needs a node in memory for each value. A document would take three times its text.
+//! The existing JSONPath crates are not suitable. `serde_json_path` reads only a `serde_json::Value`, and
+//! `jsonpath-rust` needs a node in memory for each value. A document would then take three times as much
+//! memory as its text.
 
 /// The parts of a path.
 mod syntax;

@@ -1,4 +1,4 @@
-//! Reads the text of a path. No rule goes back over more than one token, so that takes linear time.
+//! Parses the text of a path. No rule backtracks over more than one token, so parsing takes linear time.
 
 use std::cmp::Ordering::{self, Equal, Greater, Less};
 

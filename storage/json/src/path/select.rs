@@ -1,4 +1,4 @@
-//! Finds the values that a path names, in the order of the document.
+//! Finds the values that a path selects, in document order.
 
 use std::cmp::Ordering;
 

@@ -1,24 +1,27 @@
-//! The manifest: which image of each slot is the newest, and where it is. It is kept in memory, and for the
-//! next start in the node's small state. A power cut may leave that state stale, broken or missing. The
-//! manifest is then rebuilt from the image files, which describe themselves.
+//! The manifest records which slot image is the newest for each slot, and where that image is. The manifest
+//! is kept in memory. For the next start it is also stored in the node's *small state* (a sled database). A
+//! power cut may leave the small state stale, broken or missing. The manifest is then rebuilt from the image
+//! files, which are self-describing.
 //!
-//! So nothing relies on the state. An image file is removed only when durable files have newer images of all
-//! its slots. Log is removed only after the directory's header has recorded the covered LSN, together with
-//! the images' [`ImageTally`]. A start decides by this table:
+//! So nothing relies on the small state. An image file is removed only when durable files contain newer
+//! images of all its slots. Log is removed only after the directory's header has recorded the covered LSN,
+//! together with the images' [`ImageTally`]. At startup the node decides according to this table, in which
+//! the *stamp* is the summary and checksum that the small state stores with its rows:
 //!
 //! | small state | image files | meaning and action |
 //! |---|---|---|
-//! | A. opens, matches its stamp, reaches the header's tally | none is newer than the stamp or without a row, and all rows have their bytes | in order |
-//! | B. opens, or is missing | anything else | stale: scan the files |
-//! | C. fails, panics, hangs, or does not match its stamp | | broken: quarantine it, scan the files |
-//! | D. B or C | the scan finds less than the state's rows or the header's tally | image files were lost: refuse to start |
-//! | E. B or C | a file cannot be scanned | damaged: refuse to start |
+//! | A. opens, matches its stamp, reaches the header's tally | No file is newer than the stamp or lacks a row, and the bytes of all rows exist. | The state is valid. |
+//! | B. opens, or is missing | Any other case. | The state is stale: scan the files. |
+//! | C. fails, panics, hangs, or does not match its stamp | | The state is broken: quarantine it, and scan the files. |
+//! | D. B or C | The scan finds less than the state's rows or the header's tally. | Image files were lost: refuse to start. |
+//! | E. B or C | A file cannot be scanned. | The file is damaged: refuse to start. |
 //!
 //! In rows D and E a node whose shard has other members starts without its images and copies everything
 //! ([`Manifest::open_unusable`]), unless there is no image file at all.
 //!
-//! A state that fails while the node runs (full disk, failed sync) is also quarantined, at the next change,
-//! and written anew from memory, because sled does not recover from an error by itself.
+//! If the small state fails while the node runs (for example on a full disk or a failed sync), it is also
+//! quarantined at the next change, and rewritten from memory. This is necessary because sled does not recover
+//! from an error automatically.
 //!
 //! [`ImageTally`]: crate::data_dir::ImageTally
 //! [`Manifest::open_unusable`]: crate::checkpoint::manifest::Manifest::open_unusable

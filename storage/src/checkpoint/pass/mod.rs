@@ -1,17 +1,21 @@
-//! The checkpoint pass: stores an image of each dirty slot, and finds out up to where the images cover the
-//! log.
+//! The checkpoint pass: stores a slot image of each dirty slot, and determines up to which LSN the images
+//! cover the log.
 //!
-//! The order on disk, for each image file, is: written and synced → log durable and committed as far as any
-//! image in it reaches → final name → manifest durable. After the last file the covered LSN is raised,
-//! durably, in the directory's header. Only then may the caller remove the log below it.
+//! For each image file, the steps on disk happen in this order: the file is written and synced, the log
+//! becomes durable and committed as far as any image in the file reaches, the file gets its final name, and
+//! the manifest becomes durable. After the last file, the covered LSN is durably raised in the directory's
+//! header. Only then may the caller remove the log below that LSN.
 //!
-//! **What is covered.** Let H be the end of the log that was applied to the slots when the pass began. There
-//! are three kinds of slots. A slot that was clean at that moment has all its records below H in an older
-//! image. A slot that was dirty at that moment is imaged later by this pass, so the image has all its records
-//! below H. A slot that became dirty since then lacks only records at or above H. So every record below H is
-//! in an image. H becomes the covered LSN once the log is durable and committed up to H; otherwise a
-//! truncation of the log could remove records that count as covered. The covered LSN never decreases; a
-//! failed pass leaves it unchanged.
+//! **What is covered.** Let H be the end of the log that had been applied to the slots when the pass began.
+//! There are three kinds of slots:
+//! * If a slot was clean when the pass began, an older image contains all its records below H.
+//! * If a slot was dirty when the pass began, this pass makes its image later, so the new image contains all
+//!   its records below H.
+//! * If a slot became dirty after the pass began, its image lacks only records at or above H.
+//!
+//! So every record below H is in an image. H becomes the covered LSN once the log is durable and committed up
+//! to H. Without this wait, a truncation of the log could remove records that count as covered. The covered
+//! LSN never decreases, and a failed pass leaves it unchanged.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

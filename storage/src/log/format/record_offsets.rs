@@ -1,5 +1,5 @@
-//! Notes the slot and file offset of each record in the active segment while records are written. They go
-//! into the index of the segment's seal.
+//! Tracks the slot and file offset of each record in the active segment while records are written. This
+//! information goes into the index in the segment's seal.
 
 /// Number of records in one piece. Pieces never move when more records are added. With a single vector, the
 /// worker that added one record too many had to copy half a million of them, into pages that the kernel had

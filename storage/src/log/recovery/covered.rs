@@ -1,11 +1,11 @@
-//! The part of a damaged log that a start gives up because slot images hold it (row J of [`super::rows`]),
-//! and how the epochs of the rest stay correct.
+//! Determines which part of a damaged log is discarded at startup because slot images cover it (row J of
+//! [`super::rows`]), and keeps the epochs of the remaining log correct.
 //!
-//! Two members compare their epochs to find out up to where their logs are the same: an epoch that began at
-//! the same LSN in both is the same one. The record that began an epoch may be lost. If only that record is
-//! lost, the epoch began where the damage begins. Otherwise the history gets an impossible start LSN: one
-//! byte before the epoch's first known record. No other log can agree with that, which forces a full copy.
-//! The same is done with an epoch that may have ended before the covered LSN.
+//! Two members compare their epochs to find out how far their logs are identical: an epoch that began at the
+//! same LSN in both logs is the same epoch. But the record that began an epoch may be lost. If only that
+//! record is lost, the epoch began where the damage begins. Otherwise the epoch history gets an impossible
+//! start LSN, namely one byte before the epoch's first known record. No other log can match this LSN, which
+//! forces a full copy. An epoch that may have ended before the covered LSN is treated in the same way.
 //!
 //! [`super::rows`]: crate::log::recovery::rows
 

@@ -1,5 +1,5 @@
-//! Reads a log from its files, at a start and offline, and decides where it ends. Whether bad bytes are a
-//! torn tail or damage is decided by the table at the head of `recovery/rows.rs`.
+//! Reads a log from its files, at startup and offline, and decides where the log ends. The table at the top
+//! of `recovery/rows.rs` decides whether bad bytes are a torn tail or damage.
 
 /// The decision between a torn tail and damage.
 mod rows;

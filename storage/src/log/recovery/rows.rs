@@ -2,23 +2,24 @@
 //!
 //! | row | the first place in a segment at which no valid record begins | decision |
 //! |---|---|---|
-//! | A | the next segment begins at this LSN | go on there |
-//! | B | in the newest segment, at or above the durable watermark: zeros or old bytes | the log ends here; the rest is removed |
-//! | C | in an earlier segment, at or above the durable watermark | a power cut lost the records: the log ends here; later segments are quarantined |
-//! | D | below the durable watermark, except in rows A, E and I | damage: refuse, with file, offset and slot |
-//! | E | at the end of a sealed segment, below the durable watermark, and the next segment begins later | a segment is missing: refuse |
-//! | F | as B, C or G, but a group of records lacks its last one | the log ends before the group; if the group began below the durable watermark: D |
-//! | G | as B, and a newer segment was never finished (a crash while it was made) | the log ends here; that segment is quarantined |
-//! | H | a valid record of a kind that this version does not know | a newer version wrote it: the scan itself refuses |
-//! | I | at the end of a sealed segment, and there is no next one, although a segment is sealed only when the next one exists | a segment is missing: refuse |
-//! | J | anywhere except in row A, but slot images hold everything up to a later place at which the log can go on | nothing is lost: the log begins there; what is before it is quarantined |
+//! | A | The next segment begins at this LSN. | Continue in the next segment. |
+//! | B | Zeros or old bytes are in the newest segment, at or above the durable watermark. | The log ends here, and the rest is removed. |
+//! | C | The place is in an earlier segment, at or above the durable watermark. | A power cut lost the records. The log ends here, and later segments are quarantined. |
+//! | D | The place is below the durable watermark, and rows A, E and I do not apply. | This is damage. Reject the log, and report file, offset and slot. |
+//! | E | The place is at the end of a sealed segment and below the durable watermark, and the next segment begins later. | A segment is missing. Reject the log. |
+//! | F | As B, C or G, but a group of records lacks its last record. | The log ends before the group. If the group began below the durable watermark, row D applies. |
+//! | G | As B, and a newer segment was never finished, because of a crash while it was being created. | The log ends here, and the unfinished segment is quarantined. |
+//! | H | The record is valid, but of a kind that this version does not know. | A newer version wrote the record. The scan itself rejects the log. |
+//! | I | The place is at the end of a sealed segment and there is no next segment, although a segment is sealed only when the next one exists. | A segment is missing. Reject the log. |
+//! | J | The place is anywhere except as in row A, but slot images contain everything up to a later place at which the log can continue. | Nothing is lost. The log begins at the later place, and everything before it is quarantined. |
 //!
 //! The durable watermark is the highest of the watermarks in all segments. If the machine has not rebooted
-//! since it was written, all later writes can be read too, synced or not. The end of the last valid record
-//! then serves as the watermark, so a bad record with valid ones after it is damage. After a reboot the disk
-//! can have a later page without an earlier one. Then the valid records after the end are quarantined before
-//! they are removed (rows B, C and F). Row J comes before all others except A and H. It applies only to a
-//! start whose images can all be read.
+//! since the watermark was written, all later writes can be read too, whether or not they were synced. The
+//! end of the last valid record then serves as the watermark, so a bad record that is followed by valid ones
+//! is damage. After a reboot, the disk can contain a later page but lack an earlier one. In that case, the
+//! valid records after the log's end are quarantined before they are removed (rows B, C and F). Row J takes
+//! precedence over all other rows except A and H. It applies only at startup, and only if all slot images can
+//! be read.
 
 /// What follows a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

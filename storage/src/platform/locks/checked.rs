@@ -1,4 +1,4 @@
-//! `parking_lot`'s locks, as far as holdfast uses them, with a check of their order.
+//! Wraps the `parking_lot` locks that holdfast uses, and checks the order in which they are acquired.
 
 use std::fmt;
 use std::marker::PhantomData;

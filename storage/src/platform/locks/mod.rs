@@ -1,9 +1,10 @@
-//! The locks of a node. In a release they are `parking_lot`'s. Builds with debug assertions also check the
-//! order in which threads take them (`order.rs`). The simulation does not: all its nodes share one thread.
+//! The locks of a node. In a release build they are plain `parking_lot` locks. Builds with debug assertions
+//! also check the order in which threads acquire them (`order.rs`). The simulation does not check the order,
+//! because all its nodes share one thread.
 //!
-//! A [`LongMutex`] is held during long work: a checkpoint, a truncation of the log, a copy. In a simulated
-//! world such work can be suspended while it holds its lock, so a caller that needs the lock first lets that
-//! work continue. Elsewhere it is an ordinary mutex.
+//! A [`LongMutex`] is held during long work, such as a checkpoint, a truncation of the log or a copy. In a
+//! simulated world such work can be suspended while it holds its lock, so a caller that needs the lock first
+//! lets that work continue. Outside a simulation it is an ordinary mutex.
 
 /// Finds cycles in the order of locks.
 #[cfg(all(debug_assertions, not(feature = "simulation")))]

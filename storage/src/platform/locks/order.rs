@@ -1,12 +1,14 @@
-//! Finds deadlocks without the race that they need. The idea is that of Linux's lockdep.
+//! Finds potential deadlocks even if the race that would trigger them does not occur. The idea comes from
+//! Linux's lockdep.
 //!
-//! Locks that are made in one place and guard one type are a *class*. When a thread may wait for a lock while
-//! it holds another, that is an edge between their classes. An edge that closes a cycle causes a panic. Waits
-//! with a timeout count, because callers repeat them. Readers count like writers, because a waiting writer
-//! keeps new readers out.
+//! Locks that are created at the same place in the code and guard the same type form a *class*. When a thread
+//! may wait for one lock while it holds another, an edge is added between the two classes. An edge that
+//! closes a cycle causes a panic. Waits with a timeout also count, because callers retry them. Readers count
+//! like writers, because a waiting writer blocks new readers.
 //!
-//! One process sees only its own edges. If `HOLDFAST_LOCK_ORDERS` names a folder, each edge also becomes the
-//! name of an empty file there. `.ci/run` looks for cycles in the edges of all tests together.
+//! One process sees only its own edges. If `HOLDFAST_LOCK_ORDERS` names a folder, each edge is also recorded
+//! as the name of an empty file in that folder. `.ci/run` looks for cycles in the edges of all tests
+//! together.
 
 use std::cell::Cell;
 use std::panic::Location;

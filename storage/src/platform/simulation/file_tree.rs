@@ -2,9 +2,9 @@
 //! leaves.
 //!
 //! A change of a directory (a name added, renamed or removed) is durable once the directory has been synced.
-//! Until then the change is pending in a journal, and a power cut keeps or loses it. As in journaling file
+//! Until then the change is pending in a journal, and a power cut may keep or lose it. As in journaling file
 //! systems, changes of one directory are kept in order: when one is lost, all later ones are lost too.
-//! Different directories are independent. A rename is one change, of one or two directories.
+//! Different directories are independent. A rename is a single change that affects one or two directories.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

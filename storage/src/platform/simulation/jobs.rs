@@ -1,10 +1,11 @@
-//! Jobs: work that a real node does on threads of its own, such as checkpoints, copies and truncations of the
-//! log. A simulated world has one thread, so there each job is a coroutine with its own stack. A job gives
-//! the thread back at each call of [`yield_now`], and when it needs a lock that another job holds. Then
-//! simulated time goes on, and all nodes with it.
+//! Jobs are work that a real node does on separate threads, such as checkpoints, copies and truncations of
+//! the log. A simulated world has only one thread, so each job runs as a coroutine with its own stack. A job
+//! yields the thread at each call of [`yield_now`], and when it needs a lock that another job holds.
+//! Simulated time then advances, and all nodes continue to run.
 //!
-//! A task that is not a job cannot be suspended. When it needs a lock that a job holds, it runs that job
-//! until the lock is free. Its node stands still meanwhile, and [`super::World::note_blocked`] is called.
+//! A task that is not a job cannot be suspended. When such a task needs a lock that a job holds, it runs that
+//! job until the lock is free. The task's node is blocked meanwhile, and [`super::World::note_blocked`] is
+//! called.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;

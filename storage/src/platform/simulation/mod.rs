@@ -1,6 +1,7 @@
 //! The world of a deterministic simulation. The clock, random numbers, tasks and disks of simulated machines
-//! replace the real ones for all code that runs on this thread. This is compiled only with the feature
-//! `simulation`, which no production binary has. Even then everything is real until a world is installed.
+//! replace the real ones for all code that runs on this thread. This module is compiled only with the feature
+//! `simulation`, which no production binary enables. Even with the feature, the real implementations are used
+//! until a world is installed.
 //!
 //! ```text
 //! install(world) ── this thread's clock, random numbers, tasks ── World, written by the simulator (tests/)

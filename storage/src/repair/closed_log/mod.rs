@@ -1,12 +1,13 @@
 //! Repairs a log that cannot be opened because it is damaged below the durable watermark. The damaged records
-//! are replaced by those of another member of the shard. The log is read in the same way as at a start, with
-//! the same decision between damage and a torn tail (the rows of [`crate::log::recovery`]). A torn tail is
-//! left to the next start, and so is damage to records that slot images cover (row J).
+//! are replaced by those of another member of the shard. The log is read in the same way as at startup, with
+//! the same rules for distinguishing damage from a torn tail (the rows of [`crate::log::recovery`]). A torn
+//! tail is left for the next start to handle, and so is damage to records that slot images cover (row J).
 //!
 //! The length of a damaged record cannot be trusted, and the segment that was being written has no index. So
-//! the other member's records show where the valid part of this log continues: at the first boundary between
-//! them at which this log has a valid record. A repaired segment is a complete new file, which is synced
-//! before it takes the damaged file's name. A copy of the damaged file is kept.
+//! the other member's records are used to find where the valid part of this log continues. It continues at
+//! the first of their record boundaries at which this log contains a valid record. A repaired segment is a
+//! complete new file, which is synced before it replaces the damaged file. A copy of the damaged file is
+//! kept.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,4 @@
-//! What is lost if a node goes on with the valid part of its data.
+//! Describes what is lost if a node continues with only the valid part of its data.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,23 +2,24 @@
 //! reported first; then the valid part can be made the node's data.
 //!
 //! The rule applies to each slot separately: **a slot's records are applied up to the first missing one**,
-//! counted from its newest image. Its later records may be valid, but they are left out, because they change
-//! a state that is not known any more. Examples are a list without an element that was pushed before, and a
-//! key that was renamed meanwhile. Slots without missing records lose nothing. The records that are left out
-//! remain readable in the quarantined log. With few and large slots an operator may want these records
-//! nevertheless ([`RecordsAfterGap::Apply`]): then only the keys that a lost record changed are doubtful.
+//! starting from the newest slot image. The slot's later records may be valid, but they are skipped, because
+//! they change a state that is no longer known. For example, a list may lack an element that a lost record
+//! pushed, or a lost record may have renamed a key. Slots without missing records lose nothing. The skipped
+//! records remain readable in the quarantined log. If the data is in a few large slots, an operator may want
+//! to apply these records anyway ([`RecordsAfterGap::Apply`]). In that case, only the keys that a lost record
+//! changed may be wrong.
 //!
-//! A slot whose newest image is damaged begins empty. If the log still has the slot's first record, the slot
-//! is complete again.
+//! A slot whose newest image is damaged begins empty. If the log still contains the slot's first record, the
+//! slot is rebuilt completely.
 //!
-//! Afterwards images are made of every slot, and a new log begins far beyond the old one's end, so that no
-//! other member takes it for the continuation of its own log: each member copies everything anew. In a
-//! cluster the new log begins without an epoch, so that a member that has records wins an election.
+//! Afterwards an image is made of every slot, and a new log begins far beyond the end of the old log. So no
+//! other member mistakes the new log for the continuation of its own, and each member takes a full copy. In a
+//! cluster the new log begins without an epoch, so that a member that still holds records wins an election.
 //!
-//! The work may be interrupted. Each image states the last record of the old log that it covers, so the
-//! images are consistent with the old log as long as the new one does not exist. The next start then finds
-//! the damage again, or continues normally if the log was repaired meanwhile. Once the first segment of the
-//! new log exists, the old log is given up, and another salvage only completes the work.
+//! A salvage may safely be interrupted. Each image states the last record of the old log that it covers, so
+//! the images are consistent with the old log as long as the new log does not exist. The next start then
+//! finds the damage again, or continues normally if the log was repaired meanwhile. Once the first segment of
+//! the new log exists, the old log is abandoned, and another salvage only completes the work.
 //!
 //! [`RecordsAfterGap::Apply`]: crate::repair::salvage::RecordsAfterGap::Apply
 

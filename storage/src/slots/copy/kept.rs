@@ -1,4 +1,4 @@
-//! Counts the old data that copies keep in memory.
+//! Counts the memory of old data that copies in progress still need.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;

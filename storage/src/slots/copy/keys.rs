@@ -1,4 +1,4 @@
-//! Copies the keys of one database, in the order of scans.
+//! Copies the keys of one database, in scan order.
 
 use super::kept::Kept;
 use super::large_value::{Emit, LargeValueCopy};

@@ -1,4 +1,5 @@
-//! Copies a list, from the head. The copy shares the list's nodes, so it keeps a node that the list drops.
+//! Copies a list, starting at its head. The copy shares the list's nodes, so a node that the list drops stays
+//! alive for the copy.
 
 use std::collections::VecDeque;
 use std::ops::Range;

@@ -1,8 +1,8 @@
-//! Copies a hash or a set in the order of scans, and a sorted set in ascending order. A hash's fields are
-//! called members here.
+//! Copies a hash or a set in scan order, and a sorted set in ascending order. This module also uses the word
+//! "members" for a hash's fields.
 //!
-//! A member that is about to change moves to a collection of the same type, which the copy owns. So it takes
-//! as much memory as its removal frees, in blocks of the same size.
+//! A member that is about to change is moved to a collection of the same type, which the copy owns. So the
+//! saved member takes as much memory as its removal frees, in blocks of the same size.
 
 use crate::mutation::Mutation;
 use crate::mutations_of;

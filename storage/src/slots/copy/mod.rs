@@ -1,18 +1,19 @@
-//! Copies a slot as of one moment while commands continue to change it. The copy is made in steps, each of
-//! which holds the slot's lock for a short time, and no second copy of the data is kept in memory. When a
-//! mutation is about to change data that the copy has not reached yet, these data are saved first
-//! ([`SlotCopies::save_before`]) and skipped later. So the parts together are the slot as it was when the
-//! copy began.
+//! Copies a slot as of one point in time while commands continue to change it. The copy is made in steps,
+//! each of which holds the slot's lock for a short time, and no second copy of the data is kept in memory.
+//! When a mutation is about to change data that the copy has not reached yet, this data is saved first
+//! ([`SlotCopies::save_before`]) and skipped later. So the parts together represent the slot as it was when
+//! the copy began.
 //!
-//! Small values are copied as a whole, large ones element by element: a hash's fields and a set's members in
-//! the order of scans, a sorted set's members in ascending order, a list's elements from the head, a string's
-//! bytes from the front. When a large value is about to be deleted or replaced, the copy takes ownership of
-//! it.
+//! Small values are copied as a whole, and large values element by element. A hash's fields and a set's
+//! members are copied in scan order, a sorted set's members in ascending order, a list's elements from the
+//! head, and a string's bytes from the front. When a large value is about to be deleted or replaced, the copy
+//! takes ownership of it.
 //!
 //! Several copies of a slot can be in progress at once ([`SlotCopies`]), so that a checkpoint does not wait
 //! for a slow replica. They share the deleted or replaced values that they own.
 //!
-//! What copies keep is bounded by `maxmemory`. A copy that would exceed the bound is ended, and begins anew.
+//! The memory that copies retain is bounded by `maxmemory`. A copy that would exceed this bound is aborted
+//! and restarted.
 //!
 //! This module locks nothing. The slot owns its copies and calls them under its own lock. The modules are
 //! listed in layer order, lowest first.

@@ -1,4 +1,5 @@
-//! The locks of a command, and the list of its slots. A slot keeps its position until the command ends.
+//! The locks of a command, and the list of its slots. A slot keeps its position in the list until the command
+//! ends.
 
 use std::cell::Cell;
 use std::ops::{Index, IndexMut};

@@ -1,4 +1,5 @@
-//! What a search needs of the slots: to fill an index, and to see the changes of its own transaction.
+//! The slot operations that search needs: filling an index, and seeing the changes of the search's own
+//! transaction.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! How a command gets its locks: the multi-slot lock if it needs that, then its slots, then its stripe.
+//! How a command acquires its locks: first the multi-slot lock if the command needs it, then its slots, and
+//! then its stripe (one part of the lock over all slots).
 
 use std::cell::Cell;
 use std::time::Duration;

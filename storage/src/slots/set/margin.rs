@@ -1,7 +1,7 @@
-//! Checks that a command's result fits into the memory margin: twice `maxmemory` and 128 MiB.
+//! Checks that a command's result fits into the memory margin, which is twice `maxmemory` plus 128 MiB.
 //!
-//! The node counts its data, but not the allocator's half-empty pages, which can take as much again. So a
-//! client's command is also checked against the real size of the process.
+//! The node counts the memory of its data, but not the allocator's half-empty pages, which can take as much
+//! memory again. So a client's command is also checked against the real size of the process.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;

@@ -1,7 +1,8 @@
-//! Pops whose elements may come back: by an undo ([`Pop`]), or because they are in flight ([`Ticket`]).
+//! Pops whose elements may return to their key, either because the pop is undone ([`Pop`]), or because the
+//! elements are in flight, that is, their receipt is not confirmed yet ([`Ticket`]).
 //!
-//! One rule holds for both. Whatever deletes or replaces the key as a whole makes its pops final, also when
-//! the key is missing because its last element was popped.
+//! One rule holds for both cases. Any operation that deletes or replaces the key as a whole makes the key's
+//! pops final. This is true even if the key no longer exists because its last element was popped.
 
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;

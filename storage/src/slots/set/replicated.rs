@@ -1,5 +1,5 @@
-//! Applies a master's records on a replica. It takes the locks that the master's command had, so readers see
-//! a group of records all at once.
+//! Applies a master's records on a replica. The replica takes the same locks that the master's command held,
+//! so readers see a group of records all at once.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Changes of whole databases: flushes and swaps. They cost by the slots that have keys.
+//! Changes of whole databases: flushes and swaps. Their cost is proportional to the number of slots that
+//! contain keys.
 
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -1,4 +1,4 @@
-//! Changes that concern a whole value: it moves to another key, is copied there, or is replaced.
+//! Changes that concern a whole value: the value is moved to another key, copied to another key, or replaced.
 
 use holdfast_ids::DatabaseId;
 

@@ -1,10 +1,11 @@
 //! Applies a log on several threads. Slots are independent of each other, so only the order of each slot's
 //! records matters. The thread that reads the log checks the records and collects them in a batch for each
 //! group of neighbouring slots. All batches of a group go to the same thread, which applies them slot by
-//! slot: in the log's own order nearly every record would wait for a slot that is not in the processor's
-//! cache. When one thread is enough, the reading thread applies the batches itself.
+//! slot. This is faster than the log's own order, in which nearly every record would wait for a slot that is
+//! not in the processor's cache. When one thread is enough, the reading thread applies the batches itself.
 //!
-//! The error is the same as in the log's order: the earliest record that cannot be applied.
+//! A failed replay reports the same error as a replay in log order would, namely the earliest record that
+//! cannot be applied.
 
 use std::io;
 use std::panic::resume_unwind;

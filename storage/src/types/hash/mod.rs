@@ -1,5 +1,5 @@
-//! A hash: field → value. A small hash is one packed run of alternating fields and values. It becomes a table
-//! when it grows large or a field gets an expiry.
+//! A hash, which maps fields to values. A small hash is one packed run (strings stored back to back) of
+//! alternating fields and values. It becomes a table when it grows large or a field gets an expiry.
 
 /// The fields of a large hash.
 mod fields;

@@ -1,5 +1,6 @@
-//! A list. A small one is one packed run. A large one is a sequence of packed nodes of bounded size.
-//! Nodes may be shared with a copy of the list. A shared node is copied before it is changed.
+//! A list. A small list is one packed run (strings stored back to back). A large list is a sequence of packed
+//! nodes of bounded size. Nodes may be shared with a copy of the list. A shared node is copied before it is
+//! changed.
 
 use std::collections::VecDeque;
 use std::ops::Range;

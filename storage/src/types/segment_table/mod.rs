@@ -1,6 +1,6 @@
-//! The elements of one segment of a [`Table`]: a hash table in lines of 64 bytes. A line
-//! holds the tags of its elements, then the elements. So a lookup almost always reads one line of the table,
-//! and then only the element that it looks for.
+//! The elements of one segment of a [`Table`], stored as a hash table in lines of 64 bytes. A line holds the
+//! tags of its elements, followed by the elements. So a lookup almost always reads one line of the table, and
+//! then only the element that it looks for.
 //!
 //! ```text
 //! table = line × n                    a table that needs less than a line has only part of one: 2, 4 or 6 words
@@ -8,14 +8,14 @@
 //! tag   = 0: the place is free; else 8 bits of the element's hash
 //! ```
 //!
-//! The hash of an element gives its home line. When that line is full, the element jumps to another line,
-//! which its tag gives, and from there goes on line by line, wrapping around at the end, to the first line
-//! that is not full. (Without the jump, full lines would form clusters: a lookup of a missing element would
-//! read 1.9 lines instead of 1.5, on average over tables of 10 to 200 elements.) `passed` counts the elements
-//! that went past a full line; a lookup ends at a line where it is 0.
+//! The hash of an element determines its home line. When that line is full, the element jumps to another
+//! line, which is determined by its tag. From that line it probes line by line, wrapping around at the end,
+//! until it finds a line that is not full. (Without the jump, full lines would form clusters: a lookup of a
+//! missing element would read 1.9 lines instead of 1.5, on average over tables of 10 to 200 elements.)
+//! `passed` counts the elements that went past a full line. A lookup ends at a line where this count is 0.
 //!
-//! The number of lines need not be a power of two. From four lines on a table grows by a quarter or less, in
-//! the steps to which allocators round sizes up.
+//! The number of lines need not be a power of two. A table with four or more lines grows by a quarter or less
+//! at a time, following the size classes to which allocators round up.
 //!
 //! What the unsafe code relies on:
 //! * `first` is the start of an allocation of `words` words of 8 bytes. When `words` is 0 it points to

@@ -1,6 +1,6 @@
-//! A sorted set: members ordered by score. A small one is one packed run, ascending. A large one keeps its
-//! members in a member store, where each has a number. A table finds a member's number by its name, and a
-//! counted tree orders the numbers by score.
+//! A sorted set: members ordered by score. A small sorted set is one packed run (strings stored back to
+//! back), in ascending order. A large one keeps its members in a member store, where each member has a
+//! number. A table finds a member's number by its name, and a counted tree orders the numbers by score.
 
 use std::cmp::Ordering;
 use std::ops::Range;

@@ -1,6 +1,6 @@
-//! A stream's entries, in the order of their IDs. They are kept in nodes of up to 100 entries or a few
-//! kilobytes, and a tree finds a node by its ID, which is that of the first entry that was added to it.
-//! [`super::node`] has the form of a node.
+//! A stream's entries, in the order of their IDs. The entries are kept in nodes of up to 100 entries or a few
+//! kilobytes. A tree finds a node by the node's ID, which is the ID of the first entry that was added to the
+//! node. [`super::node`] describes the layout of a node.
 //!
 //! Nodes are shared with a copy that is being made of the stream. A shared node is copied before it is
 //! changed.

@@ -1,6 +1,6 @@
-//! A stream's consumer groups. A group knows how far it has read, its consumers, and its pending entries:
-//! those that were delivered and are not acknowledged yet. A pending entry belongs to a consumer, unless it
-//! was released (XNACK).
+//! A stream's consumer groups. A group stores how far it has read, its consumers, and its pending entries,
+//! which are the entries that were delivered but not yet acknowledged. A pending entry belongs to a consumer,
+//! unless the entry was released (XNACK).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

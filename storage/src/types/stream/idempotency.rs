@@ -1,8 +1,9 @@
-//! What a stream remembers so that an XADD with IDMP that is sent again adds no second entry: for each
-//! producer the names (idempotent IDs) of its newest messages, and the entries that they became.
+//! What a stream remembers so that a retried XADD with IDMP does not add a second entry. For each producer,
+//! the stream stores the names (idempotent IDs) of the producer's newest messages, and the entries that these
+//! messages created.
 //!
-//! A name is forgotten when its producer has too many newer ones, or when it has expired. It outlives its
-//! entry.
+//! A name is forgotten when its producer has too many newer names, or when the name has expired. Deleting an
+//! entry does not remove its name.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

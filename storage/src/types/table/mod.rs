@@ -1,8 +1,8 @@
-//! A hash table that grows without a pause and whose scans survive growth (extendible hashing). Elements are
-//! kept in segments of bounded size, each for a range of hashes. A full segment splits in two, and two nearly
-//! empty ones are merged, so no step moves more elements than one segment holds. A scan visits elements by
-//! their *order*, which is a part of their hash (`scan_position`). Its cursor is such an order, so it means
-//! the same before and after a split.
+//! A hash table that grows without a pause, and whose scans stay valid while it grows (extendible hashing).
+//! Elements are kept in segments of bounded size, each of which covers a range of hashes. A full segment
+//! splits in two, and two nearly empty segments are merged, so no step moves more elements than one segment
+//! holds. A scan visits elements by their *order*, which is a part of their hash (`scan_position`). The
+//! scan's cursor is such an order value, so the cursor means the same before and after a split.
 //!
 //! ```text
 //! small: one segment
