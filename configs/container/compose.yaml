@@ -1,9 +1,9 @@
-# Six nodes on one machine, to try holdfast and to develop against it. They survive the loss of containers, not of the machine.
-# docs/start/containers.md has the commands. Clients must be in this network, because nodes send them to each other's addresses.
+# Six nodes on one machine, for trying holdfast and developing against it. The cluster survives the loss of containers, but not of the machine.
+# docs/start/containers.md lists the commands. Clients must be in this network, because nodes redirect clients to each other's addresses.
 x-node: &node
   image: ${HOLDFAST_IMAGE:-localhost/holdfast:1.1.0}
   restart: unless-stopped
-  # A master hands over and takes a checkpoint before it stops.
+  # Before a master stops, it needs time to hand over to a replica and to take a checkpoint.
   stop_grace_period: 5m
   read_only: true
   environment:
@@ -15,7 +15,7 @@ services:
     <<: *node
     command: server /etc/holdfast/holdfast.conf --cluster-enabled yes --cluster-zone a --cluster-announce-ip a1
     volumes: ["a1:/data"]
-    # The page.
+    # The live page.
     ports: ["127.0.0.1:${HOLDFAST_PAGE_PORT:-9000}:9000"]
   b1:
     <<: *node
@@ -37,7 +37,7 @@ services:
     <<: *node
     command: server /etc/holdfast/holdfast.conf --cluster-enabled yes --cluster-zone c --cluster-announce-ip c2
     volumes: ["c2:/data"]
-  # Makes the cluster at the first start. Later it changes nothing.
+  # Creates the cluster at the first start. On later starts, this service changes nothing.
   create:
     image: ${HOLDFAST_IMAGE:-localhost/holdfast:1.1.0}
     command: cluster create --wait 120 a1:7000 b1:7000 c1:7000 a2:7000 b2:7000 c2:7000

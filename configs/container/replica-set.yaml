@@ -1,9 +1,9 @@
-# A replica set on one machine, to try holdfast and to develop against it. It survives the loss of a container, not of the machine.
-# docs/start/containers.md has the commands. In this network a:6379, b:6379 and c:6379 all lead to the master.
+# A replica set on one machine, for trying holdfast and developing against it. It survives the loss of a container, but not of the machine.
+# docs/start/containers.md lists the commands. In this network, a:6379, b:6379 and c:6379 all forward to the master.
 x-member: &member
   image: ${HOLDFAST_IMAGE:-localhost/holdfast:1.1.0}
   restart: unless-stopped
-  # A master hands over and takes a checkpoint before it stops.
+  # Before a master stops, it needs time to hand over to a replica and to take a checkpoint.
   stop_grace_period: 5m
   read_only: true
   environment:
@@ -15,7 +15,7 @@ services:
     <<: *member
     command: server /etc/holdfast/holdfast.conf --replica-set main --service-port 6379 --sentinel-port 26379 --cluster-announce-ip a
     volumes: ["a:/data"]
-    # For clients on the machine itself, and the page.
+    # The ports for clients on the host machine and for the live page.
     ports: ["127.0.0.1:${HOLDFAST_SERVICE_PORT:-6379}:6379", "127.0.0.1:${HOLDFAST_PAGE_PORT:-9000}:9000"]
   b:
     <<: *member
@@ -25,7 +25,7 @@ services:
     <<: *member
     command: server /etc/holdfast/holdfast.conf --replica-set main --service-port 6379 --sentinel-port 26379 --cluster-announce-ip c
     volumes: ["c:/data"]
-  # Forms the replica set at the first start. Later it changes nothing.
+  # Forms the replica set at the first start. On later starts, this service changes nothing.
   create:
     image: ${HOLDFAST_IMAGE:-localhost/holdfast:1.1.0}
     command: cluster create --wait 120 a:7000 b:7000 c:7000

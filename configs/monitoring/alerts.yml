@@ -1,8 +1,9 @@
 # Prometheus's alert rules for holdfast. docs/operations/monitoring.md says how to install them.
 #
-# They expect one job for each cluster, whose name begins with "holdfast", and that is scraped every 10 s or more often.
-# A fault gives one alert: a rule for a consequence is silent while the alert for its cause is pending or firing ("unless ... ALERTS").
-# So causes stand first. "warning": the cluster serves, and has less to spare. "critical": clients notice, or data are in danger.
+# The rules expect one Prometheus job per cluster. The job's name must begin with "holdfast", and it must be scraped every 10 s or more often.
+# Each fault raises one alert: a rule for a consequence stays silent while the alert for its cause is pending or firing ("unless ... ALERTS").
+# The rules for causes therefore come first. "warning" means that the cluster is serving, but has less in reserve. "critical" means that
+# clients are affected, or that data are in danger.
 groups:
   - name: holdfast
     interval: 5s
@@ -163,7 +164,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot vote"
           runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastcannotvote
-      # With one replica every restart leaves the master alone. HoldfastNodeDown or HoldfastReplicaOutOfSync tells when that lasts.
+      # With one replica, every restart leaves the master alone. HoldfastNodeDown or HoldfastReplicaOutOfSync fires if that lasts.
       - alert: HoldfastMasterAlone
         expr: |
           count by (job, instance) (holdfast_replica_in_sync) > 1
@@ -182,7 +183,7 @@ groups:
         annotations:
           summary: "Writes of {{ $labels.instance }} are slow, and the cause is on its own machine: {{ $labels.cause }}"
           runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts.md#holdfastmasterslow
-      # Writes also wait for a healthy replica in a far zone. So some waits must be long.
+      # Writes also wait for a healthy replica in a distant zone, so this alert also requires that some waits are long.
       - alert: HoldfastWritesWait
         expr: |
           (rate(holdfast_waited_for_replica_seconds_total[1m]) > 0.25 or rate(holdfast_waited_for_disk_seconds_total[1m]) > 0.25)

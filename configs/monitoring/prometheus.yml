@@ -1,8 +1,8 @@
-# Prometheus for the cluster of configs/three-machines. alerts.yml lies beside this file.
+# Prometheus configuration for the cluster in configs/three-machines. Put alerts.yml in the same folder as this file.
 rule_files: [alerts.yml]
 
 scrape_configs:
-  # One job for each cluster; its name begins with "holdfast".
+  # Use one job per cluster. The job's name must begin with "holdfast".
   - job_name: holdfast
     scrape_interval: 5s
     static_configs:
@@ -14,7 +14,7 @@ scrape_configs:
           - 192.0.2.13:9000
           - 192.0.2.13:9001
 
-# Who is told. Without it, alerts only show on Prometheus's page /alerts.
+# Where alerts are sent. Without this section, alerts appear only on Prometheus's page /alerts.
 #alerting:
 #  alertmanagers:
 #    - static_configs:

@@ -22,240 +22,266 @@ const CHAPTERS: &[(&str, &str)] = &[
     ("Seeing what happens", "slowlog-log-slower-than"),
 ];
 
-const OWN: &str = "holdfast's own.";
+const OWN: &str = "Only in holdfast.";
 
 /// What differs from Redis, by directive.
 const NOTES: &[(&str, &str)] = &[
     (
         "bind",
-        "With a secret the bus listens on the same addresses, without one on 127.0.0.1 and ::1. `CONFIG SET` moves the ports for clients; the bus moves at the next start.",
+        "With a `cluster-secret`, the bus listens on the same addresses. Without one, the bus listens only on 127.0.0.1 and ::1. `CONFIG SET` changes the addresses of the client ports immediately, but the bus changes only at the next start.",
     ),
     (
         "announced-version",
-        "holdfast's own. For clients that choose features by the version. It changes no command.",
+        "Only in holdfast. Use it for clients that choose features by the server's version. It does not change how any command behaves.",
     ),
     (
         "port",
-        "0 with a `tls-port`: none. Otherwise Redis: 0 means no port. `CONFIG SET` leaves the bus where it is, and stores its number in `cluster-port`; `cluster-seeds` keep the old port. A relative `metrics-port` moves at the next start.",
+        "If a `tls-port` is set, 0 disables this port. In Redis, 0 always disables it. `CONFIG SET` does not move the bus, and stores the bus's current port in `cluster-port`; `cluster-seeds` keep the old port. A relative `metrics-port` changes at the next start.",
     ),
     (
         "tls-port",
-        "`+100` means 100 above `port`, so that several nodes can read the same file. Redis: only a port.",
+        "`+100` means 100 above `port`, so that several nodes can read the same file. Redis accepts only a port number.",
     ),
     (
         "metrics-port",
-        "holdfast's own. HTTP for [metrics, health checks and the page](../operations/monitoring.md); 0 for none. `+2000` means 2000 above `port`.",
+        "Only in holdfast. It serves [metrics, health checks and the live page](../operations/monitoring.md) over HTTP. 0 disables the port. `+2000` means 2000 above `port`.",
     ),
     (
         "metrics-bind",
-        "holdfast's own. The addresses of `metrics-port`, as in `bind`. That port asks for no password.",
+        "Only in holdfast. The addresses for `metrics-port` are written as in `bind`. The metrics port does not ask for a password.",
     ),
     (
         "metrics-hosts",
-        "holdfast's own. Addresses, `localhost`, the machine's name and the announced names are always answered. Another `Host` gets 421.",
+        "Only in holdfast. Requests for an IP address, `localhost`, the machine's name or an announced name are always answered. A request with any other `Host` that is not listed here gets status 421.",
     ),
     ("login-timeout", OWN),
     (
         "replica-set",
-        "holdfast's own. See [replica sets](../concepts/layouts.md#a-replica-set). It needs no `cluster-enabled`.",
+        "Only in holdfast. See [replica sets](../concepts/layouts.md#a-replica-set). You do not need to set `cluster-enabled` as well.",
     ),
-    ("service-port", "holdfast's own. `+100` means 100 above `port`."),
-    ("sentinel-port", "holdfast's own. `+100` means 100 above `port`."),
+    ("service-port", "Only in holdfast. `+100` means 100 above `port`."),
+    ("sentinel-port", "Only in holdfast. `+100` means 100 above `port`."),
     ("sentinel-auth", OWN),
     ("witness", OWN),
-    ("tls-auth-clients-user", "Valkey's: [users.md](users.md#login-by-certificate)."),
+    (
+        "tls-auth-clients-user",
+        "This directive comes from Valkey. See [users.md](users.md#login-by-certificate).",
+    ),
     (
         "enable-protected-configs",
-        "`local`: clients that come from a loopback address. Redis: `no` by default.",
+        "`local` allows clients that connect from a loopback address. Redis's default is `no`.",
     ),
-    ("requirepass", "Only users who may run `ACL SETUSER` can get or set this and `masterauth`."),
+    ("requirepass", "Only users who may run `ACL SETUSER` can get or set this directive and `masterauth`."),
     (
         "tls-cert-file",
-        "This and the other TLS files are read again within half a minute after they change; Redis: on CONFIG SET.",
+        "This file and the other TLS files are reloaded automatically within half a minute after they change. Redis reloads them on CONFIG SET.",
     ),
     (
         "bind-source-addr",
-        "A cluster node with a single address in `bind` uses that one if this is empty. Other nodes cannot be reached while the machine lacks the address; Redis: the system chooses one then.",
+        "If this is empty and `bind` contains a single address, a cluster node uses that address. While the machine lacks the address, the node cannot reach other nodes; Redis lets the system choose another address in that case.",
     ),
-    ("tls-protocols", "Older versions are refused."),
+    ("tls-protocols", "Older versions of TLS are rejected."),
     (
         "tls-cluster",
-        "Nodes always speak TLS to each other. Without an authority the start warns that their certificates are not checked; Redis does not start. All clients are sent to the same kind of port; Redis: to the kind they use.",
+        "Nodes always use TLS between each other. Without a certificate authority, a node warns at startup that the certificates of nodes are not checked; Redis does not start in that case. All clients are redirected to the same kind of port (TLS or plain), whereas Redis redirects each client to the kind that it uses.",
     ),
     (
         "tls-replication",
-        "For all connections between nodes, which always speak TLS: [node-certificates.md](../operations/node-certificates.md).",
+        "It applies to all connections between nodes, which always use TLS. See [node-certificates.md](../operations/node-certificates.md).",
     ),
-    ("maxclients", "Fewer where the process may open fewer files: 512 of them are left to the node itself."),
+    (
+        "maxclients",
+        "The limit is lowered if the process may not open enough files, because 512 file descriptors are reserved for the node itself.",
+    ),
     (
         "client-query-buffer-limit",
-        "Counts what a client has sent and not had run yet: also while it does not read its replies. A transaction's queued commands have the same limit.",
+        "The limit counts all bytes that a client has sent and that have not been run yet, including those that pile up while the client does not read its replies. The same limit applies to a transaction's queued commands.",
     ),
     (
         "client-output-buffer-limit",
-        "With 1 MB of unread replies no more commands of a client are run, so that only larger replies reach larger limits. `slave` limits nothing: replicas read the log.",
+        "Once a client has 1 MB of unread replies, no more of its commands are run, so a higher limit can be reached only by larger replies. The class `slave` has no effect, because replicas are served from the log.",
     ),
-    ("loglevel", "`verbose` says what `notice` says."),
-    ("log-format", "Valkey's `legacy` and `logfmt` are taken as `text`, with a line in the log."),
+    ("loglevel", "`verbose` logs the same as `notice`."),
+    (
+        "log-format",
+        "Valkey's `legacy` and `logfmt` are treated as `text`, and the node logs a line about it.",
+    ),
     (
         "io-threads",
-        "Redis: default 1, and one thread runs all commands; here every worker reads, runs and writes.",
+        "In holdfast, every worker thread reads requests, runs them and writes the replies. In Redis, the default is 1, and one thread runs all commands.",
     ),
     (
         "io-uring",
-        "holdfast's own. A worker sends the replies of many clients with one system call, where the system allows io_uring (many containers do not); else, or with `no`, one by one. INFO's `io_uring_workers` says how many workers do.",
+        "Only in holdfast. If the system allows io_uring (many containers do not), a worker sends the replies for many clients with one system call. Otherwise, or with `no`, it sends them one by one. `io_uring_workers` in INFO shows how many workers use io_uring.",
     ),
-    ("hz", "Shown by INFO; background work has its own pace."),
+    ("hz", "INFO shows the value, but background work runs on its own schedule."),
     (
         "appendfsync",
-        "`no` syncs every second, too: no client waits for that, and who may lead after a power cut depends on what is synced. There is no \
-         `appendonly no`: everything is logged before it is answered, so that a kill -9 loses nothing.",
+        "`no` also syncs every second, because no client waits for that sync, and because what has been synced decides which node may become master after a power cut. There is no `appendonly no`: every write is logged before its reply is sent, so that a kill -9 loses nothing.",
     ),
     ("wal-segment-size", OWN),
-    ("rdb-format", "holdfast's own."),
-    ("wal-retain-size", "holdfast's own; in place of `repl-backlog-size`, on disk."),
+    ("rdb-format", "Only in holdfast."),
+    (
+        "wal-retain-size",
+        "Only in holdfast. It replaces `repl-backlog-size`, and the backlog is kept on disk.",
+    ),
     (
         "checkpoint-log-size",
-        "holdfast's own; in place of `save` and `auto-aof-rewrite-*`. Where the data take more than twice as much on the disk, half of that: so a checkpoint writes two bytes at most for each byte logged.",
+        "Only in holdfast. It replaces `save` and `auto-aof-rewrite-*`. If the data on disk are more than twice this size, the threshold is half the size of the data instead. A checkpoint therefore writes at most two bytes for each byte logged.",
     ),
     (
         "archive",
-        "holdfast's own. Where masters copy their log and slot images to, so that any past moment can be restored ([archive.md](../operations/archive.md)). The same on all nodes.",
+        "Only in holdfast. Masters copy their log and slot images to this location, so that you can restore any past point in time ([archive.md](../operations/archive.md)). Use the same value on all nodes.",
     ),
-    ("archive-delay", "holdfast's own. Seconds that the archive may be behind."),
+    ("archive-delay", "Only in holdfast. It is the number of seconds by which the archive may lag behind."),
     (
         "archive-keep",
-        "holdfast's own. Days back to which every moment can be restored; 0: nothing is deleted.",
+        "Only in holdfast. Every point in time within this number of days can be restored. 0 means that nothing is deleted.",
     ),
     (
         "archive-backlog",
-        "holdfast's own. The most log that a node keeps while the archive does not answer; percent are of its disk. It is released before writers are slowed.",
+        "Only in holdfast. It is the maximum amount of log that a node keeps while the archive is not responding. A percentage refers to the node's disk. The node discards this log before it would have to slow writers down.",
     ),
     (
         "standby-backlog",
-        "holdfast's own. The most log that a node keeps for a [standby](../operations/standby.md) that is behind; percent are of its disk. It is released before writers are slowed.",
+        "Only in holdfast. It is the maximum amount of log that a node keeps for a [standby](../operations/standby.md) that is lagging. A percentage refers to the node's disk. The node discards this log before it would have to slow writers down.",
     ),
     (
         "archive-key-file",
-        "holdfast's own. One key in a line; the first encrypts, and each decrypts ([archive.md](archive.md#encryption)).",
+        "Only in holdfast. The file contains one key per line. The first key is used to encrypt, and all keys are used to decrypt ([archive.md](archive.md#encryption)).",
     ),
     (
         "scrub-rate",
-        "holdfast's own. Bytes per second of sealed log and slot images that are read back and verified in the background; 0: off. A pass begins at most as often as if it read 10 GB, or when the rate is changed. Damaged images are made again from memory; a damaged piece of the log is repaired with the same bytes from another member of the shard, verified, see INFO persistence.",
+        "Only in holdfast. Sealed log segments and slot images are read back and verified in the background at this many bytes per second. 0 disables the scrub. Passes begin no more often than if each had 10 GB to read, but changing the rate also begins a pass. Damaged slot images are rewritten from memory. A damaged part of the log is repaired with a verified copy of the same bytes from another member of the shard. See INFO persistence.",
     ),
     (
         "search-indexes",
-        "holdfast's own. With `no` the node builds no index and answers no search, but FT.DROPINDEX works. It is for a node that an index keeps from starting.",
+        "Only in holdfast. With `no`, the node builds no indexes and answers no searches, but FT.DROPINDEX still works. Use it if an index prevents a node from starting.",
     ),
     (
         "activedefrag",
-        "A pass begins when resident memory exceeds 1.5 times `used_memory` by 32 MB, and takes up to a fifth of a core. It moves keys, strings and small collections. Redis: `no` by default.",
+        "A pass begins when resident memory exceeds 1.5 times `used_memory` by 32 MB, and uses up to a fifth of a core. It moves keys, strings and small collections. Redis's default is `no`.",
     ),
     (
         "maxmemory-policy",
-        "Five keys are sampled for each one that is evicted. At the start Redis 8's `…-lrm` is taken as `…-lru`, with a line in the log.",
+        "Five keys are sampled for each key that is evicted. At startup, Redis 8's `…-lrm` is treated as `…-lru`, and the node logs a line about it.",
     ),
     (
         "cluster-announce-ip",
-        "Members also look the host name up again when a node does not answer: [addresses.md](../operations/addresses.md).",
+        "When a node does not answer, the other members resolve its host name again. See [addresses.md](../operations/addresses.md).",
     ),
     (
         "aclfile",
-        "In its place, `user` lines may stand in the configuration. Both count until users are stored: [users.md](users.md#files).",
+        "You can put `user` lines in the configuration file instead. Both apply only until users are stored in the cluster. See [users.md](users.md#files).",
     ),
     (
         "requirepass-previous",
-        "holdfast's own, for the time of a change of the password: [secret.md](../operations/secret.md#change-the-secret-or-the-password).",
+        "Only in holdfast. Set it while you change the password. See [secret.md](../operations/secret.md#change-the-secret-or-the-password).",
     ),
     (
         "users-from-file",
-        "holdfast's own, for when [no password is known](../operations/runbook/locked-out.md).",
+        "Only in holdfast. Use it when [no password is known](../operations/runbook/locked-out.md).",
     ),
     (
         "cluster-seeds",
-        "holdfast's own, for nodes that come back with other addresses: [addresses.md](../operations/addresses.md). A name may have several addresses.",
+        "Only in holdfast. It lets nodes find each other after they restart with different addresses. See [addresses.md](../operations/addresses.md). A host name may resolve to several addresses.",
     ),
     (
         "cluster-auto-join",
-        "holdfast's own. The node replaces a silent member with its host and port, or is a further member of a replica set: [disk-lost.md](../operations/runbook/disk-lost.md).",
+        "Only in holdfast. The empty node replaces an unresponsive member that has the same host and port, or it joins a replica set as an additional member. See [disk-lost.md](../operations/runbook/disk-lost.md).",
     ),
     (
         "cluster-secret",
-        "holdfast's own; in a cluster it takes the place of masterauth. Without it the bus listens on this machine alone, and a node that is to be reached by other machines does not start. [Then](../operations/secret.md) nodes join by the password of `default`.",
+        "Only in holdfast. In a cluster, it replaces masterauth. Without a secret, the bus listens only on this machine, and a node that is configured to be reached from other machines does not start. [Without a secret](../operations/secret.md), nodes join by using the password of `default`.",
     ),
     (
         "cluster-secret-previous",
-        "holdfast's own, for the time of a change of the secret: [secret.md](../operations/secret.md#change-the-secret-or-the-password).",
+        "Only in holdfast. Set it while you change the secret. See [secret.md](../operations/secret.md#change-the-secret-or-the-password).",
     ),
-    ("cluster-zone", "holdfast's own. The nodes that vote on who is master are spread over the zones."),
+    (
+        "cluster-zone",
+        "Only in holdfast. The voters, which are the nodes that decide who is master, are spread over the zones.",
+    ),
     (
         "cluster-node-timeout",
-        "One value for the cluster: the longest that a node is configured with. A master whose process has ended is replaced after about a second, whatever this is.",
+        "The whole cluster uses one value: the longest that any node is configured with. A master whose process has exited is replaced after about a second, regardless of this timeout.",
     ),
     (
         "cluster-lease-time",
-        "holdfast's own. One value for the cluster: the longest that a node is configured with, and 0.8 node timeouts at most. A killed master's slots are unavailable for a little longer than this; a master that hears no majority of the voters for as long stops serving until it does.",
+        "Only in holdfast. The whole cluster uses one value: the longest that any node is configured with, but at most 0.8 times the node timeout. A killed master's slots are unavailable for a little longer than this time. A master that has not heard from a majority of the voters for this long stops serving until it hears from them again.",
     ),
     (
         "cluster-allow-reads-when-down",
-        "A master that hears no majority of the voters answers no reads, because another one may have replaced it. Replicas then answer clients that said READONLY.",
+        "A master that cannot reach a majority of the voters does not answer reads, because another master may have replaced it. Replicas in that situation do answer clients that have sent READONLY.",
     ),
     (
         "replica-priority",
-        "The member with the freshest log is promoted, whatever its priority above 0 is. Redis: the lowest priority goes first.",
+        "The member with the most recent log is promoted, and all priorities above 0 are treated alike. Redis prefers the replica with the lowest priority value.",
     ),
     (
         "cluster-allow-replica-migration",
-        "A replica goes to a master of slots that has had none for ten seconds, if its own master keeps `cluster-migration-barrier` others that are in sync.",
+        "A replica migrates to a master that owns slots and has had no replica for ten seconds, provided that its current master keeps `cluster-migration-barrier` other in-sync replicas.",
     ),
     (
         "cluster-rebalance-masters",
-        "holdfast's own. Once all is well and in sync for three node timeouts, masters are handed back until no machine (`cluster-zone`) has two more than another could take over; the metadata leader's setting counts.",
+        "Only in holdfast. Once the cluster has been healthy and in sync for three node timeouts, masters are handed over until no machine (`cluster-zone`) has two more masters than another machine that could take over. The setting on the leader of the metadata group applies.",
     ),
     ("cluster-rebalance-slots-delay", OWN),
     (
         "cluster-rebalance-slots",
-        "holdfast's own. When a master has more than 10 % above the mean number of slots, it gives some to the master with the fewest, once all has been well and no other slots have moved for `cluster-rebalance-slots-delay`. Masters without slots get none, and neither does a shard with fewer copies than the slots have now. The metadata leader's setting counts: [cluster-nodes.md](../operations/cluster-nodes.md#move-slots-by-hand).",
+        "Only in holdfast. When a master has more than 10 % above the mean number of slots, it gives some to the master with the fewest. This happens only after the cluster has been healthy, and no other slots have moved, for `cluster-rebalance-slots-delay`. Masters without slots receive none, and neither does a shard with fewer copies than the slots' current shard. The setting on the leader of the metadata group applies. See [cluster-nodes.md](../operations/cluster-nodes.md#move-slots-by-hand).",
     ),
     (
         "unclean-failover",
-        "holdfast's own. The rule is the shard's and survives its master: as the master was last told. Set it on every node, before it is needed; a shard without a master keeps the rule it had. `no`: only members of the in-sync set are ever promoted. `yes`: when all of the set have failed or lost their data, the freshest replica left is (within `cluster-replica-validity-factor`); what it lacks is lost.",
+        "Only in holdfast. With `no`, only members of the in-sync set are ever promoted. With `yes`, if all members of that set have failed or lost their data, the remaining replica with the most recent log is promoted (within `cluster-replica-validity-factor`), and the writes that it lacks are lost. Each shard uses the value that its master was last given, and keeps that value while it has no master. So set it on every node before it is needed.",
     ),
     (
         "min-replicas-to-write",
-        "With `write-ack in-sync` in a cluster only members of the in-sync set count, and no write is acknowledged that fewer of them have. INFO's min_slaves_good_slaves is how many there are.",
+        "With `write-ack in-sync` in a cluster, only replicas in the in-sync set count, and a write is not acknowledged until at least this many of them have received it. min_slaves_good_slaves in INFO shows the current number of such replicas.",
     ),
     (
         "write-ack",
-        "holdfast's own. `in-sync`: two machines, or the disk of a master that is alone; a shard without replicas waits for its own log only. A lone node has no replica, so CONFIG GET says `local` there. When it is set to `local`, writes that wait then are still acknowledged as `in-sync`. A master's own counts for its shard, also when another member of the shard is to be promoted.",
+        "Only in holdfast. With `in-sync`, a write must reach two machines, or the master's disk if the master is the only in-sync member. A shard without replicas waits only for its own log. A lone node has no replica, so CONFIG GET returns `local` on it. If you change the value to `local`, writes that are already waiting are still acknowledged according to `in-sync`. The master's value applies to its whole shard, including when another member of the shard is to be promoted.",
     ),
     (
         "shutdown-timeout",
-        "How long a stopping master waits for a replica to take over; Redis: for its replicas to catch up.",
+        "It limits how long a stopping master waits for a replica to take over. In Redis, it limits the wait for the replicas to catch up.",
     ),
     (
         "at-least-once-keys",
-        "holdfast's own. It holds for all nodes: see [job queues](../applications/job-queues.md).",
+        "Only in holdfast. One value applies to all nodes. See [job queues](../applications/job-queues.md).",
     ),
-    ("at-least-once-confirm-time", "holdfast's own. It holds for all nodes. A replica set adds 750 ms."),
-    ("tracking-table-max-keys", "A key counts once more for each KB of its name."),
+    (
+        "at-least-once-confirm-time",
+        "Only in holdfast. One value applies to all nodes. A replica set adds 750 ms to it.",
+    ),
+    (
+        "tracking-table-max-keys",
+        "A key with a long name counts as one additional key for each KB of its name.",
+    ),
     (
         "latency-tracking",
-        "Times are collected in any case, for LATENCY HISTOGRAM, in powers of two: a percentile is up to twice what it was.",
+        "Times are always collected, because LATENCY HISTOGRAM uses them. They are grouped in powers of two, so a reported percentile can be up to twice the true value.",
     ),
-    ("script-rollback-threshold", "holdfast's own. A higher `busy-reply-threshold` counts instead."),
-    ("script-time-max", "holdfast's own. It never lowers the two thresholds."),
+    (
+        "script-rollback-threshold",
+        "Only in holdfast. If `busy-reply-threshold` is higher, that value applies instead.",
+    ),
+    (
+        "script-time-max",
+        "Only in holdfast. It never lowers `busy-reply-threshold` or `script-rollback-threshold`.",
+    ),
     (
         "replica-lag-max",
-        "holdfast's own. A shard's only replica is dropped only if it makes no progress for this long, and [is at fault](guarantees.md#when-a-write-is-on-one-machine-only).",
+        "Only in holdfast. A shard's only replica is dropped from the in-sync set only if it makes no progress for this long and [is at fault](guarantees.md#when-a-write-is-on-one-machine-only).",
     ),
     (
         "slow-replica-wait",
-        "holdfast's own. A replica also gets two of its round trips, and the time that the other one took.",
+        "Only in holdfast. In addition to this time, the slow replica is allowed two of its round trips, plus the time that the other replica took.",
     ),
     (
         "last-replica-wait",
-        "holdfast's own. A replica in sync gets `replica-lag-max` if that is longer. All replicas must [be at fault](guarantees.md#when-a-write-is-on-one-machine-only), unless the value is 0.",
+        "Only in holdfast. An in-sync replica is allowed `replica-lag-max` instead if that is longer. The master continues alone only if all replicas [are at fault](guarantees.md#when-a-write-is-on-one-machine-only), unless the value is 0.",
     ),
 ];
 
@@ -264,21 +290,21 @@ const HEAD: &str = "\
 
 <!-- Written by server/src/config/reference.rs from the table of directives; change the table, not this file. -->
 
-`holdfast server [FILE] [--NAME VALUE …]`: the file has redis.conf's syntax (`#` comments, quotes, `include`), `-` reads it from standard
-input, and an option wins over the file. An unknown or malformed directive is refused with its file and line, and the directive
-that was probably meant. Sizes: `1k` is 1000 bytes, `1kb` is 1024, and so on with `m` and `g`. [configs/holdfast.conf](../../configs/holdfast.conf)
+`holdfast server [FILE] [--NAME VALUE …]` starts a node. The file uses redis.conf's syntax (`#` comments, quotes, `include`), and `-` reads it from
+standard input. A command-line option overrides the file. An unknown or malformed directive is rejected, and the error names the file, the line and the directive
+that was probably meant. In sizes, `1k` is 1000 bytes and `1kb` is 1024 bytes; `m` and `g` work the same way. [configs/holdfast.conf](../../configs/holdfast.conf)
 is a commented file to start from.
 
-*Run time* says whether `CONFIG SET` may change the directive; *protected* ones only as `enable-protected-configs` allows.
-`CONFIG REWRITE` puts what was changed into the file. `CONFIG GET` knows all of them, older names included. Both leave out `cluster-secret`,
+The column *run time* says whether `CONFIG SET` may change the directive. *Protected* directives can be changed only as `enable-protected-configs` allows.
+`CONFIG REWRITE` writes the changed values into the file. `CONFIG GET` supports all directives, including their older names. Both commands omit `cluster-secret`,
 `cluster-secret-previous` and `requirepass-previous`.
 ";
 
 const IGNORED: &str = "
 ## Accepted without effect
 
-Redis knows these and holdfast does not need them. Each that is given costs one line in the log at the start; `CONFIG GET` and, where
-Redis has it, `CONFIG SET` answer as Redis would.
+Redis supports these directives, but holdfast does not need them. At startup, the node logs one line for each of them that is set. `CONFIG GET` answers as Redis
+would, and so does `CONFIG SET` for the directives that Redis lets you change.
 
 | name | default | why it is not needed |
 |---|---|---|
@@ -287,7 +313,7 @@ Redis has it, `CONFIG SET` answer as Redis would.
 const REFUSED: &str = "
 ## Refused
 
-holdfast cannot do what these ask for, and ignoring them would mislead the operator. Only their defaults are accepted.
+holdfast cannot do what these directives ask for, and ignoring them would mislead the operator. Only their defaults are accepted.
 
 | name | default | why |
 |---|---|---|

@@ -12,26 +12,26 @@ app.kubernetes.io/instance: {{ quote .Release.Name }}
 {{ if .Values.replicaSet }}{{ int .Values.members }}{{ else }}{{ mul .Values.masters (add1 .Values.replicas) }}{{ end }}
 {{- end }}
 
-{{- /* The name under which all pods are found, ready or not. */}}
+{{- /* The DNS name under which all pods can be found, whether or not they are ready. */}}
 {{- define "holdfast.nodes" -}}
 {{ .Release.Name }}-nodes.{{ .Release.Namespace }}.svc
 {{- end }}
 
-{{- /* Where a node looks for the others. A pod's own service exists before the pod and keeps its address, so no cached answer of DNS is
-wrong. A replica set has the same list at any size, so that scaling restarts no pod. */}}
+{{- /* The addresses at which a node looks for the other nodes. Each pod's own service exists before the pod and keeps its address, so a cached
+DNS answer is never wrong. A replica set uses the same list at any size, so that scaling does not restart any pod. */}}
 {{- define "holdfast.seeds" -}}
 {{ range until (ternary 3 (include "holdfast.pods" . | int) (ne .Values.replicaSet "")) }}{{ $.Release.Name }}-{{ . }}.{{ $.Release.Namespace }}.svc {{ end }}
 {{- if .Values.replicaSet }}{{ include "holdfast.nodes" . }}{{ end }}
 {{- end }}
 
-{{- /* HOST:PORT of each pod, for the jobs. A certificate has only the pods' own names. */}}
+{{- /* HOST:PORT of each pod, for the jobs. A certificate contains only the pods' own names. */}}
 {{- define "holdfast.addresses" -}}
 {{ range until (include "holdfast.pods" . | int) -}}
 {{ $.Release.Name }}-{{ . }}.{{ ternary (include "holdfast.nodes" $) (printf "%s.svc" $.Release.Namespace) (ne $.Values.tlsSecret "") }}:7000 {{ end }}
 {{- end }}
 
-{{- /* What a node's container needs to read its settings. They are in the pod itself: a ConfigMap would change under the pods that an
-update has not reached. */}}
+{{- /* What a node's container needs to read its settings. The settings are stored in the pod itself, because a ConfigMap would also
+change for the pods that a rolling update has not reached yet. */}}
 {{- define "holdfast.settings" -}}
 holdfast/conf: | {{- include "holdfast.conf" . | nindent 2 }}
 {{- end }}
@@ -84,7 +84,7 @@ sentinel-port 26379
 {{- else }}
 cluster-enabled yes
 {{- end }}
-# When all pods come back with new addresses, they find each other here. So does a pod with an empty volume.
+# Pods use these seeds to find each other when all of them restart with new addresses. A pod with an empty volume uses them too.
 cluster-seeds {{ include "holdfast.seeds" . | trim }}
 cluster-auto-join yes
 maxmemory {{ if kindIs "float64" .Values.maxmemory }}{{ int64 .Values.maxmemory }}{{ else }}{{ .Values.maxmemory }}{{ end }}

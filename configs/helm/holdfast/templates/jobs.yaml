@@ -1,4 +1,4 @@
-{{- /* The start of a job's pod, up to the container's arguments. */}}
+{{- /* The first part of a job's pod specification, up to the container's arguments. */}}
 {{- define "holdfast.job" -}}
 restartPolicy: Never
 automountServiceAccountToken: false
@@ -55,17 +55,18 @@ spec: {{- include "holdfast.job" . | nindent 2 }}
   volumes: {{- include "holdfast.volumes" . | nindent 4 }}
 {{- end }}
 
-{{- /* Kubernetes refuses any change to a job, so each name ends with a hash of its pod. */}}
+{{- /* Kubernetes rejects any change to a job, so each job's name ends with a hash of its pod specification. */}}
 {{- $addresses := include "holdfast.addresses" . | trim | splitList " " }}
 {{- if .Release.IsInstall }}
 {{- $options := ternary (list) (list (printf "--replicas=%d" (int .Values.replicas))) (ne .Values.replicaSet "") }}
 {{- $pod := include "holdfast.tool" (dict "root" . "args" (concat (list "create" "--wait=600") $options $addresses)) }}
 {{- $name := printf "%s-create-%s" .Release.Name (sha256sum $pod | trunc 6) }}
-{{- /* After a refused upgrade, an uninstall leaves this job behind. A finished job would not run again. */}}
+{{- /* After a rejected upgrade, an uninstall leaves this job behind. A finished job would not run again, so choose another name. */}}
 {{- range until 10 }}{{ with lookup "batch/v1" "Job" $.Release.Namespace $name }}
 {{- $name = printf "%s-create-%s" $.Release.Name (sha256sum .metadata.uid | trunc 6) }}
 {{- end }}{{ end }}
-# On volumes that have a cluster it changes nothing. It is no hook: `helm install --wait` would wait for pods that wait for it.
+# This job changes nothing if the volumes already contain a cluster. It is not a hook, because `helm install --wait` would then wait for
+# pods that are themselves waiting for this job.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -75,8 +76,9 @@ spec:
   template: {{- $pod | nindent 4 }}
 {{- end }}
 
-{{- /* Before an upgrade: the new settings must be valid, members that are to go must be removed, and Kubernetes would restart a pod even
-while its shard's other copy is down. It begins with the last pod. To upgrade all the same: helm upgrade --no-hooks */}}
+{{- /* These hooks run before an upgrade. They check that the new settings are valid, remove the members that are being scaled away, and check
+that a restart is safe, because Kubernetes would restart a pod even while the other copy of its shard is down. Kubernetes begins with the last
+pod. To upgrade without these checks: helm upgrade --no-hooks */}}
 {{- $hooks := list (list "check-settings" 0 (include "holdfast.settingsCheck" .) "pre-upgrade") }}
 {{- $restart := prepend (reverse $addresses) "check-restart" }}
 {{- with .Values.recover }}
@@ -84,7 +86,7 @@ while its shard's other copy is down. It begins with the last pod. To upgrade al
 {{- if not (and $survivor $.Values.replicaSet) }}{{ fail (printf "recover must name a pod of a replica set, such as %s-0" $.Release.Name) }}{{ end }}
 {{- $restart = concat (list "check-restart" "--for-recovery" $survivor) (without $addresses $survivor) }}
 ---
-# No node runs while `recover` is set. The job fails, and is tried again, until the pod has let go of its volume.
+# No node runs while `recover` is set. This job fails and is retried until the pod has released its volume.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -101,7 +103,8 @@ spec:
 {{- $shrink := include "holdfast.tool" (dict "root" . "args" (prepend $addresses "shrink")) }}
 {{- $hooks = append $hooks (list "shrink" 2 $shrink "pre-upgrade,pre-rollback") }}
 {{- end }}{{ end }}
-{{- /* A rollback to a recovery would split a replica set that is whole again. Other rollbacks must not wait for health. */}}
+{{- /* Rolling back to a revision that has `recover` set would split a replica set that is complete again, so that rollback is checked. Other
+rollbacks must not wait for the cluster to be healthy. */}}
 {{- $when := ternary "pre-upgrade" "pre-upgrade,pre-rollback" (empty .Values.recover) }}
 {{- $hooks = append $hooks (list "check-restart" 2 (include "holdfast.tool" (dict "root" . "args" $restart)) $when) }}
 {{- range $weight, $hook := $hooks }}

@@ -17,7 +17,7 @@ spec:
       from:
         - podSelector:
             matchLabels: {{- include "holdfast.jobs" . | nindent 14 }}
-    {{- /* A rule with an empty list would let all in. */}}
+    {{- /* A rule with an empty list would allow traffic from everywhere. */}}
     {{- with .Values.networkPolicy.clients }}
     - ports: [{port: 7000}{{ if $.Values.replicaSet }}, {port: 6379}, {port: 26379}{{ end }}]
       from: {{ toJson . }}

@@ -6,7 +6,7 @@
 {{- end }}
 {{- end }}
 {{- end }}
-{{- /* A new pod must share a Secret with each pod that runs, or they would lock each other out. */}}
+{{- /* A new pod must share a Secret with every running pod, or they would lock each other out. */}}
 {{- range until (ternary (include "holdfast.pods" . | int) 0 .Release.IsUpgrade) }}
 {{- with lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $.Release.Name .) }}
 {{- $its := list }}
@@ -26,7 +26,8 @@ metadata:
 spec:
   serviceName: {{ .Release.Name }}-nodes
   replicas: {{ if .Values.recover }}0{{ else }}{{ include "holdfast.pods" . }}{{ end }}
-  # A node is ready only with a majority of the voters, so pods must not wait for each other to start. Updates still go one by one.
+  # A node becomes ready only when it reaches a majority of the voters, so pods must not wait for each other to start. Updates still
+  # replace one pod at a time.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {{- include "holdfast.selector" . | nindent 6 }}
@@ -36,7 +37,7 @@ spec:
       annotations: {{- include "holdfast.settings" . | nindent 8 }}
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
-      # A master hands over and takes a checkpoint before it stops.
+      # Before a master stops, it needs time to hand over to a replica and to take a checkpoint.
       terminationGracePeriodSeconds: 300
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -55,7 +56,7 @@ spec:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
           whenUnsatisfiable: DoNotSchedule
-          # Machines that take no pods, such as the control plane's, must not count as empty ones.
+          # Machines that do not accept pods, such as those of the control plane, must not count as empty machines.
           nodeTaintsPolicy: Honor
           labelSelector:
             matchLabels: {{- include "holdfast.selector" . | nindent 14 }}
@@ -69,7 +70,7 @@ spec:
             - $(POD_IP)
             - --cluster-announce-hostname
             - $(POD_NAME).{{ include "holdfast.nodes" . }}
-            # Each of Kubernetes's nodes is a zone: it can fail as a whole.
+            # Each Kubernetes node is a zone, because it can fail as a whole.
             - --cluster-zone
             - $(MACHINE)
           env:
@@ -89,12 +90,13 @@ spec:
           {{- if .Values.replicaSet }}
             - {name: service, containerPort: 6379}
             - {name: sentinel, containerPort: 26379}
-          # Kubernetes takes a moment to stop sending new connections to a pod that ends.
+          # Kubernetes needs a short time to stop sending new connections to a terminating pod.
           lifecycle: {preStop: {sleep: {seconds: 5}}}
           {{- end }}
-          # A node is alive while it loads its data or waits for others, however long that takes.
+          # A node counts as alive while it loads its data or waits for other nodes, however long that takes.
           livenessProbe: {httpGet: {path: /healthz, port: metrics}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
-          # The replica of a living master is ready when it could take over. While most pods crash, an update goes on to them.
+          # A replica whose master is alive is ready once it could take over. While most pods are crashing, the probe passes, so that a
+          # rolling update can continue and reach the crashing pods.
           readinessProbe: {httpGet: {path: /rollout, port: metrics}, periodSeconds: 2, timeoutSeconds: 2, failureThreshold: 2}
           resources: {{ toJson .Values.resources }}
           securityContext: {{- include "holdfast.security" . | nindent 12 }}
@@ -111,7 +113,7 @@ spec:
         {{- end }}
         resources: {requests: {storage: {{ .Values.storage.size }}}}
 ---
-# One pod at a time, and only while all others are ready: so every shard keeps a copy, and the voters their majority.
+# Evict one pod at a time, and only while all others are ready, so that every shard keeps a copy and the voters keep their majority.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -1,5 +1,5 @@
 {{- range until (include "holdfast.pods" . | int) }}
-# Where the other nodes look for this pod while they have no majority.
+# The other nodes look for this pod through this service while they have no majority.
 apiVersion: v1
 kind: Service
 metadata:
@@ -14,7 +14,7 @@ spec:
     - {name: bus, port: 17000}
 ---
 {{- end }}
-# For the pods' own names and for Prometheus: all pods, ready or not.
+# This service provides the pods' own DNS names, and Prometheus uses it. It includes all pods, whether or not they are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -28,7 +28,7 @@ spec:
     - {name: bus, port: 17000}
     - {name: metrics, port: 9000}
 ---
-# Where clients begin.
+# The service that clients connect to first.
 apiVersion: v1
 kind: Service
 metadata:
@@ -38,7 +38,7 @@ spec:
   selector: {{- include "holdfast.selector" . | nindent 4 }}
   ports:
     {{- if .Values.replicaSet }}
-    # Every member leads to the master, and answers as a Sentinel.
+    # Every member forwards to the master, and answers as a Sentinel.
     - {name: redis, port: 6379}
     - {name: sentinel, port: 26379}
     {{- else }}
