@@ -21,18 +21,19 @@ type SharedRequest = Arc<[Box<[u8]>]>;
 
 /// The interface through which CLIENT UNBLOCK ends a blocked client's wait.
 pub trait Unblock: Send + Sync + std::fmt::Debug {
-    /// Ends it as its timeout would; `false`: the client no longer waits, or is being served.
+    /// Ends the wait as if it had timed out. Returns `false` if the client no longer waits, or is being
+    /// served.
     fn time_out(&self) -> bool;
 
-    /// Ends it with this reply; `false` as above.
+    /// Ends the wait with this reply. Returns `false` if the client no longer waits, or is being served.
     fn end_with(&self, bytes: Vec<u8>) -> bool;
 
-    /// Ends it without a reply, unless the client is being served. Its request has not run then.
+    /// Ends the wait without a reply, unless the client is being served. A withdrawn request has not run.
     fn withdraw(&self);
 }
 
-/// A text about a client that other threads read. It hands out no guard, so a line that shows several labels
-/// cannot deadlock with one that shows them in another order.
+/// A text about a client that other threads read. A label never returns a lock guard, so code that prints
+/// several labels cannot deadlock with code that prints them in another order.
 #[derive(Debug)]
 pub struct Label<T: ?Sized>(Mutex<Arc<T>>);
 
@@ -41,7 +42,7 @@ impl<T: ?Sized> Label<T> {
         Self(Mutex::new(text))
     }
 
-    /// The present text.
+    /// The current text.
     pub fn get(&self) -> Arc<T> {
         self.0.lock().clone()
     }
@@ -55,92 +56,96 @@ impl<T: ?Sized> Label<T> {
 /// The part of a client's state that other tasks may see. Most of it is written by the client's own task.
 #[derive(Debug)]
 pub struct ClientInfo {
-    /// Never reused. A client of `service-port` keeps it on every member.
+    /// The client's id, which is never reused. A client of `service-port` keeps its id on every member.
     pub id: u64,
     /// The client's address.
     pub address: SocketAddr,
-    /// The address it connected to.
+    /// The address that the client connected to.
     pub local_address: SocketAddr,
-    /// When it connected, wall clock, ms.
+    /// When the client connected (wall clock, ms).
     pub connected_at_ms: u64,
-    /// When it last sent a command or a part of one, or took a part of a long reply, wall clock, ms.
+    /// When the client last sent a command or a part of one, or received a part of a long reply (wall clock,
+    /// ms).
     pub last_command_at_ms: AtomicU64,
-    /// The name from CLIENT SETNAME; empty for none.
+    /// The name from CLIENT SETNAME. It is empty if no name was set.
     pub name: Label<[u8]>,
     /// Whether the client has finished its TLS handshake, and has logged in or needs no login.
     pub is_logged_in: AtomicBool,
-    /// The name of its user.
+    /// The name of the client's user.
     pub user: Label<str>,
     /// The name of the client's library (CLIENT SETINFO LIB-NAME).
     pub library_name: Label<[u8]>,
     /// The version of the client's library (CLIENT SETINFO LIB-VER).
     pub library_version: Label<[u8]>,
-    /// The last command, as its row's number plus 1; 0 for none.
+    /// The row number of the last command, plus 1. 0 means that no command has run.
     last_command: AtomicUsize,
     /// The selected database (SELECT).
     pub database: AtomicU8,
-    /// Whether it speaks RESP3.
+    /// Whether the client uses RESP3.
     pub resp3: AtomicBool,
-    /// Commands queued since MULTI, plus 1; 0 without MULTI.
+    /// The number of commands queued since MULTI, plus 1. 0 means that no MULTI is open.
     pub queued: AtomicUsize,
-    /// Memory of the queued commands, bytes.
+    /// Memory of the queued commands, in bytes.
     pub queued_bytes: AtomicUsize,
-    /// How many keys it watches (WATCH).
+    /// How many keys the client watches (WATCH).
     pub watched: AtomicUsize,
     /// Bytes read and not yet parsed.
     pub query_buffer_bytes: AtomicUsize,
     /// Reply bytes not yet sent.
     pub output_buffer_bytes: AtomicUsize,
-    /// Memory of the messages that it has published and that were not sent to the other nodes yet, bytes.
+    /// Memory of the client's published messages that were not sent to the other nodes yet, in bytes.
     pub unforwarded_bytes: AtomicUsize,
-    /// Memory of the names of channels and patterns that it is subscribed to, bytes.
+    /// Memory of the names of the client's subscribed channels and patterns, in bytes.
     pub subscriptions_bytes: AtomicUsize,
-    /// Memory of the prefixes that it tracks, bytes.
+    /// Memory of the prefixes that the client tracks, in bytes.
     pub prefixes_bytes: AtomicUsize,
     /// This client's current contribution to `Clients::memory_bytes`.
     counted_bytes: AtomicUsize,
-    /// Since when its unread output has been above the soft limit, wall clock, ms; 0 while it is not.
+    /// When the client's unread output rose above the soft limit (wall clock, ms). 0 means that it is not
+    /// above the limit.
     pub over_soft_limit_since_ms: AtomicU64,
-    /// Whether a command of the client waits: for replicas, for something to take, for the end of a pause.
+    /// Whether a command of the client is waiting for replicas, for an element, or for the end of a pause.
     pub is_waiting: AtomicBool,
     /// The client's wait for replicas (WAIT), if there is one.
     pub replica_wait: ReplicaWait,
-    /// Its wait for something to take, while it is blocked (BLPOP …).
+    /// The client's wait for an element, while the client is blocked (BLPOP …).
     pub blocked: Mutex<Option<Arc<dyn Unblock>>>,
-    /// Its request, while it is blocked in a pop from lists.
+    /// The client's request, while the client is blocked in a pop from lists.
     pub awaited_pop: Mutex<Option<SharedRequest>>,
-    /// How many channels and patterns it is subscribed to, by
+    /// How many channels and patterns the client is subscribed to, by
     /// [`SubscriptionKind`](crate::client::pubsub::SubscriptionKind).
     pub subscription_counts: [AtomicUsize; 3],
-    /// Whether it runs MONITOR.
+    /// Whether the client runs MONITOR.
     pub is_monitor: AtomicBool,
     /// Messages from other clients, not yet in its output.
     pub mail: Mailbox,
-    /// It is not disconnected when the clients take too much memory (CLIENT NO-EVICT).
+    /// The client is not disconnected when the clients take too much memory (CLIENT NO-EVICT).
     pub no_evict: AtomicBool,
-    /// Its reads leave access times alone (CLIENT NO-TOUCH).
+    /// The client's reads do not update the access times of keys (CLIENT NO-TOUCH).
     pub no_touch: AtomicBool,
-    /// It accepts reads from a replica (READONLY).
+    /// The client accepts reads from a replica (READONLY).
     pub readonly: AtomicBool,
-    /// It keeps a cache (CLIENT TRACKING).
+    /// The client keeps a cache (CLIENT TRACKING).
     pub is_tracking: AtomicBool,
-    /// It is notified by prefixes (CLIENT TRACKING … BCAST).
+    /// The client gets invalidations by key prefix (CLIENT TRACKING … BCAST).
     pub is_broadcast: AtomicBool,
-    /// It has said CLIENT CAPA redirect. CLIENT LIST shows that; no node answers with REDIRECT.
+    /// The client has sent CLIENT CAPA redirect. CLIENT LIST shows this capability, but no node answers with
+    /// REDIRECT.
     pub follows_redirects: AtomicBool,
     /// The connection is to be closed.
     pub killed: AtomicBool,
-    /// It is closed because of `client-output-buffer-limit`.
+    /// The connection is closed because of `client-output-buffer-limit`.
     pub is_over_output_limit: AtomicBool,
-    /// It has connected to `service-port`, of this member or of another one.
+    /// The client has connected to the `service-port` of this member or of another member.
     pub is_of_service_port: bool,
     /// For a client of `service-port`: which master hosts its session.
     pub session_epoch: SessionEpoch,
-    /// Another member has its session, and this one forwards its bytes.
+    /// Another member hosts the client's session, and this member forwards the client's bytes.
     pub is_forwarded: AtomicBool,
     /// The forwarding member has reported that the client closed its side of the connection.
     pub has_hung_up: AtomicBool,
-    /// Its next SCRIPT KILL or FUNCTION KILL has ended a script already (`scripting/kill.rs`).
+    /// The client's next SCRIPT KILL or FUNCTION KILL was carried out ahead of time, and has already ended a
+    /// script (`scripting/kill.rs`).
     pub has_killed_ahead: AtomicBool,
     /// The member that the client is connected to is stopping. The client's blocking commands, including a
     /// current one, take no more elements and wait until the connection is closed.
@@ -150,11 +155,11 @@ pub struct ClientInfo {
     /// The member that the client is connected to is about to close the connection. The client may complete
     /// its transaction; other requests wait.
     pub is_closing: AtomicBool,
-    /// The tickets of its elements in flight.
+    /// The tickets of the client's elements in flight.
     pub receipts: Receipts,
-    /// It gets another client's invalidations (CLIENT TRACKING … REDIRECT).
+    /// The client gets another client's invalidations (CLIENT TRACKING … REDIRECT).
     pub is_redirect_target: AtomicBool,
-    /// Its socket, once a worker has the connection.
+    /// The client's socket. It is set once a worker has taken the connection.
     pub socket: OnceLock<SocketObserver>,
     /// Wakes the connection's task when `killed` was set, or when the task has something to do with its
     /// output.
@@ -184,7 +189,7 @@ impl ClientInfo {
         number.checked_sub(1).and_then(RowNumber::at).map_or("NULL", |row| row.spec().name)
     }
 
-    /// Memory of the client's requests, replies and subscriptions, bytes.
+    /// Memory of the client's requests, replies and subscriptions, in bytes.
     pub fn memory_bytes(&self) -> usize {
         let parts = [
             &self.query_buffer_bytes,
@@ -196,8 +201,8 @@ impl ClientInfo {
         parts.into_iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum::<usize>() + self.mail.bytes()
     }
 
-    /// RESET: the settings of the connection are those of a new one. The name and version of the client's
-    /// library stay, as in Redis, and so do its capabilities.
+    /// RESET: restores the settings of a new connection. The name and version of the client's library stay,
+    /// as in Redis, and so do its capabilities.
     pub fn reset(&self) {
         self.name.set([]);
         self.database.store(0, Ordering::Relaxed);
@@ -207,13 +212,13 @@ impl ClientInfo {
         }
     }
 
-    /// Whether it has a subscription or runs MONITOR.
+    /// Whether the client has a subscription or runs MONITOR.
     pub fn is_subscriber(&self) -> bool {
         self.is_monitor.load(Ordering::Relaxed)
             || self.subscription_counts.iter().any(|count| count.load(Ordering::Relaxed) > 0)
     }
 
-    /// Its flags, as the letters of CLIENT LIST.
+    /// The client's flags, as the letters of CLIENT LIST.
     pub fn flags(&self) -> String {
         let is = |setting: &AtomicBool| setting.load(Ordering::Relaxed);
         let flags = [
@@ -245,25 +250,27 @@ impl ClientInfo {
             || self.socket.get().is_some_and(SocketObserver::is_closed)
     }
 
-    /// Whether the next master waits for this session in a handover, because the client would notice what
-    /// happens before it arrives.
+    /// Whether the next master waits for this session in a handover, because the client would otherwise miss
+    /// events that happen before its session arrives.
     pub fn is_awaited(&self) -> bool {
         self.is_subscriber()
             || self.is_tracking.load(Ordering::Relaxed)
             || self.watched.load(Ordering::Relaxed) > 0
     }
 
-    /// Whether the next master will get its session in a handover. A member that stops closes it instead.
+    /// Whether the client's session will move to the next master in a handover. A member that is stopping
+    /// closes the session instead.
     pub fn will_arrive(&self) -> bool {
         !self.gets_no_jobs.load(Ordering::Acquire)
     }
 
-    /// Whether it has a WATCH or a MULTI open. Only the node that runs its session knows that.
+    /// Whether the client has a WATCH or a MULTI open. Only the node that runs the client's session knows
+    /// this.
     pub fn is_in_transaction(&self) -> bool {
         self.watched.load(Ordering::Relaxed) + self.queued.load(Ordering::Relaxed) > 0
     }
 
-    /// Whether its session is leaving a master, or waits for one.
+    /// Whether the client's session is leaving a master, or is waiting for one.
     pub fn is_between_masters(&self) -> bool {
         let has_none = self.session_epoch.epoch().is_none() && self.is_logged_in.load(Ordering::Relaxed);
         self.is_of_service_port && (has_none || self.session_epoch.is_recalled())
@@ -304,12 +311,12 @@ impl ClientInfo {
 pub struct SessionEpoch(AtomicU64);
 
 impl SessionEpoch {
-    /// Attaches the session to the master of this epoch; `None`: to no master.
+    /// Attaches the session to the master of this epoch. `None` detaches the session.
     pub fn set(&self, epoch: Option<Epoch>) {
         self.0.store(epoch.map_or(0, |epoch| (epoch.0 + 1) << 1), Ordering::SeqCst);
     }
 
-    /// The epoch of the master that has the session.
+    /// The epoch of the master that hosts the session.
     pub fn epoch(&self) -> Option<Epoch> {
         Self::epoch_of(self.0.load(Ordering::SeqCst))
     }
@@ -325,8 +332,8 @@ impl SessionEpoch {
     }
 }
 
-/// Memory that the name of a subscribed channel or pattern takes, with the client and in the node's table,
-/// bytes.
+/// The memory in bytes that the name of a subscribed channel or pattern uses, both in the client's state and
+/// in the node's table.
 pub fn memory_of_name(name: &[u8]) -> usize {
     2 * (name.len() + size_of::<Box<[u8]>>()) + size_of::<Arc<ClientInfo>>()
 }
@@ -346,8 +353,8 @@ impl ReplicaWait {
         self.0.store(Self::REPLICAS, Ordering::Relaxed);
     }
 
-    /// Whether CLIENT UNBLOCK has ended the wait: `Some(true)` with an error, `Some(false)` as if it had
-    /// timed out.
+    /// Whether CLIENT UNBLOCK has ended the wait: `Some(true)` with an error, `Some(false)` as if the wait
+    /// had timed out.
     pub fn is_ended(&self) -> Option<bool> {
         match self.0.load(Ordering::Relaxed) {
             Self::TIMED_OUT => Some(false),
@@ -361,7 +368,7 @@ impl ReplicaWait {
         self.0.store(Self::NOTHING, Ordering::Relaxed);
     }
 
-    /// Ends the wait for CLIENT UNBLOCK; `false`: the client does not wait for replicas.
+    /// Ends the wait for CLIENT UNBLOCK. Returns `false` if the client is not waiting for replicas.
     pub fn end(&self, with_error: bool) -> bool {
         let how = if with_error { Self::ENDED } else { Self::TIMED_OUT };
         self.0.compare_exchange(Self::REPLICAS, how, Ordering::Relaxed, Ordering::Relaxed).is_ok()
@@ -369,7 +376,7 @@ impl ReplicaWait {
 }
 
 /// Wakes one task. A signal that is sent while the task does not listen is kept; several signals count as
-/// one. Listening again costs next to nothing, and a connection does so between any two reads.
+/// one. Listening again is very cheap, which matters because a connection does so between any two reads.
 #[derive(Debug, Default)]
 pub struct WakeSignal {
     is_sent: AtomicBool,
@@ -417,17 +424,19 @@ const DISCONNECTED: usize = usize::MAX;
 pub struct Clients {
     next_id: AtomicU64,
     connected: Mutex<BTreeMap<u64, Arc<ClientInfo>>>,
-    /// The ids of the clients that may not have logged in yet, and since when; monotonic clock, ms.
+    /// The ids of the clients that may not have logged in yet, each with the start of its login timeout
+    /// (monotonic clock, ms).
     awaited_logins: Mutex<BTreeMap<u64, u64>>,
-    /// Memory of all clients, as last counted for each.
+    /// The sum of the most recent memory counts of all clients.
     memory_bytes: AtomicUsize,
     /// Clients that were disconnected because of `maxmemory-clients`.
     pub evicted: Counter,
 }
 
 impl Clients {
-    /// For a member of a replica set. Client ids begin at a random number to avoid collisions, because a
-    /// client keeps its id on other members. They stay below 2^53, which JavaScript can hold.
+    /// Creates the client list for a member of a replica set. Client ids begin at a random number to avoid
+    /// collisions, because a client keeps its id on other members. The ids stay below 2^53, so that
+    /// JavaScript can represent them exactly.
     pub fn for_member() -> Self {
         Self { next_id: AtomicU64::new(platform::rng().u64(1..900_000) * 10_000_000_000), ..Self::default() }
     }
@@ -472,7 +481,7 @@ impl Clients {
     }
 
     /// Disconnects the clients that have not logged in within `timeout_ms` (0: no limit), and returns them.
-    /// `now_ms` is of the monotonic clock.
+    /// `now_ms` is a reading of the monotonic clock.
     pub fn close_late_logins(&self, timeout_ms: u64, now_ms: u64) -> Vec<Arc<ClientInfo>> {
         let mut late = Vec::new();
         self.awaited_logins.lock().retain(|&id, since_ms| {
@@ -601,7 +610,7 @@ mod tests {
         client.output_buffer_bytes.store(1000, Ordering::Relaxed);
         assert_eq!(clients.count_memory(&client), 1000);
         clients.disconnect(client.id);
-        // A task that has listed the clients before may still count this one.
+        // A task that listed the clients earlier may still count this client.
         assert_eq!(clients.count_memory(&client), 0);
         assert_eq!(clients.count_memory(&clients.connect(address, address, 0)), 0);
     }

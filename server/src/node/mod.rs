@@ -1,19 +1,19 @@
 //! The node: brings store, cluster, clients and configuration together. `lifecycle/start.rs` starts and stops
 //! it.
 
-/// Makes an administrator's command hold on every thread.
+/// Ensures that an administrator's command is in effect on every thread.
 pub(crate) mod turns;
-/// How CONFIG SET reaches the ports for clients.
+/// Passes changes from CONFIG SET to the client ports.
 pub(crate) mod ports;
-/// Whether a related cluster has closed this one.
+/// Whether this cluster is fenced (rejects writes) because of a related cluster.
 mod fence;
-/// What it knows of the stored settings.
+/// What the node knows about the stored settings.
 mod settings_state;
 /// The node's memory, and what is left of `maxmemory`.
 mod memory;
 /// Records the cost of commands.
 mod costs;
-/// For how long writes have found too few replicas.
+/// Tracks how long there have been too few replicas for writes.
 mod shortage;
 /// Checks that a write may run, and counts replicas.
 mod replicas;
@@ -21,13 +21,13 @@ mod replicas;
 mod settings;
 /// Stores changes of the users.
 pub(crate) mod user_changes;
-/// Settings that hold on all nodes.
+/// Settings that apply to all nodes.
 pub(crate) mod shared_settings;
 /// The users and settings of a node without a cluster.
 pub(crate) mod without_cluster;
 /// The node's interfaces for the archive and psync.
 mod hosts;
-/// What it keeps in memory for standbys.
+/// The node's in-memory state for standbys.
 pub(crate) mod standby_state;
 /// Keeps the log for standbys, and describes them in INFO.
 pub(crate) mod standby;
@@ -137,7 +137,7 @@ pub struct Node {
     pub ports: ports::Ports,
     /// The target of `service-port`.
     pub service: ServiceState,
-    /// What is to become of popped elements.
+    /// The pending decisions about popped elements.
     pub deliveries: Arc<Deliveries>,
     replica_shortage: Mutex<shortage::Shortage>,
     /// The users.
@@ -148,7 +148,7 @@ pub struct Node {
     pub refused_logins: RefusalLog,
     /// Logs the commands that their user may not run.
     pub refused_commands: RefusalLog,
-    /// Counters.
+    /// Counters for INFO.
     pub stats: Stats,
     /// Commands that took long, or were large (SLOWLOG, COMMANDLOG).
     pub command_logs: CommandLogs,
@@ -170,9 +170,9 @@ pub struct Node {
     pub psync_replicas: PsyncReplicas,
     /// The archive's progress and health.
     pub archive: ArchiveState,
-    /// Its standbys, or its being one.
+    /// The state of this cluster's standbys, or of this node's own role in a standby.
     pub standby: StandbyState,
-    /// The numbers by which records name their writers.
+    /// The numbers that identify the writing client in log records.
     pub writer_numbers: WriterNumbers,
     /// Subscriptions to channels.
     pub channels: Arc<Channels>,
@@ -194,7 +194,8 @@ pub struct Node {
     pub shutdown: Shutdown,
     /// When the node started, wall clock, ms.
     pub started_at_ms: u64,
-    /// The same by the monotonic clock. The wall clock steps when the node learns its cluster's time.
+    /// When the node started, by the monotonic clock. The wall clock jumps when the node learns its cluster's
+    /// time.
     pub started_monotonic_ms: u64,
     /// 40 random hexadecimal digits, new with every start.
     pub run_id: String,
@@ -205,7 +206,8 @@ pub struct Node {
     is_sharded: bool,
     /// Other clusters with the same data.
     pub relatives: Arc<fence::Relatives>,
-    /// A file that was deleted, until a checkpoint has made up for it; else empty.
+    /// Describes a data file that is missing or truncated, or a directory that cannot be read. It is empty
+    /// when there is no such problem, for example after a checkpoint has replaced the file.
     pub missing_file: Mutex<String>,
     shared_settings: Mutex<settings_state::SettingsState>,
     queue_numbers: AtomicU64,
@@ -222,8 +224,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// A node over an open store. A message to `checkpoint_wanted` asks for a checkpoint, and gives the
-    /// reason.
+    /// Creates a node on top of an open store. A message to `checkpoint_wanted` asks for a checkpoint, and
+    /// gives the reason.
     pub fn new(
         store: Arc<Store>,
         config: SharedConfig,
@@ -315,7 +317,7 @@ impl Node {
         node
     }
 
-    /// Whether clients see a cluster: the keys of a request must share a slot, and other nodes have other
+    /// Whether clients see a cluster: the keys of a request must share a slot, and other nodes own other
     /// slots. A replica set has a [`Self::cluster`], but is not sharded.
     #[inline]
     pub fn is_sharded(&self) -> bool {
@@ -348,7 +350,8 @@ impl Node {
             .is_some_and(|set| route::served_epoch(&set.view().routes).is_none() || !set.has_lease())
     }
 
-    /// The address of this node's master by the registry. After a start it is known before the node follows.
+    /// The address of this node's master according to the registry. After a start, the address is known
+    /// before the node begins to replicate.
     pub fn registered_master(&self) -> Option<NodeAddress> {
         let view = self.cluster.as_ref()?.view();
         Some(view.node(view.myself()?.replica_of?)?.record.address.clone())
@@ -366,7 +369,7 @@ impl Node {
             && cluster.knew_users_at(platform::monotonic_ns())
     }
 
-    /// The clusters from which this node's was recovered.
+    /// The clusters from which this node's cluster was recovered.
     pub fn ancestors(&self) -> Vec<holdfast_ids::ClusterId> {
         let view = self.cluster.as_ref().map(|cluster| cluster.view());
         view.iter().flat_map(|view| &view.registry.ancestors).map(|ancestor| ancestor.cluster).collect()
@@ -395,7 +398,7 @@ impl Node {
         let hard_bytes = self.config.snapshot().client_output_buffer_limit.pubsub.hard_bytes;
         self.tracking.between_notifications(|| {
             let is_queued = self.channels.publish(point, messages, hard_bytes);
-            // Invalidations go to the mailboxes at once, and must not overtake these.
+            // Invalidations go to the mailboxes at once, and must not overtake these messages.
             if is_queued && self.tracking.is_on() {
                 self.channels.deliver();
             }
@@ -403,7 +406,7 @@ impl Node {
         })
     }
 
-    /// Shows a request to the clients that run MONITOR, but only once if it is run again.
+    /// Shows a request to the clients that run MONITOR, but only once, even if the request is retried.
     pub fn show_to_monitors(&self, request: Arguments<'_>, session: &Session, by_script: bool) {
         if self.monitors.has_any() && session.monitor_lines.is_next_new() {
             let hard_bytes = self.config.snapshot().client_output_buffer_limit.pubsub.hard_bytes;
@@ -411,9 +414,10 @@ impl Node {
         }
     }
 
-    /// The number of a client that begins to block. The one with the lowest number is served first. A client
-    /// of `service-port` keeps its number in a handover, so that begins with the epoch; the lowest bit keeps
-    /// it apart from those of the successor's other clients.
+    /// Returns the queue number for a client that begins to block. The client with the lowest number is
+    /// served first. A client of `service-port` keeps its number in a handover, so the highest bits of the
+    /// number are the epoch. The lowest bit distinguishes such a number from the numbers of the new master's
+    /// other clients.
     pub fn next_queue_number(&self, client: &ClientInfo) -> u64 {
         let (epoch, count) =
             (self.store.log().epoch().number(), self.queue_numbers.fetch_add(1, Ordering::Relaxed));
@@ -442,7 +446,7 @@ impl Node {
             && !self.store.log().positions().lacks_replicas()
     }
 
-    /// WAITAOF: has the log synced soon, whatever `appendfsync` says.
+    /// WAITAOF: requests that the log is synced soon, regardless of `appendfsync`.
     pub fn request_sync(&self) {
         self.store.log().request_sync();
     }
@@ -465,7 +469,7 @@ impl Node {
 
     /// Whether the node searches for expired keys now.
     pub fn active_expiry(&self) -> bool {
-        // After a handover, subscribers that are still on their way would miss the events.
+        // After a handover, subscribers whose sessions have not arrived yet would miss the events.
         let is_held_back = self.pause.wait_if_held(true, platform::wall_clock_ms()).is_some()
             || self.service.arrivals.are_awaited();
         self.active_expiry.load(Ordering::Relaxed) && self.may_expire() && !is_held_back
@@ -476,11 +480,11 @@ impl Node {
         Scratch::default()
     }
 
-    /// Takes a checkpoint on a thread of its own and waits for it. One that is running may lack the newest
-    /// changes, so it is waited for and does not count.
+    /// Takes a checkpoint on a thread of its own and waits for it. A checkpoint that is already running may
+    /// lack the newest changes, so this function waits for it and then takes another one.
     ///
     /// # Errors
-    /// Why there is no new checkpoint. The outer error: the thread has failed.
+    /// The inner error says why there is no new checkpoint. The outer error means that the thread has failed.
     pub async fn checkpoint(&self) -> Result<Result<(), PassError>, JoinError> {
         const CHECK_PERIOD_MS: u64 = 20;
         loop {

@@ -53,7 +53,7 @@ pub(super) fn admit(
         if session.info.is_closing.load(Ordering::Acquire) && !session.info.is_in_transaction() {
             return Err(Stop::Wait(Box::pin(std::future::pending())));
         }
-        // In a handover the successor has been told to wait for this client, if it watches keys.
+        // In a handover, the new master has been told to wait for this client if the client watches keys.
         if matches!(call.handler, Handler::Transaction) && !node.store.slots().are_open_to_commands() {
             return Err(Stop::TryAgain);
         }
@@ -73,7 +73,7 @@ pub(super) fn admit(
     if !session.login.needs_no_check() && !is_allowed_at_once(&session.login, call) {
         check_permissions(node, session, call)?;
     }
-    // A subscribed RESP2 client could not tell other replies from published messages.
+    // A subscribed RESP2 client could not distinguish other replies from published messages.
     if session.protocol == Protocol::Resp2
         && session.subscriptions.count() > 0
         && !spec.has(Flag::AllowSubscribed)
@@ -96,7 +96,7 @@ pub(super) fn admit(
         return check_queued(node, session, call, ids, routes.as_ref(), config.load())
             .map(|_| Admitted::Queue);
     }
-    // CLIENT UNPAUSE runs in any case. Otherwise no client could end a pause of all commands.
+    // CLIENT UNPAUSE always runs. Otherwise no client could end a pause of all commands.
     if node.pause.is_on()
         && spec.name != "client|unpause"
         && let Some(released) =

@@ -18,17 +18,18 @@ use crate::config::{Config, MaxmemoryPolicy};
 use crate::node::Node;
 use crate::{blocking, platform};
 
-/// Keys sampled for each one that is evicted (Redis: `maxmemory-samples`).
+/// The number of keys that are sampled for each evicted key (Redis: `maxmemory-samples`).
 const SAMPLES: usize = 5;
-/// Most draws for these samples. A draw fails when its slot is locked or migrating, or its key must stay.
+/// Maximum number of random draws for these samples. A draw fails if its slot is locked or migrating, or if
+/// its key must not be evicted.
 const DRAWS_MAX: usize = 32;
 /// Eviction before one command stops after this many keys, provided that it has freed as many bytes as the
 /// command adds. So the command neither waits until all of the excess is evicted, nor makes the data grow.
 const KEYS_PER_COMMAND: usize = 64;
 /// Maximum number of keys evicted before one command, however many bytes it adds.
 const KEYS_PER_COMMAND_MAX: usize = 1 << 16;
-/// How many batches of expired keys one attempt deletes. It deletes more than it needs, because finding their
-/// slots takes as long as a batch.
+/// How many batches of expired keys one attempt deletes. An attempt deletes more than necessary, because
+/// finding the slots with expired keys takes as long as deleting a batch.
 const EXPIRED_BATCHES: Range<usize> = 8..128;
 /// How long the search for a key waits for a locked slot.
 const SLOT_TIMEOUT: Duration = Duration::from_millis(2);
@@ -44,9 +45,10 @@ struct Candidate {
 /// Whether a command that adds data may run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Room {
-    /// It may.
+    /// The command may run.
     Enough,
-    /// Not yet: more has expired than one attempt deletes, or a long command holds the keys that are next.
+    /// The command must wait, because more keys have expired than one attempt deletes, or because a long
+    /// command holds the keys that are to be deleted next.
     Later,
     /// Nothing more can be deleted.
     Full,
@@ -70,7 +72,7 @@ pub fn make_room(
     room
 }
 
-/// The first half of [`make_room`], which every policy has.
+/// The first half of [`make_room`], which runs under every eviction policy.
 pub(super) fn delete_expired(node: &Node, config: &Config, new_bytes: usize, scratch: &mut Scratch) -> Room {
     let (slots, now_ms) = (node.store.slots(), platform::wall_clock_ms());
     if !node.may_expire() || node.pause.wait_if_held(true, now_ms).is_some() {
@@ -88,7 +90,7 @@ pub(super) fn delete_expired(node: &Node, config: &Config, new_bytes: usize, scr
             if waits || batches >= EXPIRED_BATCHES.end {
                 room = Room::Later;
             }
-            // Without a script, each busy slot has cost a wait.
+            // If no long script is running, each busy slot has already caused a wait.
             if batches >= EXPIRED_BATCHES.end
                 || batch == Batch::Busy && !node.scripts.has_long_running()
                 || batches >= EXPIRED_BATCHES.start && !node.is_over_memory(config)
@@ -131,7 +133,7 @@ fn evict(
     Room::Enough
 }
 
-/// Evicts one key and returns how many bytes it had.
+/// Evicts one key and returns its size in bytes.
 fn evict_one(
     node: &Node,
     policy: MaxmemoryPolicy,
@@ -161,8 +163,8 @@ fn is_volatile_only(policy: MaxmemoryPolicy) -> bool {
     matches!(policy, Policy::VolatileLru | Policy::VolatileLfu | Policy::VolatileRandom | Policy::VolatileTtl)
 }
 
-/// The most urgent of a few keys. Every key that the policy allows is drawn with the same probability,
-/// however the keys are spread over databases and slots.
+/// Chooses the most urgent of a few sampled keys. Every key that the policy allows is drawn with the same
+/// probability, no matter how the keys are spread over databases and slots.
 fn choose(
     slots: &Slots,
     policy: MaxmemoryPolicy,
@@ -188,12 +190,12 @@ fn choose(
         found
     };
     let drawn = (0..DRAWS_MAX).filter_map(draw).take(SAMPLES).max_by_key(|candidate| candidate.urgency);
-    // Before a write is refused for lack of memory, every slot with keys is asked.
+    // Search every slot that contains keys before a write is rejected for lack of memory.
     let mut room = Room::Full;
     let found = drawn.or_else(|| {
         totals.iter().find_map(|&(database, _)| {
             counts_of(database).occupied().find_map(|id| {
-                // Wait for one slot at most. The worker has other clients.
+                // Wait for at most one slot, because the worker has other clients to serve.
                 let timeout = if room == Room::Full { SLOT_TIMEOUT } else { Duration::ZERO };
                 let any = |slot: &Slot| {
                     (0..DRAWS_MAX).find_map(|_| sample(id, slot, database, policy, now_ms, rng))

@@ -9,20 +9,20 @@ use crate::client::key_events::Recorder;
 use crate::node::Node;
 use crate::{blocking, platform};
 
-/// Most keys, and most hash fields, that are deleted before other threads get the slot's lock.
+/// Maximum number of keys, and of hash fields, that are deleted before other threads get the slot's lock.
 const KEY_BATCH: usize = 32;
 const FIELD_BATCH: usize = 256;
 
 /// The state of a slot after [`delete_batch`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Batch {
-    /// It has more that has expired.
+    /// The slot contains more expired data.
     More,
-    /// The last of it was deleted.
+    /// The slot's last expired data were deleted.
     Last,
-    /// Nothing can be deleted there: nothing is due, the slot is closed, or the log has failed.
+    /// Nothing can be deleted in the slot: nothing is due, the slot is closed, or the log has failed.
     Nothing,
-    /// A long command holds it, or a running script may still need its expired keys.
+    /// A long command holds the slot, or a running script may still need the slot's expired keys.
     Busy,
 }
 

@@ -14,16 +14,18 @@ use crate::node::testing::{TestClient, TestNode};
 
 /// The larger size is this many times the smaller one.
 const TIMES: usize = 10;
-/// How much more than declared a cost may grow: for logarithms, and for the caches.
+/// The factor by which a cost may grow faster than declared. It allows for logarithms and cache effects.
 const TOLERANCE: f64 = 3.5;
-/// It may grow by this much besides: ns for the cache misses in a large value, and walks.
+/// The additional absolute growth that is allowed: in ns, for cache misses in a large value, and in slots
+/// walked.
 const SLACK: [f64; 2] = [30_000.0, 20.0];
-/// A cost that seems too high is measured this often, because other work on the machine can only add to it.
+/// A cost that seems too high is measured this many times, because other work on the machine can only add to
+/// it.
 const ATTEMPTS: usize = 7;
 /// The database with a value of each type and size, from which keys are copied.
 const SAMPLES: &str = "9";
 
-/// Commands that the test cannot call, by the beginning of their names.
+/// Commands that the test cannot call, given as prefixes of their names.
 const LEFT_OUT: [(&str, &str); 11] = [
     ("evalsha", "it is EVAL with a name"),
     ("fcall", "it is EVAL with a name"),
@@ -62,13 +64,13 @@ const WRITTEN_OUT: [(&str, &str); 18] = [
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Dimension {
-    /// Elements of each of its values.
+    /// The number of elements in each of the command's values.
     Value,
-    /// How often its repeatable arguments are given: elements, or keys.
+    /// How many times the command's repeatable arguments (elements or keys) are given.
     Request,
-    /// Commands in one transaction or script, each with keys of its own.
+    /// The number of commands in one transaction or script. Each command has its own keys.
     Group,
-    /// Unrelated keys and clients.
+    /// The number of unrelated keys and clients on the node.
     Node,
 }
 
@@ -79,7 +81,7 @@ enum Mode {
     Script,
 }
 
-/// Makes one call of a command.
+/// Builds the arguments for one call of a command.
 struct CallMaker {
     spec: &'static CommandSpec,
     words: Vec<String>,
@@ -184,7 +186,7 @@ impl Bench {
         Self { node, client, _others, unrelated, samples: BTreeSet::new() }
     }
 
-    /// Runs a request, and returns the error that it, or a command of its transaction, has given.
+    /// Runs a request, and returns its error, or the error of a command in its transaction.
     fn run(&mut self, words: &[impl AsRef<str>]) -> Option<String> {
         let args: Vec<&[u8]> = words.iter().map(|word| word.as_ref().as_bytes()).collect();
         let TestClient { session, scratch, output, .. } = &mut self.client;
@@ -201,7 +203,8 @@ impl Bench {
         assert_eq!(error, None, "{line:.60}");
     }
 
-    /// The name of a key in [`SAMPLES`], which is selected, with such a value.
+    /// Returns the name of a key with a value of this kind and size. The key is in the database [`SAMPLES`],
+    /// which is selected.
     fn sample(&mut self, kind: &str, size: usize) -> String {
         let key = format!("{kind}-{size}");
         let each = |word: &dyn Fn(usize) -> String| Vec::from_iter((1..=size).map(word)).join(" ");
@@ -285,13 +288,13 @@ impl Bench {
             let time = clock_gettime(ClockId::ThreadCPUTime);
             [time.tv_sec as f64 * 1e9 + time.tv_nsec as f64, held_slots_walked() as f64]
         };
-        // The C library's allocator merges what was freed before when it is asked for a large block.
+        // The C library's allocator merges previously freed blocks when it is asked for a large block.
         drop(std::hint::black_box(Vec::<u8>::with_capacity(8 << 10)));
         let before = now();
         let error = self.run(&request);
         let after = now();
         self.set_up("RESET");
-        // A command without keys may refuse its arguments. Its handler has been found and called then.
+        // A command without keys may reject its arguments. Even then, its handler has been found and called.
         let error = error.filter(|error| !spec.key_specs.is_empty() && !error.contains("LFU"));
         match error {
             Some(error) => Err(format!("{:.60} gives {error}", calls[0].join(" "))),

@@ -16,13 +16,13 @@
 //! [`run_request`]: crate::request::run_request
 //! [`Call::run`]: crate::call::Call::run
 
-/// What the connection's task does after a request, and why one stops early.
+/// What the connection's task does after a request, and why a request stops early.
 mod outcome;
 /// The time limit for retries.
 mod retry;
 /// The interface to partitioned sorted sets.
 mod hook;
-/// Counts calls.
+/// Counts calls for the node's statistics.
 mod tally;
 /// The slots of a request's keys, and whether this node may serve them.
 mod routed;
@@ -34,16 +34,16 @@ pub(crate) mod expired;
 pub(crate) mod eviction;
 /// Whether a request may run, and what it needs.
 mod needs;
-/// The first checks.
+/// The checks that run before any lock is taken.
 mod admission;
 /// Sends replies in order, and holds each back until the log has reached its LSN.
 pub mod reply_gate;
-/// From the locks to the gated reply.
+/// The steps from locking the slots to passing the reply to the reply gate.
 mod under_locks;
 /// Tests that no command's cost grows faster than its row declares.
 #[cfg(all(test, not(feature = "simulation")))]
 mod growth;
-/// One command.
+/// Runs one command.
 mod command;
 /// MULTI, EXEC, WATCH.
 mod transaction;
@@ -146,8 +146,8 @@ pub fn run_request(
         match &mut outcome {
             Outcome::Later(later) => later.is_wanted = false,
             Outcome::Blocked(waiting) => waiting.is_wanted = false,
-            // SUBSCRIBE and related commands are confirmed even to a client that wants no replies, because it
-            // gets the messages, too. In a transaction they are only queued.
+            // SUBSCRIBE and related commands are confirmed even to a client that has turned replies off,
+            // because that client still gets the messages. In a transaction they are only queued.
             _ if !is_refused
                 && session.transaction.is_none()
                 && found.is_some_and(|call| changes_subscriptions(call.id.spec())) => {}
@@ -164,7 +164,7 @@ pub fn run_request(
     outcome
 }
 
-/// Holds the reply to an administrator's command back until the command [holds on every
+/// Holds the reply to an administrator's command back until the command [is in effect on every
 /// thread](crate::node::turns). The reply begins at `start`.
 #[cold]
 fn reply_after_other_turns(
@@ -178,7 +178,7 @@ fn reply_after_other_turns(
 ) {
     session.has_intervened = false;
     let is_last = matches!(outcome, Outcome::Close);
-    // One of the turns is this request's.
+    // One of the running turns belongs to this request.
     let is_held = (is_last || matches!(outcome, Outcome::Done)) && node.turns.outdate().len() > 1;
     if is_held {
         let reply = output.bytes.split_off(start.min(output.bytes.len()));
@@ -202,7 +202,7 @@ fn reply_after_other_turns(
     }
 }
 
-/// Carries out [`Session::send_mail_first`]. The reply begins at `start`, and the client spoke `protocol`
+/// Carries out [`Session::send_mail_first`]. The reply begins at `start`, and the client used `protocol`
 /// before the request.
 #[cold]
 fn put_mail_before_reply(
@@ -225,7 +225,7 @@ fn put_mail_before_reply(
         &mut messages,
     );
     // In RESP2 a subscriber cannot send MULTI. So this client has subscribed within the transaction, and
-    // messages that have come meanwhile count as published before it.
+    // messages that have arrived in the meantime count as published before the subscription.
     if is_exec && protocol == Protocol::Resp2 && !session.info.is_monitor.load(Ordering::Relaxed) {
         return;
     }
@@ -319,7 +319,7 @@ fn refuse(
     session.info.note_activity();
     let mut reply = ReplyWriter::new(&mut output.bytes, session.protocol);
     if row == Some(RowNumber::of(CommandId::Exec, CommandId::Exec.spec())) && !was_called {
-        // An EXEC that cannot run ends the transaction all the same.
+        // An EXEC that cannot run still ends the transaction.
         let text = error.to_string();
         let why = text.strip_prefix("ERR ").unwrap_or(&text);
         let text = format!("EXECABORT Transaction discarded because of: {why}");

@@ -22,25 +22,26 @@ use crate::node::Node;
 use crate::platform::sabotage::{self, Switch};
 use crate::scripting;
 
-/// Which data a request reads.
+/// The data that a request reads.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reads {
-    /// WATCH and SSUBSCRIBE, which lock slots but read no data. So they need no lease; EXEC does.
+    /// WATCH and SSUBSCRIBE, which lock slots but read no data. They need no lease, although EXEC needs one.
     OnlyWatches,
     /// No declared keys. A script may still access keys.
     Nothing,
-    /// What the shard has apart from any key: its functions, or in a replica set the number of keys.
+    /// State of the shard that belongs to no key: the shard's functions or, in a replica set, the number of
+    /// keys.
     Shard,
     /// Any slot: which keys exist (KEYS, SCAN), or whether a watched key has changed.
     AnySlot,
-    /// The keys that it declares.
+    /// The keys that the request declares.
     Keys,
 }
 
 /// What a request needs. The slots to lock are in [`RunScratch::ids`], in ascending order.
 #[derive(Clone, Copy)]
 pub(super) struct Needs {
-    /// The routes by which the request was admitted.
+    /// The routes that were current when the request was admitted.
     pub routed: Routed,
     pub reads: Reads,
     pub writes: bool,
@@ -89,7 +90,8 @@ impl Needs {
                 ids.clear();
                 ids.extend(SlotId::all());
             }
-            // CLUSTERSCAN's cursor was only for routing. It locks each slot only while it reads it.
+            // The cursor of CLUSTERSCAN was needed only for routing. The command locks each slot only while
+            // reading it.
             _ if call.id == CommandId::Clusterscan => ids.clear(),
             // CLUSTER FLUSHSLOT. Like FLUSHALL it must not wait for a slot that is migrating to this node.
             Handler::NodeSlotBySlot(_) if self.writes => *ids = SlotId::all().collect(),
@@ -98,7 +100,8 @@ impl Needs {
         self.reads = match call.handler {
             handler if handler.uses_declared_keys() => self.reads,
             Handler::Script(command) if command.runs() && self.reads == Reads::Keys => self.reads,
-            // A subscription stays when its request is tried again, and would get messages before its reply.
+            // A subscription would remain if its request were retried, so the client would get messages
+            // before the reply.
             _ if matches!(call.id, CommandId::Ssubscribe | CommandId::Sunsubscribe) => Reads::OnlyWatches,
             _ if self.visits_slots => Reads::AnySlot,
             _ if reads_shard(node, call) => Reads::Shard,
@@ -167,7 +170,7 @@ impl Needs {
     fn add(&mut self, node: &Node, call: &Call<'_>) {
         let Call { spec, handler, args, .. } = *call;
         match handler {
-            // These must not wait for a slot.
+            // SCRIPT KILL and FUNCTION KILL must not wait for a slot.
             Handler::Script(_) if spec.name.ends_with("|kill") => {}
             Handler::Script(ScriptCommand::Call { .. }) => scripting::functions::prepare(node, args),
             Handler::Script(ScriptCommand::Functions) => scripting::functions::refresh(node),
@@ -185,8 +188,8 @@ impl Needs {
                 || matches!(handler, Handler::Script(_)) && node.scripts.may_use_several_slots(args));
     }
 
-    /// Refuses a read without keys on a master while the cluster is down, because another node may have
-    /// replaced it. A request with declared keys was checked by its route.
+    /// Rejects a read without keys on a master while the cluster is down, because another node may have
+    /// replaced this master. A request with declared keys was already checked when it was routed.
     fn check_read_without_keys(self, node: &Node) -> Result<(), Stop> {
         if !matches!(self.reads, Reads::Shard | Reads::AnySlot) {
             return Ok(());
@@ -214,13 +217,13 @@ impl Needs {
 }
 
 /// See [`Reads::Shard`]. A node that is the master of no slots cannot have been replaced. In a sharded
-/// cluster the counts of keys are left out, because `redis-cli --cluster` asks them of masters that are cut
-/// off, too.
+/// cluster the commands that count keys are exempt, because `redis-cli --cluster` also sends them to masters
+/// that are cut off.
 fn reads_shard(node: &Node, call: &Call<'_>) -> bool {
     let reads = match call.handler {
         Handler::Script(ScriptCommand::Call { .. }) => true,
         Handler::Script(ScriptCommand::Functions) => {
-            // A change that is refused shows the libraries, too.
+            // Even a rejected change reveals which libraries exist.
             !matches!(call.spec.name, "function|kill" | "function|stats" | "function|help")
         }
         _ => {
@@ -256,8 +259,8 @@ pub(super) fn check_queued(
     Ok(routed)
 }
 
-/// As [`check_writable`], but holds a write back while `min-replicas-to-write` is about to be met. That
-/// includes a script, which could not wait once it runs.
+/// As [`check_writable`], but delays a write if `min-replicas-to-write` is expected to be met soon. A script
+/// that writes is also delayed here, because it cannot wait once it is running.
 #[inline(always)]
 fn check_write(node: &Node, call: &Call<'_>, routed: Routed, config: &Config) -> Result<(), Stop> {
     let checked = check_writable(node, call.spec, config);
@@ -274,7 +277,7 @@ fn check_write(node: &Node, call: &Call<'_>, routed: Routed, config: &Config) ->
     routed.confirm(checked)
 }
 
-/// Bytes of the arguments of those commands that may write.
+/// The total size in bytes of the arguments of the commands that may write.
 pub(super) fn written_bytes(calls: &[Call<'_>]) -> usize {
     calls.iter().filter(|call| call.may_write()).map(Call::bytes).sum()
 }
@@ -302,7 +305,7 @@ fn make_room(
         return Ok(());
     }
     let needs_memory = |call: &&Call<'_>| call.spec.has(Flag::DenyOom);
-    // These commands call others, which check the memory themselves.
+    // These commands call other commands, which check the memory themselves.
     let calls_others =
         |call: &&Call<'_>| call.handler.runs_writing_script() || call.id == CommandId::HfFenced;
     let adding = calls.iter().filter(|call| needs_memory(call) || calls_others(call));

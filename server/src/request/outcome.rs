@@ -19,24 +19,24 @@ pub enum Outcome {
     /// The command found nothing to take (BLPOP …), so the client is blocked. It gets its reply later, or the
     /// request is run again.
     Blocked(Box<BlockedRequest>),
-    /// The request may not run yet. It is tried again when this future ends.
+    /// The request may not run yet. It is retried when this future completes.
     RetryAfter(Delay),
 }
 
-/// Ends when a request may be tried again.
+/// A future that completes when a request may be retried.
 pub type Delay = Pin<Box<dyn Future<Output = ()>>>;
 
 /// A reply that comes later.
 pub struct LaterReply {
-    /// Ends with the encoded reply, and with the LSN that the reply waits for.
+    /// Resolves to the encoded reply and the LSN that the reply waits for.
     pub reply: Pin<Box<dyn Future<Output = Answer>>>,
     /// The command's row in the statistics, where an error reply is counted.
     pub row: RowNumber,
-    /// `true`: the future is dropped when the client disconnects. `false`: it runs to its end even then.
+    /// Whether the future is dropped when the client disconnects. Otherwise the future runs to completion.
     pub ends_with_client: bool,
     /// Whether the client gets the reply at all (CLIENT REPLY).
     pub is_wanted: bool,
-    /// The request has run, and only its reply is held back. So no message may overtake it.
+    /// The request has run, and only its reply is held back. So no message may overtake the reply.
     pub is_held: bool,
     /// The connection is closed after the reply.
     pub is_last: bool,
@@ -73,10 +73,11 @@ impl Outcome {
 pub(super) enum Stop {
     /// The client gets this error.
     Refused(CommandError),
-    /// This node is becoming master or replica or waits for the voters, a slot moves, or a long script holds
-    /// it. The request has changed nothing, and is tried again in a moment, for a limited time (`retry.rs`).
+    /// A temporary condition prevents the request: this node is becoming master or replica, or is waiting for
+    /// the voters, or a slot is moving, or a long script holds the slot. The request has changed nothing, and
+    /// is retried shortly, for a limited time (`retry.rs`).
     TryAgain,
-    /// Like `TryAgain`, but the request is tried again when this future ends.
+    /// Like `TryAgain`, but the request is retried when this future completes.
     Wait(Delay),
 }
 

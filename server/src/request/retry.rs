@@ -13,17 +13,19 @@ use crate::config::Config;
 use crate::node::Node;
 use crate::platform;
 
-/// The least and the most time between two tries. In between it is a twentieth of the time waited so far, so
-/// that many held requests leave the processor to the work that ends their wait.
+/// The minimum and maximum delay between two attempts. Between these limits, the delay is a twentieth of the
+/// time waited so far, so that many waiting requests do not take processor time from the work that they are
+/// waiting for.
 const TRY_AGAIN_MS: (u64, u64) = (2, 100);
-/// How long a request is tried again, besides the time that a script may take. It is much longer than a
-/// handover or an election. With a long node timeout it is twice that, which outlasts a pause of the voters.
+/// How long a request is retried, in addition to the time that a script may take. This is much longer than a
+/// handover or an election. If twice the node timeout is longer, that value is used instead, because it
+/// outlasts a pause of the voters.
 const TIMEOUT_MS: u64 = 30_000;
 
-/// Returns the future that a stopped request awaits before its next try.
+/// Returns the future that a stopped request awaits before its next attempt.
 ///
 /// # Errors
-/// The request's answer: its own error, or TRYAGAIN when it was tried for too long.
+/// The error for the client: the request's own error, or TRYAGAIN if the request was retried for too long.
 #[cold]
 pub(super) fn delay(node: &Node, stop: Stop, session: &mut Session, config: &Config) -> CommandResult<Delay> {
     match stop {
@@ -39,11 +41,11 @@ pub(super) fn delay(node: &Node, stop: Stop, session: &mut Session, config: &Con
                 .saturating_add(config.busy_reply_threshold.max(config.script_rollback_threshold));
             let deadline_ms = *session.retry_deadline_ms.get_or_insert(now_ms.saturating_add(timeout_ms));
             let deadline_ms = match node.scripts.has_long_running() {
-                // The script has a limit of its own.
+                // The script has its own time limit.
                 true => *session.retry_deadline_ms.insert(deadline_ms.max(now_ms + TIMEOUT_MS)),
                 false => deadline_ms,
             };
-            // A search has a limit of its own, too.
+            // A search also has its own time limit.
             if let Some(end) = session.long_search.as_ref().and_then(|search| search.end()) {
                 return Ok(Box::pin(end));
             }
@@ -59,7 +61,8 @@ pub(super) fn delay(node: &Node, stop: Stop, session: &mut Session, config: &Con
     }
 }
 
-/// Forgets the earlier tries of a request. Returns for how many ns another thread has worked on its reply.
+/// Forgets the earlier attempts of a request. Returns how long another thread has worked on the request's
+/// reply, in ns.
 #[cold]
 pub(super) fn forget(session: &mut Session) -> u64 {
     session.retry_deadline_ms = None;

@@ -18,10 +18,10 @@ use crate::node::Node;
 use crate::platform::sabotage::{self, Switch};
 use crate::scripting;
 
-/// The cluster's routes as a request sees them. They are loaded when its checks begin, and again under its
-/// slot locks ([`Routed::check_unmoved`]). Loading them once per turn would not be enough, because the checks
-/// also read the node's current role and moving slots. With stale routes, a client could be sent back to the
-/// master that has just sent it here, or get READONLY instead of MOVED.
+/// The cluster's routes as a request sees them. The routes are loaded when the request's checks begin, and
+/// again while its slots are locked ([`Routed::check_unmoved`]). Loading them once per turn would not be
+/// enough, because the checks also read the node's current role and moving slots. With stale routes, a client
+/// could be sent back to the master that has just sent it here, or get READONLY instead of MOVED.
 pub(super) struct KnownRoutes {
     newest: Cache<Arc<ArcSwap<Routes>>, Arc<Routes>>,
     known: Arc<Routes>,
@@ -91,8 +91,8 @@ pub(super) fn check_route(
     for &slot in &*ids {
         if !routes.serves(slot) {
             if spec.name == "sunsubscribe" {
-                // A subscription stays at this node when the channel's slot moves, and can only be ended
-                // here.
+                // A subscription stays on this node when the channel's slot moves, so it can only be ended on
+                // this node.
                 ids.clear();
                 return Ok(Routed::ANYWHERE);
             }
@@ -113,7 +113,8 @@ pub(super) fn check_route(
                 return Ok(Routed::ANYWHERE);
             }
             let mut request = Request::new(spec, session.readonly);
-            // A script without flags is not known to write. On a replica its first write is refused.
+            // A script without flags is not known to write. On a replica, the script's first write is
+            // rejected.
             request.readonly_command &= !scripting::says_that_it_writes(node, call);
             match route::may_serve(routes, slot, request, &node.config.snapshot()) {
                 Err(CommandError::RunAgain(_)) => return Err(Stop::TryAgain),
@@ -135,7 +136,7 @@ fn without_route(node: &Node, ids: &[SlotId]) -> Result<Routed, Stop> {
     if is_copied { Err(CommandError::Loading.into()) } else { Ok(Routed::ANYWHERE) }
 }
 
-/// The routes by which a request was admitted.
+/// The routes that were current when a request was admitted.
 #[must_use = "the slot may move before it is locked: ask `check_unmoved` then"]
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Routed(*const Routes);

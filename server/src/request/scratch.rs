@@ -36,7 +36,7 @@ pub struct RunScratch {
     pub(super) events: Recorder,
     pub(super) last_name: LastName,
     pub(super) turn: Turn,
-    /// What administrators' commands wait for.
+    /// This worker's turn state, which administrators' commands wait on.
     pub turn_state: Arc<TurnState>,
 }
 
@@ -96,8 +96,8 @@ impl RunScratch {
         self.turn.clock.begin();
     }
 
-    /// Gives the client its user's newest permissions. Once at the beginning of a turn is enough, because the
-    /// turn's requests were sent before that. `false`: the connection is to be closed.
+    /// Gives the client its user's newest permissions. One call at the beginning of a turn is enough, because
+    /// the turn's requests were sent before the turn began. Returns `false` if the connection must be closed.
     #[inline]
     pub fn follow_users(&self, node: &Node, session: &mut Session) -> bool {
         permission::follow_users(node, session, self.turn.clock.now_ns)
@@ -125,11 +125,12 @@ impl RunScratch {
 /// the beginning of the next.
 #[derive(Default)]
 pub(super) struct TurnClock {
-    /// The latest reading, monotonic clock.
+    /// The latest reading of the monotonic clock.
     pub now_ns: u64,
     /// When the turn began.
     began_ns: u64,
-    /// How far the wall clock was ahead of the monotonic one when it was last read, and when that was.
+    /// How far the wall clock was ahead of the monotonic one at the last reading, and the time of that
+    /// reading.
     wall_ahead_ns: i64,
     wall_read_ns: u64,
 }
@@ -148,7 +149,8 @@ impl TurnClock {
     }
 
     /// A thread can be preempted between its readings of the two clocks. The wall clock is read first, so
-    /// that the result is then too early, and never in the future. Such a result is replaced at once.
+    /// that a preemption makes the computed time too early, and never puts it in the future. After a
+    /// preemption the clocks are immediately read again.
     #[cold]
     fn read_wall_clock(&mut self) {
         const ATTEMPTS: usize = 3;

@@ -54,7 +54,7 @@ impl Tally {
         self.same_bucket.1 = 0;
     }
 
-    /// Adds the counts to the node's statistics, and begins again.
+    /// Adds the counts to the node's statistics, and resets them.
     pub fn add_to_stats(&mut self, node: &Node, session: &Session, now_ms: u64) {
         self.add_bucket_to_stats(node);
         let Self { command: Some((id, spec)), calls: calls @ 1.., nanoseconds, lookups, .. } = *self else {

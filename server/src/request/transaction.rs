@@ -53,7 +53,6 @@ pub(super) fn run(
     Ok(Outcome::Done)
 }
 
-/// MULTI
 fn multi(session: &mut Session, output: &mut Output) -> CommandResult {
     if session.transaction.is_some() {
         return Err(CommandError::NestedMulti);
@@ -91,7 +90,6 @@ pub(super) fn queue(
     Ok(())
 }
 
-/// DISCARD
 fn discard(node: &Node, session: &mut Session, output: &mut Output) -> CommandResult {
     if session.transaction.take().is_none() {
         return Err(CommandError::DiscardWithoutMulti);
@@ -101,7 +99,6 @@ fn discard(node: &Node, session: &mut Session, output: &mut Output) -> CommandRe
     Ok(())
 }
 
-/// UNWATCH
 fn unwatch(node: &Node, session: &mut Session, output: &mut Output) {
     session.unwatch_all(node.store.slots());
     ok(session, output);
@@ -150,7 +147,6 @@ fn watch(
     })
 }
 
-/// EXEC
 fn exec(
     node: &Arc<Node>,
     session: &mut Session,
@@ -167,7 +163,7 @@ fn exec(
         false => exec_queue(node, session, call, &transaction.queue, output, scratch),
     };
     if matches!(result, Err(Stop::TryAgain | Stop::Wait(_))) {
-        // Nothing has changed. The whole transaction is tried again.
+        // Nothing has changed. The whole transaction is retried.
         session.transaction = Some(transaction);
         session.share_transaction_size();
         return result;
@@ -224,7 +220,7 @@ fn exec_queue(
     })
 }
 
-/// Whether a watched key was changed, or has expired. Its slot is locked.
+/// Whether a watched key has changed or expired. The key's slot must be locked.
 fn has_watched_key_changed(session: &Session, data: &mut LockedSlots<'_>) -> bool {
     let mut has_changed = session.watching.flag.load(Ordering::Acquire);
     let now_ms = data.now_ms();

@@ -15,9 +15,11 @@ use super::nodes::{NodeClient, address_text, writable_node};
 use super::retry::{is_passing, through_failovers};
 use super::servers::Servers;
 
-/// A master of the target that does not answer a batch within this time has hung, and may have a successor.
+/// If a master of the target does not answer a batch within this time, it is considered hung, and may have
+/// been replaced.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
-/// A batch gets one more second for this many bytes, because the link may be slow.
+/// The timeout of a batch grows by one second for each multiple of this many bytes, because the link may be
+/// slow.
 const BYTES_PER_SECOND: usize = 64 << 10;
 
 /// A connection to one database of a lone node, of the master of a replica set, or of a cluster.
@@ -66,7 +68,7 @@ impl Link {
     }
 }
 
-/// An error of the client library, as one whose cause [`Failure::of`] finds.
+/// Converts an error of the client library into an error whose cause [`Failure::of`] can find.
 fn failed(error: RedisError) -> anyhow::Error {
     Failure::from(&error).saying(describe(&error))
 }
@@ -76,7 +78,7 @@ pub(crate) fn refused(answer: ServerError) -> anyhow::Error {
     anyhow!(text_of(&answer)).context("the target refused a command; keys that were copied before stay there")
 }
 
-/// About the bytes of a request.
+/// The approximate size of a request in bytes.
 fn bytes_of(command: &Cmd) -> usize {
     const FRAME_BYTES: usize = 16;
     let length = |argument| if let Arg::Simple(bytes) = argument { <[u8]>::len(bytes) } else { 0 };
@@ -84,8 +86,8 @@ fn bytes_of(command: &Cmd) -> usize {
 }
 
 impl Connection<'_> {
-    /// Runs commands that are safe to repeat, and that have one key each. When one of them is refused, the
-    /// others have run nevertheless.
+    /// Runs commands that are safe to retry, and that have one key each. If one command is rejected, the
+    /// others have still run.
     pub(crate) fn run(&mut self, mut commands: &[Cmd]) -> Result<Answers> {
         let mut all = Ok(Vec::new());
         while !commands.is_empty() {
@@ -102,18 +104,18 @@ impl Connection<'_> {
         Ok(all)
     }
 
-    /// As [`Self::run`], where a refusal ends the tool.
+    /// As [`Self::run`], but an error reply ends the tool.
     pub(crate) fn demand(&mut self, commands: &[Cmd]) -> Result<Vec<Value>> {
         self.run(commands)?.map_err(refused)
     }
 
-    /// Runs the commands as one batch. After an outer error they may have run or not.
+    /// Runs the commands as one batch. After an outer error, it is unknown whether they have run.
     pub(crate) fn run_once(&mut self, commands: &[Cmd]) -> Result<Answers> {
         let mut link = self.link.take().map_or_else(|| Link::connect(self.servers, self.database), Ok)?;
         let (bytes, commands) = (commands.iter().map(bytes_of).sum::<usize>(), commands.to_vec());
         let timeout = ANSWER_TIMEOUT + Duration::from_secs((bytes / BYTES_PER_SECOND) as u64);
-        // The client library would wait a whole timeout for each command of the batch. So another thread
-        // waits, and is left behind.
+        // The client library would wait a whole timeout for each command of the batch. So another thread does
+        // the waiting, and is abandoned after a timeout.
         let (sender, receiver) = mpsc::channel();
         std::thread::spawn(move || {
             let answers = match &mut link {
@@ -140,19 +142,20 @@ impl Connection<'_> {
     }
 }
 
-/// How much the nodes of a target take from a client without closing its connection, in bytes.
+/// The sizes in bytes that the nodes of a target accept from a client without closing its connection.
 #[derive(Clone, Copy)]
 pub(crate) struct Limits {
     /// The longest argument.
     pub(crate) longest: usize,
-    /// How much is sent at once. A larger value goes in pieces.
+    /// How much is sent at once. A larger value is sent in pieces.
     pub(crate) batch: usize,
 }
 
 impl Limits {
     /// Asks all members, because any of them may become a master.
     pub(crate) fn of(servers: &Servers) -> Self {
-        /// Redis's default, and half of the lowest limit that a node can have.
+        /// The fallback: Redis's default for the longest argument, and half of the lowest limit that a node
+        /// can have.
         const UNKNOWN: Limits = Limits { longest: 512 << 20, batch: 512 << 10 };
         const BATCH_BYTES_MAX: usize = 4 << 20;
         let of_node = |address: &String| {

@@ -6,7 +6,7 @@ use redis::{ErrorKind, RedisError, ServerError};
 
 const NOT_TLS: &str = "the port does not speak TLS";
 
-/// Why a request to a node has failed.
+/// The reason why a request to a node has failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Failure {
     /// The host refuses the connection: no process listens on the port.
@@ -29,7 +29,7 @@ impl Failure {
         error.downcast_ref::<ClientError>().map_or(&Self::Other, |error| &error.failure)
     }
 
-    /// An error with this cause, and with `message` for the screen.
+    /// An error with this cause, and with `message` for the user.
     pub fn saying(self, message: String) -> anyhow::Error {
         ClientError { failure: self, message }.into()
     }
@@ -39,7 +39,8 @@ impl Failure {
         matches!(self, Self::Reply { code, .. } if codes.contains(&code.as_str()))
     }
 
-    /// Whether the node has answered with `ERR`, and with these words. Such replies differ in nothing else.
+    /// Whether the node has answered with `ERR`, and with these words. Only their text distinguishes such
+    /// replies.
     pub fn is_err_with(&self, words: &str) -> bool {
         matches!(self, Self::Reply { code, details } if code == "ERR" && details.contains(words))
     }
@@ -49,12 +50,12 @@ impl Failure {
         self.has_code(&["NOAUTH", "WRONGPASS"])
     }
 
-    /// Whether the server does not have the command.
+    /// Whether the server does not support the command.
     pub fn is_unknown_command(&self) -> bool {
         self.is_err_with(frozen_texts::UNKNOWN_COMMAND)
     }
 
-    /// Whether the port has refused CLUSTER: it is that of a lone node, or a `service-port`.
+    /// Whether the port has refused CLUSTER: such a port belongs to a lone node, or is a `service-port`.
     pub fn is_without_cluster(&self) -> bool {
         self.is_err_with(frozen_texts::CLUSTER_DISABLED)
     }
@@ -120,7 +121,7 @@ pub(crate) fn describe(error: &RedisError) -> String {
     }
 }
 
-/// The usual errors of TLS, which rustls prints as the names of its variants.
+/// Describes the common TLS errors, which rustls prints only as the names of its enum variants.
 fn describe_tls(text: &str) -> Option<&'static str> {
     const TEXTS: [(&str, &str); 10] = [
         ("corrupt message", NOT_TLS),
@@ -146,7 +147,7 @@ fn describe_tls(text: &str) -> Option<&'static str> {
     TEXTS.into_iter().find(|(part, _)| text.contains(part)).map(|(_, plain)| plain)
 }
 
-/// An error with all its causes, for the screen.
+/// Formats an error with all its causes for the user.
 pub(crate) fn chain_of(error: &anyhow::Error) -> String {
     let mut causes = Vec::new();
     for cause in error.chain() {

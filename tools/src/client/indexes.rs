@@ -10,10 +10,11 @@ use crate::print::counted;
 /// The words of one FT.CREATE or FT.ALIASADD.
 pub(crate) type Command = Vec<String>;
 
-/// Runs the commands, and says what was done. An index or alias that exists stays as it is.
+/// Runs the commands, and returns a description of what was done. An existing index or alias is left
+/// unchanged.
 ///
 /// # Errors
-/// When the target refuses one. The error has that command.
+/// When the target rejects a command. The error contains that command.
 pub(crate) fn create(target: &Servers, commands: &[Command]) -> Result<String> {
     let mut kept = Vec::new();
     for command in commands {

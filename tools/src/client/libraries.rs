@@ -33,7 +33,7 @@ pub(crate) fn load_libraries(
 ) -> Result<()> {
     let there = if replace || all.is_empty() { BTreeMap::new() } else { libraries(master)? };
     let new = all.iter().filter(|(name, _)| !there.contains_key(*name));
-    // One that is refused must not keep the others out.
+    // A rejected library must not prevent the others from being loaded.
     let loaded = new.map(|(_, code)| master.call_with::<()>(&["FUNCTION", "LOAD", "REPLACE"], &[code]));
     Vec::from_iter(loaded).into_iter().collect()
 }

@@ -73,8 +73,8 @@ impl From<SourceLogin> for Login {
 }
 
 impl Login {
-    /// These options for a command that is printed, each after a space and with `prefix` before its name. The
-    /// password is left out, because such a line is passed around.
+    /// Formats these options for a command line that is printed. Each option follows a space, and has
+    /// `prefix` before its name. The password is omitted, because people share such lines.
     pub fn options(&self, prefix: &str) -> String {
         let Self { user, tls, cacert, cert, key, password: _ } = self;
         let [cacert, cert, key] = [cacert, cert, key].map(|file| Some(file.as_ref()?.display().to_string()));

@@ -5,15 +5,15 @@
 pub(crate) mod errors;
 /// Credentials and TLS options.
 pub(crate) mod login;
-/// Tells a node that is stopped from one that cannot be reached.
+/// Distinguishes a stopped node from an unreachable node.
 pub(crate) mod probe;
 /// A connection to one node.
 pub mod nodes;
-/// How a command line names the node to ask.
+/// How a command line specifies the node to connect to.
 pub(crate) mod named_node;
 /// The servers that an operator has named, and their masters.
 pub(crate) mod servers;
-/// Which errors pass, and how long a tool waits for that.
+/// Which errors are transient, and how long a tool retries after them.
 pub(crate) mod retry;
 /// Connections for batches of commands with keys.
 pub(crate) mod connections;
@@ -23,5 +23,5 @@ pub(crate) mod pieces;
 pub(crate) mod libraries;
 /// Reads and writes partitioned sorted sets, part by part.
 pub(crate) mod partitioned;
-/// Makes search indexes.
+/// Creates search indexes.
 pub mod indexes;

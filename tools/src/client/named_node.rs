@@ -7,11 +7,11 @@ use clap::{ArgMatches, Args, Command, FromArgMatches};
 use super::login::Login;
 use super::nodes::{NodeClient, address_text, parse_address};
 
-/// The host and the port that are asked when none is named: the first node of `holdfast up`.
+/// The host and port that are used when none is given. They belong to the first node of `holdfast up`.
 const DEFAULT: (&str, u16) = ("127.0.0.1", 7000);
-/// The port of a URL that has none.
+/// The default port for a URL without a port.
 const URL_PORT: u16 = 6379;
-/// Names the node when the command line does not.
+/// The environment variable that specifies the node when the command line does not.
 const VARIABLE: &str = "HOLDFAST_NODE";
 
 /// The options as they are typed.
@@ -32,18 +32,18 @@ struct Typed {
     login: Login,
 }
 
-/// The node that a command asks, and the login there.
+/// The node that a command connects to, and the login for that node.
 #[derive(Clone, Debug)]
 pub struct NamedNode {
-    /// Without brackets.
+    /// The host, without the brackets of an IPv6 address.
     pub host: String,
     /// Any of the node's ports.
     pub port: u16,
-    /// The options, and what a URL has added.
+    /// The login options, together with those from a URL.
     pub login: Login,
     /// The database that a URL names.
     pub database: Option<u32>,
-    /// The command line itself names the node.
+    /// Whether the node was given on the command line itself.
     pub is_typed: bool,
 }
 
@@ -63,7 +63,7 @@ impl NamedNode {
     /// Reads `HOST:PORT` or `redis[s]://[USER[:PASSWORD]@]HOST[:PORT][/DATABASE]`.
     ///
     /// # Errors
-    /// What is wrong with the text. A password in it is never quoted.
+    /// When the text is invalid. The error never quotes a password from the text.
     pub fn parse(text: &str, mut login: Login) -> Result<Self> {
         let (scheme, rest) = login.take_from_url(text);
         ensure!(
@@ -76,7 +76,7 @@ impl NamedNode {
         let database = database.ok().context("only the number of a database may follow the / of a URL")?;
         let has_port = address.contains(':') && !address.ends_with(']');
         let (host, port) = match (has_port, scheme) {
-            // If the host was forgotten, the password stands in the port's place.
+            // If the host was forgotten, the password is in the position of the port.
             (true, _) => parse_address(address).ok().context("the address is not HOST:PORT")?,
             (false, "") if address.parse::<u16>().is_ok() => {
                 bail!("{address} lacks a host: write {}:{address}", DEFAULT.0)
@@ -116,7 +116,7 @@ impl NamedNode {
         address_text(&self.host, self.port)
     }
 
-    /// A connection to the own port of a member, for commands about nodes.
+    /// Connects to a member's own port, for commands about nodes.
     ///
     /// # Errors
     /// When the node does not answer.

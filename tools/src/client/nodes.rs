@@ -18,7 +18,7 @@ use crate::runtime;
 /// How long a node may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Reads `host:port`, in which an IPv6 address stands in brackets.
+/// Reads `host:port`, in which an IPv6 address is written in brackets.
 ///
 /// # Errors
 /// When the text is not of this form.
@@ -52,7 +52,7 @@ impl NodeClient {
         Self::connect_within(ANSWER_TIMEOUT, host, port, login)
     }
 
-    /// Connects within this time. Each answer may take as long, too.
+    /// Connects within this timeout. The same timeout applies to each answer.
     ///
     /// # Errors
     /// As [`Self::connect`].
@@ -161,7 +161,7 @@ impl NodeClient {
         }
     }
 
-    /// The name of the node's replica set; `None` when it is no member of one.
+    /// The name of the node's replica set, or `None` if the node is not a member of one.
     ///
     /// # Errors
     /// As [`Self::call`].
@@ -185,8 +185,8 @@ impl NodeClient {
         }
     }
 
-    /// This connection, unless it is to a `sentinel-port` or a `service-port`. Then a new one to the own port
-    /// of the member that answers there.
+    /// Returns this connection, unless it goes to a `sentinel-port` or a `service-port`. In that case,
+    /// returns a new connection to the own port of the member that answers there.
     ///
     /// # Errors
     /// As [`Self::connect`] and [`Self::call`].
@@ -203,7 +203,7 @@ impl NodeClient {
         })
     }
 
-    /// Checks that this is a member's own port, for arguments that mean one certain member.
+    /// Checks that this is a member's own port, for arguments that mean one specific member.
     ///
     /// # Errors
     /// When this is a `service-port` or a `sentinel-port`, and as [`Self::call`].
@@ -255,9 +255,9 @@ impl NodeClient {
         Ok(nodes)
     }
 
-    /// What to add to the ports in `lines` to reach the nodes as this one was reached; the sum may wrap. It
-    /// is 0 unless this is a `tls-port`, and the nodes announce their plain ports. For the others it is a
-    /// guess.
+    /// Returns the offset to add to the ports in `lines` in order to reach the nodes in the same way as this
+    /// node. The sum may wrap. The offset is 0 unless this connection goes to a `tls-port` and the nodes
+    /// announce their plain ports. For the other nodes, the offset is only a guess.
     ///
     /// # Errors
     /// As [`Self::call`].
@@ -285,7 +285,7 @@ impl NodeClient {
         let own = lines.iter().find(|line| line.has("myself"));
         let own =
             own.with_context(|| format!("{} is joining or leaving a cluster; try again", other.address))?;
-        // MEET takes no host name.
+        // MEET does not accept a host name.
         let host = other.host.as_str();
         let found = (host, own.port).to_socket_addrs().with_context(|| format!("look up {host}"))?;
         let ip =
@@ -294,7 +294,7 @@ impl NodeClient {
     }
 }
 
-/// The addresses of all nodes that have keys: the lone node itself, or the masters of its cluster. Also
+/// The addresses of all nodes that hold keys: the lone node itself, or the masters of its cluster. Also
 /// returns whether it is a cluster.
 ///
 /// # Errors

@@ -13,7 +13,7 @@ use redis::cmd;
 
 use super::connections::{Connection, Source, Target, command, text_of};
 
-/// Members that are copied at once.
+/// The number of members that are copied at once.
 pub(crate) const AT_ONCE: usize = 500;
 
 /// The directory of the partitioned sorted set at key `name` in a backup; `None` if the key holds something
@@ -46,10 +46,10 @@ pub(crate) fn is_occupied(refusal: &str) -> bool {
     refusal.starts_with(frozen_texts::KEY_EXISTS)
 }
 
-/// The partitioned sorted sets and parts that some nodes have.
+/// The partitioned sorted sets and parts that some nodes hold.
 #[derive(Default, Debug)]
 pub(crate) struct Listed {
-    /// The database, the key and the directory of each set whose key is there.
+    /// The database, the key and the directory of each set whose key is on these nodes.
     pub(crate) sets: Vec<(i64, Vec<u8>, Directory)>,
     /// The number of members of each part that can be used, by the part's key.
     pub(crate) parts: BTreeMap<Vec<u8>, u64>,
@@ -105,8 +105,8 @@ impl Listed {
         })
     }
 
-    /// How many parts of a set are missing, and about how many members these have. Members are spread evenly
-    /// over the parts.
+    /// How many parts of a set are missing, and approximately how many members those parts contain. Members
+    /// are spread evenly over the parts.
     fn missing(&self, directory: Directory) -> (usize, u64) {
         let there: Vec<u64> = (0..directory.parts)
             .filter_map(|part| self.parts.get(&directory.part_key(part)).copied())
@@ -125,8 +125,8 @@ pub(crate) struct Outcome {
     pub(crate) without_key: u64,
 }
 
-/// Copies the parts that a backup has and the target lacks; with `replace`, also those that both have.
-/// `pattern` is matched against the names of the sets in the target.
+/// Copies the parts that a backup contains and the target lacks. With `replace`, also copies the parts that
+/// both contain. `pattern` is matched against the names of the sets in the target.
 pub(crate) fn copy_parts(
     source: &mut Source,
     target: &mut Target<'_>,
@@ -171,7 +171,8 @@ pub(crate) fn copy_parts(
     Ok(outcome)
 }
 
-/// Copies one part, and returns its number of members. `read` gives scores and members from a rank on.
+/// Copies one part, and returns its number of members. `read` returns scores and members, starting at a given
+/// rank.
 pub(crate) fn copy_part(
     read: &mut dyn FnMut(u64) -> Result<Vec<Vec<u8>>>,
     target: &mut Connection<'_>,

@@ -12,11 +12,11 @@ use redis::{Cmd, ServerError};
 
 use super::connections::{Connection, Limits};
 
-/// How often a transfer is begun. The target forgets one after a long pause, after FLUSHALL, and when another
-/// tool sends the same key.
+/// Maximum number of times that a transfer is started. The target forgets a transfer after a long pause,
+/// after FLUSHALL, and when another tool sends the same key.
 const TRANSFERS_MAX: usize = 5;
 
-/// The value of a payload, if it should go in pieces and can be read.
+/// Decodes the value of a payload, if the value should be sent in pieces and can be decoded.
 pub(crate) fn large_value(payload: &[u8], limits: Limits) -> Option<Value> {
     /// Redis's compression shrinks a value by less than this factor.
     const SHRINKS_MAX: usize = 100;
@@ -24,14 +24,14 @@ pub(crate) fn large_value(payload: &[u8], limits: Limits) -> Option<Value> {
     is_large(value.as_ref(), payload.len(), limits).then_some(value)
 }
 
-/// Whether a value with a payload of this length should go in pieces.
+/// Whether a value with a payload of this length should be sent in pieces.
 pub(crate) fn is_large(value: ValueRef<'_>, payload_bytes: usize, limits: Limits) -> bool {
-    // A longer RESTORE is logged in parts, which a later undo would take for a client's write.
+    // A longer RESTORE is logged in parts, which a later undo would mistake for a client's write.
     let whole_bytes_max = limits.batch.min(LogConfig::default().record_size / 2);
     payload_bytes > limits.batch || value_format::encoded_len(value) >= whole_bytes_max as u64
 }
 
-/// Makes the requests for one value.
+/// Builds the requests that transfer one value.
 pub(crate) struct Transfer<'k> {
     key: &'k [u8],
     id: u64,
@@ -62,8 +62,7 @@ impl<'k> Transfer<'k> {
     }
 }
 
-/// Gives `key` this value, at once or not at all. `end` is a [`Piece::End`]. Returns the target's error if it
-/// refuses.
+/// Sets `key` to this value atomically. `end` is a [`Piece::End`]. Returns the target's error if it refuses.
 pub(crate) fn restore(
     target: &mut Connection<'_>,
     key: &[u8],

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whether the host refuses connections, or does not exist. A silent one may be serving others.
+/// Whether the host refuses connections, or does not exist. A host that does not respond may still be serving
+/// other clients.
 pub fn is_stopped(host: &str, port: u16) -> bool {
     let refuses = |address| {
         TcpStream::connect_timeout(&address, TIMEOUT)
@@ -16,8 +17,9 @@ pub fn is_stopped(host: &str, port: u16) -> bool {
     (host, port).to_socket_addrs().map_or_else(|error| is_unknown_name(&error), |mut all| all.all(refuses))
 }
 
-/// Whether the name server has said that a name does not exist. If it does not answer, the node may well run.
-/// `std` passes on only the text of `getaddrinfo`'s error; these are glibc's and musl's.
+/// Whether the name server has said that a name does not exist. If the name server does not answer, the node
+/// may still be running. `std` passes on only the text of `getaddrinfo`'s error, so this function matches the
+/// texts of glibc and musl.
 fn is_unknown_name(error: &io::Error) -> bool {
     frozen_texts::foreign::UNKNOWN_HOST.iter().any(|text| error.to_string().contains(text))
 }

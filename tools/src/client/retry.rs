@@ -8,7 +8,7 @@ use redis::ServerError;
 
 use super::errors::Failure;
 
-/// How long a shard may take no writes.
+/// How long a tool waits for a shard that accepts no writes.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const PAUSE: Duration = Duration::from_millis(50);
 const PASSING: [&str; 9] =
@@ -33,7 +33,7 @@ fn passes(failure: &Failure) -> bool {
     }
 }
 
-/// Runs `work` again while it fails because the target has no master. It must be safe to repeat.
+/// Retries `work` while it fails because the target has no master. `work` must be safe to repeat.
 pub(crate) fn through_failovers<T>(mut work: impl FnMut() -> Result<T>) -> Result<T> {
     let mut attempts = None;
     loop {
@@ -54,7 +54,7 @@ impl Attempts {
         Self(Instant::now())
     }
 
-    /// Waits before the next attempt. When the time is over, fails with the reason of the last one.
+    /// Waits before the next attempt. After the timeout, fails with the error of the last attempt.
     pub(crate) fn pause(&self, why: anyhow::Error) -> Result<()> {
         if self.0.elapsed() > TIMEOUT {
             return Err(why.context(format!("the target has accepted no write for {} s", TIMEOUT.as_secs())));

@@ -87,15 +87,16 @@ impl Servers {
         Ok(Self { name, login, sentinels, known: Mutex::new(known) })
     }
 
-    /// As [`Self::parse`], for servers that are written to. All members are noted at once, because the one
-    /// that was named may fail. A server that does not answer is reported by the step that needs it.
+    /// As [`Self::parse`], for servers that are written to. The addresses of all members are recorded
+    /// immediately, because the named member may fail. A server that does not answer is reported by the step
+    /// that needs it.
     pub fn for_target(text: &str, login: &Login) -> Result<Self> {
         let this = Self::parse(text, login.clone(), None)?;
         let members = || {
             let run_id = |node: &mut NodeClient| node.fields(&["INFO", "server"]).ok()?.remove("run_id");
             let mut named = this.connect(&this.addresses()[0]).ok()?;
             let (process, mut own) = (run_id(&mut named)?, named.at_own_port(&this.login).ok()?);
-            // Behind a tunnel to a `service-port`, a member's own address may lead to another server.
+            // Behind a tunnel to a `service-port`, a member's own address may point to another server.
             let is_member = run_id(&mut own)? == process && own.is_in_cluster_mode().ok()?;
             is_member.then(|| own.cluster_nodes().ok())?
         };
@@ -104,7 +105,7 @@ impl Servers {
         Ok(this)
     }
 
-    /// The addresses that are known; at first those that were named.
+    /// The known addresses. Initially, these are the addresses that the operator named.
     pub fn addresses(&self) -> Vec<String> {
         self.known.lock().clone()
     }
@@ -145,7 +146,7 @@ impl Servers {
         self.ask_any(|address| self.ask(address))
     }
 
-    /// The number of keys of these masters.
+    /// The total number of keys on these masters.
     pub fn key_count(&self, layout: &Layout) -> Result<u64> {
         layout.masters.iter().try_fold(0, |sum, address| {
             Ok(sum
@@ -156,8 +157,8 @@ impl Servers {
         })
     }
 
-    /// The first server that answers, and the masters that it knows. They may have failed, and need
-    /// not have all slots.
+    /// The first server that answers, and the masters that it knows. Those masters may have failed, and may
+    /// not cover all slots.
     pub fn masters(&self) -> Result<(String, Vec<(String, u16)>)> {
         self.ask_any(|address| {
             let (all, mut node) = (masters(address, &self.login)?, self.connect(address)?);
@@ -166,7 +167,8 @@ impl Servers {
         })
     }
 
-    /// The first answer of a server. With it `ask` returns all nodes, if that server is in a cluster.
+    /// Returns the first answer that any server gives. Along with the answer, `ask` returns the addresses of
+    /// all nodes if that server is in a cluster.
     fn ask_any<T>(&self, ask: impl Fn(&str) -> Result<(T, Vec<String>)>) -> Result<T> {
         let (known, mut first_error) = (self.addresses(), None);
         for address in &known {

@@ -1,7 +1,7 @@
 //! One client's state: its name, its protocol, its transaction. It belongs to the client's connection task.
 //! Other tasks see the part in [`crate::client::clients::ClientInfo`].
 
-/// Which user a client is.
+/// The user that a client is logged in as.
 mod login;
 
 use std::cell::Cell;
@@ -32,16 +32,15 @@ use crate::cluster::migration_states::StateChange;
 use crate::psync::replicas::Wishes;
 use crate::stats::counters::Stats;
 
-/// A blocked client's position in the queue, and until when it waits. It is kept when the request is run
-/// again.
+/// A blocked client's position in the queue, and its deadline. Both are kept when the request is run again.
 #[derive(Clone, Debug)]
 pub struct QueuePosition {
-    /// Lower ones are served first.
+    /// Clients with lower numbers are served first.
     pub number: u64,
-    /// When the wait times out, monotonic clock, ms; `None`: never.
+    /// When the wait times out (monotonic clock, ms). `None` means never.
     pub deadline_ms: Option<u64>,
-    /// The arguments as they were fixed when the client was blocked, if the command does that (XREAD from `$`
-    /// on).
+    /// The arguments as they were resolved when the client was blocked, for commands that resolve them (XREAD
+    /// with `$`).
     pub arguments: Option<Arc<[Box<[u8]>]>>,
 }
 
@@ -51,11 +50,11 @@ pub enum ReplyMode {
     /// Every reply.
     #[default]
     On,
-    /// No reply until it says ON.
+    /// No replies until the client sends CLIENT REPLY ON.
     Off,
     /// No reply to the next command.
     SkipNext,
-    /// No reply to the present command.
+    /// No reply to the current command.
     Skip,
 }
 
@@ -63,7 +62,7 @@ pub enum ReplyMode {
 pub struct QueuedCommand {
     /// The command.
     pub id: CommandId,
-    /// Its arguments, the name first.
+    /// The command's arguments, beginning with its name.
     pub arguments: Vec<Box<[u8]>>,
 }
 
@@ -72,7 +71,7 @@ pub struct QueuedCommand {
 pub struct Transaction {
     /// What EXEC will run, in order.
     pub queue: Vec<QueuedCommand>,
-    /// Memory that the queue takes, bytes.
+    /// Memory that the queue uses, in bytes.
     pub queued_bytes: usize,
     /// A command was refused while queueing: EXEC answers EXECABORT, and nothing more is queued.
     pub failed: bool,
@@ -81,7 +80,7 @@ pub struct Transaction {
 }
 
 impl QueuedCommand {
-    /// Memory that a queued command takes, bytes.
+    /// Memory that a queued command uses, in bytes.
     pub fn memory_bytes(arguments: Arguments<'_>) -> usize {
         let args: usize = arguments.iter().map(|word| word.len() + size_of::<Box<[u8]>>()).sum();
         size_of::<Self>() + args
@@ -95,12 +94,12 @@ pub struct Watching {
     pub flag: WatchFlag,
     /// The keys, by database.
     pub keys: HashSet<(DatabaseId, Box<[u8]>)>,
-    /// Memory that the keys take, bytes.
+    /// Memory that the keys use, in bytes.
     pub bytes: usize,
 }
 
 impl Watching {
-    /// Memory that one more watched key takes, here and in its slot, bytes.
+    /// Memory that one more watched key uses, here and in its slot, in bytes.
     pub fn memory_bytes(key: &[u8]) -> usize {
         2 * (key.len() + size_of::<Box<[u8]>>()) + size_of::<WatchFlag>()
     }
@@ -110,7 +109,7 @@ impl Watching {
 #[derive(Default)]
 pub struct Subscriptions {
     names: [HashSet<Box<[u8]>>; 3],
-    /// Memory that the names take, bytes.
+    /// Memory that the names use, in bytes.
     bytes: usize,
 }
 
@@ -120,14 +119,14 @@ impl Subscriptions {
         &self.names[kind as usize]
     }
 
-    /// Adds a subscription; `false`: it existed already.
+    /// Adds a subscription. Returns `false` if it already existed.
     pub fn add(&mut self, kind: SubscriptionKind, name: &[u8]) -> bool {
         let is_new = self.names[kind as usize].insert(name.into());
         self.bytes += if is_new { memory_of_name(name) } else { 0 };
         is_new
     }
 
-    /// Removes a subscription; `false`: there was none.
+    /// Removes a subscription. Returns `false` if it did not exist.
     pub fn remove(&mut self, kind: SubscriptionKind, name: &[u8]) -> bool {
         let existed = self.names[kind as usize].remove(name);
         self.bytes -= if existed { memory_of_name(name) } else { 0 };
@@ -148,16 +147,16 @@ impl Subscriptions {
         self.names.iter().map(HashSet::len).sum()
     }
 
-    /// The number that confirmations for this kind contain. Subscriptions to shard channels are counted apart
-    /// from the others.
+    /// The subscription count that is reported in confirmations of this kind. Subscriptions to shard channels
+    /// are counted separately from the others.
     pub fn confirmed_count(&self, kind: SubscriptionKind) -> usize {
         let of_shards = self.names[SubscriptionKind::ShardChannel as usize].len();
         if kind == SubscriptionKind::ShardChannel { of_shards } else { self.count() - of_shards }
     }
 }
 
-/// How many lines MONITOR has shown of the present request. They are not shown again when the request is run
-/// again.
+/// Counts the lines that MONITOR has shown for the current request, so that they are not shown again when the
+/// request is retried.
 #[derive(Default)]
 pub struct MonitorLines {
     shown: Cell<u64>,
@@ -166,7 +165,7 @@ pub struct MonitorLines {
 }
 
 impl MonitorLines {
-    /// Counts the next line; `false`: an earlier try has shown it.
+    /// Counts the next line. Returns `false` if an earlier attempt has already shown it.
     pub fn is_next_new(&self) -> bool {
         self.passed.set(self.passed.get() + 1);
         let is_new = self.passed.get() > self.shown.get();
@@ -174,7 +173,7 @@ impl MonitorLines {
         is_new
     }
 
-    /// The request is to be run again.
+    /// Called before the request is run again.
     pub fn begin_again(&self) {
         self.passed.set(0);
     }
@@ -186,7 +185,7 @@ pub struct Session {
     pub info: Arc<ClientInfo>,
     /// RESP2 or RESP3.
     pub protocol: Protocol,
-    /// Its user.
+    /// The user that the client is logged in as.
     pub login: Login,
     /// READONLY: the client accepts replica reads.
     pub readonly: bool,
@@ -196,57 +195,60 @@ pub struct Session {
     pub transaction: Option<Transaction>,
     /// WATCHed keys.
     pub watching: Watching,
-    /// CLIENT NO-TOUCH: reads leave access times alone.
+    /// CLIENT NO-TOUCH: reads do not update the access times of keys.
     pub no_touch: bool,
-    /// Set when the next request was blocked before: its position in the queue.
+    /// The next request's position in the queue, if that request was blocked before.
     pub queue_position: Option<QueuePosition>,
-    /// While the next request is being retried: the deadline for giving up, monotonic clock, ms.
+    /// The deadline for retries (monotonic clock, ms). It is set while the next request is being retried.
     pub retry_deadline_ms: Option<u64>,
-    /// The search that the next request waits for. There is one only while there is such a deadline.
+    /// The search that the next request waits for. It is set only while the retry deadline is set.
     pub long_search: Option<Box<LongSearch>>,
-    /// What TIME has answered in the present script or transaction, µs.
+    /// The time that TIME has returned in the current script or transaction, in µs.
     pub frozen_time_us: Option<u64>,
-    /// While a transaction runs that changes function libraries: the libraries with its changes so far.
+    /// The function libraries including the running transaction's changes so far. It is set only while a
+    /// transaction that changes libraries is running.
     pub transaction_libraries: Option<Arc<holdfast_lua::function_libraries::LibrarySet>>,
-    /// The last migration state that it has set (CLUSTER SETSLOT).
+    /// The last migration state that the client has set (CLUSTER SETSLOT).
     pub last_state_change: Option<StateChange>,
-    /// Its subscriptions.
+    /// The client's subscriptions.
     pub subscriptions: Subscriptions,
     /// See [`Self::send_mail_first`].
     pub mail_bytes_due: usize,
-    /// How many of these were there before the request ran.
+    /// How many of the due mail bytes were already in the mailbox before the request ran.
     pub earlier_mail_bytes: usize,
-    /// For which keys the client is notified (CLIENT TRACKING); `None`: it has no cache.
+    /// Which keys the client gets invalidations for (CLIENT TRACKING). `None` means that the client keeps no
+    /// cache.
     pub tracking_mode: Option<TrackingMode>,
-    /// What the client has said with CLIENT CACHING.
+    /// What the client has requested with CLIENT CACHING.
     pub caching: Caching,
     /// The selected database (SELECT).
     database: DatabaseId,
-    /// Messages that the present command publishes.
+    /// Messages that the current command publishes.
     pub published: Vec<Publication>,
     /// The highest LSN that any reply to this client has depended on.
     pub shown_lsn: Lsn,
-    /// The last error that a command gave to the client's script. If the script answers with the same error,
-    /// it is not counted again.
+    /// The last error that a command returned to the client's script. If the script answers with the same
+    /// error, the error is not counted again.
     pub counted_error: Option<String>,
-    /// What MONITOR has shown of the present request.
+    /// What MONITOR has shown of the current request.
     pub monitor_lines: MonitorLines,
     /// What the client has asked for with REPLCONF, PSYNC or SYNC.
     pub psync_replica: Wishes,
     /// The writer number that identifies this client in log records.
     pub writer: Grant,
-    /// The objects of the backup that it makes (HF.ARCHIVE BACKUP).
+    /// The objects of the backup that the client is making (HF.ARCHIVE BACKUP).
     pub backup: Option<Arc<Mutex<Receiver<BackupObject>>>>,
-    /// The commands that this user sends in a steady stream, and that the audit log has once already.
+    /// The commands that this user sends continuously, and that the audit log has already recorded once.
     pub audited_streams: Vec<&'static str>,
-    /// The running request has changed what other threads check before they run one.
+    /// Whether the running request has changed state that other threads check before they run a request.
     pub has_intervened: bool,
-    /// The images that are made for it (HF.STANDBY COPY), and the log's history version when that began.
+    /// The slot images that are being made for the client (HF.STANDBY COPY), and the log's history version
+    /// when the copy began.
     pub slot_copy: Option<(u64, Arc<Mutex<Receiver<Copied>>>)>,
 }
 
 impl Session {
-    /// A client that has just connected.
+    /// Creates the session of a client that has just connected.
     pub fn new(info: Arc<ClientInfo>, login: Login) -> Self {
         info.is_logged_in.store(login.is_authenticated, Ordering::Relaxed);
         Self {
@@ -311,7 +313,7 @@ impl Session {
             if self.caching == Caching::NextRequest { Caching::ThisRequest } else { Caching::Unset };
     }
 
-    /// Whether the client may cache what its present request reads.
+    /// Whether the client may cache what its current request reads.
     pub fn may_cache_reads(&self) -> bool {
         match self.tracking_mode {
             Some(TrackingMode::Read) => true,
@@ -340,12 +342,12 @@ impl Session {
         self.info.is_broadcast.store(matches!(mode, Some(TrackingMode::Broadcast)), Ordering::Relaxed);
     }
 
-    /// The database that its commands use.
+    /// The database that the client's commands use.
     pub fn database(&self) -> DatabaseId {
         self.database
     }
 
-    /// Makes its next commands use this database.
+    /// Makes the client's next commands use this database.
     pub fn select(&mut self, database: DatabaseId) {
         self.database = database;
         self.info.database.store(database.0, Ordering::Relaxed);
@@ -360,7 +362,7 @@ impl Session {
         self.share_transaction_size();
     }
 
-    /// Shows other tasks how much the client watches and has queued since MULTI.
+    /// Publishes the size of the client's watches and of its MULTI queue to other tasks.
     pub fn share_transaction_size(&self) {
         let (queued, bytes) = match &self.transaction {
             Some(transaction) => (transaction.queue.len() + 1, transaction.queued_bytes),
@@ -371,7 +373,7 @@ impl Session {
         self.info.watched.store(self.watching.keys.len(), Ordering::Relaxed);
     }
 
-    /// Shows other tasks how much the client is subscribed to.
+    /// Publishes the client's subscription counts to other tasks.
     pub fn share_subscription_counts(&self) {
         for (shown, names) in self.info.subscription_counts.iter().zip(&self.subscriptions.names) {
             shown.store(names.len(), Ordering::Relaxed);
@@ -379,9 +381,9 @@ impl Session {
         self.info.subscriptions_bytes.store(self.subscriptions.bytes, Ordering::Relaxed);
     }
 
-    /// Has the messages that are in the mailbox now sent before the reply to the present request. Call this
-    /// *after* a source of messages has ended. In RESP2 a message after the confirmation would be taken for
-    /// the reply to the next command.
+    /// Ensures that the messages now in the mailbox are sent before the reply to the current request. Call
+    /// this *after* a source of messages has ended. In RESP2, a message after the confirmation would be
+    /// mistaken for the reply to the next command.
     pub fn send_mail_first(&mut self) {
         self.mail_bytes_due = self.info.mail.bytes();
     }
@@ -392,8 +394,8 @@ impl Session {
         self.protocol == Protocol::Resp3 && (self.tracking_mode.is_some() || self.subscriptions.count() > 0)
     }
 
-    /// Has the messages of all earlier commands sent before the reply to the present request. Call this when
-    /// its slots are locked, and before it runs.
+    /// Ensures that the messages of all earlier commands are sent before the reply to the current request.
+    /// Call this after the request's slots are locked, and before the request runs.
     #[inline(never)]
     pub fn send_earlier_mail_first(&mut self, channels: &Channels) {
         if self.subscriptions.count() > 0 {

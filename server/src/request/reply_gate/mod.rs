@@ -51,7 +51,7 @@ pub struct ReplyGate {
     /// Outlets whose output is sent in this turn. Empty between turns.
     due: RefCell<Vec<Rc<Outlet>>>,
     /// Set while messages of this worker's clients may be in the node's queue. The next turn writes the log
-    /// up to there.
+    /// up to this LSN.
     messages_lsn: Cell<Option<Lsn>>,
     submitted: RefCell<Vec<Rc<Outlet>>>,
     held_outlets: RefCell<BinaryHeap<Reverse<HeldOutlet>>>,
@@ -61,7 +61,7 @@ pub struct ReplyGate {
     wake: Arc<Notify>,
     /// The log's era when the held replies were made. The era changes when the log is truncated.
     era: Cell<u64>,
-    /// Buffers for output, which are lent to connections that have some.
+    /// Spare output buffers, which are lent to connections that have output.
     spares: RefCell<Vec<Vec<u8>>>,
     /// See [`Self::take_writes`].
     writes: Cell<u64>,
@@ -99,7 +99,7 @@ impl ReplyGate {
         self.wake.clone()
     }
 
-    /// Records the current era of `log`, for which replies wait from now on.
+    /// Records the current era of `log`. From now on, held replies belong to this era.
     pub fn follow(&self, log: &Log) {
         self.era.set(log.positions().era());
     }
@@ -113,7 +113,7 @@ impl ReplyGate {
         }
     }
 
-    /// Takes the lent buffer back, unless it holds output.
+    /// Reclaims the lent buffer, unless it still contains output.
     pub fn return_buffer(&self, output: &mut Output) {
         if let Some(spare) = output.take_empty_buffer() {
             let mut spares = self.spares.borrow_mut();
@@ -147,11 +147,12 @@ impl ReplyGate {
         self.wake.notify_one();
     }
 
-    /// One turn: writes the log up to what the submitted replies show, sends the replies that have reached
-    /// the configured level, and keeps the rest. Returns the bytes sent.
+    /// One turn: writes the log up to the LSN that the submitted replies depend on, sends the replies that
+    /// have reached the configured level, and keeps the rest. Returns the bytes sent.
     ///
-    /// After [`Self::note_messages`], each turn tells `publish` how far the log is safe, until it answers
-    /// that no message waits. That comes first, so a reply implies that its messages are in the mailboxes.
+    /// After [`Self::note_messages`], each turn tells `publish` how far the log is safe, until `publish`
+    /// answers that no message is waiting. This happens before replies are sent, so a command's messages are
+    /// in the mailboxes by the time its client gets the reply.
     pub fn flush(&self, log: &Log, level: AckLevel, publish: impl FnOnce(ReplyPoint) -> bool) -> usize {
         let mut submitted = std::mem::take(&mut *self.submitted.borrow_mut());
         let newest = submitted
@@ -161,7 +162,7 @@ impl ReplyGate {
             .max();
         if let Some(lsn) = newest
             && log.positions().written_lsn() < lsn
-            // This worker also sends the records to the replicas, if they are few.
+            // This worker also sends the records to the replicas, if there are only a few.
             && let Err(error) = run_woken_here(|| self.timed(|| log.submit(lsn)))
         {
             // On a full disk the log keeps what is pending and writes it when there is space, so the replies
@@ -301,7 +302,8 @@ impl ReplyGate {
     /// Notes that the connection of `outlet` has ended, and its output was dropped. If the gate kept such
     /// outlets until the log reaches their LSN, clients that time out and reconnect would use up all sockets.
     pub fn on_connection_end(&self, outlet: &Outlet) {
-        /// Removing one outlet takes as long as removing many. So up to this fraction of them may have ended.
+        /// Removing one outlet takes as long as removing many. So ended outlets are kept until they exceed
+        /// this fraction of all held outlets.
         const ENDED_ONE_IN: usize = 16;
         if !outlet.output.borrow().is_held {
             return;

@@ -21,8 +21,8 @@ use crate::platform::sabotage::{self, Switch};
 /// An idle connection keeps memory for at most this many pops.
 const POPS_KEPT: usize = 16;
 
-/// A place in a connection's output, as the number of bytes before it since the connection began. Unlike an
-/// index into the buffer, it stays right when sent bytes are freed.
+/// A position in a connection's output, counted in bytes since the connection began. Unlike an index into the
+/// buffer, a position stays valid when sent bytes are freed.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Position(u64);
 
@@ -38,20 +38,21 @@ impl Position {
 
 /// One connection's output: encoded replies, and how far they may be sent.
 ///
-/// `freed <= sent <= open <=` the ends of the gates, and none of the three ever goes back.
+/// `freed <= sent <= open <=` the ends of the gates, and none of the three ever decreases.
 #[derive(Default)]
 pub struct Output {
-    /// Encoded replies not yet sent. A request appends to them. An index into them is valid only until the
-    /// next send.
+    /// Encoded replies not yet sent. A request appends to them. An index into this buffer is valid only until
+    /// the next send.
     pub bytes: Vec<u8>,
-    /// Where `bytes` begins.
+    /// The position of the first byte of `bytes`.
     freed: Position,
-    /// The bytes before this were sent.
+    /// The bytes before this position have been sent.
     sent: Position,
-    /// No gate holds back the bytes before this.
+    /// No gate holds back the bytes before this position.
     open: Position,
-    /// `(end, lsn)`: the bytes before `end` wait for `lsn`; ascending in both. The gate of a reply that the
-    /// client did not want (CLIENT REPLY) has no bytes of its own, so it can outlast the whole buffer.
+    /// `(end, lsn)`: the bytes before `end` wait for `lsn`. Both values ascend along the queue. The gate of a
+    /// reply that the client did not want (CLIENT REPLY) has no bytes of its own, so it can outlast the whole
+    /// buffer.
     gates: VecDeque<(Position, Lsn)>,
     /// The log's written LSN when the connection's turn began. One log write covers everything above it.
     written: Lsn,
@@ -65,17 +66,20 @@ pub struct Output {
     pub(super) is_held: bool,
     /// The outlet's output is sent in this turn.
     pub(super) is_due: bool,
-    /// What the messages wait for that the client has published since its output was last submitted.
+    /// The LSN that the client's newly published messages must wait for. It covers the messages since the
+    /// output was last submitted.
     pub messages_lsn: Option<Lsn>,
     /// Whether the client subscribes to a message that its last request has published.
     pub awaits_own_message: bool,
-    /// The pops that are undone if the connection ends now, each with the beginning of its reply.
+    /// The pops that are undone if the connection ends now, each with the position at which its reply begins.
     pops: VecDeque<(Position, Pop)>,
-    /// A released reply with a pop waits for a sign of life from the member that forwards the client.
+    /// A released reply with popped elements is waiting until the member that forwards the client shows that
+    /// it is alive.
     pub awaits_member: bool,
-    /// Where each unsent reply with elements in flight ends. Their tickets are in the client's receipts.
+    /// The end position of each unsent reply with elements in flight. Their tickets are in the client's
+    /// receipts.
     ticket_ends: VecDeque<Position>,
-    /// When the newest of all these pops was made, wall clock, ms; 0 for a client that was blocked.
+    /// The time of the newest of these pops (wall clock, ms), or 0 if the client was blocked.
     popped_at_ms: u64,
     probe: SocketProbe,
 }
@@ -107,8 +111,8 @@ impl Output {
         }
     }
 
-    /// Notes that the reply from `start` on has popped elements. `at_ms` is the time of the pop, or 0 if the
-    /// client was blocked.
+    /// Records that the reply that begins at `start` contains popped elements. `at_ms` is the time of the
+    /// pop, or 0 if the client was blocked.
     pub fn carry(
         &mut self,
         start: usize,
@@ -127,8 +131,8 @@ impl Output {
         }
     }
 
-    /// The client has written something else, which may rely on its earlier pops. They are not undone any
-    /// more.
+    /// Makes the client's earlier pops final, so that they are no longer undone. Called when the client has
+    /// made another write, which may rely on those pops.
     #[inline(always)]
     pub fn make_pops_final(&mut self) {
         if !self.pops.is_empty() {
@@ -141,8 +145,9 @@ impl Output {
         !self.pops.is_empty()
     }
 
-    /// Drops the reply that [`Self::awaits_member`], if nothing but its `length` bytes is unsent, and `undo`
-    /// puts its elements back.
+    /// Discards the reply that is waiting for the forwarding member ([`Self::awaits_member`]). The reply is
+    /// discarded only if its `length` bytes are the only unsent output, and if `undo` succeeds in putting its
+    /// elements back.
     pub fn take_back_pop(&mut self, length: usize, undo: impl FnOnce(&Pop) -> bool) -> bool {
         let is_alone = self.awaits_member && self.pending() == length && self.gates.is_empty();
         let is_undone = is_alone && self.pops.pop_back_if(|(_, pop)| undo(pop)).is_some();
@@ -154,15 +159,15 @@ impl Output {
         is_undone
     }
 
-    /// If a reply with popped elements is held back: `at_ms` of the newest [`Self::carry`].
+    /// Returns `at_ms` of the newest [`Self::carry`] if a reply with popped elements is being held back.
     pub fn held_pop_ms(&self) -> Option<u64> {
         let is_held = self.pops.back().is_some_and(|(start, _)| *start >= self.open || self.awaits_member)
             || self.ticket_ends.back().is_some_and(|end| *end > self.open);
         is_held.then_some(self.popped_at_ms)
     }
 
-    /// Queues the bytes appended since the last call, which show no slot's state. They only wait for the
-    /// replies before them.
+    /// Queues the bytes appended since the last call, which do not depend on the state of any slot. They only
+    /// wait for the replies before them.
     pub fn gate_in_order(&mut self) {
         self.gate(Lsn::ZERO);
     }
@@ -171,7 +176,7 @@ impl Output {
     /// may report a change that was rolled back. Skipping them would hide a loss from the subscriber.
     pub fn gate_mail(&mut self, point: Option<ReplyPoint>, log: &Log, level: AckLevel) {
         let Some(point) = point else { return self.gate_in_order() };
-        // Without this, each message of a steady stream would postpone those before it.
+        // Without this call, each message of a steady stream would delay the messages before it.
         self.begin_turn(log.positions().written_lsn());
         let is_safe = point.lsn <= log.positions().reached(level);
         self.is_broken |= log.positions().has_dropped(point);
@@ -181,7 +186,7 @@ impl Output {
     /// Removes what was appended to `bytes` from `start` on, because it is replaced or not wanted.
     ///
     /// # Panics
-    /// When some of these bytes were released: the client may have them already.
+    /// When some of these bytes were released, because the client may already have received them.
     pub fn truncate(&mut self, start: usize) {
         self.bytes.truncate(start);
         let end = self.end();
@@ -216,8 +221,8 @@ impl Output {
         self.is_broken |= self.bytes.len() >= bytes_max;
     }
 
-    /// The LSN that the first held reply waits for. It may be that of a reply which the client did not want
-    /// (CLIENT REPLY).
+    /// The LSN that the first held reply waits for. That may be a reply which the client did not want (CLIENT
+    /// REPLY).
     pub fn first_held_lsn(&self) -> Option<Lsn> {
         self.gates.front().map(|&(_, lsn)| lsn)
     }
@@ -249,8 +254,8 @@ impl Output {
         &self.bytes[self.sent.bytes_since(self.freed)..self.open.bytes_since(self.freed)]
     }
 
-    /// Sends the released bytes, as far as `try_write` accepts them. The first `sent_already` of them went
-    /// out in a batch before; the returned count includes those.
+    /// Sends the released bytes, as far as `try_write` accepts them. The first `sent_already` bytes were
+    /// already sent in a batch, and the returned count includes them.
     fn send(&mut self, sent_already: usize, mut try_write: impl FnMut(&[u8]) -> io::Result<usize>) -> usize {
         let before = self.sent;
         self.sent = self.sent.after(sent_already);
@@ -361,7 +366,7 @@ impl Outlet {
         count
     }
 
-    /// The oldest reply with elements in flight has been sent.
+    /// Called when the oldest reply with elements in flight has been sent.
     fn pass_ticket_on(&self) {
         match &self.stream {
             ToClient::Socket(_) => self.info.receipts.on_reply_written(),
@@ -383,8 +388,9 @@ impl Outlet {
         self.info.wake.send();
     }
 
-    /// Shuts the socket down if replies are still held. The gate may keep such an outlet, and so its
-    /// socket, until the log reaches their LSN, which never happens on a master that is cut off.
+    /// Shuts the socket down if replies are still held. Otherwise the gate could keep the outlet and its
+    /// socket open until the log reaches the LSN of those replies, which never happens on a master that is
+    /// cut off.
     pub fn hang_up(&self) {
         if let (true, ToClient::Socket(socket)) = (self.output.borrow().is_held, &self.stream) {
             socket.shut_down();
@@ -407,21 +413,21 @@ impl Outlet {
 mod tests {
     use super::*;
 
-    /// An output beside a plain model of it, which never frees or merges anything.
+    /// An output together with a simple model of it. The model never frees or merges anything.
     #[derive(Default)]
     struct Checked {
         output: Output,
-        /// Each byte that the client is to get, and the LSN that it waits for.
+        /// Each byte that the client should receive, and the LSN that it waits for.
         wanted: Vec<(u8, Lsn)>,
-        /// How many of them the client has got.
+        /// How many of these bytes the client has received.
         received: usize,
-        /// The highest LSN of all replies, also of those that were taken back.
+        /// The highest LSN of all replies, including those that were truncated.
         newest: Lsn,
         committed: Lsn,
     }
 
     impl Checked {
-        /// A request with up to two replies, whose end may be taken back.
+        /// A request with up to two replies, whose end may be truncated.
         fn request(&mut self, rng: &mut fastrand::Rng) {
             let (start, wanted_start) = (self.output.bytes.len(), self.wanted.len());
             for _ in 0..rng.usize(1..=2) {
