@@ -3,7 +3,7 @@
 //! use.
 //!
 //! Argument checks belong here and not in `prelude.lua`, because the C code sees the exact integer that Lua
-//! goes on to use.
+//! then uses.
 
 use Change::{After, Before, Replace};
 

@@ -1,6 +1,7 @@
-//! `holdfast backup`: an archive that is written once. Each master makes the objects, and this program stores
-//! them. So a folder is local to this machine, and the nodes need no access to the storage. When all masters
-//! have sent their images, a restore point fixes the moment, and the log up to it follows.
+//! `holdfast backup`: an archive that is written once. Each master creates the objects, and this program
+//! stores them. So a folder is local to this machine, and the nodes need no access to the storage. When all
+//! masters have sent their slot images, a restore point fixes the backup's point in time, and the masters
+//! send the log up to that point.
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};

@@ -1,4 +1,4 @@
-//! The examples with which each help ends.
+//! The examples at the end of each help text.
 
 use clap::Command;
 

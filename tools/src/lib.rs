@@ -1,8 +1,8 @@
 //! The `holdfast` command: a local cluster (`up`, `down`), commands (`cli`), health (`status`), imports from
-//! other servers (`import`), a second region (`standby`), past moments (`restore`, `undo`, `restore_point`,
-//! `backup`, `feed`), the offline log tool (`wal`), slots and recovery of a cluster (`cluster`), damaged logs
-//! (`salvage`). It is a library, so that the tests run the same entry point. Modules in layer order, lowest
-//! first.
+//! other servers (`import`), a second region (`standby`), point-in-time recovery (`restore`, `undo`,
+//! `restore_point`, `backup`, `feed`), the offline log tool (`wal`), slots and recovery of a cluster
+//! (`cluster`), damaged logs (`salvage`). It is a library, so that the tests run the same entry point.
+//! Modules in layer order, lowest first.
 
 /// Makes new files private to their owner.
 mod permissions;

@@ -1,4 +1,4 @@
-//! Makes the files that the program creates private to their owner. Nearly all of them hold data: logs,
+//! Makes the files that the program creates private to their owner. Nearly all of them hold data: logs, slot
 //! images, backups, archives, spooled imports. The process's umask also covers files that libraries create.
 
 use std::os::unix::fs::MetadataExt as _;

@@ -1,6 +1,6 @@
-//! `holdfast restore-point`: names the present moment. All masters hold writes back while the ends of their
-//! logs are read. So if a restore point has a write, it also has every write acknowledged before that one was
-//! sent, in every shard.
+//! `holdfast restore-point`: gives a name to the current point in time. All masters hold writes back while
+//! the ends of their logs are read. So if a restore point contains a write, it also contains every write
+//! acknowledged before that one was sent, in every shard.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

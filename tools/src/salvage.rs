@@ -1,6 +1,6 @@
-//! `holdfast salvage`: lets a node start again whose log is damaged and cannot be repaired from another
+//! `holdfast salvage`: lets a node start again when its log is damaged and cannot be repaired from another
 //! member of its shard. `holdfast_storage::repair::salvage` decides what can be kept. This file prints what
-//! would be lost, and checks whether another member has the data.
+//! would be lost, and checks whether another member holds the data.
 
 use std::collections::BTreeSet;
 use std::io::Write;

@@ -1,5 +1,5 @@
-//! `holdfast status`: answers an operator's two questions. Are we safe now, and how far from trouble? All
-//! nodes are asked at once, so that a node that hangs costs no more than a second.
+//! `holdfast status`: answers an operator's two questions. Are we safe now, and how far are we from trouble?
+//! All nodes are asked at once, so that a node that hangs delays the result by at most a second.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal as _;

@@ -1,6 +1,6 @@
 //! The data commands. Each handler is a function that gets a [`context::DataContext`], reads locked slots,
-//! applies mutations and writes a reply. This crate cannot name the node, a client or a socket, so its tests
-//! need no server. Modules in layer order, lowest first.
+//! applies mutations and writes a reply. This crate cannot depend on the node, a client or a socket, so its
+//! tests need no server. Modules in layer order, lowest first.
 
 /// What a blocking command consists of.
 pub mod blocking;

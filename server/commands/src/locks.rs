@@ -1,6 +1,6 @@
-//! Locks with fencing tokens: HF.LOCK HF.EXTEND HF.UNLOCK, and the check that HF.FENCED makes. A lock is a
-//! hash with the fields `owner` and `token` that expires. So every client can read it, and it is logged and
-//! replicated, and survives a failover, like any other key.
+//! Locks with fencing tokens: HF.LOCK HF.EXTEND HF.UNLOCK, and the check that HF.FENCED makes. A lock is an
+//! expiring hash with the fields `owner` and `token`. Like any other key, a lock can be read by every client,
+//! is logged and replicated, and survives a failover.
 
 use std::ops::RangeInclusive;
 

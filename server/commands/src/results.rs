@@ -1,6 +1,6 @@
-//! Large results within the memory margin. A command that stores its result first gathers it in a compact
-//! form, because it reads its sources meanwhile, and may still be refused. Each piece is freed as it is
-//! stored.
+//! Keeps large results within the memory margin. A command that stores its result first collects the result
+//! in a compact form, because the command is still reading its sources and may still be rejected. Each piece
+//! of the result is freed as soon as it is stored.
 
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_storage::mutation::{Bin, DeleteReason, ListEnd, Mutation};

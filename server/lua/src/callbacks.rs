@@ -1,5 +1,5 @@
-//! The functions that the edits of Lua's C sources call (`edits.rs`). They run where Lua cannot be entered
-//! again, so they are found by the linker and not in Lua's registry.
+//! The functions that the edits of Lua's C sources call (`edits.rs`). These functions run at points where Lua
+//! is not reentrant, so they are resolved by the linker instead of being looked up in Lua's registry.
 
 #![expect(unsafe_code, reason = "C calls these by their names")]
 

@@ -1,9 +1,10 @@
-//! Ends scripts whose single instructions take long. Converting a string of 100 MB to a number takes 0.3 s,
-//! in `tonumber` or in an addition; comparing such strings is slow, too. Lua checks only every few thousand
-//! instructions whether the script must end. So the node sends a signal to the thread of an overdue script
-//! (`long_work.rs`), and Lua checks right after the current instruction.
+//! Stops scripts in which a single instruction takes a long time. Converting a string of 100 MB to a number
+//! takes 0.3 s, in `tonumber` or in an addition; comparing such strings is slow, too. Lua checks only every
+//! few thousand instructions whether the script must end. So the node sends a signal to the thread of an
+//! overdue script (`long_work.rs`), and Lua checks right after the current instruction.
 //!
-//! The signal handler calls `lua_sethook`, the one function that Lua allows there, for just this purpose.
+//! The signal handler calls `lua_sethook`, the one function that Lua allows in a signal handler, for exactly
+//! this purpose.
 
 #![expect(unsafe_code, reason = "without an interruption the check comes hours too late; see the module")]
 

@@ -1,7 +1,7 @@
-//! Lua 5.1 for scripts and functions, apart from what needs a node (that is the server's `scripting`).
-//! [`scripts`] knows the cached and the running scripts: start reading there. [`end_check`], [`interrupt`]
-//! and [`coroutines`] end a script that runs for too long; [`values`], [`errors`] and [`libraries`] are what
-//! a script and its client see.
+//! Lua 5.1 for scripts and functions, except for the parts that need a node, which are in the server's
+//! `scripting`. [`scripts`] tracks the cached and the running scripts, and is the best place to start
+//! reading. [`end_check`], [`interrupt`] and [`coroutines`] end a script that runs for too long; [`values`],
+//! [`errors`] and [`libraries`] are what a script and its client see.
 //!
 //! `build.rs` takes Lua's C sources from the crate `lua-src`, applies `edits.rs` and compiles them. The
 //! edited code looks up this crate's constants in Lua's registry, and also works without them.

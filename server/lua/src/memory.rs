@@ -1,7 +1,7 @@
-//! Limits the memory of this thread's Lua state, and counts that of all states.
+//! Limits the memory of this thread's Lua state, and counts the memory of all Lua states.
 //!
-//! Lua 5.1 collects garbage only when its memory has doubled, and not when an allocation fails. So a script
-//! could use only half of its limit. Near the limit this module starts collections itself.
+//! Lua 5.1 collects garbage only when its memory has doubled, and not when an allocation fails. A script
+//! could then use only half of its limit, so this module triggers garbage collection near the limit.
 
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,5 +1,5 @@
-//! What holdfast's clients speak: RESP2 and RESP3, and the table of commands. This crate runs no command; the
-//! handlers are in `holdfast-commands` and in the server's `admin`. Modules in layer order, lowest first.
+//! The client protocol: RESP2 and RESP3, and the table of commands. This crate runs no command; the handlers
+//! are in `holdfast-commands` and in the server's `admin`. Modules in layer order, lowest first.
 
 /// The Redis serialization protocol: requests in, replies out.
 pub mod resp;

@@ -1,4 +1,5 @@
-//! Makes `docs/reference/commands.md` from the command table, and from the differences in `docs/status.md`.
+//! Generates `docs/reference/commands.md` from the command table, and from the differences in
+//! `docs/status.md`.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Commands that change the definitions. The indexes follow when the change is committed.
+//! Commands that change the definitions of indexes. The indexes are updated when the change is committed.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What a command of this crate works with, and how it gets at an index that is complete.
+//! The context of a search command, and how the command gets access to a completely built index.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! The finished rows of aggregations that clients read piece by piece. They are only in this node's memory,
-//! so after a failover a cursor is not found.
+//! The result rows of aggregations, which clients read in batches. The rows are only in this node's memory,
+//! so a cursor does not survive a failover.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! What an index keeps of one key: the values of its fields, and when they expire. A query can be tested
-//! against that alone.
+//! The data that an index stores for one key: the values of the key's fields, and their expiry times. This
+//! data is enough to evaluate a query for the key.
 
 use std::borrow::Cow;
 use std::sync::Arc;

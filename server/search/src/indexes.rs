@@ -1,8 +1,8 @@
 //! All indexes of a node. They follow the changes of the slots, and are built slot by slot after FT.CREATE, a
 //! start or a full copy.
 //!
-//! One lock guards all of them, so a transaction changes them in one step. It is taken while slots are held,
-//! so nobody may wait for a slot while holding it.
+//! One lock guards all indexes, so a transaction changes them atomically. This lock is taken while slots are
+//! locked, so a thread that holds it must never wait for a slot.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

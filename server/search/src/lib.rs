@@ -1,8 +1,9 @@
 //! Indexes over hashes and JSON documents, with the commands of Redis's search module.
 //!
-//! A search shows one moment. It has every acknowledged write, and none that a failover can take back. The
-//! definitions of the indexes are logged like keys, and each node derives the indexes from its own slots.
-//! This crate cannot name the node, a client or a socket. Modules in layer order, lowest first.
+//! A search shows the data at one point in time. The result includes every acknowledged write, and no write
+//! that a failover can roll back. The definitions of the indexes are logged like keys, and each node derives
+//! the indexes from its own slots. This crate cannot depend on the node, a client or a socket. Modules in
+//! layer order, lowest first.
 
 /// Reads the options of a command, and words its errors.
 mod options;

@@ -1,9 +1,9 @@
-//! Finds the documents that match at one moment, and reads their keys as they were then.
+//! Finds the documents that match at one point in time, and reads their keys as they were at that time.
 //!
-//! The index's lock is held only for short pieces of the search for candidates. The moment is the end of
-//! that. Keys are read later, one slot at a time. If one has changed by then, the search moves on to a later
-//! moment, for which it tests only the documents that have changed. The third time it keeps all other
-//! commands out.
+//! The search for candidates holds the index's lock only for short steps. The end of that search is the point
+//! in time of the result. Keys are read afterwards, one slot at a time. If a key has changed by then, the
+//! search advances to a later point in time, and tests only the documents that have changed. On the third
+//! attempt, the search locks out all other commands.
 
 use std::sync::Arc;
 

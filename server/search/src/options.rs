@@ -1,4 +1,4 @@
-//! Reads the options of a command, and words its errors.
+//! Parses the options of a command, and formats the error messages for them.
 
 use std::fmt::Display;
 

@@ -1,5 +1,6 @@
-//! A vector with one byte for each component, and a bound on what that has lost. A scan waits for memory, so
-//! it reads these, and only the few vectors that they cannot rule out. Its result stays exact.
+//! A sketch is a compressed vector with one byte per component, plus a bound on the error of the compression.
+//! The speed of a scan is limited by memory access. So a scan reads the sketches, and reads only those few
+//! full vectors that the sketches cannot rule out. The result is still exact.
 //!
 //! The idea is that of the VA-file (Weber, Schek and Blott, 1998).
 

@@ -2,8 +2,8 @@
 //! log follow from it:
 //!
 //! * A command that reads, names, changes or deletes other keys needs permission for all keys in all
-//!   databases. If it also carries functions or users, it needs the permission of the ordinary command for
-//!   these.
+//!   databases. If the command also transfers functions or users, it needs the same permission as the
+//!   ordinary command for functions or users.
 //! * A command that changes roles, copies all data, or deletes or replaces data is audited.
 
 use holdfast_protocol::command_table::CommandSpec;

@@ -1,5 +1,6 @@
-//! One set of permissions: commands, keys, channels and databases. A user has one, and may have more in
-//! parentheses. The rules are Redis's (redis.io, "ACL"); those about databases are Valkey's.
+//! One set of permissions: commands, keys, channels and databases. A user has one such selector, and may have
+//! more, which are written in parentheses. The rules are Redis's (redis.io, "ACL"); those about databases are
+//! Valkey's.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,7 @@
-//! The users in effect on this node. They come from the node's own files until there are stored users. A
+//! The users in effect on this node. They come from the node's own files until users have been stored. A
 //! cluster stores users in the registry, a lone node in its log. If the users do not include `default`, that
-//! user is made from `requirepass`. A password in the files that the cluster has retired does not count.
+//! user is made from `requirepass`. A password in the files is ignored if the cluster has retired that
+//! password.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

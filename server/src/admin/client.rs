@@ -1,4 +1,4 @@
-//! CLIENT: lists and controls connections, and stores what clients tell about themselves.
+//! CLIENT: lists and controls connections, and stores what clients report about themselves.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

@@ -1,4 +1,4 @@
-//! The filters of CLIENT LIST and CLIENT KILL, as Valkey 9 has them.
+//! The filters of CLIENT LIST and CLIENT KILL, as in Valkey 9.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,5 +1,6 @@
 //! FAILOVER: the master of a replica set and one of its replicas swap roles. HF.UNFENCE: a cluster that was
-//! recovered elsewhere takes writes again. HF.FINISHUPGRADE: it begins to write the newest formats.
+//! fenced after a recovery accepts writes again. HF.FINISHUPGRADE: the cluster begins to write the newest
+//! formats.
 
 use holdfast_cluster::Change;
 use holdfast_cluster::registry::relatives::Successor;

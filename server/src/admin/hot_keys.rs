@@ -1,4 +1,4 @@
-//! HOTKEYS: begins and ends a search for the keys that cost most, and shows its result.
+//! HOTKEYS: starts and stops a search for the most expensive keys, and shows the result.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! LATENCY: reports events that took long, and how long commands take.
+//! LATENCY: reports slow events, and the latency of commands.
 
 use holdfast_commands::context::CommandResult;
 use holdfast_protocol::command_table::RowNumber;

@@ -1,4 +1,4 @@
-//! WAIT and WAITAOF: wait until replicas, or disks, have the log up to its current end.
+//! WAIT and WAITAOF: wait until replicas, or disks, hold the log up to its current end.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Gives the archive this node's users and its configuration.
+//! Passes this node's users and configuration to the archive.
 
 use std::sync::Arc;
 

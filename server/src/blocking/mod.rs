@@ -1,11 +1,11 @@
-//! Clients that are blocked until there is something to take: BLPOP and its relatives, XREAD, XREADGROUP.
+//! Clients that are blocked until data arrives: BLPOP and related commands, XREAD, XREADGROUP.
 //!
-//! 1. The command finds nothing ([`BlockingCommand::take`]). Its request queues the client under its keys,
-//!    while it still holds their slots ([`BlockedRequest::begin`]). In a transaction or a script no command
-//!    waits.
-//! 2. A later command changes one of the keys. Before it commits, it pops the element for the client
-//!    ([`serve`]), so the push and the pop are logged atomically. Waking the client to rerun its command
-//!    would not be enough, because another client's LPOP could come first.
+//! 1. The command finds nothing ([`BlockingCommand::take`]). The request adds the client to the queues of its
+//!    keys while their slots are still locked ([`BlockedRequest::begin`]). In a transaction or a script no
+//!    command waits.
+//! 2. A later command changes one of the keys. Before that command commits, it pops the element for the
+//!    client ([`serve`]), so the push and the pop are logged atomically. Waking the client to rerun its
+//!    command would not be enough, because another client's LPOP could come first.
 //! 3. After the commit the client gets its answer (`Served::finish`), which waits for the log like any
 //!    other.
 //!

@@ -1,4 +1,5 @@
-//! A blocked client in the queues of its keys: the slots' entry for it, and its connection's handle.
+//! Represents a blocked client in the queues of its keys: the entry that the slots store, and the handle that
+//! the client's connection holds.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
-//! A client that is blocked until there is something to take (BLPOP and its relatives). A command that adds
-//! an element serves it. The wait can also end by its timeout, by CLIENT UNBLOCK, or because the client
-//! disconnects. Whichever comes first decides.
+//! A client that is blocked until an element arrives (BLPOP and related commands). A command that adds an
+//! element serves the client. The wait can also end by its timeout, by CLIENT UNBLOCK, or because the client
+//! disconnects. The first of these events determines the outcome.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,5 +1,6 @@
 //! Limits the memory and the log that one transaction or script may add. Their changes reach the log all at
-//! once, so no key can be evicted until the last command is done. One that exceeds a limit is rolled back.
+//! once, so no key can be evicted until the last command is done. A transaction or script that exceeds a
+//! limit is rolled back.
 
 use holdfast_ids::SlotId;
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};

@@ -1,6 +1,6 @@
 //! One command with its arguments, and how it runs under the locks of its slots: alone, as a part of a
-//! transaction, or called by a script. This is a layer below `request`, because `scripting` lies between the
-//! two.
+//! transaction, or called by a script. This module is a separate layer below `request`, because `scripting`
+//! lies between the two layers.
 
 /// Finds the handler of a command.
 pub mod dispatch;

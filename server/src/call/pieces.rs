@@ -1,4 +1,5 @@
-//! HF.RESTORE, by which the tools send a large value. `storage/src/slots/set/pieces.rs` explains the steps.
+//! HF.RESTORE, which the tools use to send a large value in pieces. `storage/src/slots/set/pieces.rs`
+//! explains the steps.
 
 use holdfast_commands::context::{CommandResult, DataContext};
 use holdfast_commands::partitioned_set::tag_of;

@@ -1,5 +1,5 @@
-//! The memory that all clients' requests, replies and subscriptions take together. When it is more than
-//! `maxmemory-clients` allows, the largest clients are disconnected.
+//! Tracks the total memory of all clients' requests, replies and subscriptions. When the total exceeds
+//! `maxmemory-clients`, the largest clients are disconnected.
 
 use std::cmp::Reverse;
 use std::sync::atomic::AtomicU64;

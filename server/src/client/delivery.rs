@@ -1,4 +1,5 @@
-//! What is to become of popped elements. Connections note that here, and `crate::delivery` carries it out.
+//! The pending decisions about popped elements. Connections record these decisions here, and
+//! `crate::delivery` carries them out.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

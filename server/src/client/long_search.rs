@@ -1,5 +1,5 @@
-//! A search that runs on a thread of its own, so that the other clients of its worker go on. Its request is
-//! tried again when it has ended, and passes all checks then, such as that of the lease.
+//! A search that runs on its own thread, so that the worker can continue to serve its other clients. When the
+//! search has finished, its request is retried and must pass all checks again, for example the lease check.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

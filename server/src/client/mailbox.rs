@@ -1,5 +1,5 @@
-//! Messages for a client that answer none of its requests: published ones, notifications, MONITOR's lines.
-//! They wait here until the client's own task writes them between its replies.
+//! Messages for a client that are not replies to its requests: published messages, notifications and MONITOR
+//! lines. They wait here until the client's own task writes them between two replies.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
-//! The one order of a node's messages and key events. A request queues its messages before it unlocks its
-//! slots, so the order agrees with that of the commands, whichever workers ran them.
+//! Puts all messages and key events of a node into a single order. A request queues its messages before it
+//! unlocks its slots, so the order matches the order of the commands, no matter which workers ran them.
 //!
-//! Messages go to the subscribers' mailboxes without waiting for the log. They wait in each subscriber's
-//! output instead, as its replies do. So they keep their place among replies, invalidations and the
-//! confirmations of subscriptions. Only messages for other nodes wait here.
+//! Messages go to the subscribers' mailboxes without waiting for the log. They wait for the log in each
+//! subscriber's output instead, just like replies. So they keep their place among replies, invalidations and
+//! the confirmations of subscriptions. Only messages for other nodes wait here.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Holds commands back: for CLIENT PAUSE, and for the short time in which a master hands over.
+//! Delays commands during CLIENT PAUSE, and for the short duration of a handover (a planned change of
+//! master).
 
 use std::future::Future;
 use std::pin::Pin;

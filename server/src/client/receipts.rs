@@ -1,12 +1,13 @@
-//! The tickets of one client's elements in flight, until its receipt of them is confirmed. Only the node that
-//! has the client's socket can tell that.
+//! Holds the tickets of one client's elements in flight until it is confirmed that the client has received
+//! them. A ticket identifies the elements of one pop. Only the node that holds the client's socket can
+//! confirm the receipt.
 //!
-//! TCP's acknowledgement alone proves too little: it comes although the client never reads. So a ticket is
-//! confirmed when TCP has acknowledged its reply, and one of these happens:
+//! TCP's acknowledgement alone is not enough, because it arrives even if the client never reads. So a ticket
+//! is confirmed when TCP has acknowledged its reply, and one of these happens:
 //!
 //! 1. A request is read after the reply was written.
 //! 2. `at-least-once-confirm-time` has passed, and the connection is open.
-//! 3. The connection ends in order ([`super::delivery::Deliveries::end_connection`]).
+//! 3. The connection is closed cleanly ([`super::delivery::Deliveries::end_connection`]).
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;

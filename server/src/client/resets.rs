@@ -1,7 +1,9 @@
-//! Bounds how often a job comes back because its receivers reset their connections. Jedis closes with a
-//! reset, so a program that pops and closes would get the same job for ever. But a dying worker resets, too.
+//! Limits how often a job is redelivered because its receivers reset their connections. Jedis closes
+//! connections with a reset, so a program that pops a job and then closes would get the same job forever. But
+//! resets cannot simply be ignored, because a dying worker also resets its connection.
 //!
-//! Only the master counts, in memory. Whatever it forgets costs a further delivery, and never a job.
+//! Only the master counts resets, and only in memory. If the master loses a count, a job may be delivered
+//! once more, but is never lost.
 
 use std::collections::BTreeMap;
 

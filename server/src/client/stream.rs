@@ -1,5 +1,5 @@
-//! The two directions of a client's connection, for its session: a socket, or a channel from the member of
-//! the replica set that has the socket.
+//! The input and output of a client's session. They are either a socket, or a channel from the replica set
+//! member that holds the socket.
 
 use std::future::poll_fn;
 use std::io;

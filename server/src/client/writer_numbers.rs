@@ -1,6 +1,6 @@
 //! Assigns writer numbers, which identify the client behind each log record. A *note* in the log maps a
 //! number to its client (`storage/src/slots/writers.rs`). Connections with the same name, user and host share
-//! a number. A number goes to another writer only when all its grants have ended.
+//! a number. A number is reused for another writer only after all grants of that number have ended.
 
 use holdfast_storage::platform::locks::Mutex;
 use holdfast_storage::slots::LockedSlots;

@@ -1,5 +1,6 @@
-//! A handover in a replica set that an operator asks for, on any member: FAILOVER and SENTINEL FAILOVER. It
-//! is only begun and awaited here. The master and its successor carry it out, as for CLUSTER FAILOVER.
+//! A handover that an operator requests on any member of a replica set, with FAILOVER or SENTINEL FAILOVER.
+//! This module only starts the handover and waits for it. The master and its successor carry it out, as for
+//! CLUSTER FAILOVER.
 
 use std::fmt;
 

@@ -1,4 +1,5 @@
-//! Undoes pops, and settles or returns elements in flight, in one slot of this master.
+//! Undoes pops, and either settles elements in flight or returns them to their lists, in one slot of this
+//! master.
 
 use std::cmp::Reverse;
 

@@ -1,8 +1,9 @@
-//! When a client's silence or close says nothing about its last job.
+//! Detects when a client's silence, or the close of its connection, does not prove that the client has
+//! received its last job.
 //!
-//! A Celery worker takes a task on one connection, and notes it on another, which may lead to another member
-//! of a replica set. If that member is silent, the worker hangs until the load balancer ends that connection.
-//! Then it closes the first one, and drops the task.
+//! A Celery worker takes a task on one connection and records the task on a second connection, which may go
+//! to another member of the replica set. If that member does not respond, the worker hangs until the load
+//! balancer closes the second connection. The worker then closes the first connection and drops the task.
 
 use holdfast_cluster::gossip::view::{Health, View};
 

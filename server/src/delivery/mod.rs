@@ -1,11 +1,12 @@
-//! Puts back popped elements that their client has not got (docs/reference/delivery.md, decision 0026).
+//! Puts back popped elements that their client has not received (docs/reference/delivery.md, decision 0026).
 //!
 //! * Any pop is undone if its connection ends before a byte of the reply was sent.
 //! * A pop from a list of `at-least-once-keys` stays in flight, as data in the log. Its *ticket* travels with
-//!   the reply to the node that has the client's socket, the *holder*. That node tells the master of the slot
-//!   what has become of it, whichever node that is by then. So a handover or a migration moves no ticket.
-//! * A ticket that no holder speaks for any more returns, too. That covers every crash and every lost
-//! message.
+//!   the reply to the node that holds the client's socket, which is called the *holder*. The holder reports
+//!   the ticket's outcome to the slot's current master. So a handover or a migration does not need to move
+//!   tickets.
+//! * If no holder renews a ticket any more, its elements are also put back. This rule covers every crash and
+//!   every lost message.
 //!
 //! One task does all of this for the node. The modules are in layer order, lowest first.
 

@@ -1,5 +1,5 @@
-//! Sends the fate of tickets to the masters of their slots. A message may be lost: the elements are then
-//! delivered once more, or return later.
+//! Sends the outcomes of tickets to the masters of their slots. If such a message is lost, the elements are
+//! delivered once more, or are put back later.
 
 use std::collections::BTreeMap;
 use std::error::Error;

@@ -1,4 +1,5 @@
-//! Returns the elements in flight that no holder speaks for. Holders renew their tickets once a second.
+//! Puts back the elements in flight whose tickets no holder renews. Holders renew their tickets once a
+//! second.
 //!
 //! | the ticket | its elements return |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! The commands by which a tool makes this master follow another server: HF.IMPORT for Redis and Valkey,
+//! The commands that a tool uses to make this master follow another server: HF.IMPORT for Redis and Valkey,
 //! HF.STANDBY for another holdfast. Modules in layer order, lowest first.
 
 /// What both do at the master that they write to.

@@ -1,6 +1,6 @@
-//! A *target*: a master that is closed to clients' writes, and gets another server's data from a tool. The
-//! rules here hold for an import and for a standby. Each batch is one group of records, which also has the
-//! position up to which the source was read.
+//! A *target* is a master that rejects clients' writes, and receives another server's data from a tool. The
+//! rules in this file apply both to an import and to a standby. Each batch is one group of records, which
+//! also contains the position up to which the source was read.
 
 use holdfast_ids::{DatabaseId, SlotId};
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult, RunAgain};

@@ -1,6 +1,6 @@
-//! Stops a node without costing its clients a write. A master hands over to its freshest replica first, and
-//! stays until its clients have moved there. A replica leaves the in-sync set, so that its master does not
-//! wait for it.
+//! Stops a node without making any client's write fail. A master hands over to its freshest replica first,
+//! and stays until its clients have moved there. A replica leaves the in-sync set, so that its master does
+//! not wait for it.
 
 use holdfast_cluster::Failover;
 use holdfast_cluster::gossip::view::{Health, NodeView, View};

@@ -1,5 +1,5 @@
-//! Keeps the node reachable while a script runs long, or while a replica applies one group of records for
-//! long. Nothing here waits for a slot.
+//! Keeps the node reachable during a long-running script, or while a replica takes a long time to apply one
+//! group of records. No code in this file waits for a slot.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! Tells systemd that the node is ready, that it is alive, and that it stops. Ready means that it serves its
-//! part of the cluster. Alive means that its bus answers, and that each thread makes progress or waits for a
-//! long command that is still running. So a slow command cannot make systemd abort the node. Without
-//! `NOTIFY_SOCKET` nothing is sent.
+//! Tells systemd that the node is ready, that it is alive, and that it is stopping. Ready means that it
+//! serves its part of the cluster. Alive means that its bus answers, and that each thread makes progress or
+//! waits for a long command that is still running. So a slow command cannot make systemd abort the node.
+//! Without `NOTIFY_SOCKET` nothing is sent.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};

@@ -1,5 +1,5 @@
-//! Replaces ids in log lines by names that people know: a node's id by its address, a shard's by its slots.
-//! An id of forty digits tells an operator nothing.
+//! Replaces ids in log lines with names that people know: a node's id with its address, and a shard's id with
+//! its slots. An id of forty digits tells an operator nothing.
 
 use std::borrow::Cow;
 use std::sync::Arc;

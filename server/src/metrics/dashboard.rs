@@ -1,4 +1,4 @@
-//! `/state.json`: the dashboard's data. It has the verdict of `holdfast status`, and this node's latest
+//! `/state.json`: the dashboard's data. It contains the verdict of `holdfast status`, and this node's latest
 //! events.
 
 use std::sync::Arc;

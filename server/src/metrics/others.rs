@@ -1,5 +1,5 @@
-//! Asks the other nodes for their stats over the bus, so they need no `metrics-port` and no password. Nothing
-//! is asked while no dashboard is open.
+//! Asks the other nodes for their stats over the bus, so those nodes need no `metrics-port` and no password.
+//! Requests are sent only while a dashboard is open.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! Whether a node waits for a majority that does not run. A rolling update must go on then: the other nodes
-//! may be crashing, and need the update to start at all.
+//! Detects that a node is waiting for a majority that is not running. A rolling update must continue in that
+//! case, because the other nodes may be crashing and may need the update in order to start at all.
 
 use std::io::ErrorKind;
 

@@ -1,4 +1,4 @@
-//! The ports for clients: accepts connections and hands them to the workers in turn.
+//! The ports for clients: accepts connections and hands them to the workers in round-robin order.
 
 use std::io;
 use std::sync::Arc;

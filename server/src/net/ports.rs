@@ -1,4 +1,4 @@
-//! Keeps each port for clients where the configuration says, also after CONFIG SET of `bind`, `port` or
+//! Keeps each client port bound to the configured address, even after CONFIG SET of `bind`, `port` or
 //! `tls-port`. Connections that are open stay open.
 
 use std::future::pending;

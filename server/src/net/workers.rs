@@ -1,5 +1,6 @@
-//! Gives new connections to the workers. While a script runs long, a connection that its worker has not taken
-//! is offered to the others, and then to a spare worker. So a new client can always send SCRIPT KILL.
+//! Distributes new connections to the workers. During a long-running script, a connection that its worker has
+//! not picked up is offered to the other workers, and then to a spare worker. So a new client can always send
+//! SCRIPT KILL.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

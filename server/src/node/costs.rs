@@ -1,4 +1,4 @@
-//! Gives the cost of each command to the command log, the statistics of slots, and HOTKEYS.
+//! Reports the cost of each command to the command log, the slot statistics and HOTKEYS.
 
 use holdfast_ids::SlotId;
 use holdfast_protocol::command_table::keys::key_indexes_with_spec;

@@ -1,9 +1,9 @@
 //! Keeps a member ready while its shard changes its master.
 //!
-//! In an election or a handover, every member of the shard waits for a moment: for its new role, or for the
-//! new master's log. If that made them unready, a balancer would remove all of them at once. So a member that
-//! was ready stays ready for a limited time. A member that has just started gets no such grace, because a
-//! rolling restart stops the next member as soon as this one is ready.
+//! In an election or a handover, every member of the shard waits briefly, either for its new role or for the
+//! new master's log. If that made the members unready, a load balancer would remove all of them at once. So a
+//! member that was ready stays ready for a limited time. A member that has just started gets no such grace
+//! period, because a rolling restart stops the next member as soon as this one is ready.
 
 use holdfast_ids::Epoch;
 

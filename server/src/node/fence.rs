@@ -1,4 +1,5 @@
-//! What a node knows of related clusters, and whether it refuses writes because of them.
+//! What a node knows about related clusters, and whether its own cluster is fenced (rejects writes) because
+//! of them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

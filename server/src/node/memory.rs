@@ -1,4 +1,4 @@
-//! The node's memory, and what is left of `maxmemory`.
+//! The node's memory usage, and how much of `maxmemory` is still available.
 
 use std::sync::atomic::Ordering;
 

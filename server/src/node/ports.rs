@@ -1,4 +1,5 @@
-//! How CONFIG SET reaches the ports for clients. Tasks of other threads own the listeners.
+//! Passes changes from CONFIG SET to the listeners of the client ports, which are owned by tasks on other
+//! threads.
 
 use std::sync::OnceLock;
 

@@ -1,9 +1,11 @@
-//! Finds other clusters with the same data: one that `holdfast cluster recover` has made from this one, the
-//! one that this was made from, or the other side of a fork. They ignore each other's gossip, so nodes ask
-//! which cluster answers at the addresses of silent members and of lost ones.
+//! Finds other clusters with the same data: a cluster that `holdfast cluster recover` has made from this one,
+//! the cluster from which this one was made, or the other side of a fork. Such clusters ignore each other's
+//! gossip. So nodes probe the addresses of unresponsive and lost members to find out which cluster answers
+//! there.
 //!
-//! Both sides raise an alarm. The older one is fenced only if the recovered one answers *in place of* a
-//! survivor, and no survivor is still its member. So a drill on a copy of a directory stops no writes.
+//! Both clusters raise an alarm. The older cluster is fenced (rejects writes) only if the recovered cluster
+//! answers *in place of* a survivor, and no survivor is still a member of the older cluster. So a recovery
+//! drill on a copy of a directory does not stop any writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! The node's side of search: permissions, memory, and the time in which indexes are built.
+//! The node's side of search: permissions, memory, and the time allotted to building indexes.
 
 use std::cell::{OnceCell, RefCell};
 use std::sync::Arc;

@@ -1,11 +1,11 @@
 //! Settings that are stored for all nodes: in the registry, or by a lone node in its log. A stored value
-//! overrides a node's file. Beside the directives the store has these entries:
+//! overrides a node's file. Besides the directives, the store contains these entries:
 //!
 //! | name | value |
 //! |---|---|
 //! | `earlier NAME` | marks of the values that a directive of [`OF_CLUSTER`] has had |
-//! | `overridden NAME` | marks of the values that files had when it was stored. A file with another value was edited in vain |
-//! | `grown` | the settings and passwords of the lone node from which the replica set has grown are taken over |
+//! | `overridden NAME` | marks of the values that files had when the directive was stored. A file with another value was edited later, and that edit has no effect |
+//! | `grown` | records that the replica set has adopted the settings and passwords of the lone node from which it has grown |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

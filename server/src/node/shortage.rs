@@ -1,4 +1,4 @@
-//! For how long writes have found too few replicas.
+//! Tracks how long there have been too few replicas for writes.
 
 /// Writes wait at most this long for `min-replicas-to-write`. A replica that seems fit may never join.
 const SHORTAGE_MS_MAX: u64 = 3000;

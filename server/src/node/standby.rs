@@ -1,5 +1,5 @@
-//! What a node knows about its cluster's standby, or about being one: for INFO, and to keep the log that a
-//! standby needs. `follow/standby/` has the commands.
+//! What a node knows about its cluster's standby, or about its own role in a standby. This is used for INFO,
+//! and to retain the log that a standby needs. The commands are in `follow/standby/`.
 
 use std::fmt::Arguments;
 

@@ -1,4 +1,4 @@
-//! What a node keeps in memory for its cluster's standbys, or as one.
+//! A node's in-memory state for its cluster's standbys, or for its own role in a standby.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,8 +1,9 @@
-//! Makes an administrator's command hold on every thread when it has answered.
+//! Ensures that an administrator's command is in effect on every thread before its reply is sent.
 //!
-//! A thread checks users, pauses and settings, and then works for a *turn* without any common lock. A command
-//! that changes these marks all running turns as outdated, so that they begin no further request, and answers
-//! when they have ended. That is the grace period of read-copy-update (McKenney and Slingwine, 1998).
+//! A thread checks users, pauses and settings, and then works for a *turn* without any shared lock. A command
+//! that changes users, pauses or settings marks all running turns as outdated, so that they start no further
+//! request. The command replies when those turns have ended. This wait is the grace period of
+//! read-copy-update (McKenney and Slingwine, 1998).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};

@@ -1,7 +1,8 @@
 //! Raises the format level: when an operator finishes an upgrade, and when a new cluster has formed.
 //!
-//! A member may go back to the older program between the check and the change. That loses nothing: it cannot
-//! read the change, the others refuse its hello, and it acknowledges no record that it cannot read.
+//! A member may be downgraded to the older version between the check and the change. No data is lost in that
+//! case: the member cannot read the change, the other members reject its hello, and it never acknowledges a
+//! record that it cannot read.
 
 use std::sync::Arc;
 

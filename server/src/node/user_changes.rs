@@ -1,4 +1,4 @@
-//! Stores changes of the users: in a cluster in the registry, otherwise in the log.
+//! Stores changes to users. A cluster stores them in the registry, and a lone node in its log.
 
 use std::io;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! The users and settings of a node without a cluster. A member's directory keeps those of its cluster, also
-//! after REPLICAOF NO ONE.
+//! The users and settings of a node without a cluster. A member's directory keeps the users and settings of
+//! its cluster, even after REPLICAOF NO ONE.
 
 use std::io;
 use std::sync::Arc;

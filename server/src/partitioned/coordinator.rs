@@ -1,6 +1,6 @@
 //! Sends requests to the masters of their slots. A request that a node refuses without running it is retried
-//! until the slot's master answers or the time is up. So a command waits out a failover or a slot migration.
-//! A request whose outcome is unknown is retried only if it may run twice.
+//! until the slot's master answers or the timeout expires. So a command waits for the end of a failover or a
+//! slot migration. A request whose outcome is unknown is retried only if it is safe to run twice.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;

@@ -1,6 +1,7 @@
 //! Creates partitioned sorted sets, and deletes the parts of those that have ended. HF.ZPARTITION gives a key
-//! its directory, and then opens the parts. The set ends when no key of its slot has the directory any more,
-//! whatever removed it: DEL, expiry, FLUSHALL, another value. A worker notices that and deletes the parts.
+//! its directory, and then opens the parts. The set ends when no key of its slot holds the directory any
+//! more, no matter whether DEL, expiry, FLUSHALL or another value removed it. A worker notices that and
+//! deletes the parts.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

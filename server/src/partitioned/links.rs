@@ -1,6 +1,6 @@
-//! Connections to other masters. Each worker has its own, one for each master. The requests of all its
-//! clients share it: they are sent without waiting for the answers to earlier ones, and several go in one
-//! frame. A connection on which answers do not come is replaced.
+//! Connections to other masters. Each worker has one connection to each master, which all of the worker's
+//! clients share. Requests are pipelined, and several requests are sent in one frame. A connection that stops
+//! delivering answers is replaced.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;

@@ -2,10 +2,10 @@
 //! `partitioned_set.rs` says what is stored where.
 //!
 //! The node that serves the key's slot finds a directory there (`CommandError::Partitioned`). It releases the
-//! slot, asks the masters of the parts, and makes one reply of their answers. Parts on this node are asked in
-//! the same way, without a connection. Each master answers when its change is committed, as for any command
-//! (`part_server.rs`). A silent part is never treated as empty: the command waits for its next master, and
-//! ends with an error if there is none in time.
+//! slot, asks the masters of the parts, and combines their answers into one reply. Parts on this node are
+//! asked in the same way, without a connection. Each master answers when its change is committed, as for any
+//! command (`part_server.rs`). A part that does not respond is never treated as empty. The command waits for
+//! the part's next master, and fails with an error if no master appears in time.
 //!
 //! The rest of the server knows only [`PartitionedSets`], and builds without this folder. Modules in layer
 //! order, lowest first.

@@ -1,5 +1,5 @@
 //! HF.PART: the command with which nodes ask each other about the parts of partitioned sorted sets, where no
-//! ordinary command fits. `partitioned_set.rs` has the names of the keys.
+//! ordinary command fits. `partitioned_set.rs` defines the names of the keys.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
 //! HF.ZRESTORE: restores a partitioned sorted set from the backups of the shards. `holdfast import` first
 //! sends the key's directory, which is in one shard's backup, then the members of each part, which are spread
-//! over all backups. A part is opened once it has all its members. A part that is already open stays as it
-//! is, unless it is to be replaced, so an import can be repeated.
+//! over all backups. A part is opened once it contains all its members. A part that is already open stays as
+//! it is, unless it is to be replaced, so an import can be repeated.
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -8,7 +8,7 @@
 //! | is far from it | two: each master sends some of its members near that rank; from these the place of the first wanted member is estimated (`estimate.rs`), and reading begins a few members before it |
 //!
 //! There are more rounds when an estimate was wrong, for example because many members have the same score,
-//! and when the set has changed meanwhile. The result is exact all the same: in the last round each master
+//! and when the set has changed meanwhile. The result is still exact, because in the last round each master
 //! also counts its members before the place where reading begins. Each part shows its members in one answer,
 //! so no member is left out or shown twice.
 

@@ -1,6 +1,7 @@
-//! Sends the output of many clients with one system call (io_uring) instead of one each. With one command per
-//! request, these calls take a fifth of a node's processor time. Where the system has no io_uring, or forbids
-//! it as many containers do, nothing is sent here, and the caller sends to each client separately.
+//! Sends the output of many clients with one system call (io_uring) instead of one call per client. With one
+//! command per request, these calls take a fifth of a node's processor time. Where the system does not
+//! support io_uring, or forbids it as many containers do, nothing is sent here, and the caller sends to each
+//! client separately.
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};

@@ -1,5 +1,6 @@
-//! Transparent huge pages, only for a node with large data. They cost about 50 MB, whatever the node holds.
-//! Measured: with 140 MB of data they save no CPU time; with 500 MB they save 6 % per GET or SET.
+//! Transparent huge pages, which are enabled only on a node with a large data set. They use about 50 MB,
+//! regardless of how much data the node holds. Measured: with 140 MB of data they save no CPU time; with 500
+//! MB they save 6 % per GET or SET.
 
 use std::io;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Clients' sockets of the operating system, with tokio.
+//! Client sockets that the operating system provides, used through tokio.
 
 use std::io;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Clients' sockets of a simulated world.
+//! Client sockets in the simulation.
 
 use std::cell::RefCell;
 use std::io;

@@ -1,5 +1,5 @@
-//! Prints and parses times. The log has milliseconds since 1970. People read and write dates, in UTC unless
-//! they give a time zone.
+//! Prints and parses times. The log stores milliseconds since 1970. People read and write dates, in UTC
+//! unless they give a time zone.
 
 use chrono::{DateTime, NaiveDate, SecondsFormat, Utc};
 

@@ -1,4 +1,4 @@
-//! The checks before any lock: password and permissions, subscriptions, MULTI, pauses.
+//! The checks that run before any lock is taken: password and permissions, subscriptions, MULTI, pauses.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -1,7 +1,8 @@
-//! Evicts keys when the data exceed `maxmemory`, as `maxmemory-policy` says, choosing each from a few samples
-//! as Redis does. An eviction is logged like any deletion, so that replicas and restarts see the same.
-//! No key is evicted, and no write refused, while expired keys or fields take memory. But eviction does not
-//! wait for those in the slots of a long script, because that would stop all writes for minutes.
+//! Evicts keys according to `maxmemory-policy` when the data exceed `maxmemory`. As in Redis, each key is
+//! chosen from a few samples. An eviction is logged like any deletion, so that replicas and a restarted node
+//! see the same keys. No key is evicted, and no write is rejected, while expired keys or fields still use
+//! memory. But eviction does not wait for expired data in the slots of a long script, because that would stop
+//! all writes for minutes.
 
 use std::ops::Range;
 use std::time::Duration;

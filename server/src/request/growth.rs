@@ -1,6 +1,6 @@
-//! A test of every command in the command table: its cost grows no faster than its row declares
-//! (`grows_with`). Each runs at two sizes, alone, in a transaction and in a script, in two databases. Its
-//! arguments are made from its documentation, so a new command is covered by itself.
+//! Tests for every command in the command table that its cost grows no faster than its row declares
+//! (`grows_with`). Each command runs at two sizes, alone, in a transaction and in a script, in two databases.
+//! The arguments are generated from the command's documentation, so a new command is covered automatically.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,6 @@
 //! The interface through which requests and workers use partitioned sorted sets. One line in
-//! `lifecycle/worker_loop.rs` connects the module `partitioned`. Without it, commands refuse such sets.
+//! `lifecycle/worker_loop.rs` connects the module `partitioned`. Without that line, commands reject such
+//! sets.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
-//! The time limit for retries. A request is tried again while this node changes its role, a slot migrates,
-//! the lease is missing or a long script holds a slot. All of that should pass soon. If it does not, the
-//! client gets an error.
+//! The time limit for retries. A request is retried while this node changes its role, a slot migrates, the
+//! lease is missing, or a long script holds a slot. All of these conditions should be temporary. If one lasts
+//! too long, the client gets an error.
 //!
 //! Pauses ([`Stop::Wait`]) have their own limits: the time that CLIENT PAUSE names, the end of a handover or
 //! of FAILOVER, the end of the checkpoint that frees disk space.

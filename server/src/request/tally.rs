@@ -1,5 +1,5 @@
-//! Counts a worker's calls, and adds them to the node's statistics many at a time. Shows them in SLOWLOG,
-//! LATENCY and MONITOR.
+//! Counts a worker's calls, and adds them to the node's statistics in batches. Also shows the calls in
+//! SLOWLOG, LATENCY and MONITOR.
 
 use std::sync::atomic::Ordering;
 

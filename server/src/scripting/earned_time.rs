@@ -1,12 +1,12 @@
-//! The time that a script earns by touching data. A script that works through a backlog then completes, and
-//! an endless loop does not.
+//! The extra run time that a script earns by touching data. With this extra time, a script that works through
+//! a backlog can complete, while an endless loop is still stopped.
 //!
 //! Data are measured in *units*: one for a key, one for each element, and one for each KiB. A key is worth
-//! the units that it has when the script first names it, so a key that the script has created is worth
-//! nothing. A small key pays at once. A large key pays for the elements that a command removes, and for those
-//! that it reads or changes, unless the script has made the same call before.
+//! the units that it contains when the script first names it, so a key that the script has created is worth
+//! nothing. A small key earns its time immediately. A large key earns time for the elements that a command
+//! removes, and for those that a command reads or changes, unless the script has made the same call before.
 //!
-//! Every inaccuracy is bounded by the data: no key pays more than it is worth.
+//! Every inaccuracy is bounded by the data: no key earns more time than it is worth.
 
 use std::collections::{HashMap, HashSet};
 

@@ -1,5 +1,6 @@
-//! SCRIPT KILL and FUNCTION KILL. A worker reads no request while it runs a script. So another thread carries
-//! out such a request of that worker's clients *ahead*, and the worker answers it after the script has ended.
+//! SCRIPT KILL and FUNCTION KILL. A worker reads no request while it runs a script. So when one of that
+//! worker's clients sends such a request, another thread carries it out *ahead* of time. The worker sends the
+//! reply after the script has ended.
 
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 

@@ -2,7 +2,8 @@
 //! other than tables.
 //!
 //! mlua's safe interface makes new closures for each script, and copies each value through a second stack:
-//! EVAL of a lock's release took 7.6 µs of processor time that way, where redis-server takes 3.0.
+//! with that interface, an EVAL that releases a lock took 7.6 µs of processor time, while redis-server takes
+//! 3.0.
 //!
 //! What the unsafe code relies on:
 //! * Lua raises errors by `longjmp`, which skips destructors. So no value that needs dropping is alive across

@@ -1,8 +1,8 @@
 //! Lua scripts: EVAL, EVALSHA and their read-only forms. A script runs on its client's worker, under the
-//! locks of its keys' slots. Its changes are one group of the log: after a crash all of them are there, or
-//! none. A script that runs for too long is ended, because it keeps its slots locked and its worker's other
-//! clients wait. Whenever a limit of ours ends a script, its changes are rolled back. Modules in layer order,
-//! lowest first.
+//! locks of its keys' slots. Its changes are one group of the log: after a crash either all of them exist or
+//! none does. A script that runs for too long is ended, because it keeps its slots locked and its worker's
+//! other clients wait. Whenever one of holdfast's limits ends a script, its changes are rolled back. Modules
+//! in layer order, lowest first.
 
 /// The time that a script earns by touching data.
 mod earned_time;

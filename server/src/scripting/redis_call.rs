@@ -2,9 +2,9 @@
 //! keys that the script has not declared are locked when a command needs them.
 //!
 //! A script that uses several slots needs the multi-slot lock, so that no two scripts wait for each other.
-//! Outside a cluster every script takes it at its start. In a cluster scripts for different slots run side by
-//! side, so a script starts with the lock only if it is likely to need it (`Scripts::may_use_several_slots`).
-//! Any other script tries to get the lock when it reaches a second slot.
+//! Outside a cluster every script takes this lock at its start. In a cluster scripts for different slots run
+//! concurrently, so a script starts with the lock only if it is likely to need it
+//! (`Scripts::may_use_several_slots`). Any other script tries to get the lock when it reaches a second slot.
 
 use std::sync::Arc;
 

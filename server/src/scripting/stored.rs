@@ -1,7 +1,7 @@
 //! Keeps the scripts of SCRIPT LOAD in the log, so that they survive a restart and a failover. Many libraries
 //! load their scripts once, and never handle NOSCRIPT.
 //!
-//! A node that takes no writes, such as a replica or a standby, changes only its own cache.
+//! A node that accepts no writes, such as a replica or a standby, changes only its own cache.
 
 use std::collections::BTreeMap;
 

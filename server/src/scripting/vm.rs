@@ -1,6 +1,6 @@
 //! A worker's Lua state. Scripts of all clients run in it, one after the other. So a script must not change
-//! what the next one finds: it sees the shared tables only through tables that it cannot change
-//! (`prelude.lua`).
+//! the state that the next script finds. A script therefore sees the shared tables only through read-only
+//! tables (`prelude.lua`).
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;

@@ -1,4 +1,4 @@
-//! What one call of a command has cost. The command log, the statistics of slots and HOTKEYS count it.
+//! The cost of one call of a command. The command log, the slot statistics and HOTKEYS record this cost.
 
 use holdfast_protocol::resp::Arguments;
 

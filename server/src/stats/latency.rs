@@ -1,4 +1,4 @@
-//! LATENCY: events that took longer than `latency-monitor-threshold`, a bounded history of each.
+//! LATENCY: keeps a bounded history for each kind of event that took longer than `latency-monitor-threshold`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};

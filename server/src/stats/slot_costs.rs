@@ -1,4 +1,4 @@
-//! What the commands of each slot have cost on this node, while `cluster-slot-stats-enabled` was on.
+//! The resources that each slot's commands have used on this node while `cluster-slot-stats-enabled` was on.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,4 @@
-//! Clusters of real processes. Usually six nodes are formed to three masters with a replica each, by
+//! Clusters of real processes. Usually six nodes are formed into three masters with one replica each, using
 //! `redis-cli --cluster create`.
 //!
 //! With `HOLDFAST_TEST_PEER` in the environment, the nodes are processes of that peer: `valkey`, `redis` (the

@@ -1,5 +1,5 @@
 //! The faults of a run on a cluster of three machines, planned from a seed: what happens, when, and for how
-//! long. Which node is a shard's master is found out only when the fault begins.
+//! long. Which node is a shard's master is determined only when the fault begins.
 
 use std::time::{Duration, Instant};
 

@@ -1,6 +1,6 @@
 //! The harness of the whole-system tests. It runs real processes on free ports of 127.0.0.1, in directories
-//! of their own, and stops them by process id. It also judges what clients saw. Modules in layer order,
-//! lowest first. Those that the first tier does not use need the feature `full`.
+//! of their own, and stops them by process id. It also checks what clients saw. Modules in
+//! layer order, lowest first. Modules that the first tier of tests does not use need the feature `full`.
 
 /// Free ports that two tests never share.
 pub mod ports;

@@ -1,6 +1,7 @@
 //! A disk that can lose its power: an ext4 file system in a file, mounted through a loop device. A copy of
-//! the file, taken while the file system is in use, is the disk as a power cut at that moment leaves it: it
-//! has what was synced, but not what was only in the page cache. Needs root and loop devices.
+//! the file, taken while the file system is in use, shows the disk as a power cut at that time would leave
+//! it. The copy contains what was synced, but not what was only in the page cache. Needs root and loop
+//! devices.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};

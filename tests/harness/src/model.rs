@@ -1,5 +1,5 @@
-//! A plain model of a few commands on all types: it tells what the keys of a crash test should hold. Also
-//! makes random commands for it.
+//! A simple model of a few commands on all data types. The model predicts what the keys of a crash test
+//! should hold. This file also generates random commands for the model.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

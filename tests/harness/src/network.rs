@@ -2,8 +2,8 @@
 //! root. All names contain the id of this process. The next process removes what a killed one has left
 //! behind.
 //!
-//! A cut is a neighbour entry with a wrong hardware address. Packets in that direction are lost without an
-//! error, while clients on this machine still reach both sides.
+//! A network cut is implemented as a neighbour entry with a wrong hardware address. Packets in that direction
+//! are lost without an error, while clients on this machine still reach both sides.
 
 use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,4 +1,4 @@
-//! Checks the licence texts and the SBOM that `.ci/notices` has put into a package or an image.
+//! Checks the licence texts and the SBOM that `.ci/notices` has put into a package or a container image.
 
 use std::path::Path;
 

@@ -1,8 +1,8 @@
 //! The pace of clients that run in the background of a test.
 //!
-//! A test waits for their progress, and then causes its fault. So they run at full speed from such a wait
-//! until a little after it, and again when they notice a fault. Otherwise they leave the processor to other
-//! tests, except in a long run.
+//! A test waits until the clients have made progress, and then injects its fault. So the clients run at full
+//! speed from the start of such a wait until shortly after it, and again when they notice a fault. At other
+//! times they slow down to leave the processor to other tests, except in a long run.
 
 use std::time::{Duration, Instant};
 

@@ -2,9 +2,9 @@
 //! Linux uses for outgoing connections (32768 and up). Otherwise such a connection could take a node's port
 //! while the node is being restarted.
 //!
-//! A process goes round the whole range before it offers a port again. Locks keep other test processes
+//! A process cycles through the whole range before it offers a port again. Locks keep other test processes
 //! away from the ports that it has taken most recently. A lock is a Unix socket with an abstract name. Lock
-//! files would stay behind, and shut out the next user of this machine who runs the tests.
+//! files would be left behind, and would block the next user of this machine who runs the tests.
 
 use std::collections::VecDeque;
 use std::net::TcpListener;

@@ -1,4 +1,4 @@
-//! Scenarios with several clients, played on a node and on redis-server. Both have to give the same answers,
+//! Scenarios with several clients, run on a node and on redis-server. Both have to give the same answers,
 //! word for word.
 
 use holdfast_test_support::wait::wait_until;

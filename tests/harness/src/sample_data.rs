@@ -1,5 +1,5 @@
-//! Data of all types, as commands that write and read them. The replies of an older version are kept, and
-//! today's version has to give the same ones.
+//! Data of all types, as commands that write and read them. The replies of an older version are kept, and the
+//! current version has to give the same ones.
 
 use crate::client::Reply;
 

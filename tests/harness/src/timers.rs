@@ -1,9 +1,10 @@
 //! The timers of the nodes under test.
 //!
-//! On a busy machine any process can stand still for seconds. With short timers the cluster takes that for a
-//! failure, and the test meets a failover that it did not plan. So the timers are long. A test that has to
-//! wait for one to run out gets medium ones, which still outlast such a pause. Only a test that is about a
-//! timer gets short ones. Its name begins with `timed_`, and `.ci/run` runs it beside no other node.
+//! On a busy machine any process can stall for seconds. With short timers the cluster mistakes a stall for a
+//! failure, and the test sees a failover that it did not plan. So the timers are long. A test that has to
+//! wait for a timer to expire gets medium timers, which still outlast such a pause. Only a test that is about
+//! a timer gets short timers. The name of such a test begins with `timed_`, and `.ci/run` runs it while no
+//! other node is running.
 
 use std::time::Duration;
 

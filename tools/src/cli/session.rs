@@ -1,4 +1,4 @@
-//! One connection that follows redirections, and comes back after it was lost.
+//! One connection that follows redirections, and reconnects after it was lost.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Why a request to a node has failed: as a [`Failure`] for code, and in plain words for the screen. The
-//! client library's own texts contain the names of its types.
+//! Describes why a request to a node has failed: as a [`Failure`] for the code, and in plain words for the
+//! user. The client library's own messages are not used because they contain the names of its types.
 
 use holdfast_ids::frozen_texts;
 use redis::{ErrorKind, RedisError, ServerError};

@@ -1,4 +1,4 @@
-//! Makes search indexes and their aliases.
+//! Creates search indexes and their aliases.
 
 use anyhow::{Context as _, Result};
 use holdfast_ids::frozen_texts;

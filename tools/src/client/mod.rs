@@ -1,5 +1,5 @@
-//! How the tools talk to servers: they log in, find the masters, and repeat what may succeed later. Modules
-//! in layer order, lowest first.
+//! How the tools talk to servers: they log in, find the masters, and retry requests that may succeed later.
+//! Modules in layer order, lowest first.
 
 /// The client library's errors in plain words.
 pub(crate) mod errors;

@@ -1,4 +1,4 @@
-//! How a command line names the node to ask: `--node`, `--host` and `--port`, or `HOLDFAST_NODE`.
+//! How a command line specifies the node to connect to: `--node`, `--host` and `--port`, or `HOLDFAST_NODE`.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::error::ErrorKind;

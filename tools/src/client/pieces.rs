@@ -1,5 +1,5 @@
 //! Sends a large value in pieces, with HF.RESTORE (`storage/src/slots/set/pieces.rs`). Each request is safe
-//! to repeat, also at the next master.
+//! to retry, even on the next master.
 
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 

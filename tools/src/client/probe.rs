@@ -1,4 +1,4 @@
-//! Tells a node that is stopped from one that cannot be reached.
+//! Distinguishes a stopped node from an unreachable node.
 
 use holdfast_ids::frozen_texts;
 use std::io::{self, ErrorKind};

@@ -1,4 +1,4 @@
-//! Which errors pass, and how long a tool waits for that.
+//! Decides which errors are transient, and how long a tool retries after them.
 
 use std::time::{Duration, Instant};
 

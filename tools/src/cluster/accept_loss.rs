@@ -1,6 +1,6 @@
 //! `holdfast cluster accept-loss`: promotes a member that lacks the newest writes, when every member of the
-//! shard that had them is lost for good. The cluster decides whether that is the case. This file estimates
-//! the loss, and asks the operator.
+//! shard that held those writes is permanently lost. The cluster decides whether that is the case. This file
+//! estimates the loss, and asks the operator.
 
 use std::io::{BufRead, Write};
 use std::time::Duration;

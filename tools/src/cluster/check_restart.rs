@@ -1,5 +1,5 @@
-//! `holdfast cluster check-restart`: whether nodes may be restarted one after the other. Unlike `holdfast
-//! status` it lets through the restart that repairs something, such as a full memory or a node that crashes.
+//! `holdfast cluster check-restart`: whether nodes may be restarted one after the other. Unlike
+//! `holdfast status` it allows a restart that would fix a problem, such as full memory or a crashing node.
 
 use std::io::Write;
 use std::time::Duration;

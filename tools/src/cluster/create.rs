@@ -1,6 +1,6 @@
 //! `holdfast cluster create`: forms a cluster from empty nodes. The slots are assigned last. So a cluster in
-//! which every slot has a master is finished, and is left alone. The same command completes any other state,
-//! so a container may run it at every start.
+//! which every slot has a master is finished, and is left alone. In any other state, the same command
+//! completes the setup, so a container may run it at every start.
 
 use std::io::Write;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! `holdfast cluster recover`: makes a new cluster of the surviving nodes when a majority of voters is lost
-//! for good. `holdfast_cluster::registry::recover` makes the new registry, and
+//! `holdfast cluster recover`: makes a new cluster from the surviving nodes when a majority of voters is
+//! permanently lost. `holdfast_cluster::registry::recover` makes the new registry, and
 //! `holdfast_raft::offline` writes it. This file talks to the operator.
 
 use std::collections::BTreeSet;

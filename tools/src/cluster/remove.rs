@@ -1,5 +1,5 @@
-//! `holdfast cluster remove`: removes a member with CLUSTER FORGET. The nodes refuse that while they need its
-//! data or its vote. `redis-cli --cluster del-node` does the same, but not for a replica set.
+//! `holdfast cluster remove`: removes a member with CLUSTER FORGET. The nodes reject the command while they
+//! need that member's data or vote. `redis-cli --cluster del-node` does the same, but not for a replica set.
 
 use std::io::Write;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Texts for the operator: what a node's directory knows of its cluster, and what recovery would make of it.
+//! Output for the operator: what a node's directory contains about its cluster, and what the result of a
+//! recovery would be.
 
 use std::fmt::Write as _;
 

@@ -1,6 +1,6 @@
 //! Compares source and target. While the import is live, every key is compared once. At the switch, the
 //! comparison covers the key counts, the libraries, a sample, and the keys not yet found equal. A key that is
-//! being changed differs for a moment, so it is read again.
+//! being changed may differ briefly, so it is read again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};

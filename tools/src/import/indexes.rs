@@ -1,4 +1,5 @@
-//! Copies the definitions of search indexes. An index is no key, so no file or comparison would miss it.
+//! Copies the definitions of search indexes. An index is not a key, so neither a file nor a comparison would
+//! reveal that an index is missing.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

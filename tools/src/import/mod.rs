@@ -2,7 +2,7 @@
 //!
 //! | source | how | where |
 //! |---|---|---|
-//! | a server, with `--follow` | as its replica, while its clients go on, until a switch | `follow.rs` |
+//! | a server, with `--follow` | as its replica, while its clients continue to work, until a switch | `follow.rs` |
 //! | files | as that server would load them | `files.rs` |
 //! | a server | key by key, each as it is when it is read, so no client should write meanwhile | `copy.rs` |
 //!

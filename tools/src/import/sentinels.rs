@@ -1,7 +1,7 @@
-//! The Sentinels of a source, at the switch. Before the switch they must agree on the master, and they name
-//! replicas that the master does not list. After the switch they must forget the master. Otherwise they would
-//! keep sending clients there, and could promote a replica that was down during the switch and so has no
-//! fence.
+//! The Sentinels of a source, at the switch. Before the switch, the Sentinels must agree on the master. They
+//! also report replicas that the master does not list. After the switch they must forget the master.
+//! Otherwise they would keep sending clients to the source, and could promote a replica that was down during
+//! the switch and so was not blocked from accepting writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

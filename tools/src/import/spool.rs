@@ -1,6 +1,6 @@
-//! A queue of bytes on disk. A source drops a replica that does not read, so its data are read at once and
-//! wait here for the target. The files have no names: they disappear when they have been read, or when the
-//! process ends.
+//! A queue of bytes on disk. A source drops a replica that does not read, so the source's data are read
+//! immediately, and wait in this queue until the target accepts them. The files have no names: they disappear
+//! when they have been read, or when the process ends.
 
 use std::collections::VecDeque;
 use std::fs::File;

@@ -1,6 +1,7 @@
-//! Splits a lone source's command whose keys are on several masters of the target into steps, each for one
-//! master. The destination's master comes first, and the others wait for it. So after a crash between two
-//! steps, the keys that the command reads are still as the source had them.
+//! A command from a lone source may have keys on several masters of the target. This module splits such a
+//! command into steps, one per master. The step for the destination key's master runs first, and the other
+//! steps wait for it. So after a crash between two steps, the keys that the command reads still have the
+//! values that they had at the source.
 
 use anyhow::{Result, bail};
 use holdfast_protocol::command_table::CommandId;

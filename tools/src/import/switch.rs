@@ -1,11 +1,12 @@
-//! The switch: the source stops accepting writes, and the target starts accepting them.
+//! The switch: the source stops accepting writes, and the target starts accepting them. The *fence* in this
+//! table is the setting that blocks writes at the source.
 //!
 //! | step | if the process ends here |
 //! |---|---|
 //! | 1. the fence is noted at the target, and raised at the source's replicas | the next run, or `--cancel`, lifts it |
-//! | 2. the source's writers are paused; the target catches up; both are compared | the pause ends by itself |
+//! | 2. the source's writers are paused; the target catches up; both are compared | the pause ends automatically |
 //! | 3. the fence is raised at the masters; the target catches up with what may have slipped through | as 1; until then no client can write |
-//! | 4. the target's first master is opened: this decides | the next run opens the others |
+//! | 4. the target's first master is opened: this is the commit point | the next run opens the others |
 //! | 5. the others are opened, the hook runs, Sentinels forget the source, its clients are disconnected | the next run does all of this |
 
 use std::process::Command;

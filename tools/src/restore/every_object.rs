@@ -1,5 +1,5 @@
-//! What `--verify` checks besides the moment that it restores: all objects, older moments, and restore
-//! points.
+//! The checks that `--verify` makes in addition to restoring one point in time: all objects, older points in
+//! time, and restore points.
 
 use anyhow::{Result, ensure};
 use holdfast_archive::catalog::Catalog;

@@ -1,5 +1,5 @@
-//! Writes keys into a running cluster or lone node with RESTORE, and large ones in pieces. Both refuse an
-//! existing key, so no client's write is replaced, and a restore can be run again.
+//! Writes keys into a running cluster or lone node with RESTORE, and large ones in pieces. Both methods
+//! reject a key that already exists, so no client's write is replaced, and a restore can be run again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;

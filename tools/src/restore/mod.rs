@@ -1,6 +1,6 @@
-//! `holdfast restore`: brings back keys as they were at a past moment. The slots of that moment are rebuilt
-//! in this program's memory, in rounds if they do not fit. The modules are listed in layer order, lowest
-//! first.
+//! `holdfast restore`: restores keys as they were at a past point in time. The slots as of that time are
+//! rebuilt in this program's memory, in rounds if they do not fit. The modules are listed in
+//! layer order, lowest first.
 
 /// Chooses the moment, or explains why it cannot be restored.
 mod moment;

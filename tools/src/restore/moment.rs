@@ -1,5 +1,5 @@
-//! Chooses the cluster and moment that the operator means. Explains what the moment promises, or why it
-//! cannot be restored.
+//! Chooses the cluster and the point in time that the operator means. Explains which guarantees that point in
+//! time gives, or why it cannot be restored.
 
 use anyhow::{Result, anyhow, bail};
 use holdfast_archive::catalog::Catalog;

@@ -1,5 +1,5 @@
-//! Adds the jobs that only a quarantine has to live queues. A queue's whole value is of no use: the live one
-//! has newer jobs, and its workers have done the older ones.
+//! Adds jobs that exist only in a quarantine to the live queues. Restoring a queue's whole value would not
+//! help, because the live queue contains newer jobs, and its workers have already done the older ones.
 
 use std::collections::{BTreeMap, HashMap};
 

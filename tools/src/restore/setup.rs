@@ -1,4 +1,4 @@
-//! Shows the users and the configuration of a moment, and restores the users.
+//! Shows the users and the configuration at a point in time, and restores the users.
 
 use std::time::Duration;
 

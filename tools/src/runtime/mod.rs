@@ -1,6 +1,6 @@
 //! Threads, time, connections and output of the standby's service and commands, so that a simulation can
-//! replace them. There each thread is a job (`storage/src/platform/simulation/jobs.rs`), which must wait only
-//! through this module, and hold no lock meanwhile that another thread takes.
+//! replace them. In the simulation each thread is a job (`storage/src/platform/simulation/jobs.rs`), which
+//! must wait only through this module. While it waits, a job must not hold a lock that another thread takes.
 
 /// Those of the operating system.
 #[cfg(not(feature = "simulation"))]

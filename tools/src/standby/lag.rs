@@ -1,4 +1,4 @@
-//! How far a standby is, from what its masters have stored.
+//! The progress of a standby, computed from what its masters have stored.
 
 use std::collections::BTreeMap;
 

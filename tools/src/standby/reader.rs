@@ -1,5 +1,6 @@
-//! Reads one shard of the source: its log, images of the slots that the standby wants, and its functions. All
-//! on one connection and in turn, so an image is never older than the records that were delivered before it.
+//! Reads one shard of the source: its log, the slot images that the standby needs, and its functions.
+//! Everything is read in sequence on one connection, so a slot image is never older than the records that
+//! were delivered before it.
 
 use std::time::Duration;
 

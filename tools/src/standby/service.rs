@@ -1,5 +1,6 @@
 //! `holdfast standby follow`: the service. Several times a second it looks at the clusters, applies the
-//! rules, and keeps a session running from whichever of them takes writes. It waits out every fault.
+//! rules, and keeps a session running from whichever cluster accepts writes. After any fault, the service
+//! waits and retries.
 
 use std::time::Duration;
 

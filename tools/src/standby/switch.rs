@@ -1,4 +1,4 @@
-//! The service's part of a planned switch. `rules` has its steps.
+//! The service's part of a planned switch. `rules` describes the steps.
 
 use std::time::Duration;
 

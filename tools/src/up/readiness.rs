@@ -1,4 +1,4 @@
-//! Waits until a local cluster serves, also when some of its nodes do not answer.
+//! Waits until a local cluster serves requests, even if some of its nodes do not answer.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

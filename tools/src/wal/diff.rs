@@ -1,5 +1,5 @@
-//! `holdfast wal diff`: what has changed between two moments, and who did it. It is the first tool after a
-//! loss, so the largest deletions come first.
+//! `holdfast wal diff`: what has changed between two points in time, and who did it. It is the first tool to
+//! use after a data loss, so the largest deletions come first.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::Write;

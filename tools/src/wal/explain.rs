@@ -1,4 +1,4 @@
-//! Says what damage in a log means for its node.
+//! Explains what damage in a log means for the node that owns the log.
 
 use std::path::Path;
 

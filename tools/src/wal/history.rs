@@ -1,4 +1,4 @@
-//! `holdfast wal history`: each change of one key, through all shards that have had its slot.
+//! `holdfast wal history`: each change of one key, through all shards that have owned the key's slot.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

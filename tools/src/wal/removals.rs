@@ -1,4 +1,5 @@
-//! The lines of `holdfast wal diff` for commands that remove much at once, and the commands that undo them.
+//! The lines of `holdfast wal diff` for commands that remove a lot of data at once, and the commands that
+//! undo them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;

@@ -1,5 +1,5 @@
-//! `holdfast wal verify`: checks every CRC, LSN and slot sequence, and in a node's directory all else that a
-//! start needs.
+//! `holdfast wal verify`: checks every CRC, LSN and slot sequence, and in a node's directory everything else
+//! that the node needs in order to start.
 
 use std::io::Write;
 use std::path::Path;

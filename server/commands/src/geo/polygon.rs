@@ -1,5 +1,5 @@
-//! A polygon, as Valkey has it: its sides are straight lines on a map of longitudes and latitudes, and none
-//! crosses the 180th meridian.
+//! A polygon, as Valkey defines it: its sides are straight lines on a map of longitudes and latitudes, and
+//! none crosses the 180th meridian.
 
 use super::cell::{Area, GeoPosition};
 

@@ -1,4 +1,5 @@
-//! Finds a command's document and the values that its path names, and writes the answers about them.
+//! Finds a command's document and the values that the command's path selects, and writes the replies about
+//! those values.
 
 use std::fmt::Display;
 

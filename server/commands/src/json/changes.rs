@@ -1,5 +1,5 @@
-//! Gathers a command's changes of one document, and checks all limits before the first change is made. A
-//! mutation that does not fit its document would end the process.
+//! Collects a command's changes to one document, and checks all limits before the first change is made. The
+//! checks come first because a mutation that does not fit its document would terminate the process.
 
 use holdfast_json::{BYTES_MAX, DEPTH_MAX, Edit, Json, JsonRef, Match, Path, Place, Step};
 use holdfast_protocol::resp::ReplyWriter;

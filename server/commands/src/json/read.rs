@@ -1,4 +1,4 @@
-//! Reads documents, and tells about their values.
+//! Commands that read documents or describe their values.
 
 use holdfast_json::{Budget, JsonRef, Kind, Layout, Path, Step, Text, unquoted};
 use holdfast_protocol::command_table::arguments::{OptionReader, is};

@@ -1,6 +1,6 @@
 //! Commands that work on whole databases: KEYS SCAN RANDOMKEY DBSIZE FLUSHALL FLUSHDB SWAPDB. They visit only
-//! the slots that have keys, and keep other commands out where that would show a state that never was. Only
-//! SCAN, which promises less, does not.
+//! the slots that contain keys. They lock out other commands wherever a client could otherwise see a state
+//! that never existed. The exception is SCAN, which gives weaker guarantees.
 
 use std::ops::Range;
 

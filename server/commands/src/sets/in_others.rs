@@ -1,4 +1,4 @@
-//! Finds the members of a set that other sets have, too: for SDIFF and ZDIFF.
+//! Finds the members of a set that are also in other sets, for SDIFF and ZDIFF.
 
 use foldhash::{HashSet, HashSetExt};
 use holdfast_storage::mutation::Bin;

@@ -1,6 +1,6 @@
-//! XADD's options IDMP and IDMPAUTO, XIDMPRECORD and XCFGSET: a producer may send a message again, and the
-//! stream gets no second entry. A message's name (its idempotent ID) is logged in one record with its entry,
-//! so every node that has the entry knows the name, too.
+//! XADD's options IDMP and IDMPAUTO, and the commands XIDMPRECORD and XCFGSET. They let a producer resend a
+//! message without adding a second entry to the stream. A message's name (its idempotent ID) is logged in the
+//! same record as its entry, so every node that holds the entry also knows the name.
 
 use std::borrow::Cow;
 

@@ -1,5 +1,5 @@
 //! Runs the same commands on a [`CommandTester`] and on a real redis-server, in both protocols. The first
-//! difference fails the test. The first tier has no redis-server, so such a test is marked
+//! difference fails the test. The first tier of tests runs without redis-server, so such a test is marked
 //! `#[ignore = "needs redis-server: .ci/run runs it"]`.
 
 use std::ops::Range;

@@ -1,7 +1,7 @@
 //! Runs commands on real slots and a real log, without a server.
 //!
-//! The server's unit tests compile this file, too. A feature that exported it would make `cargo test` compile
-//! this crate and all above it again after `cargo run`.
+//! The server's unit tests compile this file, too. Exporting the file through a Cargo feature would make
+//! `cargo test` recompile this crate and all crates that depend on it after `cargo run`.
 
 use std::sync::Arc;
 

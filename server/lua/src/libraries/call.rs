@@ -1,10 +1,10 @@
-//! A call of a library function, on Lua's C interface. mlua's safe interface copies each value through a
-//! second stack and protects each allocation with a call of its own: cjson, cmsgpack and struct took three to
-//! five times as long as in Redis that way.
+//! A call of a library function, implemented directly on Lua's C interface. mlua's safe interface copies each
+//! value through a second stack and wraps each allocation in a protected call. With that interface, cjson,
+//! cmsgpack and struct took three to five times as long as in Redis.
 //!
 //! Lua raises errors by `longjmp`, which skips destructors, and most methods of [`Call`] can raise one. So a
-//! library function owns no heap memory: it builds texts in the buffer that it is lent, and a [`Failure`] is
-//! only ever on its way out.
+//! library function owns no heap memory: it builds strings in a borrowed buffer, and a [`Failure`] exists
+//! only while it is being returned.
 
 #![expect(unsafe_code, reason = "the safe way takes much longer; see the module")]
 

@@ -1,5 +1,5 @@
-//! Finds the key that SORT and GEORADIUS store into. It follows the word STORE (or STOREDIST), which may
-//! stand anywhere among the options. If the option is repeated, the last one wins.
+//! Finds the key that SORT and GEORADIUS store into. The key follows the word STORE (or STOREDIST), which may
+//! appear anywhere among the options. If the option is repeated, the last one wins.
 
 use super::arguments::is;
 use crate::resp::Arguments;

@@ -1,4 +1,4 @@
-//! The rows of the command table, and how one is found by its command's name. `build.rs` makes the rows from
+//! The rows of the command table, and the lookup of a row by command name. `build.rs` generates the rows from
 //! the files in `rows/`.
 
 use super::spec::{

@@ -1,5 +1,5 @@
-//! The client's side of the Redis protocol, for a node that asks another one: writes requests, and reads
-//! replies of RESP2.
+//! The client's side of the Redis protocol, for a node that sends requests to another node. It writes
+//! requests and reads RESP2 replies.
 
 use holdfast_storage::number::parse_i64;
 

@@ -1,7 +1,7 @@
 //! Parses a batch of requests from the front of the read buffer in one pass, so that their data can be
-//! prefetched together. It takes only complete requests in the usual form, as nearly all are. Any other
-//! request is left to [`RequestParser::next`](crate::resp::RequestParser::next), which can resume and reports
-//! errors.
+//! prefetched together. It handles only complete requests in the usual form, which covers nearly all
+//! requests. Any other request is left to [`RequestParser::next`](crate::resp::RequestParser::next), which
+//! can resume and reports errors.
 
 use holdfast_storage::slots::prefetch_batch::BATCH_MAX;
 use smallvec::SmallVec;

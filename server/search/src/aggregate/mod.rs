@@ -1,5 +1,5 @@
-//! FT.AGGREGATE turns the matches of one moment into rows, and works on those. FT.CURSOR reads them in
-//! pieces.
+//! FT.AGGREGATE turns the documents that match at one point in time into rows, and processes those rows.
+//! FT.CURSOR reads the rows in batches.
 
 /// The expressions of APPLY and FILTER.
 mod expression;

@@ -1,4 +1,4 @@
-//! Reads the arguments of FT.AGGREGATE: what is loaded of each match, and the steps that follow.
+//! Reads the arguments of FT.AGGREGATE: which fields are loaded from each match, and the steps that follow.
 
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 

@@ -1,7 +1,7 @@
-//! Narrows down which documents can meet a condition. Expiry is ignored here.
+//! Narrows down which documents can match a condition. Expiry is ignored here.
 //!
-//! The index is read in short pieces, and may change between them. So the result holds only for the documents
-//! that have not changed meanwhile.
+//! The index is read in short steps, and may change between two steps. So the result is valid only for the
+//! documents that have not changed in the meantime.
 
 use std::ops::Bound::{self, Included};
 

@@ -1,4 +1,4 @@
-//! The documents with each value of one field.
+//! Maps each value of one field to the documents that contain that value.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,6 @@
-//! Documents by number: chunks of them, and pages of chunks. A search shares the pages that it needs, and
-//! ranks without the index's lock. A write copies a page and a chunk that are shared.
+//! Stores documents by number. Documents are grouped into chunks, and chunks into pages. A search keeps
+//! shared references to the pages that it needs, so it can rank documents without the index's lock. A write
+//! copies a page and a chunk if they are shared (copy on write).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! Tests one document against a query, without an index. This defines what a query means: an index only finds
-//! the same documents sooner.
+//! the same documents faster.
 
 use std::cell::Cell;
 use std::ops::RangeBounds as _;

@@ -1,4 +1,4 @@
-//! The language of queries, in the dialects 1 and 2 of the search module.
+//! The query language, in dialects 1 and 2 of the search module.
 
 /// The parts of a query.
 mod syntax;

@@ -1,4 +1,5 @@
-//! Finds the documents with the nearest vectors, as if it had computed all distances.
+//! Finds the documents with the nearest vectors. The result is the same as if all distances had been
+//! computed.
 
 use std::collections::BinaryHeap;
 

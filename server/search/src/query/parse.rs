@@ -1,4 +1,4 @@
-//! Reads a query. No rule goes back over more than one token.
+//! Parses a query. No grammar rule backtracks by more than one token.
 //!
 //! In dialect 2 a space binds tighter than `|`, and a field or a `-` applies to the next word. In dialect 1
 //! `|` binds tighter, but plain words that follow each other count as one.

@@ -1,4 +1,5 @@
-//! ACL SETUSER, DELUSER, LOAD and SAVE. Their replies come later, so they cannot be part of a transaction.
+//! ACL SETUSER, DELUSER, LOAD and SAVE. These commands reply asynchronously, so they cannot be part of a
+//! transaction.
 
 use holdfast_cluster::registry::stored_users::UserRules;
 use holdfast_commands::context::CommandResult;

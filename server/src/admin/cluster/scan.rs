@@ -1,5 +1,5 @@
 //! CLUSTERSCAN: iterates over the keys of the whole cluster. Its cursor is `order-{tag}-position`. The hash
-//! tag names a slot, so a client sends the cursor to the node that has this slot, as it would a key.
+//! tag selects a slot, so a client routes the cursor like a key, to the node that owns this slot.
 
 use holdfast_cluster::gossip::view::Owner;
 use holdfast_commands::context::{CommandResult, DataContext};

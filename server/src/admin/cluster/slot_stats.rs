@@ -1,4 +1,5 @@
-//! CLUSTER SLOT-STATS: how much each slot of this node's shard holds, and what its commands have cost here.
+//! CLUSTER SLOT-STATS: how much each slot of this node's shard holds, and which resources the slot's commands
+//! have used on this node.
 
 use std::cmp::Reverse;
 

@@ -3,11 +3,12 @@
 //!
 //! 1. Reads the keys under the locks of their slots, and watches them as WATCH does.
 //! 2. Sends a RESTORE for each key to the other server, with no slot held.
-//! 3. Deletes each key that the other server has taken. A key that was changed since step 1 stays, and the
-//!    client is told. It is also told when a key was deleted since then: the other server has it again.
+//! 3. Deletes each key that the other server has accepted. A key that was changed since step 1 is kept, and
+//!    the client is told so. The client is also told if a key was deleted since then, because that key now
+//!    exists again on the other server.
 //!
-//! If this node stops or its client disconnects in between, both servers may have a key, as after a network
-//! error in Redis.
+//! If this node stops or its client disconnects in between, both servers may hold the same key, as after a
+//! network error in Redis.
 
 /// The connection to the other server.
 mod target;

@@ -1,5 +1,5 @@
-//! The other server of a MIGRATE, to which this node is a client. Each step may take the whole timeout, as in
-//! Redis.
+//! The target server of a MIGRATE. This node connects to the target as a client. Each step may take the whole
+//! timeout, as in Redis.
 
 use std::io;
 

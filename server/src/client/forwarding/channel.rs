@@ -1,5 +1,6 @@
-//! One client's bytes on a link. Both ends are alike. A side sends only as much as the other has room for, so
-//! a slow client holds up no other client of the link, and the link's buffers have a bound.
+//! A channel carries one client's bytes over a link between two members. Both ends work the same way. Each
+//! side sends only as much as the other side has room for. So a slow client does not delay the link's other
+//! clients, and the link's buffers are bounded.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;

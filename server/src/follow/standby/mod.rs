@@ -1,6 +1,7 @@
-//! HF.STANDBY, by which `holdfast standby` reads a source and writes its standby. Arguments and answers are
-//! the values of `storage/src/standby/format.rs`. The service decides everything; a master only makes sure
-//! that each change is atomic, and that one service at a time sends batches. Modules in layer order.
+//! HF.STANDBY, which `holdfast standby` uses to read from a source and write to its standby. Arguments and
+//! answers are the values of `storage/src/standby/format.rs`. The standby service makes all decisions. A
+//! master only ensures that each change is atomic, and that only one service at a time sends batches. Modules
+//! in layer order.
 
 /// A master's state, and the checks that all subcommands share.
 mod state;

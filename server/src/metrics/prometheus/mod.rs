@@ -1,5 +1,5 @@
-//! `/metrics`: the fields of INFO and CLUSTER INFO under Prometheus's names, and how safe the cluster is by
-//! this node's view. It asks no other node. Modules in layer order, lowest first.
+//! `/metrics`: the fields of INFO and CLUSTER INFO under Prometheus's names, and how safe the cluster is from
+//! this node's point of view. No other node is queried. Modules in layer order, lowest first.
 
 /// Metrics that are collected, and then encoded.
 mod families;

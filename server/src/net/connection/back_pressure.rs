@@ -1,4 +1,4 @@
-//! Slows a pipelining client down to what the replicas can take.
+//! Slows a pipelining client down to the rate that the replicas can handle.
 //!
 //! Such a client's socket is not read while it waits, so TCP slows the client down, too. Reading ahead would
 //! fill `client-query-buffer-limit` during a long bulk load. No deadlock can follow, because the wait ends

@@ -1,8 +1,8 @@
-//! A blocked request, until its reply is on its way.
+//! Handles a blocked request until its reply is being sent.
 //!
-//! The member that forwards the client may have stopped during the wait. Its elements then go back at once,
-//! and the request runs again when the member answers. So another worker gets the job, and a change of master
-//! does not lose it.
+//! The member that forwards the client may have stopped responding during the wait. In that case the popped
+//! elements are put back immediately, and the request runs again when the member responds. So another
+//! consumer gets the job, and a change of master does not lose the job.
 
 use std::io;
 use std::rc::Rc;

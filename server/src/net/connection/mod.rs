@@ -4,7 +4,8 @@
 //! A connection that waits (for its output to be sent, for replicas, for the end of a pause) notices when its
 //! client disconnects. Its unsent output is bounded: above a limit no more of its commands are run. Its input
 //! is still read then, up to `client-query-buffer-limit`, because many clients send a whole pipeline before
-//! they read the first reply. Only a client that is ahead of the replicas is not read (`back_pressure.rs`).
+//! they read the first reply. Reading stops only for a client that is ahead of the replicas
+//! (`back_pressure.rs`).
 
 use std::future::poll_fn;
 use std::io;

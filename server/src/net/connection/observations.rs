@@ -1,5 +1,5 @@
-//! Moves what a session observes to the next master: WATCH, CLIENT TRACKING and MONITOR. That master waits
-//! for such sessions, as it does for subscribers, so that they miss nothing.
+//! Moves a session's WATCH, CLIENT TRACKING and MONITOR state to the next master. The new master waits for
+//! such sessions, as it does for subscribers, so that they miss no event.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};

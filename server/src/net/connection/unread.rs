@@ -1,5 +1,5 @@
-//! Input that a connection has read and not yet run. Between turns that is the beginning of a request, and
-//! nearly always nothing.
+//! Input that a connection has read but not yet run. Between two turns, this input is at most the beginning
+//! of a request, and is nearly always empty.
 
 /// The input buffer. Consumed bytes stay at the front until it is worthwhile to move the rest.
 #[derive(Default)]

@@ -1,5 +1,5 @@
-//! A connection that waits: for its output to be sent, for replicas, for the end of a pause. It goes on
-//! reading, and notices when its client disconnects.
+//! A connection that waits: for its output to be sent, for replicas, for the end of a pause. The connection
+//! continues to read, and notices when its client disconnects.
 
 use std::future::{Future, poll_fn};
 use std::io;

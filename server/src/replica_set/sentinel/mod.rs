@@ -1,5 +1,5 @@
 //! `sentinel-port`: a member of a replica set answers as a Sentinel. The answers come from the registry, so
-//! nothing here watches a node or votes. The modules are in layer order, lowest first.
+//! this module neither monitors nodes nor votes. The modules are in layer order, lowest first.
 
 /// The replica set as Sentinel clients see it, and the events between two of its states.
 mod topology;

@@ -1,5 +1,5 @@
-//! One client of `service-port`, on the member that has its socket. Its session runs on the current master:
-//! on this node, or on another one, to which its bytes are forwarded.
+//! One client of `service-port`, on the member that holds the client's socket. Its session runs on the
+//! current master: on this node, or on another one, to which its bytes are forwarded.
 
 use std::future::poll_fn;
 use std::io;

@@ -1,9 +1,10 @@
 //! Makes StackExchange.Redis choose another member after a crash.
 //!
-//! It uses one of the addresses that Sentinels name, and chooses anew when a connection fails. But a master's
-//! crash closes its connections to all members. If it probes them just then, it finds none, and overlooks
-//! their return while it waits 5 s for the dead one. It then stood still until that one was back, in two of
-//! ten trials. A message on its configuration channel makes it look again.
+//! StackExchange.Redis uses one of the addresses that Sentinels report, and chooses again when a connection
+//! fails. But when the master crashes, the library's connections to all members are closed. If the library
+//! probes the members at just that time, it finds none, and it misses their return while it waits 5 s for the
+//! dead member. In two of ten trials, the library then hung until the dead member was back. A message on the
+//! library's configuration channel makes it probe again.
 
 use std::sync::Arc;
 

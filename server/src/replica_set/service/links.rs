@@ -1,5 +1,5 @@
 //! A worker's links to other members, on which it forwards its clients. A link is dialed when a client needs
-//! it or a handover to its member begins, and stays while it works.
+//! it, or when a handover to the member at its other end begins. The link stays open as long as it works.
 //!
 //! The master's worker at the other end reads nothing while it runs a script. So when the master announces a
 //! long script, new clients get a new link, which another worker takes. The old link ends with its last

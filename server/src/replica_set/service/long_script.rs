@@ -1,4 +1,4 @@
-//! Tells another member that a script runs long on this master, so that SCRIPT KILL gets through
+//! Tells another member that a long-running script is active on this master, so that SCRIPT KILL gets through
 //! (`links.rs`).
 
 use std::convert::Infallible;

@@ -1,10 +1,10 @@
-//! `service-port`: on every member of a replica set it leads to the master (decision 0021).
+//! `service-port`: on every member of a replica set, this port forwards to the master (decision 0021).
 //!
-//! The member that has a client's socket decides where the session runs: here, or on the master, to which it
-//! forwards the bytes without parsing them. When the master changes, it *recalls* the session. The old master
-//! sends the replies that it owes, and returns the session with the input that has not run. If it cannot, or
-//! if an election replaces it, the connection is closed. A member keeps no copy of forwarded bytes, so no
-//! request can run twice.
+//! The member that holds a client's socket decides where the session runs: locally, or on the master. In the
+//! second case the member forwards the bytes without parsing them. When the master changes, the member
+//! *recalls* the session. The old master sends the outstanding replies, and returns the session together with
+//! the input that has not run yet. If the old master cannot do that, or if an election replaces it, the
+//! connection is closed. A member keeps no copy of forwarded bytes, so no request can run twice.
 //!
 //! Modules in layer order, lowest first.
 

@@ -1,6 +1,6 @@
-//! Briefs the successor in a handover before it runs a command. It gets the scripts that are not in the log,
-//! because a client that has kept its connection expects no NOSCRIPT. It also gets the number of sessions to
-//! wait for.
+//! Sends the new master in a handover what it needs before it runs its first command. The new master receives
+//! the scripts that are not in the log, because a client that has kept its connection does not expect
+//! NOSCRIPT. It also receives the number of sessions to wait for.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

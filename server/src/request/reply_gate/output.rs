@@ -1,4 +1,4 @@
-//! One connection's output: its replies in order, and how far they may be sent.
+//! One connection's output: its replies in order, and the position up to which they may be sent.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;

@@ -1,5 +1,6 @@
-//! A client with the whole vocabulary: data commands, transactions, scripts, subscriptions, tracking, and the
-//! commands that change a connection. Its requests go out in pipelines that are cut anywhere.
+//! A client that uses every kind of command: data commands, transactions, scripts, subscriptions, tracking,
+//! and the commands that change a connection. Its requests are sent in pipelines that are split at arbitrary
+//! positions.
 //!
 //! A request may get no reply, or messages besides its reply. So requests come in *phrases*, each of which
 //! leaves the connection ready for any other, and ends with an ECHO that shows where its replies end.

@@ -1,6 +1,7 @@
-//! Sends random commands, transactions and scripts to a node and to its peers. The node must give the answers
-//! of one of them, and end with the same data. When it differs, the sequence is reduced to a short one that
-//! still shows the difference. Modules in layer order, lowest first.
+//! Sends random commands, transactions and scripts to a node and to its peers, which are Redis and Valkey
+//! servers. The node must give the answers of one of the peers, and end with the same data. When the node
+//! differs, the sequence is reduced to a short one that still shows the difference. Modules in
+//! layer order, lowest first.
 
 /// Templates of commands that only the newest peers have.
 mod newer_forms;

@@ -1,5 +1,5 @@
-//! Templates of commands and options that Redis 7.0 does not have, each marked with the peer that has it.
-//! [`holdfast_test_support::command_generator`] explains the letters.
+//! Templates of commands and options that Redis 7.0 does not support, each marked with the peer that supports
+//! it. [`holdfast_test_support::command_generator`] explains the letters.
 
 use holdfast_test_support::templates;
 

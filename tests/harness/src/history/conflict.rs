@@ -1,5 +1,5 @@
-//! A history that no order of its operations explains, reduced to the operations that contradict each other,
-//! and drawn.
+//! Reduces a history that no order of its operations can explain to the operations that contradict each
+//! other, and draws them.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,6 +1,6 @@
-//! Judges elements that are handed to one of several workers: by a list that workers pop from, or by a stream
-//! that a group reads. Each element must go to one worker. No element may be lost once its addition was
-//! acknowledged, and none may come back once its completion was acknowledged.
+//! Checks the delivery of elements that are handed to one of several workers: by a list that workers pop
+//! from, or by a stream that a group reads. Each element must go to one worker. No element may be lost once
+//! its addition was acknowledged, and none may come back once its completion was acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Judges locks with fencing tokens. Two owners never have the same token, and each new token is higher than
+//! Checks locks with fencing tokens. Two owners never have the same token, and each new token is higher than
 //! all that were granted before. Writes that were made under tokens are stored in the order of the tokens.
 
 use std::collections::BTreeMap;

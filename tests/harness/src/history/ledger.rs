@@ -1,4 +1,4 @@
-//! Judges sets to which each element is added once, by one client. An element whose addition was acknowledged
+//! Checks sets to which each element is added once, by one client. An element whose addition was acknowledged
 //! before a read began must be in what the read shows, and in the set at the end. An element that was never
 //! sent, or whose addition certainly failed, must not be there.
 

@@ -1,6 +1,6 @@
-//! Searches for an order that explains the history of one register. An order does so if each operation can be
-//! given a moment between its sending and its end, such that a register that executes the operations at these
-//! moments gives exactly the recorded answers.
+//! Searches for an order that explains the history of one register. An order explains the history if each
+//! operation can be assigned a point in time between its start and its end, such that a register that
+//! executes the operations at these times gives exactly the recorded answers.
 //!
 //! The search goes through the ends of operations in the order of time. For each end it keeps the
 //! `Possibility`s: what the register may hold, and which open operations it has executed, here called

@@ -1,10 +1,10 @@
-//! Records what clients did and saw, and judges it. This module uses no sockets and no clock. Times are ticks
-//! that the caller counts, real or virtual, so that the simulation and the tests with real processes use the
-//! same judges.
+//! Records what clients did and saw, and checks the resulting history. This module uses no sockets and no
+//! clock. Times are ticks that the caller counts, real or virtual, so that the simulation and the tests with
+//! real processes use the same checkers.
 //!
 //! A client that reads and writes registers (GET, SET, INCR, APPEND, DEL, compare-and-set) records each
 //! operation with [`Recorder`]. [`check`] then looks, key by key, for an order of the operations that one
-//! register could have gone through. [`Ledger`] judges sets to which each writer adds elements of its own; it
+//! register could have gone through. [`Ledger`] checks sets to which each writer adds elements of its own; it
 //! needs no search and counts what is lost. Modules in layer order, lowest first.
 //!
 //! [`Recorder`]: crate::history::Recorder

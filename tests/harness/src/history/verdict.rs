@@ -1,4 +1,4 @@
-//! Judges every key of a history by itself. Registers are independent of each other, so a history is
+//! Checks each key of a history separately. Registers are independent of each other, so a history is
 //! linearizable if the history of each key is.
 
 use std::collections::{BTreeMap, BTreeSet};

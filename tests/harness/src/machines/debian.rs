@@ -1,5 +1,5 @@
-//! The Debian file system that all machines are copies of. debootstrap makes it once, and it stays beside
-//! the peers for later runs.
+//! The Debian file system that all machines are copies of. debootstrap creates it once, and it is kept next
+//! to the peer servers for later runs.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! The three machines of configs/three-machines. They are installed and formed to a cluster with the exact
-//! commands of the book.
+//! The three machines of configs/three-machines. They are installed and formed into a cluster with the exact
+//! commands from the manual.
 
 use std::fs;
 use std::net::SocketAddr;

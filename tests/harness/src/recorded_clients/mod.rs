@@ -2,10 +2,10 @@
 //! WATCH/MULTI/EXEC) on a few keys, and additions to sets. After a while they change to new keys, so that no
 //! history grows long.
 //!
-//! About a third of the clients asks for the map of slots again and again. The others keep using the node
-//! that they know, as long as it answers. A fifth of the clients only reads, and keeps using the node that it
-//! knows even while that node does not answer. So a master that was replaced while it was paused or cut off
-//! has readers when it comes back. This is how stale reads are found.
+//! About a third of the clients refreshes the slot map repeatedly. The others keep using the node that they
+//! know, as long as it answers. A fifth of the clients only reads, and keeps using the node that it knows
+//! even while that node does not answer. So a master that was replaced while it was paused or cut off has
+//! readers when it comes back. This is how stale reads are found.
 
 /// What the clients saw.
 mod observed;

@@ -1,5 +1,5 @@
-//! The archive of a simulated cluster: a storage that fails now and then, an intruder, and moments that are
-//! noted during the run, to be restored after it.
+//! The archive of a simulated cluster: a storage that fails occasionally, an intruder, and points in time
+//! that are recorded during the run and restored afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -1,5 +1,5 @@
 //! Conditions that last until a run's data are compared: slow disks, long links, busy processors, and a long
-//! history of the metadata group. These are not faults, so the cluster has to become whole under them.
+//! history of the metadata group. These are not faults, so the cluster must fully recover while they last.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Counts how often each fault occurred in simulated runs, and how often the nodes met the situations that
-//! they are made for. A fault that never happens, or that has no effect, proves nothing.
+//! Counts how often each fault occurred in simulated runs, and how often the nodes encountered the situations
+//! that they are designed to handle. A fault that never happens, or that has no effect, proves nothing.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,9 +1,9 @@
 //! The faults of a simulated run, and when they happen: rounds of one or two faults that overlap, chosen at
 //! random from the seed.
 //!
-//! holdfast keeps its promises as long as a round destroys at most one copy of a shard for good. So a round
-//! has at most one of the faults that make unsynced writes disappear (power cuts, syncs that fail) or take a
-//! whole copy away (operator errors), and between two rounds the cluster becomes whole.
+//! holdfast keeps its promises as long as a round destroys at most one copy of a shard permanently. So a
+//! round has at most one of the faults that make unsynced writes disappear (power cuts, syncs that fail) or
+//! remove a whole copy (operator errors). Between two rounds the cluster recovers fully.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Gray failures of nodes: they do not receive, do not send, reach some others only, lose many packets, or
-//! their disk or their workers hang. Clients still reach them.
+//! Gray (partial) failures of nodes: a node does not receive, does not send, reaches only some other nodes,
+//! or loses many packets, or its disk or its workers hang. Clients can still reach the node.
 
 use std::sync::Arc;
 use std::time::Duration;

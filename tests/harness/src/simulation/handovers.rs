@@ -1,6 +1,6 @@
 //! How long clients wait while slots are handed over to another master. The network is fast here and nothing
-//! else goes wrong, so the waits are those for the handover. In half of the migrations the new master falls
-//! silent just when the slots are closed.
+//! else goes wrong, so all waiting is caused by the handover. In half of the migrations the new master stops
+//! responding just when the slots are closed.
 
 use std::time::Duration;
 

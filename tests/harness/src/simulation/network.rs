@@ -1,5 +1,5 @@
-//! Faults of the links between simulated hosts. A cut loses what is sent. A hold keeps it until it is
-//! released, as TCP's retransmissions do over a short interruption.
+//! Faults of the links between simulated hosts. A *cut* drops everything that is sent. A *hold* delays it
+//! until the hold is released, as TCP's retransmissions do over a short interruption.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,6 +1,6 @@
-//! Commands of an operator at the worst moment: a member of a shard has just died, and its replica is about
-//! to lead, or is the only one that has the data. Whatever the nodes answer, nothing acknowledged may be
-//! lost.
+//! Operator commands at the worst possible time: a member of a shard has just died, and its replica is about
+//! to become master, or is the only node that holds the data. Whatever the nodes answer, no acknowledged
+//! write may be lost.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Restores moments of a run from its archive, and compares them with what the clients were told.
+//! Restores points in time of a run from the run's archive, and compares the restored data with what the
+//! clients were told.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

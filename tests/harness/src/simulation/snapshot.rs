@@ -1,4 +1,4 @@
-//! The files of a data directory at one moment, as `cp -a` would copy them while the node is paused.
+//! The files of a data directory at one point in time, as `cp -a` would copy them while the node is paused.
 
 use std::collections::BTreeSet;
 use std::io;

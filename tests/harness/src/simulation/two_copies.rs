@@ -1,12 +1,12 @@
 //! Checks that a shard with three or more members keeps two copies of what it acknowledges. The check sees
 //! only the ends of the logs and the bytes that leave for clients, not the master's view of its replicas.
 //!
-//! A master may go on alone only if each of its replicas has had a fault of its own since the cluster was
-//! last whole. In addition, either no new write was acknowledged for `last-replica-wait`, or the master was
-//! started after the cluster was last whole. For example, a master that has waited for a minute has no excuse
-//! if only its own link is broken.
+//! A master may continue alone only if each of its replicas has had a fault of its own since the cluster was
+//! last fully healthy. In addition, either no new write was acknowledged for `last-replica-wait`, or the
+//! master was started after the cluster was last fully healthy. For example, a master that has waited for a
+//! minute has no excuse if only its own link is broken.
 //!
-//! A scenario can also forbid certain nodes to go on alone at all, in shards of any size.
+//! A scenario can also forbid certain nodes to continue alone at all, in shards of any size.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! Clock, random numbers and tasks of the simulated nodes. The clocks of each node run at a rate of their
-//! own, within the bound that leases assume, and its wall clock is off by seconds.
+//! own, within the bound that leases assume, and each node's wall clock is off by seconds.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

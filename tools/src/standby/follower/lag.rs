@@ -1,5 +1,5 @@
-//! How far the standby is behind one shard. Only the service's monotonic clock measures that, so a wall clock
-//! that jumps cannot hide it.
+//! How far the standby is behind one shard. The lag is measured only with the service's monotonic clock, so a
+//! wall clock that jumps cannot hide it.
 
 use std::collections::VecDeque;
 use std::time::Duration;

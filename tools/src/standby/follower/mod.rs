@@ -1,10 +1,12 @@
-//! Turns the source's records and images into batches for one master of the standby. It does no I/O. Each
-//! batch also stores what the follower knows after it, so a new follower continues exactly there.
+//! Turns the source's records and slot images into batches for one master of the standby. It does no I/O.
+//! Each batch also stores the follower's state after that batch, so a new follower continues from exactly
+//! that point.
 //!
-//! A slot takes records from one shard, its *origin*. When it migrates, the log of the receiving shard gets
-//! all of its data. They are staged, and replace the slot once that shard is seen to own it. So no shard's
-//! log has to wait for another's. The first copy is made of images. So is a later one, where log is
-//! gone and [`replacing`] allows it.
+//! A slot accepts records from one shard, which is called its *origin*. When a slot migrates, all of its data
+//! are written to the log of the receiving shard. The follower stages these data, and replaces the slot with
+//! them once it sees that the receiving shard owns the slot. So no shard's log has to wait for another
+//! shard's log. The first copy of a slot is made from slot images. A later copy is also made from slot images
+//! if the required log is gone and [`replacing`] allows it.
 
 /// How far the standby is behind a shard.
 mod lag;

@@ -1,5 +1,5 @@
-//! When a slot's data at the standby may be replaced: only if the source has them, or something that was made
-//! from them. Any other slot stops, and waits for an operator.
+//! Decides when a slot's data at the standby may be replaced. That is allowed only if the source holds the
+//! same data, or data derived from them. Any other slot stops following and waits for an operator.
 
 use std::collections::BTreeSet;
 

@@ -1,19 +1,19 @@
-//! Who may write in a pair of clusters. Each master stores its [`Standing`], and changes it only by
-//! compare-and-set. These functions are pure, and safe on any outdated view of the other masters, so any
-//! number of services may apply them. `model.rs` checks that.
+//! The rules that decide which cluster of a pair accepts writes. Each master stores its [`Standing`], and
+//! changes it only by compare-and-set. These functions are pure, and are safe even with an outdated view of
+//! the other masters, so any number of services may apply them. `model.rs` checks that.
 //!
 //! A planned switch is a two-phase commit, which the standby's first master decides:
 //!
 //! | step | if it ends here |
 //! |---|---|
-//! | 1. the first master records the switch: [`begun`] | it is given up: [`given_up`] |
+//! | 1. the first master records the switch: [`begun`] | the switch is aborted: [`given_up`] |
 //! | 2. the source's masters stop taking writes: [`frozen`] | as 1, and then they take writes again: [`next`] |
 //! | 3. the standby catches up, and its first master opens: [`switched`] | [`next`] does the rest |
 //! | 4. its other masters open, and the source's masters begin to follow: [`next`] | |
 //!
 //! A promotion opens one cluster without asking the other: [`promoted`]. Where both clusters are open, the
-//! one with the higher term wins, and [`next`] fences the other. Terms follow the wall clock, so that is the
-//! one that an operator has opened last.
+//! one with the higher term wins, and [`next`] fences the other. Terms follow the wall clock, so the winner
+//! is the cluster that an operator opened last.
 
 use holdfast_storage::standby::format::{Phase, Standing};
 

@@ -1,6 +1,7 @@
 //! Checks the rules over all orders of switches, promotions, cuts and returns, for two clusters of two
-//! masters. A cut link, a delayed request and a second service are all the same here: a rule may run at any
-//! time, or never, and sees each other master not at all, or in any standing that it has ever had.
+//! masters. A cut link, a delayed request and a second service are all modelled in the same way: a rule may
+//! run at any time, or never. The rule sees each other master either not at all, or in any standing that this
+//! master has ever had.
 
 use std::collections::{BTreeSet, HashSet};
 

@@ -1,6 +1,6 @@
-//! A client that deletes partitioned sorted sets, and goes on using each by its other name. Until the parts
-//! are deleted, the set answers as before. From then on every command is refused. The set must never look as
-//! if it had fewer members.
+//! A client that deletes partitioned sorted sets, and continues to use each set under its other name. Until
+//! the parts are deleted, the set answers as before. From then on every command is refused. The set must
+//! never look as if it had fewer members.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -1,4 +1,4 @@
-//! Listeners at every node. Every key that a message names was written, and stays written: no failover takes
+//! Listeners at every node. Every key that a message names was written, and stays written: no failover rolls
 //! it back.
 
 use std::cell::RefCell;

@@ -1,5 +1,5 @@
-//! The writers, and what must hold for their data. Each region has a client that always tries to write there.
-//! A write pushes a new number to one of a few lists. The clients delete nothing.
+//! The writers, and what must hold for their data. Each region has a client that always tries to write to
+//! that region. A write pushes a new number to one of a few lists. The clients delete nothing.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! What the runbook says for a cluster or a pair that is not whole.
+//! The runbook's repair steps for a cluster, or a pair of clusters, that is not fully healthy.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! The witness comes back from a snapshot while the master is away, and elects a replica that lacks the
-//! newest writes. These are lost, but never silently, and no fencing token is given twice.
+//! The witness is restored from a snapshot while the master is unavailable, and elects a replica that lacks
+//! the newest writes. These writes are lost, but never silently, and no fencing token is issued twice.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! A version that is kept in a function library and in the name of a key, and readers that ask for it without
-//! declaring a key. No reader may get an older one than was acknowledged before it asked.
+//! declaring a key. No reader may get a version older than the one that was acknowledged before it asked.
 
 use std::cell::Cell;
 use std::collections::VecDeque;

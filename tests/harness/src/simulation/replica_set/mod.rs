@@ -1,4 +1,4 @@
-//! A replica set, and clients that take it for one Redis. Modules in layer order, lowest first.
+//! A replica set, and clients that treat it as a single Redis server. Modules in layer order, lowest first.
 
 /// A client that knows nothing of clusters, and what it may expect.
 mod plain_client;

@@ -1,6 +1,6 @@
-//! A writer changes documents in numbered steps, and readers search them. Each reply must be what a plain
-//! evaluation gives after some step: none older than what any client had seen before the request, and none
-//! newer than what was sent before the reply.
+//! A writer changes documents in numbered steps, and readers search them. Each reply must equal the result of
+//! a plain evaluation after some step. That step must not be older than what any client had seen before the
+//! request, and not newer than what was sent before the reply.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
-//! A client with the whole vocabulary talks to a replica set during random faults. Afterwards a lone node
-//! gets the same requests, and must send the same replies and messages. If the connection was lost, the data
-//! must be those after some of the unanswered requests, in their order. Then nothing that a client can read
-//! may change in a rollback, a handover or a restart.
+//! A client that uses every kind of command talks to a replica set during random faults. Afterwards a lone
+//! node gets the same requests, and must send the same replies and messages. If the connection was lost, the
+//! data must match the result of running some of the unanswered requests, in their order. Then nothing that a
+//! client can read may change in a rollback, a handover or a restart.
 
 use std::cell::{Cell, RefCell};
 use std::io;

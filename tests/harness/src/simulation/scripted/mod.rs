@@ -1,4 +1,4 @@
-//! Directed runs: the events are given, and the seed chooses the moments. All scenarios must pass as long as
+//! Directed runs: the events are given, and the seed chooses their timing. All scenarios must pass as long as
 //! no rule is broken.
 
 use std::time::Duration;

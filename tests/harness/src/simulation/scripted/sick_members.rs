@@ -1,4 +1,4 @@
-//! Directed runs in which replicas stand still, or apply their logs slowly.
+//! Directed runs in which replicas stall, or apply their logs slowly.
 
 use std::net::SocketAddr;
 use std::time::Duration;

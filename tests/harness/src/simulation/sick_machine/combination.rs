@@ -1,4 +1,5 @@
-//! The sicknesses of a machine, and the layouts and loads with which they are combined.
+//! The ways in which a machine can be sick (partly broken), and the layouts and loads with which they are
+//! combined.
 
 use std::fmt;
 

@@ -1,5 +1,5 @@
-//! One machine of three is sick for a minute, and is then destroyed with its disk. The other two machines
-//! must serve every acknowledged write, without an operator.
+//! One machine of three is sick (partly broken) for a minute, and is then destroyed with its disk. The other
+//! two machines must serve every acknowledged write, without an operator.
 
 /// The sicknesses, and what they are combined with.
 pub mod combination;
