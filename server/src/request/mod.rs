@@ -111,7 +111,7 @@ pub fn run_request(
             node.indexes.drop_cursors_of(session.info.id, started_ns);
             match retry::delay(node, stop, session, scratch.config.load()) {
                 Ok(delay) => return Outcome::RetryAfter(delay),
-                // A client library would pass an error to the application, but reconnects after a close.
+                // A client library would pass an error on to the application, but reconnects after a close.
                 Err(_) if session.info.is_of_service_port => return Outcome::Close,
                 Err(error) => {
                     scratch.turn.is_called = false;

@@ -302,7 +302,7 @@ impl ReplyGate {
     /// Notes that the connection of `outlet` has ended, and its output was dropped. If the gate kept such
     /// outlets until the log reaches their LSN, clients that time out and reconnect would use up all sockets.
     pub fn on_connection_end(&self, outlet: &Outlet) {
-        /// Removing one outlet takes as long as removing many. So ended outlets are kept until they exceed
+        /// Removing one outlet takes as long as removing many. So ended outlets are kept until they reach
         /// this fraction of all held outlets.
         const ENDED_ONE_IN: usize = 16;
         if !outlet.output.borrow().is_held {
