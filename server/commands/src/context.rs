@@ -1,5 +1,5 @@
-//! What a data command works with: arguments, locked slots, the time and random numbers, and nothing else. So
-//! it can be tested without a server.
+//! The context of a data command: arguments, locked slots, the time and random numbers. A command uses
+//! nothing else, so it can be tested without a server.
 
 use holdfast_protocol::command_table::errors::CommandError;
 pub use holdfast_protocol::command_table::errors::CommandResult;

@@ -1,5 +1,5 @@
-//! What each of holdfast's own commands (`HF.*`) reaches besides its key arguments. Permissions and the audit
-//! log follow from it:
+//! Lists what each of holdfast's own commands (`HF.*`) accesses besides its key arguments. This list
+//! determines permissions and auditing:
 //!
 //! * A command that reads, names, changes or deletes other keys needs permission for all keys in all
 //!   databases. If the command also transfers functions or users, it needs the same permission as the

@@ -1,6 +1,7 @@
 //! HF.PART COUNT, FIRST and SAMPLES: requests about several parts of a partitioned sorted set at once. A
-//! master reads all its parts as if they were one sorted set, so its answer is no longer than one about a
-//! single part. Members are counted and listed in the order of reading: ascending (UP) or descending (DOWN).
+//! master reads all its parts as if they were one sorted set, so its answer is no longer than the answer for
+//! a single part. Members are counted and listed in the order of reading: ascending (UP) or descending
+//! (DOWN).
 
 use std::ops::Range;
 

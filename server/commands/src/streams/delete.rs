@@ -1,5 +1,5 @@
-//! Deletes entries, and takes into account the consumer groups that still refer to them: XDELEX and XACKDEL,
-//! and trimming with the same options.
+//! Deletes entries, and takes into account the consumer groups that still refer to these entries: XDELEX and
+//! XACKDEL, and trimming with the same options.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -1,5 +1,5 @@
-//! Numbers the rows of the command table. Each subcommand has a number of its own, as INFO commandstats and
-//! CLIENT LIST need it.
+//! Numbers the rows of the command table. Each subcommand has a number of its own, because INFO commandstats
+//! and CLIENT LIST need one.
 
 use super::spec::CommandSpec;
 use super::table::{COMMANDS, CommandId};
