@@ -10,12 +10,12 @@ pub(crate) mod key_events;
 pub mod value_kind;
 /// The types of the configuration's fields.
 pub(crate) mod setting_types;
+/// The table of all directives: what each may hold, and whether holdfast needs it.
+pub mod directives;
 /// The typed configuration that the server reads.
 pub(crate) mod settings;
 /// Rejects inconsistent directives of a replica set.
 mod replica_set;
-/// The table of all directives: what each may hold, and whether holdfast needs it.
-pub mod directives;
 /// Reads the lines of files, of the command line and of standard input, each with its origin.
 pub(crate) mod file;
 /// The checked texts of all directives.

@@ -1,0 +1,219 @@
+//! The directives for replica sets, the cluster and replication.
+
+use super::declaration::{EVICTION, count, directives, flag, integer, memory, row, text};
+use crate::config::setting_types::{EndpointType, WriteAck};
+use crate::config::value_kind::ValueKind;
+
+const STREAMED: &str = "the shard's log is streamed: no backlog, no RDB transfer";
+const ONE_ADDRESS: &str =
+    "clients and nodes are told the same address: cluster-announce-ip, -port and -hostname";
+const OWN_MIGRATION: &str = "slots move in holdfast's own way, which needs no tuning";
+
+directives! {
+    // A replica set.
+
+    /// Makes this node a member of the replica set with this name, which Sentinel clients ask for.
+    replica_set: String = row("replica-set", ValueKind::Text, "").fixed()
+        .note("Only in holdfast. See [replica sets](../concepts/layouts.md#a-replica-set). You do not need \
+            to set `cluster-enabled` as well."),
+    /// In a replica set: port for clients that leads to the master, on every member; 0 for none.
+    service_port: u16 = row("service-port", ValueKind::PortOrDistance, "0").fixed()
+        .note("Only in holdfast. `+100` means 100 above `port`."),
+    /// In a replica set: port that answers as a Sentinel; 0 for none.
+    sentinel_port: u16 = row("sentinel-port", ValueKind::PortOrDistance, "0").fixed()
+        .note("Only in holdfast. `+100` means 100 above `port`."),
+    /// Questions on `sentinel-port` need a user's login.
+    sentinel_auth: bool = flag("sentinel-auth", "no").note("Only in holdfast."),
+    /// This member of a replica set votes and holds no data.
+    witness: bool = flag("witness", "no").fixed().note("Only in holdfast."),
+
+    // The cluster.
+
+    /// Whether this is a cluster node.
+    cluster_enabled: bool = flag("cluster-enabled", "no").fixed(),
+    /// Port of the bus; 0 for 10000 above `port`.
+    cluster_port: u16 = integer("cluster-port", 0, 65535, "0").fixed(),
+    /// Address told to others, or a host name that they look up; empty for the one that they see.
+    cluster_announce_ip: String = row("cluster-announce-ip", ValueKind::Host, "")
+        .note("When a node does not answer, the other members resolve its host name again. See \
+            [addresses.md](../operations/addresses.md)."),
+    /// Port told to others; 0 for `port`.
+    cluster_announce_port: u16 = integer("cluster-announce-port", 0, 65535, "0"),
+    /// Port of the bus told to others; 0 for the real one.
+    cluster_announce_bus_port: u16 = integer("cluster-announce-bus-port", 0, 65535, "0"),
+    /// TLS port told to others; 0 for `tls-port`.
+    cluster_announce_tls_port: u16 = integer("cluster-announce-tls-port", 0, 65535, "0"),
+    /// Host name told to others; empty for none.
+    cluster_announce_hostname: String = row("cluster-announce-hostname", ValueKind::Host, ""),
+    text("cluster-announce-client-ipv4", "").unsupported(ONE_ADDRESS),
+    text("cluster-announce-client-ipv6", "").unsupported(ONE_ADDRESS),
+    integer("cluster-announce-client-port", 0, 65535, "0").unsupported(ONE_ADDRESS),
+    integer("cluster-announce-client-tls-port", 0, 65535, "0").unsupported(ONE_ADDRESS),
+    text("cluster-announce-human-nodename", "").not_needed("the log names nodes by id and address"),
+    /// How clients are told an address: IP address, host name, or the one they know.
+    cluster_preferred_endpoint_type: EndpointType =
+        row("cluster-preferred-endpoint-type", ValueKind::OneOf(EndpointType::NAMES), "ip"),
+    /// Hosts, each with a client port if it is not this node's own, that are asked where the members are when
+    /// they have other addresses.
+    cluster_seeds: Vec<String> = row("cluster-seeds", ValueKind::Hosts, "")
+        .note("Only in holdfast. It lets nodes find each other after they restart with different addresses. \
+            See [addresses.md](../operations/addresses.md). A host name may resolve to several addresses."),
+    /// An empty node joins the cluster of `cluster-seeds` by itself.
+    cluster_auto_join: bool = flag("cluster-auto-join", "no")
+        .note("Only in holdfast. The empty node replaces an unresponsive member that has the same host and \
+            port, or it joins a replica set as an additional member. See \
+            [disk-lost.md](../operations/runbook/disk-lost.md)."),
+    /// The secret with which nodes authenticate each other.
+    cluster_secret: String = text("cluster-secret", "").hidden()
+        .note("Only in holdfast. In a cluster, it replaces masterauth. Without a secret, the bus listens \
+            only on this machine, and a node that is configured to be reached from other machines does not \
+            start. [Without a secret](../operations/secret.md), nodes join by using the password of \
+            `default`."),
+    /// The secret that is being replaced, `none` where there was none; nodes that still have it are let in.
+    cluster_secret_previous: String = text("cluster-secret-previous", "").hidden()
+        .note("Only in holdfast. Set it while you change the secret. See \
+            [secret.md](../operations/secret.md#change-the-secret-or-the-password)."),
+    /// The machine or rack of this node; empty for its address.
+    cluster_zone: String = text("cluster-zone", "").fixed()
+        .note("Only in holdfast. The voters, which are the nodes that decide who is master, are spread over \
+            the zones."),
+    // Voters ping each other four times a second, and a new leader of the metadata group needs up to half a
+    // second.
+    /// Milliseconds of silence after which a node is suspected.
+    cluster_node_timeout: u64 = integer("cluster-node-timeout", 1000, i32::MAX as i64, "4000")
+        .note("The whole cluster uses one value: the longest that any node is configured with. A master \
+            whose process has exited is replaced after about a second, regardless of this timeout."),
+    /// Milliseconds for which the voters let a master serve at a time.
+    cluster_lease_time: u64 = integer("cluster-lease-time", 100, 60_000, "900")
+        .note("Only in holdfast. The whole cluster uses one value: the longest that any node is configured \
+            with, but at most 0.8 times the node timeout. A killed master's slots are unavailable for a \
+            little longer than this time. A master that has not heard from a majority of the voters for this \
+            long stops serving until it hears from them again."),
+    /// Whether all slots must have an owner and a living master for any to be served.
+    cluster_require_full_coverage: bool = flag("cluster-require-full-coverage", "yes"),
+    /// Whether reads go on while the cluster is down because slots of other masters are not served.
+    cluster_allow_reads_when_down: bool = flag("cluster-allow-reads-when-down", "no")
+        .note("A master that cannot reach a majority of the voters does not answer reads, because another \
+            master may have replaced it. Replicas in that situation do answer clients that have sent \
+            READONLY."),
+    /// Node timeouts after which a replica without its master is too old to be promoted; 0 for never.
+    /// Only the time before the master failed counts.
+    cluster_replica_validity_factor: u64 = count("cluster-replica-validity-factor", "10")
+        .alias("cluster-slave-validity-factor"),
+    /// Whether this node is promoted only by `CLUSTER FAILOVER`, or when it alone has writes that were
+    /// acknowledged. A change is in force when `CLUSTER NODES` shows `nofailover`.
+    cluster_replica_no_failover: bool = flag("cluster-replica-no-failover", "no")
+        .alias("cluster-slave-no-failover"),
+    /// Replicas that a master keeps when one migrates away.
+    cluster_migration_barrier: u64 = count("cluster-migration-barrier", "1"),
+    /// Whether replicas migrate to masters that have none.
+    cluster_allow_replica_migration: bool = flag("cluster-allow-replica-migration", "yes")
+        .note("A replica migrates to a master that owns slots and has had no replica for ten seconds, \
+            provided that its current master keeps `cluster-migration-barrier` other in-sync replicas."),
+    /// Whether masters are spread evenly over the machines again after failovers.
+    cluster_rebalance_masters: bool = flag("cluster-rebalance-masters", "yes")
+        .note("Only in holdfast. Once the cluster has been healthy and in sync for three node timeouts, \
+            masters are handed over until no machine (`cluster-zone`) has two more masters than another \
+            machine that could take over. The setting on the leader of the metadata group applies."),
+    /// Whether slots move by themselves from masters with too many to masters with few.
+    cluster_rebalance_slots: bool = flag("cluster-rebalance-slots", "no")
+        .note("Only in holdfast. When a master has more than 10 % above the mean number of slots, it gives \
+            some to the master with the fewest. This happens only after the cluster has been healthy, and no \
+            other slots have moved, for `cluster-rebalance-slots-delay`. Masters without slots receive none, \
+            and neither does a shard with fewer copies than the slots' current shard. The setting on the \
+            leader of the metadata group applies. See \
+            [cluster-nodes.md](../operations/cluster-nodes.md#move-slots-by-hand)."),
+    /// Seconds for which all must have been well before slots move by themselves.
+    cluster_rebalance_slots_delay: u64 = integer("cluster-rebalance-slots-delay", 1, i32::MAX as i64, "600")
+        .note("Only in holdfast."),
+    /// Whether a replica that may lack acknowledged writes is promoted when no other is left.
+    unclean_failover: bool = flag("unclean-failover", "no")
+        .note("Only in holdfast. With `no`, only members of the in-sync set are ever promoted. With `yes`, \
+            if all members of that set have failed or lost their data, the remaining replica with the most \
+            recent log is promoted (within `cluster-replica-validity-factor`), and the writes that it lacks \
+            are lost. Each shard uses the value that its master was last given, and keeps that value while \
+            it has no master. So set it on every node before it is needed."),
+    text("cluster-config-file", "nodes.conf").fixed()
+        .not_needed("the cluster's state lies in the data directory"),
+    row("cluster-config-save-behavior", ValueKind::OneOf(&["sync", "best-effort"]), "sync")
+        .not_needed("the cluster's state lies in the data directory"),
+    integer("cluster-blacklist-ttl", 0, i64::MAX, "60")
+        .not_needed("the metadata group forgets a node for all members at once"),
+    count("cluster-manual-failover-timeout", "5000").not_needed("CLUSTER FAILOVER gives up after 5 s"),
+    integer("cluster-compatibility-sample-ratio", 0, 100, "0").not_needed("commands are not sampled"),
+    memory("cluster-slot-migration-handoff-max-lag-bytes", "1048576").not_needed(OWN_MIGRATION),
+    integer("cluster-slot-migration-write-pause-timeout", 0, i64::MAX, "10000").not_needed(OWN_MIGRATION),
+    count("cluster-slot-migration-log-max-len", "1000").not_needed(OWN_MIGRATION),
+    text("slot-migration-max-failover-repl-bytes", "0").not_needed(OWN_MIGRATION),
+    memory("cluster-link-sendbuf-limit", "0").not_needed("the bus bounds its buffers itself"),
+    flag("cluster-allow-pubsubshard-when-down", "yes")
+        .not_needed("requests for shard channels are refused with CLUSTERDOWN while the cluster is down"),
+
+    // Replicas.
+
+    /// What a write must have reached before it is acknowledged.
+    write_ack: WriteAck = row("write-ack", ValueKind::OneOf(WriteAck::NAMES), "in-sync")
+        .note("Only in holdfast. With `in-sync`, a write must reach two machines, or the master's disk if \
+            the master is the only in-sync member. A shard without replicas waits only for its own log. A \
+            lone node has no replica, so CONFIG GET returns `local` on it. If you change the value to \
+            `local`, writes that are already waiting are still acknowledged according to `in-sync`. The \
+            master's value applies to its whole shard, including when another member of the shard is to be \
+            promoted."),
+    /// Milliseconds that a replica may be behind before it is dropped from the in-sync set.
+    replica_lag_max: u64 = count("replica-lag-max", "2000")
+        .note("Only in holdfast. A shard's only replica is dropped from the in-sync set only if it makes no \
+            progress for this long and [is at fault](guarantees.md#when-a-write-is-on-one-machine-only)."),
+    /// Milliseconds that writes wait for a replica while another one in sync keeps up.
+    slow_replica_wait: u64 = count("slow-replica-wait", "50")
+        .note("Only in holdfast. In addition to this time, the slow replica is allowed two of its round \
+            trips, plus the time that the other replica took."),
+    /// Milliseconds that writes wait for a second copy before a master with several replicas goes on alone.
+    last_replica_wait: u64 = count("last-replica-wait", "10000")
+        .note("Only in holdfast. An in-sync replica is allowed `replica-lag-max` instead if that is longer. \
+            The master continues alone only if all replicas [are at \
+            fault](guarantees.md#when-a-write-is-on-one-machine-only), unless the value is 0."),
+    /// Replicas without which writes are refused.
+    min_replicas_to_write: usize = count("min-replicas-to-write", "0").alias("min-slaves-to-write")
+        .note("With `write-ack in-sync` in a cluster, only replicas in the in-sync set count, and a write is \
+            not acknowledged until at least this many of them have received it. min_slaves_good_slaves in \
+            INFO shows the current number of such replicas."),
+    /// Seconds within which these replicas must have been heard.
+    min_replicas_max_lag: u64 = count("min-replicas-max-lag", "10").alias("min-slaves-max-lag"),
+    row("replicaof", ValueKind::Words, "").alias("slaveof")
+        .unsupported("for copies and failover use a replica set (docs/start/replica-set.md); to follow a \
+            Redis or Valkey server, holdfast import --follow"),
+    flag("replica-serve-stale-data", "yes").alias("slave-serve-stale-data")
+        .not_needed("a replica answers READONLY clients with what it has, committed or not; see \
+            cluster-allow-reads-when-down"),
+    flag("replica-read-only", "yes").alias("slave-read-only").not_needed("a replica is always read-only"),
+    flag("replica-lazy-flush", "no").alias("slave-lazy-flush").not_needed(STREAMED),
+    /// 0: as `cluster-replica-no-failover yes`.
+    replica_priority: u64 = count("replica-priority", "100").alias("slave-priority")
+        .note("The member with the most recent log is promoted, and all priorities above 0 are treated \
+            alike. Redis prefers the replica with the lowest priority value."),
+    text("replica-announce-ip", "").alias("slave-announce-ip")
+        .not_needed("cluster-announce-ip is the one announced"),
+    integer("replica-announce-port", 0, 65535, "0").alias("slave-announce-port")
+        .not_needed("cluster-announce-port is the one announced"),
+    flag("replica-announced", "yes").not_needed("every member is announced"),
+    flag("replica-ignore-maxmemory", "yes").alias("slave-ignore-maxmemory").not_needed(EVICTION),
+    flag("replica-ignore-disk-write-errors", "no")
+        .not_needed("a replica that cannot write its log leaves the in-sync set"),
+    row("propagation-error-behavior", ValueKind::OneOf(&["ignore", "panic", "panic-on-replicas"]), "ignore")
+        .not_needed(STREAMED),
+    memory("repl-backlog-size", "1048576").not_needed(STREAMED),
+    memory("replica-full-sync-buffer-limit", "0").not_needed(STREAMED),
+    flag("dual-channel-replication-enabled", "no").not_needed(STREAMED),
+    integer("repl-backlog-ttl", 0, i64::MAX, "3600").not_needed(STREAMED),
+    flag("repl-disable-tcp-nodelay", "no").not_needed(STREAMED),
+    flag("repl-diskless-sync", "yes").not_needed(STREAMED),
+    count("repl-diskless-sync-delay", "5").not_needed(STREAMED),
+    count("repl-diskless-sync-max-replicas", "0").not_needed(STREAMED),
+    row("repl-diskless-load",
+        ValueKind::OneOf(&["disabled", "on-empty-db", "swapdb", "flushdb", "flush-before-load"]),
+        "disabled").not_needed(STREAMED),
+    integer("repl-ping-replica-period", 1, i32::MAX as i64, "10").alias("repl-ping-slave-period")
+        .not_needed(STREAMED),
+    /// Seconds after which a Redis server that follows this node, and takes nothing, is disconnected.
+    repl_timeout: u64 = integer("repl-timeout", 1, i32::MAX as i64, "60"),
+}

@@ -1,0 +1,124 @@
+//! The table of all directives that holdfast, Redis 8 or Valkey 9 knows. Each directive is declared once, in
+//! the file for its subject. The modules are in layer order, lowest first.
+
+/// What a directive is, and how to declare one.
+mod declaration;
+/// Client connections and TLS.
+pub(super) mod network;
+/// The process, its log and its threads.
+pub(super) mod process;
+/// Passwords, users and permissions.
+pub(super) mod access;
+/// The data on disk and in memory.
+pub(super) mod data;
+/// Replica sets, the cluster and replication.
+pub(super) mod cluster;
+/// Metrics, the slow log, notifications and the time limits of scripts.
+pub(super) mod monitoring;
+
+use std::sync::LazyLock;
+
+pub use declaration::{Directive, Secrecy, Status};
+
+/// Every directive, in the order of a configuration file.
+pub static DIRECTIVES: LazyLock<Vec<Directive>> = LazyLock::new(|| {
+    [network::ROWS, process::ROWS, access::ROWS, data::ROWS, cluster::ROWS, monitoring::ROWS].concat()
+});
+
+/// The position in [`DIRECTIVES`] of the directive with this name, in upper or lower case.
+pub fn find(name: &str) -> Option<usize> {
+    DIRECTIVES.iter().position(|directive| directive.has_name(name))
+}
+
+/// The main name of the directive that has this name or alias.
+pub fn main_name(name: &str) -> Option<&'static str> {
+    find(name).map(|index| DIRECTIVES[index].name)
+}
+
+/// Whether the directive of this name holds a password. Also true for an unknown name that could be a
+/// misspelling of such a directive, or a tool's password option.
+pub fn is_secret(name: &str) -> bool {
+    match find(name) {
+        Some(index) => DIRECTIVES[index].secrecy != Secrecy::Public,
+        None => {
+            let name = name.to_ascii_lowercase();
+            is_user(&name) || ["pas", "secr", "auth", "requ"].iter().any(|part| name.contains(part))
+        }
+    }
+}
+
+/// Whether this could be a URL with a password: before its host, or among its options.
+pub fn has_credentials(word: &str) -> bool {
+    let has_user = word.rsplit_once('@').is_some_and(|(user, _)| user.contains(':'));
+    has_user || word.split_once("://").is_some_and(|(_, rest)| rest.contains(['?', '=']))
+}
+
+/// Whether a line that begins with `name` defines a user. Like `include`, such a line is not a directive in
+/// the table.
+pub fn is_user(name: &str) -> bool {
+    name.eq_ignore_ascii_case("user")
+}
+
+/// Values of Valkey or Redis that holdfast lacks: the directive, the value, and what is used instead.
+const STAND_INS: [[&str; 3]; 4] = [
+    ["log-format", "legacy", "text"],
+    ["log-format", "logfmt", "text"],
+    ["maxmemory-policy", "allkeys-lrm", "allkeys-lru"],
+    ["maxmemory-policy", "volatile-lrm", "volatile-lru"],
+];
+
+/// The substitute for the value in `line`, if holdfast does not support that value.
+pub fn stand_in(line: &[String]) -> Option<&'static str> {
+    let [name, value] = line else { return None };
+    let fits = |row: &&[&str; 3]| name.eq_ignore_ascii_case(row[0]) && value.eq_ignore_ascii_case(row[1]);
+    STAND_INS.iter().find(fits).map(|row| row[2])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_default_is_valid_and_in_normal_form() {
+        for directive in DIRECTIVES.iter() {
+            let words = directive.kind.split(directive.default);
+            assert_eq!(
+                directive.kind.normalize(&words, directive.default).as_deref(),
+                Ok(directive.default),
+                "{}",
+                directive.name
+            );
+        }
+    }
+
+    #[test]
+    fn no_directive_that_keeps_strangers_out_is_ignored() {
+        let guards = "bind protected-mode requirepass masterauth aclfile acl-pubsub-default rename-command unixsocketperm \
+            enable-debug-command enable-protected-configs tls-port tls-cluster tls-replication tls-client-cert-file tls-auth-clients \
+            tls-auth-clients-user tls-ca-cert-file tls-ca-cert-dir tls-protocols tls-ciphers tls-ciphersuites maxclients timeout \
+            proto-max-bulk-len client-query-buffer-limit client-output-buffer-limit syslog-enabled socket-mark-id";
+        for name in guards.split(' ') {
+            assert!(!matches!(DIRECTIVES[find(name).unwrap()].status, Status::NotNeeded(_)), "{name}");
+        }
+    }
+
+    #[test]
+    fn no_name_stands_for_two_directives() {
+        let mut names: Vec<&str> =
+            DIRECTIVES.iter().flat_map(|row| [Some(row.name), row.alias]).flatten().collect();
+        let count = names.len();
+        names.sort_unstable();
+        names.dedup();
+        assert_eq!(names.len(), count);
+    }
+
+    #[test]
+    fn names_are_found_in_any_case_and_by_their_older_name() {
+        assert_eq!(find("MaxMemory").map(|index| DIRECTIVES[index].name), Some("maxmemory"));
+        assert_eq!(
+            find("min-slaves-to-write").map(|index| DIRECTIVES[index].name),
+            Some("min-replicas-to-write")
+        );
+        assert_eq!(find("maxmemory "), None);
+    }
+}
