@@ -14,27 +14,10 @@ use super::node_state::NodeState;
 use super::report::{Node, Problem, ReplicaSet, Shard};
 use super::{safety, waits};
 use crate::platform;
+pub use reports::{Answer, NoAnswer};
 use reports::{Report, Reports};
 use stats::keys_of_database;
 pub use stats::stats;
-
-/// Why there is no report of a node.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum NoAnswer {
-    /// It cannot be reached, or takes too long.
-    Silent,
-    /// Its machine refuses the connection.
-    NotListening,
-    /// The node at its address refuses the password. That may be another node.
-    OtherPassword,
-    /// It cannot be reached from here, but other nodes hear it.
-    CutOff,
-    /// Another node answers at its address.
-    AnotherNode,
-}
-
-/// The fields of a node's INFO and CLUSTER INFO.
-pub type Answer = Result<Fields, NoAnswer>;
 
 /// The state of a cluster, as its nodes report it.
 #[derive(Serialize, Default, Debug)]

@@ -1,15 +1,32 @@
 //! The answers of all nodes of a cluster, and the rules that derive each node's state from them.
 
 use holdfast_ids::Cause;
-use holdfast_protocol::node_line::NodeLine;
+use holdfast_protocol::node_line::{Fields, NodeLine};
 
 use super::info::{Info, Membership};
-use super::{Answer, NoAnswer};
 use crate::health::node_state::{NodeState, ReportedCause, Silence, Takeover, WriteStop};
 use crate::health::report::AfterPowerCut;
 
 /// A script that has run for longer than this is a problem, because the clients of its slots wait for it.
 const SCRIPT_MS_MAX: u64 = 2000;
+
+/// Why there is no report of a node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum NoAnswer {
+    /// It cannot be reached, or takes too long.
+    Silent,
+    /// Its machine refuses the connection.
+    NotListening,
+    /// The node at its address refuses the password. That may be another node.
+    OtherPassword,
+    /// It cannot be reached from here, but other nodes hear it.
+    CutOff,
+    /// Another node answers at its address.
+    AnotherNode,
+}
+
+/// The fields of a node's INFO and CLUSTER INFO.
+pub type Answer = Result<Fields, NoAnswer>;
 
 /// One node: its line in the asked node's CLUSTER NODES, and its own answer.
 pub(super) struct Report<'a> {

@@ -13,7 +13,7 @@ use crate::request::scratch::Turn;
 
 /// A request that has passed the checks that need no lock.
 #[derive(Clone, Copy)]
-pub(in crate::request) struct Request<'c> {
+pub struct Request<'c> {
     /// What the client has sent.
     pub call: Call<'c>,
     /// For EXEC: the queued commands.
