@@ -25,9 +25,9 @@ pub struct ArchiveArguments {
 
 #[derive(Subcommand)]
 enum Action {
-    /// Make the masters read every object, and upload again what is missing or garbled. If the archive has
-    /// two branches, this cluster's branch is chosen. Lost moments are listed once, and then no longer
-    /// reported
+    /// Make the masters read every object, and upload missing or damaged objects again. If the archive has
+    /// two branches, this cluster's branch is chosen. Points in time that can no longer be restored are
+    /// listed once, and are not reported again
     Repair {
         #[command(flatten)]
         node: NamedNode,
@@ -56,7 +56,7 @@ pub fn archive(arguments: &ArchiveArguments) -> Result<()> {
         .map(|error| format!("{error:#}"))
         .collect();
     ensure!(troubles.is_empty(), "the archive is not repaired\n{}", troubles.join("\n"));
-    print_line("Restore points and backups were not read: holdfast restore --verify does that");
+    print_line("Restore points and backups were not read. To check them, run holdfast restore --verify");
     Ok(())
 }
 
@@ -78,7 +78,7 @@ fn wait(master: &mut NodeClient) -> Result<()> {
             was_well = Instant::now();
         }
         if was_well.elapsed() > TIMEOUT {
-            ensure!(leads, "{address} does not lead its shard any more: run this again");
+            ensure!(leads, "{address} is no longer the master of its shard: run this command again");
             anyhow::bail!("{address}: {}: {}", now.text("state"), now.text("trouble"));
         }
         std::thread::sleep(Duration::from_millis(100));

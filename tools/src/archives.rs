@@ -31,17 +31,19 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Which archive a command reads.
 #[derive(Args, Clone, Default)]
 pub struct ArchiveOptions {
-    /// s3://bucket/path or file:///path; default: what the nodes have as `archive`. For S3 set
+    /// s3://bucket/path or file:///path; default: the nodes' `archive` setting. For S3, set
     /// AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and AWS_REGION or AWS_ENDPOINT_URL
     #[arg(long, value_name = "URL", help_heading = "Archive")]
     pub archive: Option<String>,
-    /// The beginning of a cluster's id, if the archive has several; `holdfast wal ls URL` shows them
+    /// A prefix of the cluster's id, if the archive contains several clusters; `holdfast wal ls URL` lists
+    /// them
     #[arg(long, value_name = "ID", help_heading = "Archive")]
     pub cluster: Option<String>,
     /// Leave out this shard, or this timeline of its log (SHARD/TIMELINE)
     #[arg(long, value_name = "SHARD", value_parser = parse_shard, help_heading = "Archive")]
     pub without: Vec<String>,
-    /// If a clock went back, so that a time came twice: `last` if it had been ahead, `first` if it was right
+    /// Which occurrence to use if a clock was set back, so that the same time occurred twice. Use `last` if
+    /// the clock was ahead before it was set back, and `first` if the clock was correct
     #[arg(long, value_name = "first|last", value_parser = parse_occurrence, help_heading = "Archive")]
     pub occurrence: Option<Occurrence>,
     /// The keys of an encrypted archive.
@@ -55,7 +57,7 @@ pub struct ArchiveOptions {
 /// The option of every command that opens an archive.
 #[derive(Args, Clone, Default)]
 pub struct KeyOption {
-    /// The keys of an encrypted archive or backup; default: the path that the node has as `archive-key-file`
+    /// The key file of an encrypted archive or backup; default: the node's `archive-key-file` setting
     #[arg(
         long,
         value_name = "FILE",
@@ -75,7 +77,7 @@ impl KeyOption {
         let file = self.archive_key_file.as_deref().or(node.map(|node| node.text("key_file")));
         match holdfast_archive::platform::open(url, creates, file.unwrap_or_default()) {
             Err(error @ ArchiveError::Key(_)) if self.archive_key_file.is_none() => {
-                bail!("{error}. That is the node's path; name a copy on this machine with --archive-key-file")
+                bail!("{error}. This path comes from the node's configuration. Name a copy of the key file on this machine with --archive-key-file")
             }
             opened => Ok(opened?),
         }
@@ -95,7 +97,7 @@ pub fn fork_advice(heads: &[TimelineId]) -> String {
     let without: Vec<String> =
         heads.iter().map(|head| format!("--without {}/{}", head.shard, head.number)).collect();
     format!(
-        "A failover has lost writes, a node on a copy of a directory has written to the archive, or an older directory was put back. If the right master runs, `holdfast archive repair` chooses its branch for good. Otherwise leave the wrong one out: {}",
+        "A failover has lost writes, a node on a copy of a directory has written to the archive, or an older directory was put back. If the correct master is running, `holdfast archive repair` chooses that master's branch permanently. Otherwise, exclude the wrong branch: {}",
         without.join(" or ")
     )
 }
@@ -137,7 +139,7 @@ pub fn bring_up_to_date(masters: &mut [NodeClient], url: &str) -> Vec<String> {
         let asked = asked?;
         ensure!(
             is_same_url(asked.text("url"), url),
-            "{} has archive {:?}",
+            "{} has a different archive setting: {:?}",
             master.address,
             asked.text("url")
         );
@@ -151,7 +153,7 @@ pub fn bring_up_to_date(masters: &mut [NodeClient], url: &str) -> Vec<String> {
             ensure!(!has_failed, "{}: {}", master.address, now.text("error"));
             ensure!(
                 now.number("leads") == 1 || began.elapsed() < UPLOAD_TIMEOUT / 10,
-                "{} does not lead its shard now",
+                "{} is not the master of its shard now",
                 master.address
             );
             ensure!(began.elapsed() < UPLOAD_TIMEOUT, "{} is still uploading", master.address);
@@ -234,7 +236,7 @@ impl ArchiveOptions {
                 (url.clone(), asked.ok().filter(|asked| is_same_url(asked.text("url"), url)))
             }
             (None, Ok(asked)) if asked.text("url").is_empty() => bail!(
-                "{address} has no archive. Name an archive or a backup with --archive URL. Without one, `holdfast wal diff DIR…` and `wal history KEY DIR…` read the nodes' own logs"
+                "{address} has no archive. Name an archive or a backup with --archive URL. If you have neither, `holdfast wal diff DIR…` and `wal history KEY DIR…` read the nodes' own logs"
             ),
             (None, asked) => {
                 let asked =
@@ -305,7 +307,7 @@ impl Archive {
             (Some(catalog), _) => Ok(catalog),
             (None, [only]) if self.is_chosen || own.is_none() || self.running != own => Ok(only),
             (None, [_]) => bail!(
-                "{} has nothing of this cluster, but it has another one. If that is meant, name it with --cluster ID\n\n{}",
+                "{} contains no data of this cluster, only data of another cluster. To use that other cluster, name it with --cluster ID\n\n{}",
                 self.url,
                 self.contents()
             ),
@@ -356,12 +358,12 @@ fn contents(catalog: &Catalog) -> String {
     let describe = |timeline: &Timeline| {
         let span = |(first_ms, last_ms): (u64, u64)| match timeline.id.is_backup {
             false => format!("every moment from {} to {}", utc(first_ms), utc(last_ms)),
-            true => format!("images of {}, for a backup if a restore point follows", utc(first_ms)),
+            true => format!("slot images taken at {}, which are a backup only if a restore point follows", utc(first_ms)),
         };
         let moments = match timeline.whole_spans(&*catalog.objects) {
             Err(error) => error.to_string(),
             Ok(spans) if spans.is_empty() => {
-                "no moment: its images are not complete, or objects are missing".to_owned()
+                "no point in time can be restored: the slot images are incomplete, or objects are missing".to_owned()
             }
             Ok(spans) => spans.into_iter().map(span).collect::<Vec<_>>().join(", then objects are MISSING, "),
         };
@@ -384,7 +386,7 @@ fn contents(catalog: &Catalog) -> String {
         let mut rows: Vec<String> = own.map(describe).collect();
         if rows.is_empty() {
             rows.push(
-                "NOTHING: do its nodes have this `archive`, and is a folder the same one on all machines?"
+                "NOTHING is archived. Check that the shard's nodes have this `archive` setting. If the archive is a folder, all machines must share that folder"
                     .into(),
             );
         }
@@ -424,7 +426,7 @@ pub(crate) fn check_restorable(catalog: &Catalog) -> Result<()> {
     let mut later = catalog.timelines.iter().filter(|it| it.id.is_backup && it.id.number > newest_ms);
     if let Some(timeline) = later.next().filter(|_| !catalog.is_continuous()) {
         bail!(
-            "the newest backup, {}, has no restore point, so a restore would take an older one. It still runs, or has failed, or that object is lost. Make a new backup",
+            "the newest backup, {}, has no restore point, so a restore would take an older one. Either the backup is still running, or it has failed, or its restore point was lost. Make a new backup",
             timeline.id.folder()
         );
     }

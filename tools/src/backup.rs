@@ -30,7 +30,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Arguments of `holdfast backup`.
 #[derive(Args)]
 pub struct BackupArguments {
-    /// s3://bucket/path, or file:///path on this machine. It may have earlier backups; they stay
+    /// s3://bucket/path, or file:///path on this machine. Earlier backups at this URL are kept
     url: String,
     #[command(flatten)]
     keys: KeyOption,
@@ -78,7 +78,7 @@ pub fn kept_restore_point(arguments: &RestorePointArguments) -> Result<()> {
     let name = make(masters, &arguments.node.login, objects, cluster, &|_| arguments.name.clone(), days)?;
     let kept = days.map_or("for ever".to_owned(), |days| format!("for {}", counted(days.into(), "day")));
     print_line(format!(
-        "It is kept {kept}. To bring keys back: holdfast restore --until {name} --into HOST:PORT"
+        "The restore point is kept {kept}. To bring keys back: holdfast restore --until {name} --into HOST:PORT"
     ));
     Ok(())
 }
@@ -130,7 +130,7 @@ fn make(
         anyhow::Ok(RestorePoint { backup: Some(kept), ..restore_point.clone() })
     });
     backup.bar.finish_and_clear();
-    let restore_point = done.context("there is no backup; run this again")?;
+    let restore_point = done.context("no backup was made; run this command again")?;
     let name = name(&restore_point);
     store(&backup.objects, cluster, &name, &restore_point)?;
     let (shards, bytes, seconds) = (

@@ -27,7 +27,7 @@ pub struct ConfigArguments {
 enum ConfigVerb {
     /// Show each member's settings, where they come from, and where members differ
     Show {
-        /// Directives, which may have `*`. Default: all that are set anywhere
+        /// Names of directives, which may contain `*`. Default: all directives that are set on any member
         #[arg(value_name = "NAME")]
         names: Vec<String>,
         /// Print one JSON object
@@ -36,7 +36,7 @@ enum ConfigVerb {
         #[command(flatten)]
         node: NamedNode,
     },
-    /// Store a value for all members. It outlasts restarts, and overrides the files
+    /// Store a value for all members. The value survives restarts, and overrides the configuration files
     Set {
         /// The directive
         name: String,
@@ -46,7 +46,7 @@ enum ConfigVerb {
         #[command(flatten)]
         node: NamedNode,
     },
-    /// Remove a stored value, so that each member's file counts again
+    /// Remove a stored value, so that each member's configuration file applies again
     Unset {
         /// The directive
         name: String,
@@ -134,7 +134,7 @@ fn show(names: &[String], is_json: bool, node: &NamedNode) -> Result<()> {
 }
 
 fn change(node: &NamedNode, verb: &str, name: &str, value: &[&[u8]]) -> Result<()> {
-    ensure!(!is_secret(name), "passwords and secrets are changed as docs/operations/secret.md says");
+    ensure!(!is_secret(name), "this command cannot change passwords or secrets: see docs/operations/secret.md");
     let name = main_name(name).with_context(|| format!("there is no directive {name}"))?;
     let send = |member: &mut NodeClient| {
         member.set_answer_timeout(TIMEOUT)?;
@@ -148,7 +148,7 @@ fn change(node: &NamedNode, verb: &str, name: &str, value: &[&[u8]]) -> Result<(
     print_line(text(&members, &[name.to_owned()].into()));
     for error in errors {
         print_line(format!(
-            "warning: a member has not confirmed the change, and gets it from the others: {error}"
+            "warning: a member has not confirmed the change, and will receive it from the other members: {error}"
         ));
     }
     Ok(())

@@ -81,7 +81,7 @@ enum Verb {
     // As in `redis-cli`, -h names the host. A script that printed the help instead would seem to succeed.
     #[command(disable_help_flag = true, mut_arg("host", |it| it.short('h')), mut_arg("named_node", |it| it.short('u')))]
     Cli(cli::CliArguments),
-    /// Show whether all is well, what to do if not, and each node's role and lag
+    /// Show whether the nodes are healthy, how to fix any problems, and each node's role and lag
     Status(status::StatusArguments),
     /// Show or change the settings of all members
     Config(config::ConfigArguments),
@@ -97,15 +97,15 @@ enum Verb {
     },
     /// Create a replica set or a cluster, add and remove nodes, move slots, recover from lost machines
     Cluster(cluster::ClusterArguments),
-    /// Move in from Redis or Valkey, live or from files
+    /// Import data from Redis or Valkey, live or from files
     Import(Box<import::ImportArguments>),
-    /// Make a backup of all data, as of one moment
+    /// Make a backup of all data, as of one point in time
     Backup(backup::BackupArguments),
-    /// Bring back keys as they were at a past moment, from the archive, a backup or a quarantine
+    /// Restore keys to a past point in time, from the archive, a backup or a quarantine
     Restore(Box<restore::RestoreArguments>),
-    /// Bring back what a flush or one client has deleted; `holdfast wal diff` prints the command
+    /// Restore what a flush or one client has deleted; `holdfast wal diff` prints the command
     Undo(Box<restore::UndoArguments>),
-    /// Give the present moment a name, for a later restore
+    /// Give the current point in time a name, for a later restore
     RestorePoint(restore_point::RestorePointArguments),
     /// Check the archive, and repair it
     Archive(archive_repair::ArchiveArguments),

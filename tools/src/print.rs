@@ -18,7 +18,7 @@ pub fn confirm_by(answer: &str, yes: bool, input: &mut dyn BufRead, out: &mut dy
     if yes {
         return Ok(());
     }
-    write!(out, "\nType {answer} to go on: ")?;
+    write!(out, "\nType {answer} to continue: ")?;
     out.flush()?;
     let mut line = String::new();
     input.read_line(&mut line).context("cannot read the answer")?;

@@ -29,8 +29,8 @@ const TRIES: usize = 3;
 pub struct RestorePointArguments {
     /// The name for `holdfast restore --until NAME`: a letter, then letters, digits, `-`, `_` and `.`
     pub(crate) name: String,
-    /// Keep it for so many days, also beyond `archive-keep`; 0: for ever. It gets a copy of all data, as a
-    /// backup does
+    /// Keep the restore point for this many days, even beyond `archive-keep`; 0 means for ever. This stores a
+    /// copy of all data, as a backup does
     #[arg(long, value_name = "DAYS")]
     pub(crate) keep: Option<u16>,
     /// The archive's URL on this machine, if it differs from the nodes' `archive`
@@ -65,7 +65,7 @@ pub(crate) fn prepare(
     let (own_url, cluster) = (first.text("url"), first.text("cluster").parse()?);
     ensure!(
         !own_url.is_empty(),
-        "{} has no archive. `holdfast backup URL` keeps one moment without one",
+        "{} has no archive. To save the current data without an archive, use `holdfast backup URL`",
         masters[0].address
     );
     // Upload first: users are not in the log, so a moment has only those uploaded before it. This also waits
@@ -74,7 +74,7 @@ pub(crate) fn prepare(
     let objects =
         arguments.keys.open(arguments.archive.as_deref().unwrap_or(own_url), false, Some(&first))?;
     let is_free = objects.get(&format!("{}/{name}", restore_points_folder(cluster)), None)?.is_none();
-    ensure!(is_free, "there is a restore point {name} already, and it stays: choose another name");
+    ensure!(is_free, "the restore point {name} already exists, and cannot be replaced: choose another name");
     Ok((masters, first, objects))
 }
 
@@ -87,7 +87,7 @@ pub fn restore_point(arguments: &RestorePointArguments) -> Result<()> {
     let (own_url, cluster) = (first.text("url"), first.text("cluster").parse()?);
     let (restore_point, waited) = present_moment(&mut masters)?;
     if let Some(trouble) = bring_up_to_date(&mut masters, own_url).first() {
-        bail!("there is no restore point, because the archive does not have the present moment: {trouble}");
+        bail!("no restore point was made, because the archive does not contain the newest writes: {trouble}");
     }
     store(&objects, cluster, name, &restore_point)?;
     let waited_ms = waited.as_secs_f64() * 1000.0;
@@ -106,7 +106,7 @@ pub(crate) fn store(
     restore_point: &RestorePoint,
 ) -> Result<()> {
     let catalog = Catalog::read(objects.clone(), cluster, &[])?;
-    plan(&catalog, &Moment::RestorePoint(restore_point.clone())).context("there is no restore point")?;
+    plan(&catalog, &Moment::RestorePoint(restore_point.clone())).context("no restore point was made")?;
     let name = format!("{}/{name}", restore_points_folder(cluster));
     Ok(objects.put(&name, contents::encode(&name, restore_point))?)
 }
@@ -117,7 +117,7 @@ pub(crate) fn present_moment(masters: &mut [NodeClient]) -> Result<(RestorePoint
         let is_free = Position::ask(master, "POSITION")?.number("paused") == 0;
         ensure!(
             is_free,
-            "{} has paused writes already (CLIENT PAUSE, or a handover): try again in a moment",
+            "{} has paused writes already (CLIENT PAUSE, or a handover): retry in a few seconds",
             master.address
         );
     }
@@ -141,7 +141,7 @@ pub(crate) fn present_moment(masters: &mut [NodeClient]) -> Result<(RestorePoint
         };
         ensure!(
             positions.iter().all(is_same),
-            "the cluster's masters have changed meanwhile, or one does not serve: try again"
+            "the cluster's masters changed while this command ran, or a master is not serving: try again"
         );
         // Another client may have ended the pause.
         if is_in_time && positions.iter().all(|position| position.number("paused") == 1) {
@@ -164,6 +164,6 @@ pub(crate) fn present_moment(masters: &mut [NodeClient]) -> Result<(RestorePoint
         }
     }
     bail!(
-        "{TRIES} times a master took writes again before all masters had paused, so there is no exact moment"
+        "cannot pause all masters at the same point in time: in each of {TRIES} attempts, the pause ended too early or pausing took too long. Try again"
     )
 }

@@ -40,11 +40,11 @@ pub struct SalvageArguments {
     /// log are restored from there, and nothing is lost
     #[arg(long, value_name = "DIR", conflicts_with_all = ["accept_loss", "keep_later"])]
     with: Option<PathBuf>,
-    /// Go on without what is listed as lost. Without this option nothing is changed
+    /// Continue without the data that is listed as lost. Without this option, nothing is changed
     #[arg(long)]
     accept_loss: bool,
-    /// Also apply a slot's records that come after a lost one: keys that the lost record changed may then
-    /// have contents that they never had
+    /// Also apply a slot's records that come after a lost record. Keys that the lost record changed may then
+    /// contain values that they never had
     #[arg(long)]
     keep_later: bool,
 }
@@ -80,12 +80,12 @@ pub fn salvage(arguments: &SalvageArguments, out: &mut dyn Write) -> Result<()> 
     if losses.is_interrupted {
         writeln!(
             out,
-            "An earlier salvage was interrupted after it had given up the old log. Its output says what was lost. {} keys are left.",
+            "An earlier salvage was interrupted after it had stopped using the old log. The output of that salvage says what was lost. {} keys are left.",
             salvage.keys()
         )?;
     } else if losses.need_no_salvage() && !has_metadata {
         bail!(
-            "the data in {} need no salvage, and a salvage does not bring the metadata back",
+            "the data in {} need no salvage, and a salvage cannot restore the metadata",
             dir.display()
         );
     } else if losses.need_no_salvage() && losses.harmless.is_empty() {
@@ -105,8 +105,8 @@ pub fn salvage(arguments: &SalvageArguments, out: &mut dyn Write) -> Result<()> 
     }
     if let Some(other) = others.iter().find(|other| other.is_in_sync && other.answers) {
         bail!(
-            "{} has this shard's data: nothing needs to be lost. Start this node: it repairs its log with the bytes from there. If it \
-             logs that no member has them any more, move {} away and start the node empty, as a replica",
+            "{} has this shard's data: nothing needs to be lost. Start this node: it repairs its log automatically from that member. If this node \
+             logs that no member holds the damaged records any more, move {} away and start the node empty, as a replica",
             other.name,
             dir.display()
         );
@@ -115,35 +115,35 @@ pub fn salvage(arguments: &SalvageArguments, out: &mut dyn Write) -> Result<()> 
         if !losses.slots.is_empty() && !arguments.keep_later {
             writeln!(
                 out,
-                "\nWith --keep-later slots do not go back: their later records are applied, too. Keys that a lost record \
+                "\nWith --keep-later, slots are not rolled back: their later records are applied, too. Keys that a lost record \
                  changed may\nthen have contents that they never had."
             )?;
         }
         if losses.need_no_salvage() {
             writeln!(
                 out,
-                "\nNothing is changed. Start the node: it goes on without the damaged part. Only if it refuses, run this again with \
+                "\nNothing is changed. Start the node: it continues without the damaged part. Only if the node refuses to start, run this again with \
                  --accept-loss."
             )?;
             return Ok(());
         }
-        let aim = if losses.lose_nothing() { "rebuild the images" } else { "go on without what is lost" };
+        let aim = if losses.lose_nothing() { "rebuild the images" } else { "continue without the lost data" };
         writeln!(out, "\nNothing is changed. To {aim}, run this again with --accept-loss.")?;
         if !losses.lose_nothing() && others.iter().any(|other| other.is_in_sync) {
-            writeln!(out, "First try to start a member that was in sync: it has what is lost here.")?;
+            writeln!(out, "First try to start a member that was in sync: that member holds the data that this node has lost.")?;
         }
         return Ok(());
     }
     saved_role::put_back(&salvage).context(
-        "it is not known whether this node is a standby, or fenced. To go on all the same, delete that file",
+        "it is not known whether this node is a standby, or fenced. To continue anyway, delete the file that the following error names",
     )?;
     let kept = salvage.accept()?;
-    writeln!(out, "\nDone: start the node{}.", if has_metadata { "" } else { " by itself" })?;
+    writeln!(out, "\nDone: start the node{}.", if has_metadata { "" } else { " as a standalone node (--cluster-enabled no)" })?;
     if let Some(kept) = kept {
         let kept = kept.display();
         writeln!(
             out,
-            "The old log is in {kept}. This prints what can be read, also what was not applied:\n  holdfast wal dump {kept} \
+            "The old log is in {kept}. To print its readable records, including those that were not applied, run:\n  holdfast wal dump {kept} \
              --past-damage --slot SLOT"
         )?;
     }
@@ -151,8 +151,8 @@ pub fn salvage(arguments: &SalvageArguments, out: &mut dyn Write) -> Result<()> 
         let name = &other.name;
         writeln!(
             out,
-            "{name} was in sync, so it has everything: this node waits for it, and then follows it. If that member is lost for good, \
-             start this node and let it lead: `holdfast cluster accept-loss` with its address. Then remove the member: CLUSTER FORGET with its id."
+            "{name} was in sync, so it has everything: this node waits for that member, and then replicates from it. If that member is permanently lost, \
+             start this node and make it master: `holdfast cluster accept-loss` with this node's address. Then remove the lost member: CLUSTER FORGET with its id."
         )?;
     }
     Ok(())
@@ -166,20 +166,20 @@ fn threads() -> usize {
 fn accept_outdated(dir: &Path, others: &[OtherMember], accept_loss: bool, out: &mut dyn Write) -> Result<()> {
     writeln!(
         out,
-        "The data in {} are from before this node's last start: an older copy of the directory was put in its place. What was written since is \
-         not there, and neither is any key of a slot that has moved to this shard since.",
+        "The data in {} are from before this node's last start: an older copy of the directory was put in its place. All writes made after that copy are \
+         missing, and so are all keys of slots that moved to this shard after that copy.",
         dir.display()
     )?;
     if let Some(other) = others.iter().find(|other| other.is_in_sync) {
         bail!(
-            "{} was in sync and has the newer data: start it. This node copies everything from there",
+            "{} was in sync and has the newer data: start it. This node then copies all data from that member",
             other.name
         );
     }
     if !accept_loss {
         writeln!(
             out,
-            "\nNothing is changed. Only if no other member of the shard has its data: to go on without what was written since, run this again \
+            "\nNothing is changed. If no other member holds the shard's data, you can continue without the newer writes: run this again \
              with --accept-loss."
         )?;
         return Ok(());
@@ -221,7 +221,7 @@ fn repair_from_member(dir: &Path, other: &Path, out: &mut dyn Write) -> Result<(
     ensure!(!repaired.places.is_empty(), "the log in {} is valid: start the node", dir.display());
     writeln!(
         out,
-        "\nDone, nothing is lost: start the node. If the other member is damaged, too, it repairs itself with this node's help."
+        "\nDone, nothing is lost: start the node. If the other member is damaged, too, it repairs its log automatically from this node."
     )?;
     Ok(())
 }
@@ -243,8 +243,8 @@ fn others(dir: &Path, out: &mut dyn Write) -> Result<Option<Vec<OtherMember>>> {
         Err(error) => {
             writeln!(
                 out,
-                "It is not known whether another member of this shard has the data: {error}.\nWith these metadata the node starts only by \
-                 itself (--cluster-enabled no). `holdfast import` copies its keys from there into a cluster."
+                "It is not known whether another member of this shard has the data: {error}.\nWithout valid metadata, the node can start only \
+                 as a standalone node (--cluster-enabled no). `holdfast import` can then copy its keys into a cluster."
             )?;
             return Ok(None);
         }
@@ -280,18 +280,18 @@ fn describe_losses(losses: &Losses, keys: u64) -> String {
         ));
     }
     let rebuilt =
-        |(slot, what)| format!("damaged: the image of slot {slot}: {what}. The log has all to rebuild it");
+        |(slot, what)| format!("damaged: the image of slot {slot}: {what}. The image can be rebuilt from the log");
     lines.extend(losses.rebuilt.iter().take(LINES_MAX).map(rebuilt));
     lines.extend(and_more(losses.rebuilt.len(), "slots that can be rebuilt"));
     lines.extend(losses.images.iter().take(LINES_MAX).map(|(slot, image)| lost_image(*slot, image)));
     lines.extend(and_more(losses.images.len(), "slots whose image is damaged"));
     if let Some(what) = &losses.unknown_images {
-        lines.push(format!("LOST: {what}. It is unknown which slots go back or are empty"));
+        lines.push(format!("LOST: {what}. It is unknown which slots are rolled back or empty"));
     }
     lines.extend(losses.places.iter().take(LINES_MAX).map(lost_place));
     lines.extend(and_more(losses.places.len(), "places that cannot be read"));
     lines.extend(losses.slots.iter().take(LINES_MAX).map(|(slot, ended)| slot_with_gap(*slot, ended)));
-    lines.extend(and_more(losses.slots.len(), "slots that go back"));
+    lines.extend(and_more(losses.slots.len(), "slots that are rolled back"));
     if !losses.doubtful.is_empty() {
         let slots: Vec<String> = losses.doubtful.iter().take(LINES_MAX).map(SlotId::to_string).collect();
         lines.push(format!("DOUBTFUL: keys that a lost record changed, in slots {}", slots.join(" ")));
@@ -313,15 +313,15 @@ fn describe_losses(losses: &Losses, keys: u64) -> String {
     let is_open = losses.places.iter().any(|place| !place.all_slots_known);
     lines.push(match (touched.len(), is_open) {
         (count, _) if losses.unknown_images.is_some() => format!(
-            "Slots that are known to lose writes: {count} of 16384. Any other may be empty or older, too. {keys} keys are left."
+            "Slots that are known to lose writes: {count} of 16384. Any other slot may also be empty or out of date. {keys} keys are left."
         ),
         (0, false) => format!("Nothing is lost. {keys} keys are there."),
         (count, false) => {
             format!("Slots that lose writes: {count} of 16384. All others lose nothing. {keys} keys are left.")
         }
         (count, true) => format!(
-            "Slots that are known to lose writes: {count} of 16384. For some places it is not known \
-             which slots had records there: a slot without later records may lack its newest writes, too. {keys} keys are left."
+            "Slots that are known to lose writes: {count} of 16384. For some damaged parts of the log it is not known \
+             which slots they affected: a slot without later records may lack its newest writes, too. {keys} keys are left."
         ),
     });
     lines.push(String::new());

@@ -22,8 +22,8 @@ pub struct UpgradeArguments {
 
 #[derive(Subcommand)]
 enum UpgradeVerb {
-    /// Check that all members and the standby run the new version, and allow its formats. Then there is no
-    /// way back
+    /// Check that all members and the standby run the new version, and enable its data formats. After this,
+    /// you cannot roll back to the older version
     Finish {
         /// Do not ask for confirmation
         #[arg(long)]
@@ -74,7 +74,7 @@ pub fn upgrade(
     while !levels(node).is_ok_and(|all| all.iter().all(|member| member.1 >= wanted)) {
         ensure!(
             began.elapsed() < TIMEOUT,
-            "the upgrade is finished, but not all members have noted it: holdfast status"
+            "the upgrade is finished, but not all members have confirmed the new format level. Check them with holdfast status"
         );
         std::thread::sleep(Duration::from_millis(100));
     }

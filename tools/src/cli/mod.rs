@@ -77,7 +77,7 @@ pub fn cli(CliArguments { words, database, raw, no_raw, node, .. }: CliArguments
     let mut names = words.iter().filter_map(|word| word.to_str()?.split('=').next());
     if let Some(option) = names.find(|name| CHOOSING_OPTIONS.contains(name)) {
         bail!(
-            "nothing was sent: put {option} before the command. If it is data, give the command on standard input"
+            "nothing was sent: put {option} before the command. If {option} is an argument of the command, give the command on standard input"
         );
     }
     let is_raw = raw || !no_raw && !stdout().is_terminal();
@@ -183,7 +183,7 @@ fn run(session: &mut Session, words: &[Vec<u8>], is_raw: bool) -> Result<bool> {
                 && error.details().is_some_and(|it| it.contains(frozen_texts::READ_ONLY_REPLICA))
             {
                 eprintln!(
-                    "holdfast: this is a replica's own port. A service-port leads to the master: holdfast status lists them"
+                    "holdfast: this is a replica's own port. A service-port forwards to the master: holdfast status lists the service ports"
                 );
             }
             return Ok(false);

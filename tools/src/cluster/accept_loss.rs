@@ -46,17 +46,17 @@ pub fn accept_loss(
     let mut node = NodeClient::connect(&host, port, login)?;
     node.set_answer_timeout(ANSWER_TIMEOUT)?;
     let nodes = node.cluster_nodes()?;
-    let own = nodes.iter().find(|line| line.has("myself")).context("the node does not know itself")?;
+    let own = nodes.iter().find(|line| line.has("myself")).context("the node does not list itself in CLUSTER NODES")?;
     ensure!(
         !own.has("witness"),
-        "{} is a witness, and has no data to lead with: name a replica",
+        "{} is a witness, so it holds no data and cannot become master: name a replica",
         arguments.node
     );
     let fields = node.fields(&COMMAND[..4])?;
     let newest_ms: u64 = fields
         .get("newest_write_ms")
         .and_then(|number| number.parse().ok())
-        .context("the node does not say how new its data are")?;
+        .context("the node did not report the time of its newest write")?;
     let master = nodes.iter().find(|line| Some(&line.id) == own.master.as_ref()).unwrap_or(own);
     let (address, own_slots) = (&arguments.node, master.slots.join(" "));
     match newest_ms {
@@ -76,20 +76,20 @@ pub fn accept_loss(
     };
     writeln!(
         out,
-        "{what}: {lost} are LOST. If a node that has them can still be started, start it instead."
+        "{what}: {lost} are LOST. If a node that holds these writes can still be started, start that node instead."
     )?;
     let slots = |name: &str| fields.get(name).filter(|slots| !slots.is_empty());
     if let Some(slots) = slots("moved_in_slots_not_received") {
         writeln!(
             out,
             "ALL keys of slots {slots} are LOST, however old: they moved to this shard while this node was away. Their fencing tokens may \
-             go back. Afterwards holdfast restore can bring the keys back from an archive or a backup."
+             decrease. Afterwards, holdfast restore can restore the keys from an archive or a backup."
         )?;
     }
     if let Some(slots) = slots("moved_in_slots_without_keys") {
         writeln!(
             out,
-            "This node has no keys in slots {slots}, which have moved to this shard. If one of them came while the node was away, all its keys are LOST, too."
+            "This node has no keys in slots {slots}, which have moved to this shard. If one of these slots moved while the node was away, all keys of that slot are LOST, too."
         )?;
     }
     writeln!(
@@ -100,7 +100,7 @@ pub fn accept_loss(
     node.call::<()>(&COMMAND)?;
     writeln!(
         out,
-        "{} leads its shard. Remove the lost nodes with holdfast cluster remove, and add new replicas.",
+        "{} is now the master of its shard. Remove the lost nodes with holdfast cluster remove, and add new replicas.",
         arguments.node
     )?;
     Ok(())

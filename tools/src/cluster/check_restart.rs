@@ -21,11 +21,12 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Arguments of `holdfast cluster check-restart`.
 #[derive(Args)]
 pub struct CheckRestartArguments {
-    /// All nodes that are to stay, in the order of their restarts. Each restart waits until the node before
-    /// is ready
+    /// All nodes that remain members, in the order in which they will be restarted. Each restart must wait
+    /// until the previous node is ready
     #[arg(value_name = "HOST:PORT", required = true)]
     nodes: Vec<String>,
-    /// Check instead that only the first node has data, so that `recover` may make it go on alone
+    /// Check instead that only the first node has data, so that `recover` can safely be run on that node
+    /// alone
     #[arg(long)]
     for_recovery: bool,
     #[command(flatten)]
@@ -93,7 +94,7 @@ pub fn check_restart(arguments: &CheckRestartArguments, out: &mut dyn Write) -> 
             let (host, port) = parse_address(address)?;
             ensure!(
                 is_stopped(&host, port),
-                "{address} may run, and have the only copy in its memory. If `holdfast wal verify DIR` passes there, restart that node by hand"
+                "{address} may still be running, and may hold the only copy in its memory. If `holdfast wal verify DIR` passes on its directory, restart that node by hand"
             );
         }
     }
@@ -136,7 +137,7 @@ pub(super) fn survey(addresses: &[String], login: &Login) -> Result<Option<Surve
         for ((host, port), id) in places.iter().zip(ids) {
             if !is_stopped(host, *port) {
                 id?;
-                bail!("{host}:{port} runs, but does not tell the state of its cluster: holdfast status");
+                bail!("{host}:{port} is running, but does not report the state of its cluster. Check the node with holdfast status");
             }
         }
         return Ok(None);
@@ -144,12 +145,12 @@ pub(super) fn survey(addresses: &[String], login: &Login) -> Result<Option<Surve
     if matches!(&cluster.nodes[..], [alone] if alone.slots.is_empty()) {
         ensure!(
             have_all_told,
-            "only empty nodes tell the state of their cluster: ask the others with holdfast status"
+            "only empty nodes report the state of their cluster. Check the other nodes with holdfast status"
         );
         for ((host, port), id) in places.iter().zip(&ids) {
             ensure!(
                 id.is_ok() || is_stopped(host, *port),
-                "only empty nodes answer. {host}:{port} may run and have the data: ask it with holdfast status"
+                "only empty nodes answer. {host}:{port} may still be running and hold the data. Check that node with holdfast status"
             );
         }
     }
@@ -176,13 +177,13 @@ fn judge(cluster: &ClusterState, named: &[(&str, Option<&str>)]) -> Result<()> {
             voters().filter(|node| node.state == NodeState::FILES_DELETED || node.stats.is_none()).count();
         ensure!(
             cluster.shards.iter().all(|shard| shard.copies > 0) && lost_votes * 2 < voters().count(),
-            "the files of {} were deleted, and the others lack a copy or a majority. First make a backup: docs/operations/runbook/files-deleted.md",
+            "the files of {} were deleted, and the other nodes lack either a copy of the data or a majority of the votes. First make a backup: docs/operations/runbook/files-deleted.md",
             node.address
         );
     }
     let mut nodes = cluster.nodes.iter().filter(|node| node.state != NodeState::FILES_DELETED);
     if let Some(node) = nodes.find(|node| node.stats.iter().any(|it| !it.safety.damage.is_empty())) {
-        bail!("the next start of {} may fail. Repair that first: holdfast status says how", node.address);
+        bail!("the next start of {} may fail, because the node reports damage. Repair the damage first: holdfast status says how", node.address);
     }
     let Some(first) = named.iter().position(|(_, id)| is_well(*id)) else { return Ok(()) };
     // The nodes before the first well one are restarted first, and may be the members that do not answer.
@@ -190,7 +191,7 @@ fn judge(cluster: &ClusterState, named: &[(&str, Option<&str>)]) -> Result<()> {
     let later = named[first..].iter().find(|(_, id)| !is_well(*id)).map(|(address, _)| *address);
     match later.or_else(|| unnamed().nth(silent_before).map(|node| node.address.as_str())) {
         Some(unwell) => bail!(
-            "{} would be restarted while {unwell} is not well. Repair that first: holdfast status says how",
+            "{} would be restarted while {unwell} is not well. Repair the unhealthy node first: holdfast status says how",
             named[first].0
         ),
         None => Ok(()),

@@ -20,8 +20,8 @@ use crate::client::nodes::{NodeLine, parse_address};
 /// Arguments of `holdfast cluster create`.
 #[derive(Args)]
 pub struct CreateArguments {
-    /// The nodes: they must run, be empty, and have the same secret. One member of a replica set may have
-    /// keys
+    /// The nodes, which must be running, be empty, and have the same secret. In a replica set, one member may
+    /// contain keys
     #[arg(value_name = "HOST:PORT", required = true)]
     nodes: Vec<String>,
     /// Replicas of each master of a cluster [default: 1]
@@ -104,7 +104,7 @@ fn check_shard(nodes: &[NodeToJoin], members: &[usize], (first, last): (u32, u32
         ensure!(
             (own.slots.is_empty() || has_its_share)
                 && own.master.as_ref().is_none_or(|own| !is_master && own == master),
-            "{} has slots or a master already. Name empty nodes; after an interrupted run, the same ones in the same order",
+            "{} has slots or a master already. Name only empty nodes. To continue an interrupted run, name the same nodes in the same order",
             client.address
         );
     }

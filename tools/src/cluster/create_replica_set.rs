@@ -59,8 +59,8 @@ fn common_name(nodes: &[NodeToJoin]) -> Result<String> {
 fn check_counts(nodes: &[NodeToJoin]) -> Result<()> {
     ensure!(
         nodes.len() >= 3,
-        "a replica set needs three members or more. Two machines have only one voter, and cannot go on without it. \
-         The third may be a small machine that holds no data: `witness yes`"
+        "a replica set needs three members or more. Two machines have only one voter, and cannot continue if that voter fails. \
+         The third member may be a small machine that holds no data: `witness yes`"
     );
     ensure!(
         nodes.iter().filter(|node| !is_witness(node)).count() >= 2,
@@ -82,7 +82,7 @@ fn is_formed(nodes: &[NodeToJoin]) -> Result<bool> {
     // Refuse if a member was not named, e.g. the old identity of a container that has lost its volume.
     ensure!(
         member.members.iter().all(|line| nodes.iter().any(|node| node.own.id == line.id)),
-        "{} is in a replica set that has a master, and {} has no part in it. Nothing was changed; to add that node: holdfast cluster add",
+        "{} is in a replica set that has a master, and {} has no role in that replica set. Nothing was changed; to add that node: holdfast cluster add",
         member.client.address,
         outside.client.address
     );

@@ -57,7 +57,7 @@ impl NodeToJoin {
     pub fn check_empty(&mut self) -> Result<()> {
         ensure!(
             self.client.fields(&["INFO", "keyspace"])?.is_empty(),
-            "{} has keys. Nothing was changed. Make the cluster of empty nodes, and bring the keys in with holdfast import",
+            "{} has keys. Nothing was changed. Create the cluster from empty nodes, and then copy the keys with holdfast import",
             self.client.address
         );
         Ok(())
@@ -124,7 +124,7 @@ fn meet_all(nodes: &mut [NodeToJoin]) -> Result<()> {
         others.iter().find(|other| other.members.len() > 1 && !first.knows(other) && !other.knows(first))
     {
         bail!(
-            "{} and {} are in two clusters: run CLUSTER RESET on the nodes of one",
+            "{} and {} are in two clusters: run CLUSTER RESET on the nodes of one of these clusters",
             first.client.address,
             apart.client.address
         );

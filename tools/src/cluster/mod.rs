@@ -41,8 +41,9 @@ enum ClusterVerb {
     Create(create::CreateArguments),
     /// Spread the slots evenly over the masters, while they serve
     Rebalance(balance::RebalanceArguments),
-    /// Add a member to a replica set. In a cluster: add a replica, on another machine than its master; or a
-    /// master, which gets its share of the slots only if they keep their number of copies
+    /// Add a member to a replica set, or a replica or a master to a cluster. In a cluster, a replica must be
+    /// on a different machine than its master, and a new master gets its share of the slots only if those
+    /// slots keep their number of copies
     Add(balance::AddArguments),
     /// Remove a replica, a witness, or a master without slots, whether it runs or not
     Remove(remove::RemoveArguments),
@@ -52,12 +53,12 @@ enum ClusterVerb {
     Drain(balance::DrainArguments),
     /// Say whether these nodes may be restarted one after the other, as for an upgrade; changes nothing
     CheckRestart(check_restart::CheckRestartArguments),
-    /// Promote a node that lacks the newest writes, when every node that had them is lost for good
+    /// Promote a node that lacks the newest writes, when every node that held them is permanently lost
     AcceptLoss(accept_loss::AcceptLossArguments),
-    /// Make a cluster of the surviving nodes when a majority of voters is lost for good; without --keep or
-    /// --lost it only shows what a stopped node's directory knows
+    /// Make a new cluster from the surviving nodes when a majority of voters is permanently lost. Without
+    /// --keep or --lost, only show the cluster state that is stored in a stopped node's directory
     Recover(recover::RecoverArguments),
-    /// Let a cluster take writes again that is fenced because it was recovered elsewhere
+    /// Let a cluster accept writes again after a recovery on other nodes has fenced it
     Unfence(recover::UnfenceArguments),
 }
 

@@ -27,17 +27,17 @@ const PREFIX_MIN: usize = 4;
 /// Arguments of `holdfast cluster recover`.
 #[derive(Args)]
 pub struct RecoverArguments {
-    /// Directory of a stopped node that is left
+    /// The directory of a surviving node, which must be stopped
     dir: PathBuf,
-    /// The nodes that are left, by id, beginning of an id, or HOST:PORT; this node need not be named. All
-    /// others are lost
+    /// The surviving nodes, each as an id, a prefix of an id, or HOST:PORT. This node need not be named. All
+    /// other nodes are treated as lost
     #[arg(long, value_delimiter = ',', value_name = "NODE", conflicts_with_all = ["lost", "into"])]
     keep: Vec<String>,
-    /// The nodes that are lost for good; all others are left
+    /// The nodes that are permanently lost. All other nodes are treated as survivors
     #[arg(long, value_delimiter = ',', value_name = "NODE", conflicts_with = "into")]
     lost: Vec<String>,
-    /// On every further survivor: join the cluster with this id, which the first survivor was
-    /// recovered to, and keep the data
+    /// Join the recovered cluster with this id, and keep the data. Use this on every survivor except the
+    /// first, whose recovery prints the id
     #[arg(long, value_name = "CLUSTER")]
     into: Option<ClusterId>,
     /// Do not ask for confirmation
@@ -68,8 +68,8 @@ pub(super) fn unfence(
     ensure!(!at.is_empty(), "{} is not fenced by a recovery: holdfast status", arguments.node.address());
     writeln!(
         out,
-        "This cluster was recovered at {at}, and lacks all that was written there since.\n\
-         That cluster is NOT FENCED: stop its nodes first, or both take writes."
+        "This cluster was recovered at {at}, and this cluster lacks all data written there since the recovery.\n\
+         The recovered cluster is NOT FENCED: stop its nodes first, or both clusters will accept writes."
     )?;
     confirm(arguments.yes, input, out)?;
     arguments.node.connect()?.call::<()>(&["HF.UNFENCE"])?;
@@ -108,9 +108,9 @@ pub(super) fn recover(
     let voters_kept = known.registry.voters.intersection(&surviving).count();
     ensure!(
         !known.can_go_on_with(&surviving) || arguments.force,
-        "a majority of the voters is left ({voters_kept} of {}): start them, and the cluster goes on by itself. Only a shard without a \
-         member in sync stays down: bring back one that was in sync. If that is impossible, --force makes a new cluster of the nodes that \
-         are left; what only the lost nodes knew is lost",
+        "a majority of the voters is left ({voters_kept} of {}): start those voters, and the cluster continues automatically. Only a shard without a \
+         member in sync stays down: for such a shard, start a member that was in sync. If that is impossible, --force makes a new cluster of the nodes that \
+         are left; data that only the lost nodes held is then lost",
         known.registry.voters.len()
     );
     let mut cluster = ClusterId::default();
@@ -152,9 +152,9 @@ fn join(
     }
     writeln!(
         out,
-        "\nThis node leaves its cluster and waits, with its data, for the nodes of cluster {cluster}.\nIt must be named there as a \
-         node that is left (--keep, --lost), or it waits for ever. When it follows its shard's new\nmaster, records that the master \
-         does not have are quarantined; they stay readable."
+        "\nThis node leaves its cluster and waits, with its data, for the nodes of cluster {cluster}.\nThat cluster's recovery must have counted this \
+         node as a survivor (--keep, --lost), or this node waits for ever.\nWhen this node follows its shard's new master, records that the master \
+         does not hold are quarantined; they stay readable."
     )?;
     confirm(arguments.yes, input, out)?;
     let quarantined = back_up_metadata(data)?;
@@ -167,7 +167,7 @@ fn join(
 fn surviving(registry: &Registry, me: NodeId, arguments: &RecoverArguments) -> Result<BTreeSet<NodeId>> {
     ensure!(
         registry.nodes.contains_key(&me),
-        "this node is not a member of the cluster it knows: recover on another survivor, then use --into here"
+        "this node is not a member of the cluster that its directory describes: recover on another survivor, then use --into here"
     );
     let named =
         |names: &[String]| names.iter().map(|name| find(registry, name)).collect::<Result<BTreeSet<_>>>();
@@ -175,7 +175,7 @@ fn surviving(registry: &Registry, me: NodeId, arguments: &RecoverArguments) -> R
     let is_other = |name: &&String| !is_named(&registry.nodes[&me], name);
     let others = Vec::from_iter(arguments.keep.iter().filter(is_other).cloned());
     let (keep, lost) = (named(&others)?, named(&arguments.lost)?);
-    ensure!(!lost.contains(&me), "this node cannot be among the lost: the new cluster begins with it");
+    ensure!(!lost.contains(&me), "this node cannot be among the lost nodes, because it becomes the first member of the new cluster");
     if lost.is_empty() {
         return Ok(keep.into_iter().chain([me]).collect());
     }
@@ -201,7 +201,7 @@ fn find(registry: &Registry, name: &str) -> Result<NodeId> {
         (None, _) => bail!(
             "no node {name:?} in this registry: give its id, its first {PREFIX_MIN} digits or more, or ip:port"
         ),
-        (Some(_), Some(_)) => bail!("{name:?} fits more than one node: give the whole id"),
+        (Some(_), Some(_)) => bail!("{name:?} matches more than one node: give the whole id"),
     }
 }
 

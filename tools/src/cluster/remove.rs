@@ -36,7 +36,7 @@ pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
     ensure!(
         leaving.slots.is_empty() || !leaving.has("fail"),
         "{node} is a master that has failed, and no replica has taken over: it may have the only copy of the newest writes. \
-         `holdfast status` says how to go on"
+         `holdfast status` says what to do next"
     );
     let first = match is_replica_set {
         true => "First let a replica take over: CLUSTER FAILOVER on that replica",
@@ -49,7 +49,7 @@ pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
             .fields(&["INFO", "replication"])?;
         ensure!(
             waits::last_of_several(&fields).as_ref() != Some(&leaving.id),
-            "{node} is the last replica in sync, so it has the only second copy. Wait until another replica is in sync, or remove that one first"
+            "{node} is the last replica in sync, so it holds the only copy besides the master's. Wait until another replica is in sync, or first remove the replicas that are out of sync"
         );
     }
     let unfenced_source = |line: &NodeLine| {
@@ -79,7 +79,7 @@ pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
         "{node} is no longer a member. If it still runs with its old directory, it quarantines its data: stop it"
     )?;
     if is_replica_set && lines.len() <= 3 {
-        writeln!(out, "fewer than three members are left, so there is no failover: holdfast cluster add")?;
+        writeln!(out, "fewer than three members are left, so there is no failover. Add a member with holdfast cluster add")?;
     }
     Ok(())
 }

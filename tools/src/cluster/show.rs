@@ -89,7 +89,7 @@ pub fn known(known: &KnownMetadata, me: NodeId, now_ms: u64) -> String {
     text.push_str(&table(Painter::for_stdout(), &head, &rows));
     text.push_str(
         "\nThe table shows the last state that this node has learnt. If the node was down or cut off while the others\n\
-         went on, it lacks their writes since then, even if it was in sync.\n",
+         kept running, it lacks the writes that they accepted in that time, even if it was in sync.\n",
     );
     text
 }
@@ -105,18 +105,18 @@ pub fn plan(known: &KnownMetadata, after: &Recovered, now_ms: u64) -> String {
         let outcome = match shard.outcome {
             ShardOutcome::Stays { master } => format!("stays with its master {}", name(registry, master)),
             ShardOutcome::TakenOver { from, by } => {
-                format!("{} leads in place of {}", name(registry, by), name(registry, from))
+                format!("{} becomes master in place of {}", name(registry, by), name(registry, from))
             }
             ShardOutcome::TakenOverOutOfSync { from, by } => {
                 is_behind = true;
                 let moved_in = match SlotRange::list(registry.moved_in(shard.shard)) {
                     slots if slots.is_empty() => slots,
                     slots => {
-                        format!("; of slots {slots} ALL keys, if they moved to the shard while it was away")
+                        format!("; so are ALL keys of slots {slots}, if these slots moved to the shard while the new master was away")
                     }
                 };
                 format!(
-                    "{} leads in place of {}, OUT OF SYNC: acknowledged writes it had not received are LOST{moved_in}",
+                    "{} becomes master in place of {}, OUT OF SYNC: acknowledged writes it had not received are LOST{moved_in}",
                     name(registry, by),
                     name(registry, from)
                 )
@@ -130,7 +130,7 @@ pub fn plan(known: &KnownMetadata, after: &Recovered, now_ms: u64) -> String {
     let _ = write!(
         text,
         "\nWhat may be lost:\n  * Decisions that a majority took without this node after {} ({}): promotions, slots, members, in-sync \
-         sets.\n  * Writes that a lost master acknowledged after such a decision had put the replica that leads now out of sync;\n    \
+         sets.\n  * Writes that a lost master acknowledged after such a decision had marked the replica that now becomes master as out of sync;\n    \
          with `write-ack local` also writes that this replica had not received. In all other cases a replica in \
          sync has every acknowledged write.\n",
         utc(known.written_ms),
@@ -142,7 +142,7 @@ pub fn plan(known: &KnownMetadata, after: &Recovered, now_ms: u64) -> String {
     let _ = write!(
         text,
         "\nThe nodes that are left become cluster {}. The nodes below can never join it with their data. If a majority of the\nold voters \
-         still runs somewhere, it may go on serving clients as the old cluster: make sure that these nodes are off.\n  {}\n",
+         still runs somewhere, it may continue to serve clients as the old cluster: make sure that these nodes are off.\n  {}\n",
         after.registry.cluster,
         if gone.is_empty() { "none".to_owned() } else { gone.join("\n  ") },
     );

@@ -31,7 +31,7 @@ pub fn shrink(arguments: &ShrinkArguments, out: &mut dyn Write) -> Result<()> {
     let login = &logins.for_nodes(addresses);
     let Some(before) = survey(addresses, login)? else { return Ok(writeln!(out, "{NONE_RUNS}")?) };
     if before.cluster.nodes.len() <= addresses.len() {
-        return Ok(writeln!(out, "there are no more members than these; nothing was changed")?);
+        return Ok(writeln!(out, "there are no more members than you named; nothing was changed")?);
     }
     let staying = staying(&before, addresses).context("no member was removed")?;
     let connect = |address: &String| {
@@ -67,7 +67,7 @@ pub fn shrink(arguments: &ShrinkArguments, out: &mut dyn Write) -> Result<()> {
             infos.iter().any(|info| info.get("cluster_votes_moving").is_some_and(|it| it == "1"));
         ensure!(
             !are_moving && voters.len() >= 3 && voters.iter().all(stays),
-            "the members were removed, but the votes have not moved"
+            "the members were removed, but their votes have not yet moved to the remaining members"
         );
         Ok(())
     })
@@ -83,7 +83,7 @@ fn staying<'s>(survey: &'s Survey, addresses: &[String]) -> Result<Vec<&'s Node>
     for (address, id) in addresses.iter().zip(&survey.ids) {
         let id = id.as_ref().with_context(|| format!("{address} does not answer"))?;
         let node = survey.cluster.nodes.iter().find(|node| node.id == *id);
-        let node = node.with_context(|| format!("{address} is no member"))?;
+        let node = node.with_context(|| format!("{address} is not a member"))?;
         ensure!(node.is_well, "{address} is not well: {}", node.state);
         ensure!(staying.iter().all(|other| other.id != *id), "{address} is named twice");
         staying.push(node);

@@ -44,16 +44,16 @@ pub struct WalArguments {
 
 #[derive(Subcommand)]
 enum WalVerb {
-    /// What has changed between two moments, and who did it; each FLUSHALL comes first
+    /// Show what changed between two points in time, and who changed it. FLUSHALL commands are listed first
     Diff(Box<diff::DiffArguments>),
-    /// Each change of one key: when, what, and who
+    /// Show each change of one key: when it happened, what changed, and who changed it
     History(Box<history::HistoryArguments>),
-    /// List the segments: LSN ranges, records, sealed or not, the durable watermark. Of an archive: its
-    /// moments
+    /// List the log's segments, with their LSN ranges, record counts, states and durable watermarks. For an
+    /// archive, list the points in time that can be restored
     Ls {
         /// A node's directory, its wal/, a quarantined log, or the URL of an archive
         dir: PathBuf,
-        /// Go on after damage
+        /// Continue past damage
         #[arg(long)]
         past_damage: bool,
     },
@@ -64,7 +64,7 @@ enum WalVerb {
         /// What to print
         #[command(flatten)]
         filter: dump::Filter,
-        /// Go on after damage; what is lost is reported on standard error
+        /// Continue past damage, and report the lost parts on standard error
         #[arg(long)]
         past_damage: bool,
     },
@@ -77,7 +77,7 @@ enum WalVerb {
     Stat {
         /// A node's directory, its wal/, a quarantined log, or the URL of an archive
         dir: PathBuf,
-        /// Go on after damage
+        /// Continue past damage
         #[arg(long)]
         past_damage: bool,
     },

@@ -265,7 +265,7 @@ fn read_archive(
             let first_ms = timeline.first_ms().unwrap_or(begins_ms).max(begins_ms);
             if begins_ms > 0 && first_ms > known_ms && until_ms.is_none_or(|until_ms| known_ms < until_ms) {
                 lacking.push(format!(
-                    "the archive lacks log of the shard {} from {} to {}",
+                    "the archive lacks the log of the shard {} from {} to {}",
                     short(shard),
                     utc(known_ms),
                     utc(first_ms)

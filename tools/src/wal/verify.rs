@@ -44,13 +44,13 @@ pub(super) fn verify(root: &Path, directory: &Path, out: &mut dyn Write) -> Resu
     let (identity, rows) = (data.identity(), || images.rows.values());
     ensure!(
         !identity.incomplete,
-        "this directory has only a part of its shard's keys: their copy was not finished"
+        "this directory has only a part of its shard's keys, because copying them to this node did not finish"
     );
     let needed = rows().map(|row| row.lsn).fold(identity.covered_lsn, Lsn::max);
     if end < needed {
         end = verify_log(directory, &mut std::io::sink())?;
     }
-    ensure!(end >= needed, "the log ends at LSN {end}, but the images reach to {needed}: its end is missing");
+    ensure!(end >= needed, "the log ends at LSN {end}, but the images reach to LSN {needed}: the end of the log is missing");
     let first = reader::open_segments(directory)?.segments.first().map(|segment| segment.header.first_lsn);
     let covered = DataDir::open_read_only(root)?.identity().covered_lsn;
     ensure!(
@@ -59,7 +59,7 @@ pub(super) fn verify(root: &Path, directory: &Path, out: &mut dyn Write) -> Resu
     );
     if identity.in_group {
         let read = log_directory(&data.metadata()).and_then(|log| verify_log(&log, &mut std::io::sink()));
-        read.context("the keys are whole, but the node cannot start as a member without its metadata")?;
+        read.context("the keys are intact, but the node cannot start as a member without its metadata")?;
     } else {
         password_file::load(root).map_err(anyhow::Error::msg)?;
     }
@@ -79,7 +79,7 @@ fn verify_images(root: &Path) -> Result<(DataDir, ImageRows)> {
             verified => return Ok((data, verified?)),
         }
     }
-    bail!("its images keep changing: stop the node, or check a snapshot")
+    bail!("the node's slot images keep changing during the check: stop the node, or check a snapshot of its directory")
 }
 
 /// Returns the end of the log.
@@ -116,7 +116,7 @@ fn verify_log(directory: &Path, out: &mut dyn Write) -> Result<Lsn> {
     if let Some(at) = last_write_ms.map(utc) {
         writeln!(
             out,
-            "its last write is from {at}. A log cannot tell if it is an older copy: compare that time"
+            "its last write is from {at}. This check cannot detect an outdated copy of a log, so make sure that this is the time you expect"
         )?;
     }
     if let Some(torn) = &found.torn {
@@ -125,7 +125,7 @@ fn verify_log(directory: &Path, out: &mut dyn Write) -> Result<Lsn> {
         if behind > 0 {
             writeln!(
                 out,
-                "{behind} bytes of records behind it were not known to be on the disk; the next start quarantines them"
+                "{behind} bytes of records after the torn tail were not known to be on the disk; the next start quarantines them"
             )?;
         }
     }
@@ -169,6 +169,6 @@ pub(super) fn verify_archive(archive: &Archive, out: &mut dyn Write) -> Result<(
     let records = counted(count, "record");
     Ok(writeln!(
         out,
-        "{records}: every CRC, LSN and slot sequence is right, and the newest moment and each backup have their objects. `holdfast restore --verify` reads the images, and checks older moments"
+        "{records}: every CRC, LSN and slot sequence is right, and no object is missing for the newest point in time or for any backup. `holdfast restore --verify` reads the images, and checks older points in time"
     )?)
 }

@@ -30,8 +30,7 @@ pub(super) struct Filter {
     /// Only records that touch this key
     #[arg(long)]
     pub(super) key: Option<String>,
-    /// From this LSN on; a log that was quarantined is printed from its truncation on, unless this says
-    /// otherwise
+    /// Start at this LSN. By default, a quarantined log is printed from the LSN at which it was truncated
     #[arg(long)]
     pub(super) from: Option<u64>,
     /// Only records before this LSN
@@ -153,7 +152,7 @@ fn print_record(
     let what = match fragment {
         _ if !texts.is_empty() => texts.join("; "),
         Some(_) => {
-            "a fragment of a long change; the last one shows it, if --from is not after the first".to_owned()
+            "a fragment of a long change; the last fragment shows the change, unless --from skips the first fragment".to_owned()
         }
         None => format!("{:?}", header.kind),
     };
