@@ -365,7 +365,7 @@ fn a_backup_of_a_running_cluster_is_one_moment_and_has_all_kinds_of_data() {
     assert!(failed(&storage.holdfast(&["restore-point", "now", "--node", node])).contains("has no archive"));
     let by_time = failed(&storage.holdfast(&["restore", "--archive", &url, "--until", "-1s", "--verify"]));
     assert!(
-        by_time.contains("A backup is restored by its name") && by_time.contains("restore point backup-"),
+        by_time.contains("To restore a backup, give its name") && by_time.contains("restore point backup-"),
         "{by_time}"
     );
 
@@ -431,7 +431,7 @@ fn a_backup_of_a_running_cluster_is_one_moment_and_has_all_kinds_of_data() {
         "--into",
         &empty.address().to_string(),
     ]));
-    assert!(into_lone.contains("does not take 1 key, such as \"ranks\""), "{into_lone}");
+    assert!(into_lone.contains("rejects 1 key, such as \"ranks\""), "{into_lone}");
     let cache = Node::started(
         SUITE.binary,
         &storage.root.path().join("cache"),

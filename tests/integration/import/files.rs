@@ -71,7 +71,7 @@ fn a_file_that_is_damaged_or_has_keys_of_modules_leaves_the_target_empty_and_ope
     std::fs::write(folder.path().join("a.1.incr.aof"), &many).unwrap();
     for (manifest, complaint) in [
         ("", "names no file"),
-        ("file base.rdb seq 1 type b\nfile a.1.incr.aof seq 1 type i", "it is empty"),
+        ("file base.rdb seq 1 type b\nfile a.1.incr.aof seq 1 type i", "the file is empty"),
         ("file a.1.base.aof seq 1 type b", "does not name a.1.incr.aof"),
         ("file a.1.incr.aof seq 1 type i", "does not name a.1.base.aof"),
     ] {

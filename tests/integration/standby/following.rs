@@ -92,7 +92,7 @@ fn everything_comes_from_three_shards_into_two_while_shards_come_and_go() {
     // Each master of the source has its own functions, and here they clash.
     source.ask(0, &["FUNCTION", "LOAD", &LIBRARY.replace("shop", "renamed")]);
     wait_for("the trouble", TIMEOUT, || {
-        Some(status(to).to_string()).filter(|it| !it.contains("do not fit together"))
+        Some(status(to).to_string()).filter(|it| !it.contains("conflict with each other"))
     });
     call(&mut near, "SET meanwhile 1");
     wait_for("the key", TIMEOUT, || Some(call(&mut far, "EXISTS meanwhile").flat()).filter(|it| it != "1"));

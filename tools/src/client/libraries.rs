@@ -22,7 +22,7 @@ pub(crate) fn libraries(node: &mut NodeClient) -> Result<BTreeMap<String, Vec<u8
         .into_iter()
         .map(library)
         .collect::<Option<_>>()
-        .context("FUNCTION LIST has another form than Redis's")
+        .context("the reply to FUNCTION LIST is not in the format that Redis uses")
 }
 
 /// Loads libraries at a master. Without `replace`, existing libraries stay as they are.

@@ -72,7 +72,7 @@ impl Servers {
             )),
             ("", "") | ("redis" | "rediss", "" | "0") => None,
             ("redis" | "rediss", _) => {
-                bail!("{scheme}://{rest} names a database, but all are copied: leave out /{path}")
+                bail!("{scheme}://{rest} names a database, but all databases are copied: leave out /{path}")
             }
             ("", _) => bail!("there is no file or directory {rest}, and it is not HOST:PORT"),
             _ => bail!("{scheme}:// is not known: use redis://, rediss:// or sentinel://"),
@@ -199,7 +199,7 @@ impl Servers {
             let mut sentinel = self.connect_to_sentinel(address)?;
             let master: Option<(String, u16)> = sentinel
                 .call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", name])
-                .context("a Sentinel's password is given in HOLDFAST_SENTINEL_PASSWORD")?;
+                .context("if the Sentinel needs a password, give it in HOLDFAST_SENTINEL_PASSWORD")?;
             let (host, port) =
                 master.with_context(|| format!("the Sentinel {address} knows no master called {name}"))?;
             return alone(address_text(&host, port));
@@ -223,12 +223,12 @@ impl Servers {
             ensure!(
                 !master.has("fail") && !master.has("fail?"),
                 Failure::NoAnswer
-                    .saying(format!("the master {} has failed, says {address}", master.address()))
+                    .saying(format!("{address} reports that the master {} has failed", master.address()))
             );
             slots.iter().for_each(|slot| owners[usize::from(slot % SLOT_COUNT)] = index as u16);
         }
         ensure!(!masters.is_empty(), "{address} has no master yet: first run holdfast cluster create");
-        ensure!(!owners.contains(&u16::MAX), "not all slots have a master, says {address}");
+        ensure!(!owners.contains(&u16::MAX), "{address} reports that not all slots have a master");
         let masters = masters.iter().map(|(_, master)| master.address()).collect();
         let is_cluster = node.replica_set()?.is_none();
         Ok((Layout { masters, owners, is_cluster }, nodes.iter().map(|node| node.address()).collect()))

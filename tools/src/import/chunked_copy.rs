@@ -178,7 +178,7 @@ impl ChunkedCopy<'_, '_> {
         if let Some(long) = elements.iter().find(|element| element.len() > self.longest) {
             let (bytes, longest) = (long.len(), self.longest);
             let why = format!(
-                "an element has {bytes} bytes, and the target takes at most {longest} (proto-max-bulk-len)"
+                "an element has {bytes} bytes, and the target accepts at most {longest} (proto-max-bulk-len)"
             );
             return Err(Unfit(why).into());
         }
@@ -214,7 +214,7 @@ impl ChunkedCopy<'_, '_> {
         }
         let answers = self.send(&chunk)?;
         if is_further && !matches!(answers.get(1), Some(Value::Int(1..))) {
-            return Err(Unfit("the target has removed the first part before the rest came".to_owned()).into());
+            return Err(Unfit("the target has removed the first part of the value before the rest arrived".to_owned()).into());
         }
         Ok(())
     }

@@ -264,7 +264,7 @@ impl Comparison {
             keys.iter().flat_map(|key| [vec![b"TYPE", *key], vec![b"MEMORY", b"USAGE", key]]).collect();
         let mut questions: Vec<(usize, [Vec<&[u8]>; 2])> = Vec::new();
         for (index, about) in ask(source, part.database, &about)?.chunks_exact(2).enumerate() {
-            let Value::SimpleString(kind) = &about[0] else { bail!("TYPE has given no name") };
+            let Value::SimpleString(kind) = &about[0] else { bail!("the reply to TYPE is not the name of a type") };
             let length: &[u8] = match Type::named(kind) {
                 None if kind != "none" => continue,
                 None | Some(Type::String) => b"STRLEN",
@@ -366,7 +366,7 @@ impl Comparison {
                 let prints = this.prints(sides, part, &keys, large_bytes)?;
                 if let Some(index) = prints.iter().position(|(source, target)| source != target) {
                     let (key, database) = (keys[index].escape_ascii(), part.database);
-                    bail!("the key \"{key}\" of database {database} differs. If it is written anew at the source, the target gets that");
+                    bail!("the key \"{key}\" of database {database} differs between the source and the target. Write the key again at the source, so that the import copies the new value");
                 }
                 compared += keys.len() as u64;
             }
@@ -379,7 +379,7 @@ impl Comparison {
             let differs = source.keys().chain(target.keys()).find(|database| counts_keys && source.get(database) != target.get(database));
             if let Some(database) = differs {
                 let [source, target] = [&source, &target].map(|side| side.get(database).copied().unwrap_or_default());
-                bail!("database {database} has {} keys at the source, of which {} expire, and at the target {} and {}", source.0, source.1, target.0, target.1);
+                bail!("database {database} has {} keys at the source, of which {} expire, but the target has {} keys, of which {} expire", source.0, source.1, target.0, target.1);
             }
             let keys = grouped(target.values().map(|(keys, _)| keys).sum());
             let side = if counts_keys { "on both sides" } else { "at the target (not compared, because of --without)" };

@@ -32,7 +32,7 @@ fn no_import(target: &Target, state: &State) -> String {
     match state.get("phase") {
         "switched" => format!("{name} has been switched from {source} already: {}", state.get("summary")),
         "cancelled" => format!("the import from {source} to {name} was cancelled"),
-        _ => format!("no import runs into {name}"),
+        _ => format!("no import into {name} is running"),
     }
 }
 
@@ -56,12 +56,12 @@ pub(super) fn ask_for_switch(target: &Arc<Target>) -> Result<()> {
         match state.at(STREAM) {
             ASKED if began.elapsed() > TAKE_TIMEOUT && first.note(&run, STREAM, ASKED, "")? => {
                 bail!(
-                    "not switched: no import answers. Start it again with --follow; it goes on where it was.\n{if_lost}"
+                    "not switched: no import answers. Start the import again with --follow; it continues where it stopped.\n{if_lost}"
                 );
             }
             ASKED | TAKEN => ensure!(
                 began.elapsed() < ANSWER_TIMEOUT,
-                "the import has not answered: look at its screen, or start it again"
+                "the import has not answered: check the output of the import, or start the import again"
             ),
             other => {
                 let why = other.strip_prefix(REFUSED).unwrap_or("the import has begun again");
@@ -88,7 +88,7 @@ fn report_switch(target: &Arc<Target>, first: &mut Master) -> Result<()> {
             bail!(
                 "{}",
                 failure.unwrap_or(
-                    "the import has not finished --on-switch: look at its screen, or start it again"
+                    "the import has not finished --on-switch: check the output of the import, or start the import again"
                 )
             );
         }
@@ -107,7 +107,7 @@ pub(crate) fn open_without_source(servers: Servers, ask: impl FnOnce(bool) -> Re
     }
     ensure!(
         states.iter().all(|state| state.get("phase") == "importing"),
-        "a batch was applied to {name} only in part, so it has no past state of {source}. holdfast import --cancel empties it"
+        "a batch was applied to {name} only in part, so its data does not match {source} at any point in time. To empty the target, run holdfast import --cancel"
     );
     let (shards, mut is_complete) = (shards_in(&states[0]), true);
     print_line(format!("{name} is the target of an import from {source}."));
@@ -117,9 +117,9 @@ pub(crate) fn open_without_source(servers: Servers, ask: impl FnOnce(bool) -> Re
         is_complete &= offset.is_some();
         print_line(match offset {
             Some(offset) => {
-                format!("It has master {} of the source up to replication offset {offset}.", shard + 1)
+                format!("The target contains the data of master {} of the source up to replication offset {offset}.", shard + 1)
             }
-            None => format!("Its copy of master {} of the source is NOT COMPLETE.", shard + 1),
+            None => format!("The target's copy of master {} of the source is NOT COMPLETE.", shard + 1),
         });
     }
     let applied_ms = states.iter().filter_map(|state| state.get("applied-ms").parse().ok()).max();

@@ -204,7 +204,7 @@ impl<'c, 's> Copier<'c, 's> {
     fn copy_alone(&mut self, dumped: &Dumped) -> Result<()> {
         let Dumped { name, payload, ttl_ms } = dumped;
         let is_copied = if payload.len() > self.target.limits.longest {
-            self.copy_in_chunks(name, *ttl_ms, "it is too long for one command".to_owned())?
+            self.copy_in_chunks(name, *ttl_ms, "the value is too long for one command".to_owned())?
         } else {
             match self.target.run(&[self.restore(dumped)])? {
                 Ok(_) => true,

@@ -26,7 +26,7 @@ fn files_of(path: &Path) -> Result<Vec<PathBuf>> {
         Vec::from_iter(unnamed.extract_if(.., |file| file.extension().is_some_and(|it| it == "manifest")));
     let [manifest] = &manifests[..] else {
         bail!(
-            "it has {} files *.manifest, and an appendonlydir has one. For a snapshot, name the file dump.rdb itself",
+            "the directory contains {} *.manifest files, but an appendonlydir contains exactly one. To import a snapshot, name the file dump.rdb itself",
             manifests.len()
         );
     };
@@ -38,7 +38,7 @@ fn files_of(path: &Path) -> Result<Vec<PathBuf>> {
         let field = |name: &[u8]| words.chunks_exact(2).find(|pair| pair[0] == name).map(|pair| &pair[1][..]);
         let (name, kind) = field(b"file")
             .zip(field(b"type"))
-            .with_context(|| format!("its manifest has the line {line:?}"))?;
+            .with_context(|| format!("the manifest contains an invalid line: {line:?}"))?;
         let file = path.join(&*String::from_utf8_lossy(name));
         unnamed.retain(|other| *other != file);
         has_base |= kind == b"b";
@@ -49,7 +49,7 @@ fn files_of(path: &Path) -> Result<Vec<PathBuf>> {
             _ => {}
         }
     }
-    ensure!(!files.is_empty(), "its manifest names no file");
+    ensure!(!files.is_empty(), "the manifest names no file");
     // A crash during a rewrite may leave a second base file, or an empty increment.
     for file in unnamed {
         let name = file.file_name().unwrap_or_default().to_string_lossy();
@@ -58,7 +58,7 @@ fn files_of(path: &Path) -> Result<Vec<PathBuf>> {
         let is_needed = name.ends_with(".incr.aof") || !has_base && is_base;
         ensure!(
             !is_needed || file.metadata()?.len() == 0,
-            "its manifest does not name {name}, so writes may be missing. Copy the server's folder again, into an empty one"
+            "the manifest does not name {name}, so writes may be missing. Copy the server's directory again, into an empty directory"
         );
     }
     Ok(files)
@@ -77,9 +77,9 @@ fn replay_file(replay: &mut Replay, path: &Path, input: impl Read) -> Result<()>
             }
             Box::new(file.into_rest())
         }
-        [] if is_rdb => bail!("it is empty, and even the RDB file of an empty server is not"),
+        [] if is_rdb => bail!("the file is empty (0 bytes), so it is not a valid RDB file"),
         [] | [b'*' | b'#', ..] => Box::new(input),
-        _ => bail!("it is neither an RDB file nor an append-only file"),
+        _ => bail!("the file is neither an RDB file nor an append-only file"),
     };
     replay.batches.database = 0;
     let mut bytes = vec![0; 256 << 10];
@@ -125,7 +125,7 @@ pub(super) fn import(paths: &[&Path], target: &Arc<Target>, tally: &Arc<Tally>) 
     if let Err(error) = filled {
         let outcome = match target.change_all(&["CANCEL"]) {
             Ok(_) => "The target is empty again",
-            Err(_) => "The target is not complete: run this again, or holdfast import --cancel",
+            Err(_) => "The target is not complete: run this command again, or run holdfast import --cancel",
         };
         bail!("{error:#}. {outcome}");
     }

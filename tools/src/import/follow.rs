@@ -83,7 +83,7 @@ impl Follow {
             return Ok(());
         }
         let layout = self.source.layout().context(
-            "the source cannot be asked (its user is in the URL, its password in HOLDFAST_FROM_PASSWORD; rediss:// means TLS)",
+            "cannot query the source (give the user in the URL and the password in HOLDFAST_FROM_PASSWORD; use rediss:// for TLS)",
         )?;
         let (about, is_old) = self.describe(&layout)?;
         self.indexes(&layout)?;
@@ -95,7 +95,7 @@ impl Follow {
         ));
         if let Some((name, _)) = self.source.sentinels() {
             print_line(format!(
-                "at the switch the Sentinels forget {name}: for a way back, keep a copy of their configuration files"
+                "at the switch the Sentinels forget {name}: to be able to roll back, keep a copy of their configuration files"
             ));
         }
         // Report problems with the fence now, rather than at the switch.
@@ -121,7 +121,7 @@ impl Follow {
                 failures = if began.elapsed() > STEADY { 1 } else { failures + 1 };
                 ensure!(
                     failures <= COPIES_MAX,
-                    "the copy has begun {failures} times, and would again: {error:#}"
+                    "stopping the import, because the copy has begun {failures} times and would have to begin again: {error:#}"
                 );
                 self.check_source_has_data(&screen)?;
                 screen.say(format!("the copy begins again: {error:#}"));
@@ -141,7 +141,7 @@ impl Follow {
         let (there, here) = (self.source.key_count(&self.settled_layout(screen))?, self.target.key_count()?);
         ensure!(
             here <= 2 * there,
-            "the copy would begin again, but the source has only {} keys and the target {}: the source may have lost its data. To keep the target's: holdfast standby promote --to {}",
+            "the copy would begin again, but the source has only {} keys and the target {}: the source may have lost its data. To keep the target's data, run: holdfast standby promote --to {}",
             grouped(there),
             grouped(here),
             self.target.servers.name
@@ -159,7 +159,7 @@ impl Follow {
         }
         let cancel = format!("holdfast import --cancel --to {}", target.servers.name);
         anyhow::anyhow!(
-            "{error:#}\nThe target only serves reads. The same command goes on; {cancel} empties and opens it"
+            "{error:#}\nThe target only serves reads. To continue the import, run the same command again. To empty the target and open it for writes, run {cancel}"
         )
     }
 
@@ -169,7 +169,7 @@ impl Follow {
         ensure!(
             !self.terms.keeps_source
                 || is_alone(layout) && is_alone(&self.target.layout) && !self.source.has_sentinels(),
-            "--keep-source is for one server without Sentinels, and a target that is a lone node or a replica set"
+            "--keep-source requires a source that is one server without Sentinels, and a target that is a lone node or a replica set"
         );
         let mut databases = BTreeSet::new();
         for address in &layout.masters {
@@ -233,7 +233,7 @@ impl Follow {
         };
         ensure!(
             all.is_empty() || !is_sharded()?,
-            "the source has search indexes, and a sharded cluster has no search (--without 'FT.*' leaves them out)"
+            "the source has search indexes, and a sharded cluster does not support search (--without 'FT.*' leaves them out)"
         );
         Ok(all)
     }
@@ -270,7 +270,7 @@ impl Follow {
         }
         print_line(format!("switched already: {}", state.get("summary")));
         if state.at(FINISHED).is_empty() {
-            print_line("that run has not finished: --on-switch and the steps at the source follow now");
+            print_line("running --on-switch and the steps at the source now, because the run that switched has not finished them");
             run_hook(&self.terms, &self.source, target)?;
             let note = state.at(fence::STREAM);
             let masters = if self.terms.keeps_source {
@@ -296,10 +296,10 @@ impl Follow {
         if !state.at(fence::STREAM).is_empty() {
             match fence::lift(&self.source, state.at(fence::STREAM)) {
                 Ok(()) => print_line(
-                    "the last run had been broken off during the switch: the source takes writes again",
+                    "the last run was interrupted during the switch: the source takes writes again",
                 ),
                 Err(error) => print_line(format!(
-                    "warning: the last run had been broken off during the switch, and {error:#}"
+                    "warning: the last run was interrupted during the switch, and {error:#}"
                 )),
             }
         }
@@ -318,7 +318,7 @@ impl Follow {
             let settled = self.source.layout().and_then(|layout| {
                 for address in &layout.masters {
                     let mut master = self.source.connect(address)?;
-                    ensure!(!layout.is_cluster || !moves_slots(&mut master)?, "slots move at {address}");
+                    ensure!(!layout.is_cluster || !moves_slots(&mut master)?, "slots are moving at {address}");
                 }
                 Ok(layout)
             });
@@ -379,7 +379,7 @@ impl Follow {
                 () if trouble.is_some() => trouble.clone(),
                 () if !is_copied => Some("the copy is not complete".to_owned()),
                 () if !comparison.is_through() => {
-                    Some(format!("only {} % are compared", comparison.percent()))
+                    Some(format!("only {} % of the keys are compared", comparison.percent()))
                 }
                 () if !is_close => Some(format!("the target is {:.2} s behind", live.lag.as_secs_f64())),
                 () => None,
@@ -428,7 +428,7 @@ impl Follow {
                 }
                 Outcome::Undone(why) => {
                     screen
-                        .say(format!("not switched: {why}. The source takes writes, and the import goes on"));
+                        .say(format!("not switched: {why}. The source takes writes, and the import continues"));
                     if is_asked {
                         first.note(run, control::STREAM, TAKEN, &format!("{REFUSED}{why}"))?;
                     }

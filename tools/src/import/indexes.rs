@@ -23,7 +23,7 @@ use crate::client::servers::Servers;
 pub(super) fn read(source: &mut NodeClient) -> Result<Vec<Command>> {
     let names = match source.call::<Vec<String>>(&["FT._LIST"]) {
         Err(error) if has_no_search(Failure::of(&error)) => return Ok(Vec::new()),
-        names => names.context("it is not known whether the source has search indexes (--without 'FT.*')")?,
+        names => names.context("cannot find out whether the source has search indexes (--without 'FT.*' leaves all indexes out)")?,
     };
     let address = source.address.clone();
     let read = |name: &String| {
@@ -127,7 +127,7 @@ fn command(name: &str, info: &[Value]) -> Result<Command> {
                             continue;
                         }
                         ("indexes_all", _) => continue,
-                        _ => bail!("it has the option {option}"),
+                        _ => bail!("the index has the option {option}, which is not supported"),
                     });
                 }
             }
@@ -141,7 +141,7 @@ fn command(name: &str, info: &[Value]) -> Result<Command> {
 
 /// The words of FT.CREATE for one field.
 fn field(described: &[String]) -> Result<Vec<String>> {
-    let [_, source, _, name, _, kind, rest @ ..] = described else { bail!("FT.INFO has an unknown form") };
+    let [_, source, _, name, _, kind, rest @ ..] = described else { bail!("the reply to FT.INFO has an unknown format") };
     let (mut words, mut rest) = (vec![source.clone(), "AS".to_owned(), name.clone(), kind.clone()], rest);
     if let [word, algorithm, after @ ..] = rest
         && word == "algorithm"

@@ -83,7 +83,8 @@ pub struct ImportArguments {
     /// Copy the source's users, too
     #[arg(long)]
     with_users: bool,
-    /// With --follow and from files: leave out the keys of this module type, or this command; may have `*`
+    /// With --follow and from files: leave out the keys of this module type, or this command.
+    /// `*` is a wildcard
     #[arg(long, value_name = "TYPE")]
     without: Vec<String>,
     /// Copy only keys that match this pattern, as SCAN's MATCH; not with --follow or from files
@@ -92,7 +93,7 @@ pub struct ImportArguments {
     /// Replace keys that the target has already; without this option they stay as they are
     #[arg(long, conflicts_with = "follow")]
     replace: bool,
-    /// Copy into an empty target and follow the source's changes until the switch; run again, it goes on
+    /// Copy into an empty target and follow the source's changes until the switch. Run again to resume
     #[arg(long, requires = "from", help_heading = LIVE)]
     follow: bool,
     /// Tell the running import to switch; with --follow: switch as soon as both sides are compared
@@ -104,7 +105,7 @@ pub struct ImportArguments {
     /// A shell command that sends the clients to the target; it runs when the target takes writes
     #[arg(long, value_name = "CMD", help_heading = LIVE)]
     on_switch: Option<String>,
-    /// A switch that would hold writes back for longer is undone; default: 1s
+    /// Roll back a switch that would pause writes for longer than this; default: 1s
     #[arg(long, value_name = "TIME", value_parser = parse_pause, help_heading = LIVE)]
     max_pause: Option<Duration>,
     /// After the switch from one server to a lone node or a replica set, make that server a replica of the
@@ -128,7 +129,7 @@ pub struct ImportArguments {
     login: Login,
 }
 
-const LIVE: &str = "Moving in while the source serves";
+const LIVE: &str = "Importing while the source serves clients";
 
 /// Reads `1.5`, `1.5s` or `500ms`.
 pub(crate) fn parse_pause(text: &str) -> Result<Duration, &'static str> {
@@ -154,7 +155,7 @@ pub fn import(arguments: &ImportArguments) -> Result<()> {
         || arguments.spool.is_some();
     ensure!(
         arguments.follow || !has_terms,
-        "--max-pause, --on-switch, --keep-source and --spool belong to the import with --follow. Start it again with them; it goes on where it was"
+        "--max-pause, --on-switch, --keep-source and --spool belong to the import with --follow. Start that import again with these options; it continues where it stopped"
     );
     let to = Servers::for_target(&arguments.to, &arguments.login)?;
     let source =
@@ -331,7 +332,7 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
             })
             .collect();
         problems.push(format!(
-            "some keys were not copied, because one of the servers refused it: {}",
+            "some keys were not copied, because the source or the target rejected them: {}",
             kinds.join(", ")
         ));
     }

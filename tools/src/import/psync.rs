@@ -64,7 +64,7 @@ impl<'w> Link<'w> {
         let mut tried = (&*host, port)
             .to_socket_addrs()?
             .map(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT));
-        let first = tried.next().context("its name has no address")?;
+        let first = tried.next().context("the source's host name does not resolve to an address")?;
         let mut tcp = first.or_else(|error| tried.find_map(Result::ok).ok_or(error))?;
         tcp.set_nodelay(true)?;
         tcp.set_write_timeout(Some(CONNECT_TIMEOUT))?;
@@ -113,7 +113,7 @@ impl<'w> Link<'w> {
     fn read_more(&mut self) -> Result<()> {
         ensure!((self.is_wanted)(), "another server is the master now");
         match self.socket.read(&mut self.buffer) {
-            Ok(0) => bail!("it has closed the connection"),
+            Ok(0) => bail!("the source has closed the connection"),
             Ok(length) => {
                 self.unread.extend_from_slice(&self.buffer[..length]);
                 self.heard = Instant::now();
@@ -126,7 +126,7 @@ impl<'w> Link<'w> {
             {
                 ensure!(
                     self.heard.elapsed() < SILENCE_MAX,
-                    "it has been silent for {} s",
+                    "the source has been silent for {} s",
                     SILENCE_MAX.as_secs()
                 );
             }
@@ -154,7 +154,7 @@ impl<'w> Link<'w> {
         let line = self.line()?;
         let Some(mark) = line.strip_prefix("$EOF:") else {
             let length = line.strip_prefix('$').and_then(|length| length.parse::<usize>().ok());
-            let mut left = length.with_context(|| format!("it has sent {line:?} instead of a file"))?;
+            let mut left = length.with_context(|| format!("the source has sent {line:?} instead of an RDB file"))?;
             loop {
                 let length = left.min(self.unread.len());
                 take(self.unread.drain(..length).as_slice())?;

@@ -123,7 +123,7 @@ impl Replay {
             Share::Shard(source, index) => ensure!(
                 source.owner(key) == *index,
                 StartOver(format!(
-                    "slots move, or the key \"{}\" is left over at {}",
+                    "slots are moving, or the key \"{}\" is left over at {}",
                     key.escape_ascii(),
                     source.masters[*index]
                 ))
@@ -134,7 +134,7 @@ impl Replay {
                 let hash = named_by.hasher().hash_one((self.batches.database, key));
                 ensure!(
                     named_by.entry(hash).or_insert(*file) == file,
-                    "an earlier source has the key \"{}\", too. If it has moved between them, run BGREWRITEAOF at each first",
+                    "an earlier source has the key \"{}\", too. If the key has moved between the servers, first run BGREWRITEAOF on each server",
                     key.escape_ascii()
                 );
             }
@@ -150,7 +150,7 @@ impl Replay {
     pub fn load(&mut self, file: &mut FileReader<impl Read>, is_wanted: impl Fn() -> bool) -> Result<u64> {
         let (mut selected, mut refused) = (0, BTreeMap::new());
         while let Some(item) = file.next_item()? {
-            ensure!(is_wanted(), "the copy was given up");
+            ensure!(is_wanted(), "the copy was aborted");
             match item {
                 Item::Key(key) if refused.is_empty() => self.load_key(&key)?,
                 Item::Key(_) => {}
@@ -166,7 +166,7 @@ impl Replay {
                 Item::SearchIndexes(count) => {
                     ensure!(
                         self.tally.may_leave_out("FT.CREATE"),
-                        "it defines {count} search indexes, which only an import from a running server can copy \
+                        "the file defines {count} search indexes, which only an import from a running server can copy \
                          (--without 'FT.*' leaves them out; repeat your FT.CREATE afterwards)"
                     );
                     self.tally.left_out.lock().insert("search indexes".to_owned(), count);
@@ -299,7 +299,7 @@ impl Replay {
             Ok((C::Cluster, _)) | Err(_)
                 if is_shard && ["CLUSTER", "TRIMSLOTS", "SFLUSH"].iter().any(|name| is(args[0], name)) =>
             {
-                bail!(StartOver("slots move at the source".into()));
+                bail!(StartOver("slots are moving at the source".into()));
             }
             // These commands change no data. PFCOUNT only caches a count that can be computed again.
             Ok((C::Ping | C::Replconf | C::Publish | C::Spublish | C::Script | C::Pfcount, _)) => {
@@ -326,12 +326,12 @@ impl Replay {
                     bail!(StartOver(format!("a shard of the source has run '{}'", spec.name)))
                 }
                 Share::Some(_) => bail!(
-                    "it has '{}', which would hit the keys of the other files: run BGREWRITEAOF first",
+                    "the file contains '{}', which would also affect the keys of the other files: run BGREWRITEAOF first",
                     spec.name
                 ),
             },
             C::Eval | C::Evalsha => bail!(
-                "the source passes on scripts instead of their effects: set lua-replicate-commands yes there"
+                "the source replicates scripts instead of their effects: set lua-replicate-commands yes at the source"
             ),
             _ => {}
         }

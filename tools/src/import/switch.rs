@@ -92,7 +92,7 @@ impl Switch<'_> {
             fence.raise(true)?;
             self.check_masters(&mut fence)?;
             self.catch_up(&mut fence.masters, deadline)?;
-            ensure!(Instant::now() < deadline, "it takes longer than --max-pause");
+            ensure!(Instant::now() < deadline, "the switch takes longer than --max-pause");
             Ok(found)
         })();
         let found = match prepared {
@@ -118,7 +118,7 @@ impl Switch<'_> {
                 return Err(error);
             }
             bail!(
-                "the switch was broken off, and the source takes no writes: {error:#}. Run the same command again"
+                "the switch was interrupted, and the source takes no writes: {error:#}. Run the same command again"
             );
         }
         let hooked = run_hook(self.terms, self.source, self.target);
@@ -187,7 +187,7 @@ impl Switch<'_> {
             ensure!(is_replica, "{} has become a master", replica.address);
         }
         for master in fence.masters.iter_mut().filter(|_| now.is_cluster) {
-            ensure!(!moves_slots(master)?, "slots move at the source");
+            ensure!(!moves_slots(master)?, "slots are moving at the source");
         }
         Ok(())
     }
@@ -250,12 +250,12 @@ pub(super) fn leave_source(
         master.call::<()>(&["REPLICAOF", &host, &port.to_string()])?;
         fence::lift(source, note)?;
         Ok(format!(
-            "{} is a replica of the target now. The way back: stop the writers, then REPLICAOF NO ONE there",
+            "{} is a replica of the target now. To roll back: stop the writers, then run REPLICAOF NO ONE on that replica",
             master.address
         ))
     })();
     let left = left.map_err(|error: anyhow::Error| {
-        error.context("the switch is done, and the source refuses writes, but")
+        error.context("the switch is done, and the source refuses writes, but a final step at the source has failed")
     });
     Ok([vec![left?], released?].concat().join("\n"))
 }

@@ -203,7 +203,7 @@ impl Master {
                 let layout = self.target.servers.layout()?;
                 ensure!(
                     layout.owners == self.target.layout.owners,
-                    "its masters have other slots than at the beginning"
+                    "the target's masters have other slots than when the import began"
                 );
                 let mut client = self.target.servers.connect(&layout.masters[self.index])?;
                 client.set_answer_timeout(timeout)?;

@@ -23,12 +23,12 @@ fn set_users(lines: &[String], target: &Servers) -> Result<String> {
         let words: Vec<&str> = line.split(' ').collect();
         let ["user", name, rules @ ..] = &words[..] else { continue };
         if *name == own {
-            left = format!("; not {own}, as whom this import is logged in at the target");
+            left = format!("; not {own}, because this import is logged in at the target as that user");
             if own == "default"
                 && (rules.contains(&"off") || !rules.contains(&"nopass"))
                 && target.login.password.is_none()
             {
-                left += ". WARNING: so anybody may use the target without a password, unlike the source. Change that user after the switch";
+                left += ". WARNING: anybody may use the target without a password, unlike the source. Change the user default after the switch";
             }
             continue;
         }

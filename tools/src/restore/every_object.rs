@@ -21,7 +21,7 @@ pub(super) fn verify(catalog: &Catalog) -> Result<()> {
     let verified = verified?;
     for (shard, first_ms, last_ms) in &verified.whole {
         let (shard, first, last) = (short(*shard), utc(*first_ms), utc(*last_ms));
-        print_line(format!("shard {shard}: the objects of every moment from {first} to {last} are valid"));
+        print_line(format!("shard {shard}: the objects of every point in time from {first} to {last} are valid"));
     }
     for timeline in catalog.timelines.iter().filter(|timeline| timeline.is_overruled) {
         print_line(format!("left out: {}, a branch that was not chosen", timeline.id.folder()));
@@ -32,7 +32,7 @@ pub(super) fn verify(catalog: &Catalog) -> Result<()> {
     }
     let garbled = verified.garbled.iter().map(|(object, what)| format!("{object}: {what}"));
     let lost = verified.lost.iter().map(|(shard, until_ms)| {
-        format!("moments of the shard {} before {} cannot be restored", short(*shard), utc(*until_ms))
+        format!("points in time of the shard {} before {} cannot be restored", short(*shard), utc(*until_ms))
     });
     let restore_points = verified.lost_restore_points.iter().map(|(name, why)| {
         format!(
@@ -43,7 +43,7 @@ pub(super) fn verify(catalog: &Catalog) -> Result<()> {
     let faults: Vec<String> = lost.chain(restore_points).chain(garbled).collect();
     ensure!(
         faults.is_empty(),
-        "the archive is damaged, {}:\n  {}\nPut valid objects back if you can. `holdfast archive repair` has the masters repair what they can, and accepts the rest; a damaged restore point or backup has to be deleted",
+        "the archive is damaged, {}:\n  {}\nPut valid objects back if you can. `holdfast archive repair` makes the masters repair what they can, and accepts the remaining damage; a damaged restore point or backup has to be deleted",
         counted(faults.len() as u64, "fault"),
         faults[..faults.len().min(FAULTS_SHOWN)].join("\n  ")
     );

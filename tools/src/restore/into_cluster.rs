@@ -208,7 +208,7 @@ pub(super) fn restore(
     let libraries = match done {
         Err(error) if sender.missing > 0 && !terms.is_dry => {
             bail!(
-                "{error:#}. {} had come back by then, and stay. When that is corrected, the same command brings the rest",
+                "{error:#}. {} had come back before this error, and stay in the target. Correct the error, then run the same command again to restore the rest",
                 counted(sender.missing, "key")
             )
         }
@@ -233,7 +233,7 @@ pub(super) fn restore(
         > 0;
     ensure!(
         has_any || reading.is_all() || !sender.unmerged.is_empty(),
-        "no such key existed then. --only takes a whole name, --pattern one with *; `holdfast wal history KEY` shows when a key existed"
+        "no such key existed then. --only takes an exact key name, and --pattern takes a pattern with *; `holdfast wal history KEY` shows when a key existed"
     );
     let since =
         |(process, count): (String, u64)| count.saturating_sub(*evicted_before.get(&process).unwrap_or(&0));
@@ -459,7 +459,7 @@ impl Sender<'_> {
         for name in lacking {
             self.note_refused(
                 name,
-                "this moment lacks parts of the set; those stay as they are in the target",
+                "the archive lacks parts of the set at this point in time; those parts stay as they are in the target",
             );
         }
         Ok(())
@@ -544,13 +544,13 @@ impl Sender<'_> {
         print_locks(self.locks);
         if self.ended_again > 0 {
             print_line(format!(
-                "Left out: {} that clients wrote again since, and that are gone again; --replace brings the old values",
+                "Left out: {} that clients wrote again since, and that are gone again; --replace restores the old values",
                 counted(self.ended_again, "key")
             ));
         }
         if self.existing > 0 && !self.terms.replaces {
             print_line(format!(
-                "Keys that exist are not merged with their old values; --replace brings those, and --list-kept FILE names all. Such as: {}",
+                "Keys that exist are not merged with their old values; --replace restores the old values, and --list-kept FILE lists all these keys. Such as: {}",
                 self.examples.join(" ")
             ));
         }
@@ -565,7 +565,7 @@ impl Sender<'_> {
         }
         match &self.refused {
             (0, _) => Ok(()),
-            (count, first) => bail!("the target does not take {}, such as {first}", counted(*count, "key")),
+            (count, first) => bail!("the target rejects {}, such as {first}", counted(*count, "key")),
         }
     }
 }

@@ -58,7 +58,7 @@ pub(super) fn restore(
         }
         Err(error) => {
             return Err(error)
-                .with_context(|| format!("delete {} before the next try", unfinished.display()));
+                .with_context(|| format!("delete {} before you retry", unfinished.display()));
         }
     };
     let moved = (|| {

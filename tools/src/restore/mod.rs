@@ -52,8 +52,8 @@ pub use undo::{UndoArguments, undo};
     holdfast restore [OPTIONS] <--verify|--show-config>")]
 #[command(group = ArgGroup::new("target").args(["into", "dir", "verify", "show_config", "rdb"]).required(true))]
 pub struct RestoreArguments {
-    /// The moment: '2026-12-23 14:02:59' (UTC, or with +01:00), -10m for ten minutes ago, or the name of a
-    /// restore point or a backup. Default: the newest that there is
+    /// The point in time: '2026-12-23 14:02:59' (UTC, or with +01:00), -10m for ten minutes ago, or the name
+    /// of a restore point or a backup. Default: the newest available
     #[arg(long, value_name = "MOMENT", allow_hyphen_values = true)]
     until: Option<String>,
     /// After a failover that lost writes: the shard's keys as its old master had them. `holdfast wal ls URL`
@@ -68,7 +68,7 @@ pub struct RestoreArguments {
     /// be repeated. Default: the target's at-least-once-keys
     #[arg(long, value_name = "PATTERN", requires = "quarantine", conflicts_with_all = ["replace", "rdb"])]
     queue: Vec<String>,
-    /// With --quarantine: add a job also if an equal one waits in the queue
+    /// With --quarantine: add a job even if an equal job is waiting in the queue
     #[arg(long, requires = "quarantine", conflicts_with_all = ["replace", "rdb"])]
     equal_jobs: bool,
     /// With --quarantine: write the keys to this new RDB file
@@ -96,7 +96,7 @@ pub struct RestoreArguments {
     /// Only keys that match this pattern, as SCAN's MATCH
     #[arg(long)]
     pattern: Option<String>,
-    /// Only this key; may be repeated. '"a\xff"' is read as screens print it
+    /// Only this key; may be repeated. '"a\xff"' is read with the escapes that holdfast prints
     #[arg(long, value_name = "KEY", conflicts_with = "pattern")]
     only: Vec<OsString>,
     /// Only keys of this database; may be repeated
@@ -108,7 +108,7 @@ pub struct RestoreArguments {
     /// Also restore the old values of keys that exist now. Keys that did not exist then are never deleted
     #[arg(long, conflicts_with_all = ["dir", "verify"])]
     replace: bool,
-    /// Say what would come back, and change nothing
+    /// Show what would be restored, and change nothing
     #[arg(long, conflicts_with_all = ["dir", "verify"])]
     dry_run: bool,
     /// For a new cluster whose clients use HF.LOCK: its fencing tokens begin above those of the old one
@@ -167,7 +167,7 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
         || arguments.into.as_ref().is_some_and(|into| into_cluster::has_no_archive(into, login));
     ensure!(
         is_named || !arguments.replace || arguments.users || target == Some(catalog.cluster) || is_harmless(),
-        "these are the data of the cluster {0}, and the target does not say that it is of that cluster. To replace its keys all the same, add --cluster {0}",
+        "this data is from the cluster {0}, and the target does not report that it belongs to that cluster. To replace the target's keys anyway, add --cluster {0}",
         catalog.cluster
     );
     let chosen = match &arguments.lost_writes {
@@ -231,7 +231,7 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
             setups.check()?;
             verify(&reading, chosen.catalog)?;
             match arguments.until {
-                Some(_) => print_line("Other moments were left out: without --until all are checked"),
+                Some(_) => print_line("Other points in time were not checked. To check all of them, leave out --until"),
                 None => every_object::verify(chosen.catalog)?,
             }
             if arguments.until.is_none() && chosen.catalog.is_continuous() {
@@ -241,7 +241,7 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
     }
     ensure!(
         !reading.is_partial_copy.get(),
-        "these are NOT ALL KEYS: at that moment the cluster was a standby whose copy was not complete"
+        "these are NOT ALL KEYS: at that point in time the cluster was a standby whose copy was not complete"
     );
     of_users?;
     print_line(format!("It took {:.1} s", began.elapsed().as_secs_f64()));
@@ -282,7 +282,7 @@ fn check_age(reading: &Reading, catalog: &Catalog) -> Result<()> {
         let is_recent = wall_clock_ms().saturating_sub(cut.at_ms) < AGE_MS_MAX;
         ensure!(
             is_recent,
-            "the archive of the shard {shard} ends at {end}, more than an hour ago: ask holdfast status why"
+            "the archive of the shard {shard} ends at {end}, more than an hour ago: run holdfast status to see why"
         );
     }
     Ok(())
@@ -316,7 +316,7 @@ fn verify(reading: &Reading, catalog: &Catalog) -> Result<()> {
         ),
     };
     print_line(format!(
-        "{} restored, and every checksum of this moment is right; {images}",
+        "{} restored, and every checksum of this point in time is right; {images}",
         counted(keys, "key")
     ));
     Ok(())

@@ -38,7 +38,7 @@ pub(super) fn choose<'a>(archive: &Archive, catalog: &'a Catalog, until: Option<
     let (url, contents) = (&archive.url, || contents(archive, catalog));
     let moment = match (until, at_ms) {
         (_, Some(at_ms)) if !catalog.is_continuous() => bail!(
-            "{url} does not have the moment {}. A backup is restored by its name\n\n{}",
+            "{url} does not contain the point in time {}. To restore a backup, give its name\n\n{}",
             utc(at_ms),
             contents()
         ),
@@ -96,7 +96,7 @@ fn explain(archive: &Archive, catalog: &Catalog, error: &PlanError) -> anyhow::E
     let advice = match error {
         PlanError::Archive(error) => return anyhow!("{}: {error}", archive.url),
         PlanError::Lacks(shard) => format!(
-            "Choose a moment that it has, or restore the other shards with --without {}",
+            "Choose a point in time that the archive contains for this shard, or restore the other shards with --without {}",
             short(*shard)
         ),
         PlanError::Forked(heads) => fork_advice(heads),
@@ -104,7 +104,7 @@ fn explain(archive: &Archive, catalog: &Catalog, error: &PlanError) -> anyhow::E
             "Add --occurrence last if the clock had been ahead, or --occurrence first if it was right until then"
                 .to_owned()
         }
-        PlanError::TooEarly => "Choose a later one".to_owned(),
+        PlanError::TooEarly => "Choose a later point in time".to_owned(),
     };
     anyhow!("{error}. {advice}. Times are UTC\n\n{}", contents(archive, catalog))
 }
@@ -134,7 +134,7 @@ fn describe(archive: &Archive, moment: &Moment, cuts: &[Cut]) -> Vec<String> {
     }
     for cut in cuts.iter().filter(|cut| cut.clock_went_back) {
         lines.push(format!(
-            "warning: a clock of the shard {} went back. Its log is taken up to LSN {}, where this time came first; later writes have earlier times",
+            "warning: a clock of the shard {} went back. The shard's log is restored up to LSN {}, where this time first occurred; later writes have earlier times",
             short(cut.timeline.shard),
             cut.lsn
         ));

@@ -149,12 +149,12 @@ fn quarantines_at(path: &Path) -> Result<Vec<(PathBuf, Form)>> {
         };
         match form_of(&inner)?.filter(has_lost_writes) {
             Some(form) => _ = found.insert((files::modified_ms(&inner)?, inner), form),
-            None => print_line(format!("{} is read only if it is named by itself", inner.display())),
+            None => print_line(format!("skipping {}: to read it, give its own path with --quarantine", inner.display())),
         }
     }
     ensure!(
         !found.is_empty(),
-        "{} is not a quarantine, and holds none with writes that were given up",
+        "{} is not a quarantine, and contains no quarantine with discarded writes",
         path.display()
     );
     Ok(found.into_iter().map(|((_, path), form)| (path, form)).collect())
@@ -192,7 +192,7 @@ impl Quarantine {
         let added = this.names_with(Known::Additions);
         if !added.is_empty() {
             print_line(format!(
-                "If they existed before, the quarantine has only the newest changes of {}. They replace no key",
+                "The quarantine has only the newest changes of {}, if these keys existed before. These changes do not replace any existing key",
                 listed(&added)
             ));
         }
@@ -269,7 +269,7 @@ impl Quarantine {
     fn read_directory(&mut self, path: &Path) -> Result<()> {
         let found = Salvage::examine(path, 1, RecordsAfterGap::LeaveOut)?;
         if !found.losses().lose_nothing() {
-            self.damage.push(format!("it is damaged: holdfast salvage {} says where", path.display()));
+            self.damage.push(format!("the quarantine is damaged: holdfast salvage {} shows where", path.display()));
         }
         // The keys are dropped slot by slot, so that they are not in memory twice.
         let mut load = |id, slot: &mut Slot| {
@@ -474,7 +474,7 @@ impl Quarantine {
         file.finish().with_context(cannot)?;
         print_line(format!("{} written to {}", counted(keys, "key"), path.display()));
         print_locks(locks);
-        ensure!(sets == 0, "{} left out: only --into takes them", counted(sets, "partitioned sorted set"));
+        ensure!(sets == 0, "{} left out: only --into can restore such sets", counted(sets, "partitioned sorted set"));
         Ok(())
     }
 
@@ -501,7 +501,7 @@ impl Quarantine {
         let changed = self.names_with(Known::Nothing);
         if !changed.is_empty() {
             lacking.push(format!(
-                "it has changes of {}, but not the values; holdfast wal dump shows them",
+                "the quarantine contains changes of {}, but not the values; holdfast wal dump shows the changes",
                 listed(&changed)
             ));
         }

@@ -238,7 +238,7 @@ impl Reading {
             let restored = restore(&self.objects, &self.cuts, &slots, &mut |bytes| bar.inc(bytes))?;
             if let Some(slot) = restored.on_their_way.first() {
                 bail!(
-                    "slot {slot} was just coming from a shard that the archive does not have then: choose a moment a few seconds later"
+                    "slot {slot} was migrating from a shard that the archive does not contain at that time: choose a point in time a few seconds later"
                 );
             }
             self.is_partial_copy.update(|is_partial| is_partial || restored.is_partial_copy);

@@ -295,7 +295,7 @@ impl<'c> Accident<'c> {
         });
         read.map_err(|error| match error.downcast_ref() {
             Some(ArchiveError::Damaged { .. }) => error.context(
-                "it is not known which keys were deleted again since; `holdfast restore --until` does not need to know that",
+                "cannot find out which keys were deleted again since; use `holdfast restore --until`, which does not need this information",
             ),
             _ => error,
         })

@@ -122,7 +122,7 @@ impl Users<'_> {
             if !self.is_dry {
                 let rules: Vec<&[u8]> = rules.split(' ').map(str::as_bytes).collect();
                 node.call_with::<()>(&["ACL", "SETUSER", name, "reset"], &rules)
-                    .with_context(|| format!("the target does not take the user {name}"))?;
+                    .with_context(|| format!("the target rejects the user {name}"))?;
             }
             restored.push(name.as_str());
         }
@@ -130,7 +130,7 @@ impl Users<'_> {
         print_line(format!("{} {done}: {}", counted(restored.len() as u64, "user"), restored.join(" ")));
         if !kept.is_empty() {
             print_line(format!(
-                "warning: these users exist with other rules or passwords than they had, and stay so: {}. --users --replace brings the old ones",
+                "warning: these users exist with other rules or passwords than they had, and are not changed: {}. --users --replace restores the old rules and passwords",
                 kept.join(" ")
             ));
         }

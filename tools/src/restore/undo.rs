@@ -17,12 +17,12 @@ use crate::client::servers::Servers;
 /// Arguments of `holdfast undo`.
 #[derive(Args)]
 pub struct UndoArguments {
-    /// What has removed the data
+    /// The kind of operation that removed the data
     kind: Kind,
-    /// Where that is in the log of each shard, as `holdfast wal diff` prints it
+    /// The place of that operation in the log of each shard, as `holdfast wal diff` prints it
     #[arg(required = true, value_name = "PLACE")]
     places: Vec<Place>,
-    /// Whose deletions, as `holdfast wal diff` prints it: NAME/USER@ADDRESS
+    /// The client whose deletions to undo, as `holdfast wal diff` prints it: NAME/USER@ADDRESS
     #[arg(long, required_if_eq("kind", "deletions"))]
     writer: Option<String>,
     /// Where the keys go, named as with --node. Default: the node that is asked
@@ -31,7 +31,7 @@ pub struct UndoArguments {
     /// Only keys that match this pattern, as SCAN's MATCH
     #[arg(long)]
     pattern: Option<String>,
-    /// Only this key; may be repeated. '"a\xff"' is read as screens print it
+    /// Only this key; may be repeated. '"a\xff"' is read with the escapes that holdfast prints
     #[arg(long, value_name = "KEY", conflicts_with = "pattern")]
     only: Vec<OsString>,
     /// List in this file the keys that exist now and are left unchanged, one on each line
@@ -40,7 +40,7 @@ pub struct UndoArguments {
     /// Also restore the old values of keys that were written or deleted again since
     #[arg(long)]
     replace: bool,
-    /// Say what would come back, and change nothing
+    /// Show what would be restored, and change nothing
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -65,7 +65,7 @@ pub fn undo(mut arguments: UndoArguments) -> Result<()> {
     let catalog = &archive.catalogs[0];
     ensure!(
         from.cluster.is_some() || cluster == Some(catalog.cluster),
-        "this happened in the cluster {0}, and {into} does not say that it is of that cluster. To bring the keys there all the same, add --cluster {0}",
+        "this happened in the cluster {0}, and {into} does not report that it belongs to that cluster. To restore the keys into {into} anyway, add --cluster {0}",
         catalog.cluster
     );
     let wanted = Wanted::new(arguments.pattern.as_deref(), &arguments.only);

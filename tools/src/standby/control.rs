@@ -152,7 +152,7 @@ pub fn switch(mut side: Side, max_pause: Duration) -> Result<()> {
     let mut heard = Instant::now();
     loop {
         sleep(POLL);
-        look_at_all(&mut side).context("whether the switch was made is not known")?;
+        look_at_all(&mut side).context("cannot find out whether the switch was made")?;
         let Master { state, .. } = side.masters[0].clone();
         let (role, is_silent) = (&state.role, heard.elapsed() > PATIENCE);
         match role.standing.phase {
@@ -165,7 +165,7 @@ pub fn switch(mut side: Side, max_pause: Duration) -> Result<()> {
                     role.answer
                 ));
                 print_line(
-                    "Send the clients there now; in a replica set, to its service-port or its Sentinels.",
+                    "Send the clients to that cluster now; in a replica set, to its service-port or its Sentinels.",
                 );
                 return Ok(());
             }
@@ -174,7 +174,7 @@ pub fn switch(mut side: Side, max_pause: Duration) -> Result<()> {
                 side.masters.retain(|it| it.standing().phase == Phase::Following);
                 open(&mut side, role)?;
                 bail!(
-                    "switched: {name} takes writes, and {source} takes none. But it does not follow yet: start holdfast standby follow, or read what it prints"
+                    "switched: {name} takes writes, and {source} takes none. But {source} does not follow yet: start holdfast standby follow, or check its output if it is running"
                 );
             }
             Phase::Open => continue,
@@ -187,7 +187,7 @@ pub fn switch(mut side: Side, max_pause: Duration) -> Result<()> {
             ),
             _ if role.asked != Some(asked) => bail!("not switched: {}\n{if_lost}", role.answer),
             _ if is_silent && side.change_first(|role| role.asked = None).is_ok() => {
-                bail!("not switched: no holdfast standby follow answers. Start it. {if_lost}")
+                bail!("not switched: no holdfast standby follow answers. Start that service. {if_lost}")
             }
             _ => {}
         }

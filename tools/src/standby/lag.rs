@@ -107,7 +107,7 @@ impl Lag {
         let (source, bytes) = (&self.source, human_bytes(self.behind_bytes));
         match self.behind_seconds {
             Some(_) if self.is_mixed => format!(
-                "{name} is a standby of {source}. It is being COPIED AGAIN: transactions over several slots may be there in part"
+                "{name} is a standby of {source}. It is being COPIED AGAIN: transactions over several slots may have been applied only in part"
             ),
             Some(seconds) if self.trouble.is_some() => {
                 format!("{name} is a standby of {source}, {seconds:.1} s and at least {bytes} behind")

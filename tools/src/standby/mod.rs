@@ -84,13 +84,14 @@ impl Both {
 enum StandbyVerb {
     /// Copy the source into an empty standby, and keep following it. After a switch the direction reverses
     Follow {
-        /// First do what `copy-again` does. Not for a service, which would repeat that at each start
+        /// First do what `copy-again` does. Do not use this in a service: each start would copy again
         #[arg(long)]
         copy_again: bool,
         #[command(flatten)]
         both: Both,
     },
-    /// Quarantine what only the standby or a fenced cluster has, and let the service copy every slot anew
+    /// Quarantine the data that only the standby or a fenced cluster has, and let the service copy all slots
+    /// again
     CopyAgain {
         #[command(flatten)]
         both: Both,
@@ -106,7 +107,7 @@ enum StandbyVerb {
     },
     /// Switch without loss: the standby catches up and takes the writes, and the source becomes its standby
     Switch {
-        /// A switch that would stop writes for longer is undone
+        /// Roll back a switch that would pause writes for longer than this
         #[arg(long, value_name = "TIME", value_parser = parse_pause, default_value = "2s")]
         max_pause: Duration,
         #[command(flatten)]
@@ -117,7 +118,7 @@ enum StandbyVerb {
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
-        /// Open it even if its copy is not complete, or some of its masters are down
+        /// Open the standby even if its copy is not complete, or some of its masters are down
         #[arg(long)]
         partial: bool,
         /// Rehearse: make every check, and change nothing

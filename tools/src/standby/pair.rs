@@ -280,7 +280,7 @@ impl Pair {
             if !self.is_paired(1, master) {
                 let peer = &master.state.role.peer_name;
                 return refuse(format!(
-                    "{to} has the data of another cluster, which was at {peer}. To keep them: {}. To quarantine and replace them: {again}",
+                    "{to} has the data of another cluster, which was at {peer}. To keep that data: {}. To quarantine and replace that data: {again}",
                     standby.command("promote")
                 ));
             }
@@ -293,7 +293,7 @@ impl Pair {
         ensure!(
             copies_again
                 || fenced().flatten().all(|kept| kept.is_empty() && (has_all || standby.stray().is_some())),
-            "{to} is fenced, and may have data that {from} lacks. To keep those in its quarantine, and make it the standby: {again}"
+            "{to} is fenced, and may have data that {from} lacks. To quarantine that data, and make {to} the standby: {again}"
         );
         let is_open = due().any(|(_, it)| it.standing().takes_writes());
         if is_open && due().count() == standby.masters.len() && standby.survey(CHANGE_TIMEOUT)?.keys > 0 {
@@ -379,7 +379,7 @@ impl Pair {
         let Master { address, state, .. } =
             self.sides[side].masters.iter().find(|it| exceeds(it, percent))?;
         Some(format!(
-            "the keys do not fit into the maxmemory of {address}, which is {}: raise it",
+            "the keys do not fit into the maxmemory of {address}, which is {}: raise maxmemory",
             human_bytes(state.maxmemory)
         ))
     }
@@ -403,7 +403,7 @@ impl Pair {
         let others = &self.sides[1 - side].masters;
         let is_early = |own: &&Master| others.iter().any(|other| ahead_ms(own, other) > CLOCK_AHEAD_MS_MAX);
         Some(format!(
-            "the clock of {} is more than {} s ahead of the source's, so keys would expire early: set the clocks",
+            "the clock of {} is more than {} s ahead of the source's, so keys would expire early: synchronize the clocks",
             self.sides[side].masters.iter().find(is_early)?.address,
             CLOCK_AHEAD_MS_MAX / 1000
         ))

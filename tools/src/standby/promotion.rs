@@ -57,7 +57,7 @@ fn is_complete(side: &Side, lag: &Lag) -> bool {
 fn check_complete(is_complete: bool, partial: bool) -> Result<()> {
     ensure!(
         is_complete || partial,
-        "nothing was changed, because its copy is not complete. To open it all the same: --partial"
+        "nothing was changed, because the copy is not complete. To open the incomplete copy for writes anyway, add --partial"
     );
     Ok(())
 }
@@ -69,7 +69,7 @@ pub fn end(mut side: Side, yes: bool, partial: bool) -> Result<()> {
     let name = side.name.clone();
     if side.masters.iter().all(|it| it.standing().takes_writes()) {
         print_line(format!(
-            "{name} goes on taking writes. It stops keeping log for standbys, and no longer fences an old source."
+            "{name} continues to take writes. It stops keeping log for standbys, and no longer fences an old source."
         ));
     } else {
         print_line(format!(
@@ -93,7 +93,7 @@ pub fn end(mut side: Side, yes: bool, partial: bool) -> Result<()> {
     };
     side.change(side.all().enumerate().map(change).collect(), CHANGE_TIMEOUT)?;
     print_line(format!(
-        "{name} is independent now. Stop the services of the pair, and run this for the other cluster, too"
+        "{name} is independent now. Stop the services of the pair, and run this command for the other cluster, too"
     ));
     Ok(())
 }
@@ -115,7 +115,7 @@ pub fn promote(mut side: Side, yes: bool, partial: bool, is_dry: bool) -> Result
         let is_closed = side.masters.iter().any(|it| it.state.is_closed);
         ensure!(
             !is_dry || !is_closed,
-            "{name} is the target of an import, and --dry-run is only for a standby. Without it, and without --yes, promote asks first"
+            "{name} is the target of an import, and --dry-run is only for a standby. Without --dry-run and without --yes, promote asks for confirmation before it changes anything"
         );
         ensure!(!is_dry, "{name} is not a standby");
         let ask = |is_complete| check(is_complete).and_then(|()| ask("yes"));
@@ -126,7 +126,7 @@ pub fn promote(mut side: Side, yes: bool, partial: bool, is_dry: bool) -> Result
             "{name} is not a standby, and takes writes"
         );
         print_line(if is_import {
-            "Send the clients there now.".to_owned()
+            "Send the clients to the target now.".to_owned()
         } else {
             format!("{name} takes writes already")
         });
@@ -138,17 +138,17 @@ pub fn promote(mut side: Side, yes: bool, partial: bool, is_dry: bool) -> Result
         (Some(lag), _) => {
             print_line(format!("{}.\n\n{}", lag.line(&name), lag.table()));
             print_line(format!(
-                "The writes that {source} has acknowledged after these moments may be missing."
+                "The writes that {source} has acknowledged after the times in this table may be missing."
             ));
-            lag.trouble.iter().for_each(|trouble| print_line(format!("Its trouble: {trouble}")));
+            lag.trouble.iter().for_each(|trouble| print_line(format!("The standby reports a problem: {trouble}")));
             if may_tear(&side, lag) {
                 print_line(
-                    "Its masters may be at different moments: a transaction over several of them can be there in part.",
+                    "The standby's masters may be at different points in time: a transaction over several masters may have been applied only in part.",
                 );
             }
             if lag.is_source_alive() {
                 print_line(format!(
-                    "WARNING: {source} still answered a moment ago. A planned switch loses nothing: {}",
+                    "WARNING: {source} still answered very recently. A planned switch loses nothing: {}",
                     side.command("switch")
                 ));
             }
@@ -201,11 +201,11 @@ pub fn promote(mut side: Side, yes: bool, partial: bool, is_dry: bool) -> Result
     };
     open(&mut side, &role)?;
     print_line(format!(
-        "promoted: {name} takes writes. Send the clients there now; in a replica set, to its service-port or its Sentinels."
+        "promoted: {name} takes writes. Send the clients to that cluster now; in a replica set, to its service-port or its Sentinels."
     ));
     if let Err(error) = side.check_whole() {
         bail!(
-            "some of its slots are not served: {error:#}. holdfast standby follow opens their masters when they are back"
+            "some slots of {name} are not served: {error:#}. holdfast standby follow opens their masters when they are back"
         );
     }
     if lag.is_some_and(|lag| !lag.is_followed) {

@@ -88,7 +88,7 @@ pub fn follow(sides: [Side; 2], task: Task) -> Result<()> {
             Err(error) if error.is::<Refused>() => return Err(error),
             Err(error) if task == Task::CopyAgain && Failure::of(&error).has_code(&LOGIN) => {
                 return Err(
-                    error.context("the passwords go into HOLDFAST_FROM_PASSWORD and HOLDFAST_PASSWORD")
+                    error.context("give the passwords in HOLDFAST_FROM_PASSWORD and HOLDFAST_PASSWORD")
                 );
             }
             Err(error) => {
@@ -102,7 +102,7 @@ pub fn follow(sides: [Side; 2], task: Task) -> Result<()> {
         }
         if task == Task::CopyAgain && !service.copies_again {
             let status = service.pair.sides[1].command("status");
-            print_line(format!("holdfast standby follow makes the copy. To see how far it is: {status}"));
+            print_line(format!("holdfast standby follow makes the copy. To see the progress: {status}"));
             return Ok(());
         }
         sleep(TICK);
@@ -320,7 +320,7 @@ impl Service {
         // Another service may have made the switch, and knows more about it.
         let late = (*now_ms > term + REPORT_MS).then(|| {
             format!(
-                "It was completed late, after up to {:.2} s without writes",
+                "The switch was completed late, after up to {:.2} s without writes",
                 (now_ms - term) as f64 / 1000.0
             )
         });

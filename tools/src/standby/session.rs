@@ -352,7 +352,7 @@ fn write(
         for batch in &batches {
             let functions_trouble = match client.receive()? {
                 Value::ServerError(error) if error.code() == "LIBRARIES" => Some(format!(
-                    "the functions of the source's masters do not fit together: {}",
+                    "the functions of the source's masters conflict with each other: {}",
                     text_of(&error)
                 )),
                 Value::ServerError(error) => {

@@ -171,7 +171,7 @@ impl Side {
             }
             let state: State = answer.map_err(|error| match Failure::of(&error) {
                 failure if failure.is_unknown_command() => anyhow!(
-                    "{address} is an older version, or not holdfast. From Redis: holdfast import --follow"
+                    "{address} is an older version, or not holdfast. To copy from Redis, use holdfast import --follow"
                 ),
                 Failure::NotTls => anyhow!(
                     "{address} does not speak TLS. Nodes that have both kinds of port need `tls-cluster yes`"

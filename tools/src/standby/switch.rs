@@ -112,15 +112,15 @@ pub fn attempt(
         (total(source.masters.iter().filter_map(|it| it.state.survey)), standby.survey(left())?);
     ensure!(
         theirs.keys == ours.keys,
-        "the source has {} keys and the standby {}: holdfast standby copy-again",
+        "the source has {} keys and the standby {}: run holdfast standby copy-again",
         grouped(theirs.keys),
         grouped(ours.keys)
     );
     session.if_users_changed(standby, |standby| setup::copy(source, standby).map(drop))?;
-    ensure!(Instant::now() < deadline, "it takes longer than --max-pause");
+    ensure!(Instant::now() < deadline, "the switch takes longer than --max-pause");
 
     let first = standby.first().map(Master::standing).and_then(|first| rules::switched(first, term));
-    let switched = first.context("the switch was given up meanwhile")?;
+    let switched = first.context("the switch was aborted in the meantime")?;
     standby.change_first(|role| {
         (role.standing, role.tokens, role.asked, role.answer) =
             (switched, theirs.tokens, None, String::new());

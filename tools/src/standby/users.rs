@@ -71,7 +71,7 @@ pub fn copy(source: &Side, standby: &mut Side) -> Result<Option<String>> {
     refusal.map_or(Ok(()), Err)?;
     if stays_closed && !differs {
         return Ok(Some(format!(
-            "warning: {} needs no password. {} keeps its user default, which does",
+            "warning: {} needs no password. {} keeps its user default, which does not allow a login without a password",
             source.name, standby.name
         )));
     }

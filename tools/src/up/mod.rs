@@ -114,7 +114,7 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
     let configuration = secret(&arguments.dir)? + &options;
     if !config.formed && arguments.login.password.is_some() && password(&configuration).is_none() {
         print_line(
-            "warning: --password only logs in. To give the nodes a password, add: -- --requirepass PASSWORD",
+            "warning: --password only sets the password that this command logs in with. To give the nodes a password, add: -- --requirepass PASSWORD",
         );
     }
     set_login(&arguments.login, password(&configuration));

@@ -95,7 +95,7 @@ pub(super) fn merge(kept: &str, forget: &[String], words: &[String]) -> Result<(
 fn lines_of(words: &[String]) -> Result<String> {
     let Ok(Invocation::Run { source: None, options }) = Invocation::parse(words.iter().map(Into::into))
     else {
-        bail!("the words after -- are not options: write them as in -- --maxmemory 1gb")
+        bail!("the words after -- are not options: write, for example, -- --maxmemory 1gb")
     };
     let mut text = String::new();
     for line in &options {

@@ -144,7 +144,7 @@ impl LocalNode {
             ensure!(!failure.has_code(&["NOPERM"]), "{error:#}: give --user with all permissions");
             ensure!(
                 !failure.is_refused_login() || failure.has_code(&["NOAUTH"]) && Instant::now() < opens_by,
-                "the node on port {} does not take the login of holdfast up. If CONFIG SET or ACL has changed the password, or this one was replaced before, give --password, and perhaps --user",
+                "the node on port {} rejects the login of holdfast up. If CONFIG SET or ACL has changed the password, or the configured password was replaced earlier, give --password, and perhaps --user",
                 self.port
             );
             if error_line.is_none() {
@@ -229,7 +229,7 @@ impl Drop for LocalCluster {
         if self.detached || self.nodes.is_empty() {
             return;
         }
-        eprintln!("holdfast: the nodes that were started are stopped again");
+        eprintln!("holdfast: stopping the nodes that this command has started");
         if let Err(error) = self.stop() {
             eprintln!("holdfast: {error:#}");
         }

@@ -31,7 +31,7 @@ fn wait_for(what: &str, timeout: Duration, mut done: impl FnMut() -> Result<bool
         }
         if Instant::now() > deadline {
             last?;
-            bail!("gave up after {} s: waited for {what}", timeout.as_secs());
+            bail!("timed out after {} s while waiting for {what}", timeout.as_secs());
         }
         std::thread::sleep(Duration::from_millis(100));
     }

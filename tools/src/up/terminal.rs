@@ -66,7 +66,7 @@ pub(super) fn print_welcome(
             };
             let (scheme, login) = if has_tls { ("rediss", " --cacert FILE") } else { ("redis", "") };
             print_line(format!("connect:  {scheme}://{}/0", address_text(&config.host, service)));
-            print_line(format!("service:  {}; each leads to the master", all(0)));
+            print_line(format!("service:  {}; each forwards to the master", all(0)));
             print_line(format!("sentinel: {}; the master's name is {name}", all(1)));
             print_line(format!(
                 "prompt:   holdfast cli --node {}{login}",
