@@ -98,7 +98,7 @@ impl Cursors {
             || self.open.contains_key(&number)
         {
             return Err(refused(format_args!(
-                "a node keeps at most {CURSORS_MAX} cursors with {ROW_BYTES_MAX} bytes. FT.CURSOR DEL frees one"
+                "a node keeps at most {CURSORS_MAX} cursors, with {ROW_BYTES_MAX} bytes in total. Free a cursor with FT.CURSOR DEL"
             )));
         }
         self.put(number, cursor, now_ms);

@@ -119,12 +119,12 @@ impl Entry {
     fn problem(&self, now_ms: u64) -> Option<(String, &'static str)> {
         let (what, remedy) = match self.stage {
             Stage::TooLarge(bytes) => (
-                format!("does not fit into memory: the indexes took {bytes} bytes before it was complete"),
+                format!("does not fit into memory: the indexes took {bytes} bytes before this index was complete"),
                 "raise maxmemory, or remove an index with FT.DROPINDEX",
             ),
             _ => (
                 self.too_large_key(now_ms).map(|_| {
-                    format!("cannot take a key whose indexed fields have more than {SOURCE_BYTES_MAX} bytes")
+                    format!("cannot index a key whose indexed fields have more than {SOURCE_BYTES_MAX} bytes")
                 })?,
                 "shorten or delete the key that FT.INFO names",
             ),

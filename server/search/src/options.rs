@@ -81,7 +81,7 @@ impl<'a> Options<'a> {
     pub fn english(&mut self) -> CommandResult {
         match self.value("LANGUAGE")? {
             language if is(language, "english") => Ok(()),
-            language => Err(unsupported(language, "as a language: there is only english")),
+            language => Err(unsupported(language, "as a language: only english is supported")),
         }
     }
 }

@@ -276,7 +276,7 @@ impl Users {
         let ignored: Vec<&String> = sources.files.iter().filter(differs).map(|(name, _)| name).collect();
         if sources.prefers_files {
             tracing::warn!(
-                "users-from-file is set: this node ignores the stored users. The next change of users here replaces them all by this node's. Then remove the directive"
+                "users-from-file is set: this node ignores the stored users. The next change of users on this node replaces all stored users with this node's users. Remove the directive after that change"
             );
         } else if sources.stored.is_none() && !ignored.is_empty() {
             tracing::warn!(
@@ -545,7 +545,7 @@ impl Users {
             texts.into_iter().map(|(name, text)| (name.clone(), entry(&name, text))).collect();
         let deleted: Vec<&String> = before.users.keys().filter(|name| !users.contains_key(*name)).collect();
         if before.version > 0 && changed.len() + deleted.len() > 0 {
-            tracing::info!(set = ?changed, ?deleted, "this node goes by other users");
+            tracing::info!(set = ?changed, ?deleted, "applied a change of the ACL users on this node");
         }
         self.table.store(Arc::new(UserTable { version, stored_since: sources.stored_since, users, rules }));
         self.version.store(version, Ordering::Release);

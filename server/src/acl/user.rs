@@ -54,7 +54,7 @@ pub enum RulesError {
     #[error("A pattern within a selector must not end with a parenthesis")]
     AmbiguousSelector,
     /// The rules exceed a limit.
-    #[error("A user has at most {RULES_MAX} rules, of {RULES_BYTES_MAX} bytes together")]
+    #[error("A user can have at most {RULES_MAX} rules, with {RULES_BYTES_MAX} bytes in total")]
     TooMany,
 }
 

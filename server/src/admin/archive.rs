@@ -113,12 +113,12 @@ fn raise_tokens(context: &mut NodeContext<'_, '_, '_>, given: i64) -> CommandRes
     const GIVEN_MAX: i64 = 1 << 62;
     let (node, mut scratch) = (context.node, Node::scratch());
     if !(0..=GIVEN_MAX).contains(&given) {
-        return Err(CommandError::Text("ERR no fencing token has this value".into()));
+        return Err(CommandError::Text("ERR the fencing token is out of range".into()));
     }
     node.may_append(&node.config.snapshot())?;
     let slots: Vec<SlotId> = upload::role(&**node).slots.iter().flat_map(|range| range.slots()).collect();
     let busy =
-        || CommandError::Text("TRYAGAIN This node is not a master, or takes no writes just now".into());
+        || CommandError::Text("TRYAGAIN This node is not a master, or does not accept writes at present".into());
     let is_paused = node.pause.wait_if_held(true, platform::wall_clock_ms()).is_some();
     if is_paused || node.scripts.has_long_running() && !node.store.slots().are_unlocked(&slots, false) {
         return Err(busy());

@@ -200,7 +200,7 @@ fn change(context: &mut NodeContext<'_, '_, '_>, args: &[&[u8]], is_for_all: boo
         }
         platform::spawn(async {
             if let Err(why) = stored.await {
-                tracing::warn!(%why, "the settings of a CONFIG SET were not stored, and are taken back; set them again");
+                tracing::warn!(%why, "the settings of a CONFIG SET were rolled back, because they could not be stored; run CONFIG SET again");
             }
         });
     }
@@ -213,7 +213,7 @@ fn change(context: &mut NodeContext<'_, '_, '_>, args: &[&[u8]], is_for_all: boo
             let stored = storing.await.unwrap_or_else(|error| Err(error.to_string()));
             stored.map_err(|why| {
                 CommandError::Text(
-                    format!("ERR The password is changed, but a restart may take that back: {why}").into(),
+                    format!("ERR The password is changed, but a restart may undo the change: {why}").into(),
                 )
             })
         }));
@@ -243,7 +243,7 @@ fn stored_names(node: &Node, pairs: &[Pair<'_>], is_for_all: bool) -> CommandRes
             return Err(not_for_all(directive));
         } else if stored.contains_key(name) && node.config.would_change(name, value) {
             return Err(failed(format!(
-                "{name} has a stored value. To change it: holdfast config set {name} VALUE. To go by the files again: holdfast config unset {name}"
+                "{name} has a stored value. To change it: holdfast config set {name} VALUE. To use the configuration files again: holdfast config unset {name}"
             )));
         }
     }
@@ -297,14 +297,14 @@ fn set(
     let mut before = Vec::from_iter(pairs.iter().take(DIRECTIVES.len()).filter_map(old_value));
     let accepts = |old: &Config, new: &Config| {
         if !may_move_ports && !old.has_same_ports(new) {
-            return Err("change bind, port and tls-port at the node's own port, outside MULTI, and apart from requirepass and from settings that hold for all nodes".into());
+            return Err("to change bind, port or tls-port, send CONFIG SET to the node's own port, outside MULTI. Do not combine them with requirepass or with settings that apply to all nodes".into());
         }
         let limit = new.client_output_buffer_limit.normal;
         if stores_output_limit
             && [limit.hard_bytes, limit.soft_bytes].iter().any(|it| (1..64 << 10).contains(it))
         {
             return Err(
-                "a stored limit below 64kb for normal clients would lock out whoever wants to remove it"
+                "a stored limit below 64kb for normal clients would lock out even the client that tries to remove the limit. Use 64kb or more"
                     .into(),
             );
         }

@@ -32,7 +32,7 @@ pub fn unfence(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let cluster = context.node.cluster.clone().ok_or(CommandError::ClusterDisabled)?;
     let from = cluster.view().registry.fenced_by().cloned();
     let fence =
-        from.clone().ok_or_else(|| refused("No majority of this cluster has noted a recovery elsewhere"))?;
+        from.clone().ok_or_else(|| refused("There is no fence to lift: no majority of this cluster has recorded a recovery elsewhere"))?;
     let to = Some(Successor { is_overruled: true, ..fence });
     Ok(Next::ok_later(context.session.protocol, async move {
         cluster
@@ -50,7 +50,7 @@ pub fn failover(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         return Err(refused(match context.node.cluster {
             Some(_) => "FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead.",
             None => {
-                "FAILOVER needs a replica set, and this node is alone. docs/operations/grow.md says how it becomes one"
+                "FAILOVER needs a replica set, and this node is alone. docs/operations/grow.md explains how to turn the node into a replica set"
             }
         }));
     };

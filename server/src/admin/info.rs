@@ -437,22 +437,22 @@ fn safety(node: &Node, text: &mut String) {
         ("settings", node.refused_settings().join(" "), "holdfast config set NAME VALUE"),
     ];
     for (kind, names, command) in unusable.iter().filter(|(_, names, _)| !names.is_empty()) {
-        let what = format!("it cannot use these stored {kind}: {names}");
-        let remedy = format!("its log says why. Install the version that has stored them, or: {command}");
+        let what = format!("this node cannot use these stored {kind}: {names}");
+        let remedy = format!("see the node's log for the reason. Install the version that stored them, or run: {command}");
         line(text, format_args!("{PROBLEM_PREFIX}stored_{kind}:{what}{BEFORE_REMEDY}{remedy}"));
     }
     let has_keys = |number: &u16| node.store.slots().counts_of(DatabaseId(*number as u8)).0 > 0;
     if let Some(highest) = (node.databases.count..DATABASE_COUNT_MAX as u16).rfind(has_keys) {
         let directive = if node.databases.in_cluster { "cluster-databases" } else { "databases" };
-        let what = format!("it has keys in database {highest}, which its clients cannot select");
-        let remedy = format!("restart it with {directive} {}", highest + 1);
+        let what = format!("this node has keys in database {highest}, which its clients cannot select");
+        let remedy = format!("restart the node with {directive} {}", highest + 1);
         line(text, format_args!("{PROBLEM_PREFIX}hidden_keys:{what}{BEFORE_REMEDY}{remedy}"));
     }
     if let Some((what, remedy)) = super::info_replication::slow_writes_problem(node) {
         line(text, format_args!("{PROBLEM_PREFIX}slow_writes:{what}{BEFORE_REMEDY}{remedy}"));
     }
     if let Some(why) = readiness::why_not_forwarding(node) {
-        let what = format!("it cannot forward its clients' requests, and is not ready: {why}");
+        let what = format!("this node cannot forward its clients' requests, and is not ready: {why}");
         let remedy = "check its network to the master for a cut, packet loss and a wrong MTU (docs/operations/runbook/slow.md)";
         line(text, format_args!("{PROBLEM_PREFIX}forwarding:{what}{BEFORE_REMEDY}{remedy}"));
     }
@@ -468,12 +468,12 @@ fn clock(node: &Node, text: &mut String) {
         let (seconds, side) =
             (ahead_ms.abs() as f64 / 1000.0, if ahead_ms > 0 { "ahead of" } else { "behind" });
         let what = format!(
-            "its machine's clock is {seconds:.1} s {side} the cluster's time, so the node ignores that clock"
+            "this machine's clock is {seconds:.1} s {side} the cluster's time, so the node ignores that clock"
         );
         let remedy = "check NTP on all machines (docs/operations/runbook/wrong-clock.md)";
         line(text, format_args!("{PROBLEM_PREFIX}clock:{what}{BEFORE_REMEDY}{remedy}"));
     } else if node.cluster.as_ref().is_some_and(|cluster| cluster.awaits_third_clock()) {
-        let what = "it does not serve yet, because its clock and another voter's disagree, and no third clock is known";
+        let what = "this node does not serve yet, because its clock and another voter's disagree, and no third clock is known";
         let remedy =
             "start the third voter, or correct the wrong clock (docs/operations/runbook/wrong-clock.md)";
         line(text, format_args!("{PROBLEM_PREFIX}clock:{what}{BEFORE_REMEDY}{remedy}"));

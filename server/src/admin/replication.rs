@@ -59,7 +59,7 @@ pub fn replicaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     }
     if !matches!(context.call.arguments, [_, no, one] if is(no, "NO") && is(one, "ONE")) {
         return refused(
-            "ERR holdfast follows no server by REPLICAOF. For copies and failover use a replica set (docs/start/replica-set.md). \
+            "ERR holdfast does not support following a server with REPLICAOF. For copies and failover use a replica set (docs/start/replica-set.md). \
              To follow a Redis or Valkey server: holdfast import --follow --from HOST:PORT --to HOST:PORT",
         );
     }

@@ -140,10 +140,10 @@ impl Report {
                 format!("this node writes the timeline {own}, and another log is in {}", others.join(" and "))
             }
             Health::Damaged if !self.lacks_key => {
-                damage.clone().unwrap_or_else(|| "another node has written to it".to_owned())
+                damage.clone().unwrap_or_else(|| "another node has written to this node's timeline".to_owned())
             }
             Health::Unshared if let Some(why) = other_key => {
-                format!("another shard has another archive-key-file: {why}")
+                format!("another shard uses a different archive-key-file: {why}")
             }
             Health::Unshared => {
                 let shards: Vec<String> =

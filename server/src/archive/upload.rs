@@ -103,7 +103,7 @@ fn erase_if_due(node: &dyn Host, config: &Config, last: &mut Option<(JoinHandle<
     let store = node.store().clone();
     let erase = move || {
         if let Err(error) = store.erase_deleted(keep_ms) {
-            tracing::warn!(%error, "values that were deleted long ago are still on this node's disk; this is tried again in ten minutes");
+            tracing::warn!(%error, "could not erase old deleted values from this node's disk; retrying in ten minutes");
         }
     };
     match threads::spawn("erase", erase) {
@@ -147,7 +147,7 @@ pub async fn look_after(node: Arc<dyn Host>) {
         let health = if is_settled { health } else { said.0 };
         match (std::mem::replace(&mut said.0, health), health) {
             (before, Health::Forked) if before != health => {
-                tracing::error!(error, "the archive has forked: a restore asks which branch is meant");
+                tracing::error!(error, "the archive has forked: to restore, you must choose a branch");
             }
             (before, Health::Unshared) if before != health => {
                 tracing::warn!(
@@ -166,7 +166,7 @@ pub async fn look_after(node: Arc<dyn Host>) {
                 tracing::error!(
                     behind_s,
                     error,
-                    "log that the archive lacks was released: these moments cannot be restored"
+                    "log that the archive lacks was released: the points in time that this log covered cannot be restored"
                 );
             }
             (before, Health::Ok) if !matches!(before, Health::Ok | Health::Off | Health::Starting) => {
@@ -292,7 +292,7 @@ impl ToClient {
             };
             rest(1);
         }
-        Err(ArchiveError::Storage("its client takes nothing".into()))
+        Err(ArchiveError::Storage("the client has stopped reading the backup".into()))
     }
 }
 

@@ -63,7 +63,7 @@ impl GroupLimit {
             let only_adds =
                 config.maxmemory == 0 && grown_bytes > RECORD_BYTES_MAX / 2 && spec.has(Flag::DenyOom);
             if only_adds || excess as u64 > DATA_TIMES * data.committed_memory_bytes() {
-                let text = "ERR the changes of one transaction or script may take 512 MB, unless they move or remove existing data";
+                let text = "ERR the changes of one transaction or script may take at most 512 MB, unless they move or remove existing data";
                 return Err(CommandError::OwnLimit(text.into()));
             }
         }

@@ -9,7 +9,7 @@ use crate::config::Config;
 const LOOPBACK: [&str; 2] = ["127.0.0.1", "-::1"];
 
 /// The advice shown when a cluster node has no secret.
-const MAKE_ONE: &str = "Without one the bus listens on this machine alone. For a cluster of several machines make a secret with `openssl rand -hex 32` \
+const MAKE_ONE: &str = "Without a secret, the cluster bus listens only on this machine. For a cluster of several machines, generate a secret with `openssl rand -hex 32` \
      and give it to every node, in its configuration file: cluster-secret SECRET";
 
 /// The addresses for the bus of a cluster node: those for clients, or without `cluster-secret` this machine

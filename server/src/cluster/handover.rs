@@ -58,14 +58,14 @@ impl fmt::Display for HandoverError {
             }
             Self::NoneUnderWay => "ERR No failover in progress.",
             Self::MasterSilent => {
-                "ERR the master does not answer, so it cannot hand over. An election replaces it"
+                "ERR the master does not answer, so it cannot hand over. Wait for an election to replace the master"
             }
             Self::NotAReplica => "ERR FAILOVER target HOST and PORT is not a replica.",
             Self::NoSuccessor => "ERR no such replica can take over now: `holdfast status` shows why",
-            Self::GivenUp => "ERR the handover was given up before the replica had taken over. Try again",
-            Self::TimedOut => "ERR the replica has not taken over within the TIMEOUT. The master goes on",
+            Self::GivenUp => "ERR the handover was aborted before the replica had taken over. Try again",
+            Self::TimedOut => "ERR the replica has not taken over within the TIMEOUT. The current master remains master",
             Self::Undecided => {
-                "ERR the handover has not ended yet: `holdfast status` shows who does not answer"
+                "ERR the handover has not ended yet: `holdfast status` shows which node does not answer"
             }
             Self::NotMade(text) => text,
         })

@@ -150,7 +150,7 @@ pub enum Problem {
     #[error("not supported: {0}; remove the line")]
     Unsupported(&'static str),
     /// A quote is not closed, or text follows a closed quote directly.
-    #[error("unbalanced quotes; close them, and leave a space behind them")]
+    #[error("unbalanced quotes; close the quotes, and put a space after the closing quote")]
     UnbalancedQuotes,
     /// The text is not UTF-8.
     #[error("not UTF-8; save the file in UTF-8")]

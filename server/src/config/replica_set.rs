@@ -14,7 +14,7 @@ pub fn check_replica_set_name(name: &str) -> Result<(), String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
     if name.len() > NAME_BYTES_MAX || !name.bytes().all(is_allowed) {
         return Err(format!(
-            "replica-set {name:?} is refused: take up to {NAME_BYTES_MAX} letters, digits, dots, hyphens and underscores"
+            "replica-set {name:?} is refused: use up to {NAME_BYTES_MAX} letters, digits, dots, hyphens and underscores"
         ));
     }
     Ok(())
@@ -55,7 +55,7 @@ impl Config {
         }
         // Sentinel clients would be sent to `port`, and stay there when this member has become a replica.
         if self.sentinel_port != 0 && self.service_port == 0 {
-            return Err("sentinel-port needs a service-port, to which its clients are sent: add one".into());
+            return Err("sentinel-port needs a service-port, to which Sentinel clients are sent: set service-port".into());
         }
         Ok(())
     }

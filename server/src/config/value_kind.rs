@@ -93,7 +93,7 @@ impl ValueKind {
                 let digits = word.strip_prefix('+').unwrap_or(word);
                 match digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse::<u16>()) {
                     Some(Ok(_)) => Ok(word.clone()),
-                    _ => Err("argument must be a port, or + and the distance from 'port'".to_owned()),
+                    _ => Err("argument must be a port, or + followed by the distance from 'port'".to_owned()),
                 }
             }
             Self::Memory { min, max } => match memory(word) {

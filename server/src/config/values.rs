@@ -60,7 +60,7 @@ impl Values {
             && old.port != 0
             && let Some(name) = RELATIVE_PORTS.into_iter().find(is_relative)
         {
-            return Err(format!("{name} is a distance from port, so port cannot be 0"));
+            return Err(format!("{name} is set as a distance from port, so port cannot be 0"));
         }
         if new.cluster_enabled && new.any_port() != old.any_port() {
             self.set("cluster-port", &old.bus_port()?.to_string())?;

@@ -64,7 +64,7 @@ fn change_slot(
         && has_changes
         && let Err(error) = node.store.log().write_up_to(lsn)
     {
-        tracing::warn!(%error, "popped elements are put back or settled in memory; their records wait for the log");
+        tracing::warn!(%error, "could not write the log: popped elements were put back or settled in memory, but these changes are not in the log file yet");
     }
 }
 

@@ -84,7 +84,7 @@ async fn send_to(node: Arc<Node>, master: NodeId, mut batches: UnboundedReceiver
             }
             Err(error) => {
                 if !std::mem::replace(&mut is_failing, true) {
-                    tracing::info!(%master, %error, "receipts of popped elements cannot be sent to their master; this node tries again");
+                    tracing::info!(%master, %error, "could not send the receipts for popped elements to their master; retrying");
                 }
                 platform::sleep_ms(RETRY_MS).await;
                 give_back(&node, batch);

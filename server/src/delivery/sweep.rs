@@ -105,7 +105,7 @@ impl Sweeper {
                 tracing::info!(
                     slot = slot.number(),
                     elements,
-                    "elements in flight return to their lists: no node has their client any more"
+                    "returning in-flight elements to their lists: the client that popped them is no longer connected to any node"
                 );
                 SlotWork { returning, ..SlotWork::default() }.apply(node, slot, scratch);
             }

@@ -42,7 +42,7 @@ pub async fn hand_over(node: &Node) {
         }
         Some(Err(why)) => tracing::warn!(why, "this master stops without handing over"),
         None => {
-            let why = refusal.unwrap_or_else(|| "it took too long".into());
+            let why = refusal.unwrap_or_else(|| "the handover took too long".into());
             tracing::warn!(waited_ms = longest_ms, why, "this master stops without handing over")
         }
     }
@@ -67,7 +67,7 @@ fn successor_is_there(cluster: &Handle) -> Option<bool> {
 /// latest refusal.
 async fn until_replaced(cluster: &Handle, refusal: &mut Option<String>) -> Result<(), String> {
     if successor_is_there(cluster).is_none() {
-        return Err("it has no replica that may take over".into());
+        return Err("this master has no replica that may take over".into());
     }
     let (mut ask_ms, mut present_ms) = (now_ms(), now_ms());
     while !cluster.is_replica() {
@@ -107,13 +107,13 @@ pub async fn take_last_checkpoint(node: &Node) {
         // This is usual when the other members of the shard stop, too. If the disk is the reason, the stop
         // reports that when it syncs the log.
         Ok(Err(why @ (PassError::LogNotSafe { .. } | PassError::MasterChanges | PassError::Incomplete))) => {
-            tracing::info!(%why, "no checkpoint at the stop; the next start reads more of the log");
+            tracing::info!(%why, "skipping the checkpoint at shutdown; the next start will replay more of the log");
             return;
         }
         Ok(Err(error)) => error.to_string(),
         Err(error) => error.to_string(),
     };
-    tracing::warn!(error = %failure, "the checkpoint at the stop failed; the log has all data");
+    tracing::warn!(error = %failure, "the checkpoint at shutdown failed; the log still contains all data");
 }
 
 /// Leaves the in-sync set, so that the master does not wait for acknowledgements that will not come. It is
@@ -138,7 +138,7 @@ pub async fn leave_in_sync_set(node: &Node) {
         }
         platform::sleep_ms(CHECK_PERIOD_MS).await;
     };
-    tracing::info!(why, "still in the in-sync set: the master will remove this node");
+    tracing::info!(why, "stopping while still in the in-sync set: the master will remove this node");
 }
 
 /// Whether the nodes needed to take this replica out of the in-sync set are running: its master, and a

@@ -92,7 +92,7 @@ fn expire_for_a_while(node: &Node, turn: &TurnState, scratch: &mut Scratch, slot
     }
     let log = node.store.log();
     if let Err(error) = log.write_up_to(log.end().lsn) {
-        tracing::warn!(%error, "expired keys are deleted in memory; their records wait for the log");
+        tracing::warn!(%error, "could not write the log: expired keys were deleted in memory, but the deletions are not in the log file yet");
     }
     turn.end();
     last
@@ -127,7 +127,7 @@ pub async fn once_a_second(node: Arc<Node>) {
             close_idle_clients(&node);
             for client in node.clients.close_late_logins(node.config.snapshot().login_timeout * 1000, now_ms)
             {
-                node.refused_logins.add(client.address, "", "none came within login-timeout", now_ms);
+                node.refused_logins.add(client.address, "", "the client did not log in within login-timeout", now_ms);
             }
         }
         node.refused_logins.sum_up(now_ms);
@@ -159,7 +159,7 @@ pub async fn watch_files(node: Arc<Node>) {
         let found = match looked.await.map_err(std::io::Error::other).flatten() {
             Ok(found) => found,
             Err(error) => {
-                *node.missing_file.lock() = format!("its directory cannot be read: {error}");
+                *node.missing_file.lock() = format!("the node's directory cannot be read: {error}");
                 continue;
             }
         };
@@ -169,7 +169,7 @@ pub async fn watch_files(node: Arc<Node>) {
         match &found {
             Some(MissingFile::Vital(path)) if is_certain => return node.store.log().note_deleted(path),
             Some(MissingFile::Replaceable(path)) if repeats % THOROUGH_EVERY == 1 => {
-                tracing::warn!(path = %path.display(), "a file of this node was deleted or cut short; a checkpoint makes up for it");
+                tracing::warn!(path = %path.display(), "a file of this node was deleted or cut short; starting a checkpoint to replace the file");
                 *node.missing_file.lock() = format!("{} was deleted or cut short", path.display());
                 node.checkpoint_in_background("a deleted file");
             }
@@ -250,7 +250,7 @@ pub async fn scrub(node: Arc<Node>) {
                     next_pass.1 = platform::monotonic_ms() + scrub_rest_ms(&node.store.scrub_stats(), rate);
                 }
             }
-            Err(error) => tracing::error!(%error, "a step of the scrub failed; the scrub goes on"),
+            Err(error) => tracing::error!(%error, "a step of the scrub failed; the scrub continues"),
         }
     }
 }

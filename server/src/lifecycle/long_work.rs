@@ -62,7 +62,7 @@ fn make_way(node: &Node) {
             // It runs on the next master.
             script.begin_again();
         } else if node.shutdown.is_closing() {
-            script.abort("ERR the script was ended, because the node stops".to_owned());
+            script.abort("ERR the script was ended, because the node is shutting down".to_owned());
         }
     }
 }

@@ -108,7 +108,7 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     let lacks_port = only_checks && config.configured_value("port").is_none();
     match lacks_port && snapshot.port == snapshot.service_port {
         true => Config { port: UNIT_PORT, ..Config::clone(&snapshot) }.check_replica_set().inspect(|()| {
-            println!("the file has no port: it is checked with --port {UNIT_PORT}, which holdfast@{UNIT_PORT} gives");
+            println!("the file has no port: checking it with --port {UNIT_PORT}, as the systemd unit holdfast@{UNIT_PORT} would start it");
         })?,
         false => snapshot.check_replica_set()?,
     }
@@ -127,19 +127,19 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     }
     if !snapshot.cluster_secret_previous.is_empty() {
         tracing::warn!(
-            "cluster-secret-previous is set: the old secret still opens the bus. Remove it once all nodes have the new one"
+            "cluster-secret-previous is set: the cluster bus still accepts the old secret. Remove the directive once all nodes have the new one"
         );
     }
     if !snapshot.requirepass_previous.is_empty() {
         tracing::warn!(
-            "requirepass-previous is set: the old password is still valid, unless it was retired before. Remove it once all clients have the new one"
+            "requirepass-previous is set: the old password is still valid, unless it was retired before. Remove the directive once all clients have the new one"
         );
     }
     file_limit::apply(&snapshot);
     holdfast_storage::platform::heap::share_sparse_pages();
     holdfast_storage::platform::heap::shorten_purge_delay();
     if let Err(error) = huge_pages::forbid_while_small() {
-        tracing::info!(%error, "huge pages are left as the system has set them");
+        tracing::info!(%error, "could not disable huge pages; the system's setting stays in effect");
     }
     if files::exists(&Path::new(&snapshot.dir).join(NewDirectory::UNFINISHED)).unwrap_or(false) {
         return Err(format!("holdfast restore has not finished {}: run it again", snapshot.dir));
@@ -156,7 +156,7 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
             end_lsn = restart.recovery.end.0,
             durable_lsn = restart.recovery.durable_lsn.0,
             why,
-            "the log ends after its last whole record; old or half-written bytes behind it are removed"
+            "discarding old or half-written bytes after the log's last complete record"
         );
     }
     tracing::info!(
@@ -218,7 +218,7 @@ fn watch(config: &Config) -> Result<Arc<Endpoints>, String> {
         let hosts = metrics::KnownHosts::of(config);
         threads::spawn("metrics", move || block_on(metrics::serve(listeners, hosts, shown)))
             .map_err(|error| format!("cannot start the thread of metrics-port: {error}"))?;
-        tracing::info!(port, "metrics and the page are served");
+        tracing::info!(port, "serving metrics and the status page");
     }
     Ok(endpoints)
 }
@@ -241,17 +241,16 @@ fn refusal_text(config: &Config, error: &StoreError) -> String {
         // This error has its own advice, which offers fewer options than for other damage.
         _ if matches!(error, StoreError::Manifest(ManifestError::Rebuild { .. })) => error.to_string(),
         Some(Damage::Log) => format!(
-            "{error}. The node does not start with this damage. `holdfast salvage {}` says what would be lost without these bytes, and lets the node go on with the \
-             rest. If another member of the shard is in sync, it still has them",
+            "{error}. The node does not start with this damage. `holdfast salvage {}` says what would be lost without these bytes, and lets the node continue with the remaining data. If another member of the shard is in sync, that member still holds the affected data",
             root.display()
         ),
         Some(Damage::Images) => format!(
             "{error}. The node does not start with this damage. If another member of the shard has the data, move this node's directory away, start it empty \
-             and add it as a replica. Otherwise `holdfast salvage {}` says what the log can restore and what is lost, and lets the node go on with that",
+             and add it as a replica. Otherwise `holdfast salvage {}` says what the log can restore and what is lost, and lets the node continue with the restored data",
             root.display()
         ),
         None if is_log_lacking => format!(
-            "{error}. If no other node has it, `holdfast salvage {}` says what is lost, and lets the node go on with the rest",
+            "{error}. If no other node holds the missing log, `holdfast salvage {}` says what is lost, and lets the node continue with the remaining data",
             root.display()
         ),
         None => error.to_string(),
@@ -267,7 +266,7 @@ fn how_to_import(config: &Config, found: &Path) -> String {
         let file = platform::absolute(file).display().to_string().replace('\'', r"'\''");
         format!("holdfast import --from '{file}' --to {}{tls}", SocketAddr::new(host, config.any_port()))
     };
-    let mut text = format!("When it serves, this command brings the keys in:\n    {}", command(found));
+    let mut text = format!("When the node is serving, import the keys with this command:\n    {}", command(found));
     let dump = found.with_file_name("dump.rdb");
     if dump != found && files::exists(&dump).unwrap_or(false) {
         text += &format!(

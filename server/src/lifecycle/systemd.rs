@@ -136,7 +136,7 @@ impl Finding {
             Self::Well => tracing::info!("all threads of this node make progress again"),
             Self::Busy(who) => tracing::warn!(
                 who,
-                "a thread of this node is busy with one command for long: clients of this thread and of the command's slots wait"
+                "a thread of this node is busy with a long-running command: this thread's clients, and clients that need the command's slots, must wait"
             ),
             Self::Hung(who) => {
                 tracing::error!(

@@ -72,7 +72,7 @@ fn write_lines(lines: &Receiver<Line>, mut sink: impl Write, backlog: &Backlog) 
         if is_written && let lines @ 1.. = backlog.dropped_lines.swap(0, Relaxed) {
             tracing::warn!(
                 lines,
-                "earlier lines are missing here: this log was too slow, or could not be written"
+                "earlier lines are missing here: the log output was too slow, or could not be written"
             );
         }
         backlog.is_late.store(false, Relaxed);

@@ -44,7 +44,7 @@ impl Reply {
     }
 
     fn of(content_type: &'static str, body: Option<Bytes>) -> Self {
-        let failed = || Self::plain(StatusCode::INTERNAL_SERVER_ERROR, "the answer could not be made");
+        let failed = || Self::plain(StatusCode::INTERNAL_SERVER_ERROR, "the response could not be generated");
         body.map_or_else(failed, |body| Self { status: StatusCode::OK, content_type, body })
     }
 }
@@ -224,7 +224,7 @@ fn why_of_no_use(node: &Node) -> Option<&'static str> {
         return Some("its cluster was recovered elsewhere");
     }
     if node.cluster.is_none() && node.is_replica() {
-        return Some("it only reads a member's directory");
+        return Some("this node runs read-only on a cluster member's directory");
     }
     (node.cluster.as_ref()?.view().stats.slots_assigned == 0).then_some("in no cluster that has slots")
 }

@@ -105,10 +105,10 @@ async fn answer(stream: TcpStream, hosts: Arc<KnownHosts>, endpoints: Arc<Endpoi
             let reply = match *request.method() {
                 _ if !is_known => Reply::plain(
                     StatusCode::MISDIRECTED_REQUEST,
-                    "this node does not know that host name: ask by its address, or add the name to metrics-hosts",
+                    "this node does not know that host name: use the node's IP address, or add the name to metrics-hosts",
                 ),
                 Method::GET | Method::HEAD => endpoints.get(request.uri().path()).await,
-                _ => Reply::plain(StatusCode::METHOD_NOT_ALLOWED, "this port only shows; use GET"),
+                _ => Reply::plain(StatusCode::METHOD_NOT_ALLOWED, "this port is read-only; use GET"),
             };
             Ok::<_, Infallible>(response(reply))
         }

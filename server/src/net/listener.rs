@@ -132,7 +132,7 @@ pub async fn accept_on_service_port(node: Arc<Node>, tls: Option<Tls>, workers: 
             Err(error) => error,
         };
         if !cannot_listen.swap(true, Ordering::Relaxed) {
-            tracing::error!(error, "service-port cannot be opened; this is tried again every second");
+            tracing::error!(error, "service-port cannot be opened; retrying every second");
         }
         platform::sleep_ms(1000).await;
     }

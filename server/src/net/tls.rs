@@ -90,7 +90,7 @@ impl Tls {
             Some(settings) => {
                 if config.tls_cluster && config.cluster_enabled && !settings.checks_nodes {
                     tracing::warn!(
-                        "tls-cluster is set without an authority: nodes speak TLS and prove cluster-secret, but their certificates are not checked. For that, set tls-ca-cert-file"
+                        "tls-cluster is set without an authority: nodes speak TLS and prove cluster-secret, but their certificates are not checked. To check them, set tls-ca-cert-file"
                     );
                 }
                 let files = settings.read()?;
@@ -255,7 +255,7 @@ impl Settings {
         if let Err(error) = setup.check(&chain, now()) {
             tracing::warn!(
                 %error,
-                "nodes with this node's tls-ca-cert-file refuse its tls-cert-file: it needs a server's certificate of one of these authorities"
+                "nodes with this node's tls-ca-cert-file refuse its tls-cert-file: tls-cert-file must be a server certificate issued by an authority in tls-ca-cert-file"
             );
         }
         Ok(Arc::new(setup))
@@ -314,7 +314,7 @@ fn version(name: &str) -> Result<&'static SupportedProtocolVersion, String> {
         "TLSv1.2" => Ok(&TLS12),
         "TLSv1.3" => Ok(&TLS13),
         _ => Err(format!(
-            "tls-protocols: {name:?} is refused: holdfast has TLSv1.2 and TLSv1.3; older versions are not safe"
+            "tls-protocols: {name:?} is refused: holdfast supports TLSv1.2 and TLSv1.3; older versions are not safe"
         )),
     }
 }

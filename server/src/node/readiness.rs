@@ -96,7 +96,7 @@ fn why_not_in_role(view: &View, state: RoleState) -> Option<Wait> {
         Some(DownReason::NotJoined) => return other("waiting to join the cluster"),
         Some(DownReason::Minority) => return other("waiting for a majority of the voters"),
         Some(DownReason::CatchingUp) => return other("catching up with the metadata group"),
-        Some(DownReason::NoLease) => return for_role("waiting for the voters to let it serve"),
+        Some(DownReason::NoLease) => return for_role("waiting for the voters to let this node serve"),
         Some(DownReason::Copy) => {
             return other("this is a copy of a running node's directory, and serves nothing");
         }
@@ -112,7 +112,7 @@ fn why_not_in_role(view: &View, state: RoleState) -> Option<Wait> {
     let is_idle = me.slots.is_empty() && view.stats.slots_assigned > 0 && !me.record.address.is_witness();
     match me.replica_of {
         None if is_idle && me.record.address.replica_set.is_some() => {
-            other("empty, and no replica yet: holdfast cluster add makes it one")
+            other("empty, and not a replica yet: add this node with holdfast cluster add")
         }
         None if !state.is_open => {
             for_role("a master that waits until its role is confirmed: start its replicas")

@@ -321,7 +321,7 @@ impl Node {
                     name,
                     configured = own,
                     stored,
-                    "the value that is stored for all nodes overrides this node's configuration; holdfast config changes or removes it"
+                    "the value that is stored for all nodes overrides this node's configuration; use holdfast config to change or remove the stored value"
                 );
             }
         }
@@ -340,7 +340,7 @@ impl Node {
     async fn has_compared_file(&self, last_error: &mut String) -> bool {
         let Err(error) = self.compare_file().await else { return true };
         if std::mem::replace(last_error, error.to_string()) != *last_error {
-            tracing::warn!(%error, "the settings in this node's file are not stored yet; it tries again");
+            tracing::warn!(%error, "the settings in this node's file are not stored yet; retrying");
         }
         false
     }

@@ -73,7 +73,7 @@ fn has_notes(node: &Node) -> bool {
 
 fn check_standbys(node: &Node) -> Result<(), String> {
     if !has_notes(node) {
-        return Err("this node does not know whether there is a standby: name a master".to_owned());
+        return Err("this node does not know whether there is a standby: send the request to a master".to_owned());
     }
     unready_standby(node).map_or(Ok(()), |standby| Err(standby_is_not_ready(&standby, "this node")))
 }
@@ -97,7 +97,7 @@ async fn use_level(node: &Node, level: FormatLevel) -> Result<(), String> {
     let store = node.store.clone();
     let done = platform::spawn_blocking(move || store.use_format_level(level).map_err(|it| it.to_string()));
     done.await.map_err(|error| error.to_string())??;
-    tracing::info!(%level, "this node writes the formats of another level now");
+    tracing::info!(%level, "switched this node to another format level");
     Ok(())
 }
 
@@ -112,7 +112,7 @@ pub async fn follow(node: Arc<Node>) {
                 if !std::mem::replace(&mut has_failed, true) {
                     tracing::warn!(
                         error,
-                        "this node cannot note that the upgrade is finished; it tries again"
+                        "this node cannot record that the upgrade is finished; retrying"
                     );
                 }
                 platform::sleep_ms(AGAIN_MS).await;
@@ -134,7 +134,7 @@ pub async fn follow(node: Arc<Node>) {
                 cluster.propose(Change::RaiseFormatLevel { level }).await
             };
             if let Err(why) = raised.await {
-                tracing::warn!(why, "this new cluster has older formats until `holdfast upgrade finish`");
+                tracing::warn!(why, "this new cluster has older formats until you run `holdfast upgrade finish`");
             }
         }
         if views.changed().await.is_err() {

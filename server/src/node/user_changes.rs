@@ -56,7 +56,7 @@ pub async fn change<T>(
         let value = edit(&mut rules)?;
         if lines::text_of(&rules).len() > TEXT_BYTES_MAX {
             return Err(CommandError::Text(
-                format!("ERR The rules of all users take at most {TEXT_BYTES_MAX} bytes").into(),
+                format!("ERR The rules of all users together may take at most {TEXT_BYTES_MAX} bytes").into(),
             ));
         }
         // The version before this one could not read the user.
@@ -98,7 +98,7 @@ async fn in_registry<T>(
             return Ok(Changed::in_registry(value));
         }
         if platform::monotonic_ms() - began_ms > TIMEOUT_MS {
-            return Err(failed("TRYAGAIN Other clients are changing the users all the time".to_owned()));
+            return Err(failed("TRYAGAIN Other clients keep changing the users at the same time".to_owned()));
         }
         platform::sleep_ms(platform::rng().u64(1..20)).await;
     }
@@ -130,7 +130,7 @@ fn append<T>(
 ) -> CommandResult<Option<Changed<T>>> {
     if node.is_replica() {
         return Err(CommandError::Text(
-            "READONLY This node only reads a member's directory: make the change in its cluster".into(),
+            "READONLY This node runs read-only on a cluster member's directory: make the change in that member's cluster".into(),
         ));
     }
     match node.store.log().health() {
@@ -227,7 +227,7 @@ pub async fn keep_passwords(node: Arc<Node>) {
     loop {
         let stored = store_passwords(node.clone()).await;
         if let (Err(error), false) = (&stored, std::mem::replace(&mut has_failed, stored.is_err())) {
-            tracing::warn!(error, "a change of the passwords is not stored yet; this node tries again");
+            tracing::warn!(error, "a change of the passwords is not stored yet; retrying");
         }
         platform::within_ms(AGAIN_MS, node.users.password_changed.notified()).await;
     }
@@ -283,7 +283,7 @@ impl FollowedUsers {
         let is_own = registry.shards.contains_key(&ShardId(registry.cluster.0));
         if registry.nodes.len() > 1 && !is_own {
             tracing::warn!(
-                "this node has users, and its cluster has none: they count only here, and only until a restart. Any ACL SETUSER here stores them for all nodes"
+                "this node has users, and its cluster has none: the users apply only on this node, and only until a restart. Run any ACL SETUSER on this node to store them for all nodes"
             );
         } else if !registry.nodes.contains_key(&cluster.view().routes.me)
             || cluster.change_users(registry.users.change_to(rules)).await.is_err()

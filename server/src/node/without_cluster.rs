@@ -78,7 +78,7 @@ pub async fn detach(node: Arc<Node>, standalone: Arc<Standalone>) -> Result<(), 
         standalone.detach().map_err(io::Error::other)
     });
     let detached = detached.await.map_err(io::Error::other).flatten();
-    detached.map_err(|error| format!("the directory is still only read: {error}"))?;
+    detached.map_err(|error| format!("the directory is still read-only: {error}"))?;
     let stored = finish_detaching(&node).await;
     node.users.go_alone(record);
     stored
@@ -125,6 +125,6 @@ async fn finish_detaching(node: &Node) -> Result<(), String> {
         synced.await.map_err(io::Error::other).flatten().map_err(|error| error.to_string())
     };
     stored.await.inspect(|()| node.shared_settings.lock().is_attached = false).map_err(|why| {
-        format!("the directory is detached, but its users and settings are not stored: {why}. Repair that, and try again")
+        format!("the directory is detached, but its users and settings are not stored: {why}. Fix the cause, and try again")
     })
 }

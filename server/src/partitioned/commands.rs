@@ -181,7 +181,7 @@ pub(super) fn check_length(args: &[&[u8]]) -> CommandResult {
     match is_short && args.iter().map(|word| word.len() + 32).sum::<usize>() <= COMMAND_BYTES_MAX {
         true => Ok(()),
         false => Err(CommandError::Text(
-            "ERR a command for a partitioned sorted set has at most 64 MB, and 64 KB in each argument".into(),
+            "ERR a command for a partitioned sorted set may contain at most 64 MB, and 64 KB in each argument".into(),
         )),
     }
 }

@@ -197,7 +197,7 @@ pub async fn delete_ended_sets(node: Arc<Node>, coordinator: Rc<Coordinator>) {
                 match delete_if_ended(&masters, *slot, sets).await {
                     Ok(count) => tracing::debug!(%slot, count, "partitioned sorted sets were deleted"),
                     Err(error) => {
-                        tracing::info!(%slot, %error, "parts of deleted partitioned sorted sets are left: it is tried again");
+                        tracing::info!(%slot, %error, "could not remove all parts of deleted partitioned sorted sets; will retry");
                     }
                 }
             }

@@ -150,18 +150,18 @@ async fn run(node: Arc<Node>, to: NodeId, mut queued: mpsc::UnboundedReceiver<Ba
     let Some(cluster) = &node.cluster else { return };
     let BusConnection { reader, writer, .. } = match cluster.dial_server(to, FrameKind::Commands).await {
         Ok(connection) => connection,
-        Err(error) => return tracing::debug!(%to, error, "no connection to a master with parts"),
+        Err(error) => return tracing::debug!(%to, error, "cannot connect to a master that holds parts of partitioned sorted sets"),
     };
     let unanswered = Unanswered::default();
     let silence_ms = || timeout_ms(&node) - AGAIN_MS;
     let end = tokio::select! {
         end = send(writer, &mut queued, &unanswered) => end,
         end = receive_until_silent(reader, &unanswered, silence_ms) => end.unwrap_or_else(|| {
-            tracing::info!(%to, "a master with parts does not answer on this connection: it is replaced by a new one");
+            tracing::info!(%to, "reconnecting to a master that holds parts of partitioned sorted sets: the master does not answer on this connection");
             End::GivenUp
         }),
         () = replaced(cluster, to) => {
-            tracing::debug!(%to, "a master with parts was replaced");
+            tracing::debug!(%to, "a master that held parts of partitioned sorted sets was replaced");
             End::GivenUp
         }
     };
@@ -207,7 +207,7 @@ async fn send(
         // From here on the other node may have the requests.
         unanswered.borrow_mut().push_back(waiters);
         if let Err(error) = writer.send(&frame).await {
-            tracing::debug!(%error, "a connection to a master with parts broke");
+            tracing::debug!(%error, "a connection for partitioned sorted sets broke");
             return End::by(&error);
         }
     }
@@ -246,7 +246,7 @@ async fn receive(reader: &mut FrameReader<impl AsyncRead + Unpin>, unanswered: &
         let frame = match reader.next().await {
             Ok(Some(frame)) => frame,
             ended => {
-                tracing::debug!(?ended, "a connection to a master with parts ended");
+                tracing::debug!(?ended, "a connection for partitioned sorted sets ended");
                 return ended.map_or_else(|error| End::by(&error), |_| End::Closed);
             }
         };

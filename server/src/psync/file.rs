@@ -100,7 +100,7 @@ pub fn make_file(
                 for command in Definitions::of_value(whole).commands() {
                     tracing::warn!(
                         ?command,
-                        "a file for Redis cannot hold an index or an alias: run this command there"
+                        "a file for Redis cannot hold an index or an alias: run this command on the Redis server to create it"
                     );
                 }
             }

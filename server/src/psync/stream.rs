@@ -73,7 +73,7 @@ impl PsyncStream {
     /// # Errors
     /// When the stream cannot be resumed there, so that the replica needs a new file.
     pub fn resume(node: Arc<dyn Host>, id: &str, offset: u64) -> Result<Self, End> {
-        const ELSEWHERE: End = End::NeedsFile("its place is not in this node's log");
+        const ELSEWHERE: End = End::NeedsFile("the psync replica's position is not in this node's log");
         let log = node.store().log().clone();
         let is_usable = |place: &Place| place.offset <= offset && place.is_in_stream(id, &log);
         let known = node.psync_replicas().places(id, node.store()).into_iter().filter(is_usable).max();
@@ -155,7 +155,7 @@ impl PsyncStream {
         let value = place.text().into_bytes().into();
         data.mutate_in(slot, &Mutation::SetString { key: key(&self.id), value, expiry: Expiry::Clear });
         if let Err(error) = data.commit().and_then(|lsn| node.store().log().submit(lsn)) {
-            tracing::warn!(%error, "a psync replica's place could not be noted in the log");
+            tracing::warn!(%error, "could not record a psync replica's position in the log");
         }
     }
 }

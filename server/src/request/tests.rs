@@ -388,7 +388,7 @@ fn a_script_that_a_limit_of_ours_ends_leaves_nothing_also_in_a_transaction() {
         // The script is told to end, but finishes before the next check.
         ("while not redis.pcall('ping').err do end return 1", "script-rollback-threshold"),
         ("for n = 1, 60 do redis.pcall('copy', '{a}large', '{a}' .. n) end return 1", "OOM"),
-        ("redis.pcall('flushall') return 1", "looks at all slots"),
+        ("redis.pcall('flushall') return 1", "accesses all slots"),
         ("string.rep('x', 1e10)", "too large"),
         ("string.find('a', string.rep('a?', 2000))", "too complex"),
         ("pcall(string.find, 'a', string.rep('a?', 2000)) return 1", "too complex"),
@@ -441,7 +441,7 @@ fn reading_by_a_group_does_not_disturb_a_transaction_that_watches_the_stream() {
 
 #[test]
 fn a_script_in_a_cluster_may_call_commands_that_visit_no_slot() {
-    const REFUSED: &str = "ERR This command looks at all slots";
+    const REFUSED: &str = "ERR This command accesses all slots";
     let cluster = TestNode::cluster();
     cluster.node.set_scripts_may_call_all(true);
     let mut client = cluster.client();

@@ -259,7 +259,7 @@ fn run_each<'c>(
         turn.tally.switch_to(call, node, session, context.data.now_ms());
         let may_run = match started_ns.saturating_sub(began_ns) > timeout_ns {
             true => Err(CommandError::OwnLimit(
-                "ERR the transaction ran for longer than a replica may hold back its master's changes, a quarter of replica-lag-max".into(),
+                "ERR the transaction ran for longer than a replica may delay its master's changes (a quarter of replica-lag-max)".into(),
             )),
             false if session.login.needs_no_check() => Ok(()),
             false => permission::check(node, session, &call.subject(session.database()), Place::Exec),

@@ -92,7 +92,7 @@ fn time_limits(node: &Node, config: &Config) -> [TimeLimit; 2] {
         ms if timeout_ms > 0 && (ms == 0 || ms > timeout_ms) => TimeLimit {
             ms: timeout_ms,
             ms_max,
-            setting: "a replica may hold back its master's changes, a quarter of replica-lag-max",
+            setting: "a replica may delay its master's changes, which is a quarter of replica-lag-max",
         },
         _ => busy,
     };

@@ -113,7 +113,7 @@ pub fn load(
             tracing::warn!(
                 count,
                 bytes,
-                "no more scripts are stored: further ones are lost in a restart or an election, until SCRIPT FLUSH makes room"
+                "no more scripts are stored: additional scripts will be lost in a restart or an election. Run SCRIPT FLUSH to make room"
             );
         }
     }

@@ -23,7 +23,7 @@ fn follow(psync_replica: &Node, node: &Node) {
 }
 
 fn files_sent(node: &Node) -> usize {
-    node.log().matches("all data are sent as a file").count()
+    node.log().matches("sending all data to a psync replica").count()
 }
 
 #[test]

@@ -263,7 +263,7 @@ fn the_shipped_file_of_a_replica_set_passes_its_check() {
 fn keys_in_a_database_that_is_no_longer_configured_are_a_problem() {
     let mut node = Node::temporary(SUITE.binary, &["--databases", "21"]);
     node.client().run_all(&["SELECT 20", "SET key 1"]);
-    for (databases, part) in [("20", "restart it with databases 21"), ("21", "OK ")] {
+    for (databases, part) in [("20", "restart the node with databases 21"), ("21", "OK ")] {
         node.terminate();
         node.add_options(&["--databases", databases]);
         node.start();

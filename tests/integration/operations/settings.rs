@@ -225,7 +225,7 @@ fn a_start_finishes_a_replicaof_no_one_that_has_not_stored_the_users() {
     restart_with(&mut node, &["--replica-set", ""]);
     let mark = node.directory().join("detaching");
     std::fs::create_dir(&mark).unwrap();
-    assert_has(&node.say("REPLICAOF NO ONE"), &["still only read"]);
+    assert_has(&node.say("REPLICAOF NO ONE"), &["still read-only"]);
     std::fs::remove_dir(&mark).unwrap();
     // This leaves what a crash in the middle does: the mark, and a log without the user and the setting.
     node.client().run_all(&["REPLICAOF NO ONE", "ACL DELUSER shop"]);

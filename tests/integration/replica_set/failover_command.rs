@@ -47,7 +47,7 @@ fn timed_failover_hands_over_to_the_named_replica_and_can_be_aborted() {
     assert!(ask(0, "FAILOVER").contains("already in progress"));
     assert!(as_sentinel.call(&["SENTINEL", "FAILOVER", NAME]).is_error_code("INPROG"));
     assert_eq!(ask(0, "FAILOVER ABORT"), "OK");
-    assert!(waiting.read().expect("an answer").flat().contains("was given up"));
+    assert!(waiting.read().expect("an answer").flat().contains("was aborted"));
     set.resume(slow);
     assert_eq!(set.wait_until_settled(), 0);
 

@@ -126,7 +126,7 @@ fn a_lone_node_whose_queue_is_empty_serves_at_once() {
     let port = holdfast_harness::ports::free_port();
     let _reader = Node::started(SUITE.binary, &set.directory_of(0), &["--metrics-port", &port.to_string()]);
     wait_for("/readyz to say why it takes no writes", TIMEOUT, || {
-        Some(holdfast_harness::web::get(port, "/readyz").1).filter(|text| !text.contains("only reads"))
+        Some(holdfast_harness::web::get(port, "/readyz").1).filter(|text| !text.contains("runs read-only"))
     });
 }
 

@@ -293,7 +293,7 @@ fn the_client_that_sends_shutdown_does_not_delay_the_stop() {
     let mut client = set.service_client(0);
     send(&mut client, "SHUTDOWN");
     assert!(set.nodes[0].wait().success());
-    assert!(!set.nodes[0].log().contains("before they have taken their replies"), "{}", set.nodes[0].log());
+    assert!(!set.nodes[0].log().contains("before they have read their replies"), "{}", set.nodes[0].log());
 }
 
 #[test]

@@ -151,7 +151,7 @@ fn a_member_that_is_added_by_hand_is_ready_only_as_a_replica() {
     let systemd = Supervisor::of(&mut set.nodes[3]);
     set.restart(3);
     assert_eq!(set.nodes[3].say(&format!("CLUSTER MEET 127.0.0.1 {}", set.ports()[0])), "OK");
-    let status = "STATUS=empty, and no replica yet: holdfast cluster add makes it one";
+    let status = "STATUS=empty, and not a replica yet: add this node with holdfast cluster add";
     assert!(systemd.is_notified(status, TIMEOUT), "{}", set.logs());
     tool(&format!("cluster add {} --node {}", set.addresses()[3], set.addresses()[0])).unwrap();
     assert!(systemd.is_notified("READY=1", TIMEOUT), "{}", set.logs());

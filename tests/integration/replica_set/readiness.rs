@@ -95,7 +95,7 @@ fn a_member_is_not_ready_while_only_its_own_path_to_the_master_loses_large_packe
     network.lose_large_packets(1, 0).unwrap_or_else(cannot_run);
     wait_until_only_unready(1);
     let text = tool(&format!("status --node {}", set.addresses()[0])).unwrap_err();
-    assert_has(&text, &[&format!("{}: it cannot forward", set.addresses()[1])]);
+    assert_has(&text, &[&format!("{}: this node cannot forward", set.addresses()[1])]);
 
     // Now no member reaches the master, so the master seems to be at fault.
     network.lose_large_packets(0, 2).unwrap();

@@ -30,7 +30,7 @@ impl<'t> Changes<'t> {
     /// within each other.
     pub fn add(&mut self, steps: &[Step<'_>], old: Option<JsonRef<'_>>, edit: Edit<'t>) -> CommandResult {
         if !edit.fits_at_depth(steps.len()) {
-            return Err(refused(format_args!("a document is nested at most {DEPTH_MAX} deep")));
+            return Err(refused(format_args!("a document can be nested at most {DEPTH_MAX} deep")));
         }
         let name_bytes = match (old, steps.last()) {
             (None, Some(Step::Name(name))) => name.len() + ",:".len(),
@@ -59,7 +59,7 @@ impl<'t> Changes<'t> {
     /// Checks the document's new size. Returns how many bytes of memory the changes need.
     pub fn check_size(&self) -> CommandResult<usize> {
         match self.added_bytes > 0 && self.text_bytes > BYTES_MAX {
-            true => Err(refused(format_args!("a document takes at most {BYTES_MAX} bytes"))),
+            true => Err(refused(format_args!("a document may take at most {BYTES_MAX} bytes"))),
             false => Ok(self.added_bytes + self.place_bytes),
         }
     }

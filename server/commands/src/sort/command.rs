@@ -35,7 +35,7 @@ fn run(context: &mut DataContext<'_, '_>, may_store: bool) -> CommandResult {
     let elements = wanted(data, arguments[1], &mut query)?;
     let count = elements.count().saturating_mul(query.gets.len().max(1));
     if query.gets.len() > 1 && count > VALUES_MAX {
-        let text = format!("ERR SORT with several GET options finds no more than {VALUES_MAX} values");
+        let text = format!("ERR SORT with several GET options can fetch no more than {VALUES_MAX} values");
         return Err(CommandError::Text(text.into()));
     }
     hold_slots(data, slots_of(&query.gets, elements.elements()));
@@ -54,7 +54,7 @@ fn run(context: &mut DataContext<'_, '_>, may_store: bool) -> CommandResult {
             let value = get.value(data, element).unwrap_or_default();
             bytes += if *get == Pattern::Element { 0 } else { value.len() };
             if bytes > STORED_BYTES_MAX {
-                let text = format!("ERR SORT stores no more than {STORED_BYTES_MAX} bytes that GET finds");
+                let text = format!("ERR SORT can store no more than {STORED_BYTES_MAX} bytes of values fetched with GET");
                 return Err(CommandError::Text(text.into()));
             }
             stored.push(data, &[&value])

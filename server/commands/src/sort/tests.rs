@@ -118,11 +118,11 @@ fn a_sort_with_too_large_a_result_is_refused_before_any_change() {
     tester.run_dialogue("SORT many LIMIT 0 2 GET # GET # => [1 1 1 1]");
     let gets = " GET #".repeat(1000);
     tester.run_dialogue(&format!(
-        "SORT many{gets} STORE many => ERR SORT with several GET options finds no more than 67108864 values"
+        "SORT many{gets} STORE many => ERR SORT with several GET options can fetch no more than 67108864 values"
     ));
     tester.run(&format!("SET large_1 {}", "x".repeat(10_000)));
     tester.run_dialogue(
-        "SORT many GET large_* STORE many => ERR SORT stores no more than 536870912 bytes that GET finds
+        "SORT many GET large_* STORE many => ERR SORT can store no more than 536870912 bytes of values fetched with GET
         LLEN many => 70000",
     );
 }

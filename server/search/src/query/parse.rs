@@ -50,7 +50,7 @@ impl<'a> Settings<'a> {
             b"TIMEOUT" => _ = options.count("TIMEOUT")?,
             b"DIALECT" => match options.value("DIALECT")? {
                 dialect @ (b"1" | b"2") => self.is_dialect_2 = dialect == b"2",
-                dialect => return Err(unsupported(dialect, "as a dialect: there are 1 and 2")),
+                dialect => return Err(unsupported(dialect, "as a dialect: only dialects 1 and 2 are supported")),
             },
             b"SCORER" => match options.value("SCORER")? {
                 scorer if is(scorer, "BM25STD") => self.other_scorer = None,
@@ -122,7 +122,7 @@ impl<'a> Settings<'a> {
 }
 
 fn other_scorer(name: &[u8]) -> CommandError {
-    unsupported(name, "as a scorer: there is only BM25STD")
+    unsupported(name, "as a scorer: only BM25STD is supported")
 }
 
 /// `None` stands for stopwords, which are left out.
@@ -317,7 +317,7 @@ impl<'a> Parser<'_, 'a> {
         match field.has(flag) {
             true => Ok(()),
             false => Err(refused(format_args!(
-                "Use `{name}` in field creation to search '{}' for that",
+                "Use `{name}` in field creation to run this kind of query on '{}'",
                 field.name
             ))),
         }
@@ -521,7 +521,7 @@ impl<'a> Parser<'_, 'a> {
             }
             _ => {
                 return Err(
-                    self.syntax("brackets hold [from to], [longitude latitude radius unit] or VECTOR_RANGE")
+                    self.syntax("brackets must contain [from to], [longitude latitude radius unit] or VECTOR_RANGE")
                 );
             }
         };

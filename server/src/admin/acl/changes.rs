@@ -60,7 +60,7 @@ pub fn set_user(context: &NodeContext<'_, '_, '_>, name: &[u8], rules: Arguments
                 && !rules.iter().any(|rule| rule.eq_ignore_ascii_case(b"resetpass")) =>
             {
                 return Err(error(
-                    "The password is being changed: first remove requirepass-previous, or give resetpass and the passwords",
+                    "The password is being changed: first remove requirepass-previous, or specify resetpass followed by the passwords to keep",
                 ));
             }
             None if name == DEFAULT => {
@@ -112,7 +112,7 @@ pub fn load(context: &NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         };
         if let Some((name, _)) = rules.iter().find(revives) {
             return Err(error(format!(
-                "The file has a retired password of the user {name}. Remove it, or first make it valid with ACL SETUSER. No user was changed"
+                "The ACL file contains a retired password of the user {name}. Remove the password from the file, or first make it valid again with ACL SETUSER. No user was changed"
             )));
         }
         change(node.clone(), |all| {

@@ -136,7 +136,7 @@ pub fn migration(
             let meant = named(args, under_way.iter().copied())?.len();
             if meant > 0 && meant < under_way.len() {
                 return Err(refused(
-                    "ERR other migrations are under way, and they can only be cancelled together: CANCEL ALL",
+                    "ERR other migrations are under way, and they can only be cancelled together: use CANCEL ALL",
                 ));
             }
             let protocol = context.session.protocol;

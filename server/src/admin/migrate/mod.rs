@@ -127,7 +127,7 @@ impl Drop for Migration {
             let mut scratch = Scratch::default();
             for entry in self.entries.iter().filter(|entry| entry.is_taken) {
                 if let Err(error) = self.delete(entry, &mut scratch) {
-                    tracing::warn!(%error, "a key that has moved to another server stays here, too");
+                    tracing::warn!(%error, "could not delete a migrated key: the key now exists both here and on the target server");
                 }
             }
         }
@@ -290,7 +290,7 @@ impl Migration {
         let in_time = platform::within_ms(self.request.address.timeout_ms, is_reached).await;
         if in_time.is_none() || log.positions().era() != era {
             let text =
-                "ERR the keys were changed just now, and that is not acknowledged yet; nothing was sent";
+                "ERR a recent write to the keys is not acknowledged yet, so nothing was sent. Try again";
             return Err(CommandError::Text(text.into()));
         }
         Ok(())

@@ -303,7 +303,7 @@ impl SharedConfig {
         replace(path, &new).inspect(|()| self.first.store(Arc::new(values.clone()))).map_err(|error| {
             let what = match values.lines_that_differ(&self.first.load()) {
                 lines if lines.is_empty() => "no value has changed since this node was started".to_owned(),
-                lines => format!("change it by hand, so that it says: {}", lines.join("; ")),
+                lines => format!("edit the file by hand, so that it says: {}", lines.join("; ")),
             };
             io::Error::new(
                 error.kind(),

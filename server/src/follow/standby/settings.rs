@@ -58,7 +58,7 @@ pub fn replace(node: &Arc<Node>, protocol: Protocol, words: &[&[u8]]) -> Command
     node.apply_config(
         &node.config.set(&pairs, Caller::ADMINISTRATOR).map_err(|error| text(error.to_string()))?,
     );
-    tracing::info!(set = ?names, ?removed, "this standby takes its source's stored settings");
+    tracing::info!(set = ?names, ?removed, "applying the source's stored settings on this standby");
     let stored = storing.end(node.edit_for(present()).into_iter().chain(removal(&removed)).collect(), before);
     Ok(answer_later(protocol, async { stored.await.map(|done| Changed { value: None, point: done.point }) }))
 }

@@ -39,14 +39,14 @@ fn atomically<T>(
     work: impl FnOnce(&mut LockedSlots<'_>, Notes) -> CommandResult<T>,
 ) -> CommandResult<T> {
     if node.pause.wait_if_held(true, platform::wall_clock_ms()).is_some() {
-        return Err(text("TRYAGAIN This node holds writes back"));
+        return Err(text("TRYAGAIN Writes are paused on this node"));
     }
     under_locks(node, request, slots, |data| {
         let done = work(data, Notes::of(data).map_err(failed)?);
         if done.is_err() && data.has_changes() {
             let _long = node.scripts.begin_long_work();
             if let Err(error) = node.store.roll_back(data) {
-                tracing::error!(%error, "a batch of the standby cannot be rolled back: its first changes stay");
+                tracing::error!(%error, "a batch of the standby cannot be rolled back: the changes that the batch has already made remain");
                 // Without its notes the standby copies every slot again.
                 let mut reset = Vec::new();
                 Step::Reset.push(&mut reset, 0, &[]);
@@ -64,9 +64,9 @@ fn check_change(node: &Node, data: &mut LockedSlots<'_>, from: &Role, to: &Role)
     let begins_to_follow = is.phase == Phase::Following && was.phase != Phase::Following;
     let begins_to_switch = is.phase == Phase::Open && is.is_switching;
     if !(0..=TOKENS_MAX).contains(&to.tokens) {
-        Err(text("ERR no fencing token has this value"))
+        Err(text("ERR the fencing token is out of range"))
     } else if was.takes_writes() && data.is_import_target() {
-        Err(text("ERR This node is the target of holdfast import: switch or cancel that first"))
+        Err(text("ERR This node is the target of holdfast import: switch or cancel the import first"))
     } else if begins_to_follow && was.takes_writes() {
         check_may_begin(node, data)
     } else if begins_to_follow || begins_to_switch {
@@ -224,7 +224,7 @@ pub fn follow_registry(node: &Arc<Node>) {
             Ok(())
         });
         if let Err(error) = noted {
-            tracing::debug!(%error, "this master cannot note its cluster's role yet");
+            tracing::debug!(%error, "this master cannot record its cluster's role yet");
         }
     }
 }

@@ -404,7 +404,7 @@ impl Connection {
                 return Ok(());
             }
             // No warning, so that unauthenticated clients cannot flood the log.
-            tracing::debug!(%client, bytes, "closing a client that sends much without the password");
+            tracing::debug!(%client, bytes, "closing a client that sent too much data before authenticating");
             return Err(disconnected());
         }
         let limit = self.worker.node.config.snapshot().client_query_buffer_limit;

@@ -89,7 +89,7 @@ pub(super) async fn resume(
         Some(id) => Some(
             platform::within_ms(REDIRECT_MS_MAX, arrival_of(node, id))
                 .await
-                .ok_or("the client that gets its invalidations has not arrived")?,
+                .ok_or("the REDIRECT client for this client's invalidations has not moved to this member")?,
         ),
         None => None,
     };

@@ -85,7 +85,7 @@ impl PsyncConnection<'_> {
                 .await??
             {
                 Ok(stream) => {
-                    tracing::info!(%psync_replica, lsn = stream.place.lsn.0, "a psync replica goes on where it was");
+                    tracing::info!(%psync_replica, lsn = stream.place.lsn.0, "resuming a psync replica from its previous position");
                     self.send(format!("+CONTINUE {}\r\n", stream.id).as_bytes()).await?;
                     self.psync_replica.is_online = true;
                     return self.stream(stream).await;
@@ -143,7 +143,7 @@ impl PsyncConnection<'_> {
         .await?;
         let (stream, bytes) = (PsyncStream::new(node, file.place()), file.length());
         let client = &self.connection.session.info;
-        tracing::info!(client = %client.address, user = %client.user.get(), bytes, lsn = lsn.0, "all data are sent as a file");
+        tracing::info!(client = %client.address, user = %client.user.get(), bytes, lsn = lsn.0, "sending all data to a psync replica as an RDB file");
         self.psync_replica.place = stream.place;
         let answer = if has_psync { format!("+FULLRESYNC {} 0\r\n", stream.id) } else { String::new() };
         self.send(format!("{answer}${bytes}\r\n").as_bytes()).await?;
@@ -241,7 +241,7 @@ impl PsyncConnection<'_> {
             if now_ms
                 > moved_ms.max(self.psync_replica.heard_ms) + 1000 * self.node.config.snapshot().repl_timeout
             {
-                return Err(io::Error::other("it has taken nothing for repl-timeout"));
+                return Err(io::Error::other("the psync replica has read nothing within repl-timeout"));
             }
         }
     }
@@ -259,7 +259,7 @@ impl PsyncConnection<'_> {
             return Err(io::Error::other("this node has another role now"));
         }
         if psync_replica.id.is_none() && self.node.store.log().health() == LogHealth::NoSpace {
-            return Err(io::Error::other("the log needs the disk space of its file"));
+            return Err(io::Error::other("the log needs the disk space that the psync replica's RDB file uses"));
         }
         let session = &connection.session;
         if !session.login.needs_no_check() {
@@ -270,7 +270,7 @@ impl PsyncConnection<'_> {
                 .login
                 .user
                 .check(&subject)
-                .map_err(|_| io::Error::other("its user has lost permission"))?;
+                .map_err(|_| io::Error::other("the psync replica's user has lost permission"))?;
         }
         connection.session.info.note_activity();
         let (mut at, limits) = (0, Limits::default());

@@ -32,7 +32,7 @@ pub async fn host(worker: Rc<Worker>, connection: BusConnection) {
     let (node, member) = (&worker.node, connection.peer);
     // Only members may forward: a forwarded client's address and login are taken on trust.
     let Some(cluster) = node.replication().filter(|cluster| cluster.view().node(member).is_some()) else {
-        return tracing::debug!(%member, "a node outside this replica set forwards clients");
+        return tracing::debug!(%member, "rejecting clients forwarded by a node outside this replica set");
     };
     let connection = match adopt(connection) {
         Ok(connection) => connection,
@@ -49,7 +49,7 @@ pub async fn host(worker: Rc<Worker>, connection: BusConnection) {
     }
     if !channels.is_empty() {
         node.deliveries.note_failure();
-        tracing::info!(%member, why, clients = channels.len(), "the clients that a member has forwarded are gone");
+        tracing::info!(%member, why, clients = channels.len(), "the clients that a member has forwarded are gone: the link to that member has ended");
     }
 }
 
@@ -107,7 +107,7 @@ fn on_message(worker: &Rc<Worker>, link: &Rc<Link>, message: Message<'_>) -> Res
         (Kind::Handover, _) => {
             node.service.arrivals.announce(Some(body::decode(message.body).map_err(unreadable)?))
         }
-        (kind, _) => return Err(format!("it has sent an unexpected message ({kind:?})")),
+        (kind, _) => return Err(format!("the member has sent an unexpected message ({kind:?})")),
     }
     Ok(())
 }

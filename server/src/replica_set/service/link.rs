@@ -54,7 +54,7 @@ impl Link {
             biased;
             why = self.write(writer) => why,
             why = self.read(node, reader, on_message) => why,
-            () = falls_silent(node, peer) => "it does not answer".to_owned(),
+            () = falls_silent(node, peer) => "the other member does not answer".to_owned(),
             never = self.allow_for_busy_workers(node, peer) => match never {},
         };
         self.channels.borrow().values().for_each(|channel| channel.on_last(Last::Close));
@@ -134,19 +134,19 @@ impl Link {
                     if self.keep_alive(node, received_bytes > before) {
                         continue;
                     }
-                    return format!("nothing has come on the link for {} ms", self.silent_ms.get());
+                    return format!("nothing was received on the link for {} ms", self.silent_ms.get());
                 }
                 next = reader.next() => next,
             };
             let frame = match next {
                 Ok(Some(frame)) => frame,
-                Ok(None) => return "it has closed the link".to_owned(),
+                Ok(None) => return "the other member has closed the link".to_owned(),
                 Err(error) => return error.to_string(),
             };
             let mut rest = &frame[..];
             while !rest.is_empty() {
                 let Some(message) = Message::read(&mut rest) else {
-                    return "it has sent a message that cannot be read".to_owned();
+                    return "the other member has sent a message that cannot be read".to_owned();
                 };
                 let handled = match message.kind {
                     Kind::Data
@@ -154,7 +154,7 @@ impl Link {
                     {
                         Ok(())
                     }
-                    Kind::Data => Err("it has sent more than it may".to_owned()),
+                    Kind::Data => Err("the other member has sent more data than flow control allows".to_owned()),
                     Kind::Alive => Ok(()),
                     Kind::Credit => {
                         self.channel_of(message).iter().for_each(|channel| channel.on_credit());

@@ -212,7 +212,7 @@ impl Links {
                     }
                     return Ok(());
                 }
-                kind => return Err(format!("it has sent an unexpected message ({kind:?})")),
+                kind => return Err(format!("the master has sent an unexpected message ({kind:?})")),
             };
             link.channel_of(message).into_iter().for_each(|channel| channel.on_last(last.clone()));
             Ok(())
@@ -220,7 +220,7 @@ impl Links {
         let (why, clients) = (ended.await, link.channels.borrow().len());
         if clients > 0 {
             let lasted_ms = platform::monotonic_ms() - began_ms;
-            tracing::warn!(%member, why, clients, lasted_ms, "the link to the master has ended: its clients are disconnected");
+            tracing::warn!(%member, why, clients, lasted_ms, "the link to the master has ended: disconnecting the clients that were forwarded over the link");
         }
     }
 }

@@ -26,7 +26,7 @@ pub async fn announce_long_script(node: Arc<Node>, member: NodeId, number: u64) 
 }
 
 async fn announce(node: &Node, member: NodeId, number: u64) -> Result<Infallible, String> {
-    let set = node.replica_set().ok_or("this is no replica set")?;
+    let set = node.replica_set().ok_or("this node is not in a replica set")?;
     let mut connection = set.dial_server(member, FrameKind::Clients).await?;
     let number = body::encode(&number).map_err(|error| error.to_string())?;
     loop {

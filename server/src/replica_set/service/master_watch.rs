@@ -129,7 +129,7 @@ impl Watch {
         let since_ms = self.lacking_since_ms.take();
         let shard = match (down, shard) {
             (Some(Minority), _) => return ServiceTarget::Closed("most members do not answer"),
-            (Some(Copy), _) => return ServiceTarget::Closed("a copy of a member that runs"),
+            (Some(Copy), _) => return ServiceTarget::Closed("this node runs on a copy of a running member's directory"),
             (Some(NotJoined | CatchingUp), _) => {
                 return ServiceTarget::Closed("catching up with the other members");
             }
@@ -303,7 +303,7 @@ pub async fn close_clients(node: &Node) {
         if platform::within_ms(STOP_MS_MAX, all_have_last_job).await.is_none() {
             tracing::warn!(
                 waited_ms = STOP_MS_MAX,
-                "clients of service-port are closed while the master holds replies back: a worker can lose a job"
+                "closing clients of service-port while the master still withholds replies: a queue worker may lose a job"
             );
         }
         platform::sleep_ms(QUIET_MS).await;
@@ -339,7 +339,7 @@ pub async fn close_clients(node: &Node) {
         let clients = of_service_port().inspect(|client| client.kill()).count();
         tracing::warn!(
             clients,
-            "clients of service-port are disconnected before they have taken their replies"
+            "disconnecting clients of service-port before they have read their replies"
         );
     }
 }

@@ -28,7 +28,7 @@ pub(super) const MOVE_MS_MAX: u64 = 10_000;
 /// timeout.
 pub(super) async fn brief(node: Arc<Node>, successor: NodeId, epoch: Epoch) {
     if let Err(why) = try_to_brief(&node, successor, epoch).await {
-        tracing::warn!(%successor, why, "the successor has not got the scripts: clients may get NOSCRIPT");
+        tracing::warn!(%successor, why, "the successor has not received the scripts: clients may get NOSCRIPT");
     }
 }
 

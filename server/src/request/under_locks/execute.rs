@@ -167,7 +167,7 @@ fn roll_back(
         let client = session.info.id;
         if let Err(failure) = node.store.roll_back(data) {
             // Do not end the process: memory may hold the only valid copy of these slots.
-            tracing::error!(client, why, %failure, "a transaction or script cannot be rolled back: its first changes stay");
+            tracing::error!(client, why, %failure, "a transaction or script cannot be rolled back: the changes that it has already made remain");
             let text = format!(
                 "ERR the changes so far stay, because they cannot be rolled back ({failure}). The request was stopped by: {error}"
             );
