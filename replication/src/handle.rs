@@ -417,7 +417,7 @@ impl Handle {
             }
             if platform::now_ms().saturating_sub(asked_ms) >= CANCELLING_TIMEOUT_MS {
                 return Err(
-                    "ERR a slot migration has not ended yet: CLUSTER GETSLOTMIGRATIONS shows how it ends"
+                    "ERR a slot migration has not ended yet: CLUSTER GETSLOTMIGRATIONS shows its progress"
                         .into(),
                 );
             }
@@ -480,10 +480,10 @@ impl Handle {
             if platform::now_ms().saturating_sub(asked_ms) >= FAILOVER_TIMEOUT_MS {
                 let why = match self.view().routes.down {
                     Some(down) => down.name(),
-                    None => "a member of the shard that is in sync has not answered, or no member may win",
+                    None => "an in-sync member of the shard has not answered, or no member is eligible to become master",
                 };
                 return Err(format!(
-                    "ERR this node does not lead its shard yet: {why}. The election goes on; `holdfast status` shows who does not answer"
+                    "ERR this node is not the master of its shard yet: {why}. The election continues; `holdfast status` shows which members do not answer"
                 ));
             }
             platform::sleep_ms(20).await;

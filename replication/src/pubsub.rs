@@ -167,7 +167,7 @@ impl PublishQueue {
         let waiting_bytes = self.waiting_bytes.load(Ordering::Relaxed);
         let is_dropping = waiting_bytes > 0 && waiting_bytes + message.len() > WAITING_BYTES_MAX;
         if is_dropping != std::mem::replace(&mut self.is_dropping, is_dropping) && is_dropping {
-            tracing::warn!(%node, waiting_bytes, "a node takes published messages too slowly: its subscribers miss some");
+            tracing::warn!(%node, waiting_bytes, "a node receives published messages too slowly: its subscribers miss some messages");
         }
         if !is_dropping {
             self.waiting_bytes.fetch_add(message.len(), Ordering::Relaxed);

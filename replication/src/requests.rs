@@ -60,7 +60,7 @@ pub enum RequestFailure {
     #[error("{0}")]
     Refused(String),
     /// A client cancelled the request. As with `Refused`, nothing has changed.
-    #[error("ERR it was cancelled")]
+    #[error("ERR the migration was cancelled")]
     Cancelled,
     /// The outcome is unknown: the request may have taken effect, or may still do so.
     #[error("{0}")]

@@ -63,8 +63,9 @@ impl Standalone {
         let this = Arc::new(Self { member, is_read_only: AtomicBool::new(false), beginning: Mutex::new(()) });
         if is_of_a_member {
             tracing::warn!(
-                "this directory belongs to a node of a cluster, so without the cluster it is only read, and the node can go back. REPLICAOF NO \
-                 ONE lets clients write; after that the cluster does not take the directory any more"
+                "serving reads only: this directory belongs to a node of a cluster, and stays read-only outside the cluster so that \
+                 the node can rejoin. To allow writes, run REPLICAOF NO ONE; after that command the directory can never rejoin the \
+                 cluster"
             );
             this.only_read();
             return Ok(this);

@@ -42,7 +42,7 @@ pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Unreadable> 
     // The reader does not say how many bytes are left. Reading a unit takes one byte, if there is one.
     match <()>::deserialize(&mut reader) {
         Err(Error::InvalidMarkerRead(_)) => Ok(value),
-        _ => Err(Unreadable::Malformed("more bytes follow it".to_owned())),
+        _ => Err(Unreadable::Malformed("unexpected bytes follow the value".to_owned())),
     }
 }
 

@@ -46,7 +46,7 @@ pub enum RequestError {
     #[error("no answer in time")]
     Slow,
     /// The asked node is not in this cluster, or on the other side of a fork. It did not process the request.
-    #[error("it belongs to another cluster")]
+    #[error("the other node belongs to another cluster")]
     OtherCluster,
     /// The answer belongs to another request, or says that the request failed.
     #[error("{0}")]
@@ -115,7 +115,7 @@ impl MemberClient {
 }
 
 fn wrong_answer(answer: &Answer) -> RequestError {
-    RequestError::Refused(format!("an answer to another question: {answer:?}"))
+    RequestError::Refused(format!("the reply does not match the request: {answer:?}"))
 }
 
 /// The error for Raft, which tries again after a pause, whatever the cause.
@@ -136,7 +136,7 @@ impl RaftNetwork<TypeConfig> for MemberClient {
             Ok(Answer::Append(response)) => {
                 let member = raft_id(self.target);
                 if self.common.progress.on_answer(member, leader, before, last, &response) {
-                    return Err(unreachable(&RequestError::Refused("it has lost its log".into())).into());
+                    return Err(unreachable(&RequestError::Refused("the member has lost its log".into())).into());
                 }
                 if matches!(response, AppendEntriesResponse::Success) {
                     self.common.progress.note_committed(member, leader, committed);

@@ -109,7 +109,7 @@ async fn attempt(run: &Run, change: &LoggedChange) -> Attempt {
     };
     tokio::select! {
         tried = asking => tried,
-        () = wait_until_replaced(run, leader) => Attempt::Unknown("its leader was replaced meanwhile".into()),
+        () = wait_until_replaced(run, leader) => Attempt::Unknown("the metadata group's leader changed during the request".into()),
     }
 }
 
@@ -157,7 +157,7 @@ async fn ask(run: &Run, member: NodeId, change: &LoggedChange) -> Attempt {
         // The member has just left the cluster, perhaps as its leader.
         Err(RequestError::OtherCluster) => Attempt::Unreached,
         Ok(Answer::NotLeader) => Attempt::Again,
-        Ok(other) => Attempt::Unknown(format!("an answer to another question: {other:?}")),
+        Ok(other) => Attempt::Unknown(format!("the reply does not match the request: {other:?}")),
         Err(error) => Attempt::Unknown(error.to_string()),
     }
 }

@@ -65,10 +65,10 @@ pub enum StartError {
     Group(#[from] holdfast_raft::GroupError),
     /// The metadata group's log is missing.
     #[error(
-        "{path} is empty, but this node has been a member of a cluster; refusing to begin a cluster of its own with its data. Bring \
-         the directory back; or move the node's whole directory away, start the node empty and add it as a new replica (CLUSTER FORGET \
-         its old id); or, if no other node has its data, start it with --cluster-enabled no and copy its keys with `holdfast import`; \
-         or, when a majority of the voters is gone for good, see `holdfast cluster recover`",
+        "{path} is empty, but this node has been a member of a cluster; refusing to begin a cluster of its own with its \
+         data. Restore the directory; or move the node's whole directory away, start the node empty and add it as a new \
+         replica (CLUSTER FORGET its old id); or, if no other node has its data, start it with --cluster-enabled no and copy \
+         its keys with `holdfast import`; or, when a majority of the voters is gone for good, see `holdfast cluster recover`",
         path = path.display()
     )]
     MetadataLost {
@@ -86,8 +86,9 @@ pub enum StartError {
     NotGrown(ProposalError),
     /// The configured `replica-set` differs from the one that this data directory was used with.
     #[error(
-        "this directory belongs to a node with {before}, and the node is started with {now}. Set it back. To change it, start new \
-         nodes with empty directories, and copy the keys with `holdfast import`; docs/reference/replica-set.md says when that is not needed",
+        "this directory belongs to a node with {before}, and the node is started with {now}. Restore the previous setting. \
+         To change the setting, start new nodes with empty directories, and copy the keys with `holdfast import`; \
+         docs/reference/replica-set.md says when that is not needed",
         before = directive(before.as_deref()),
         now = directive(now.as_deref())
     )]
@@ -115,7 +116,7 @@ pub enum StartError {
     },
     /// The cluster was founded with `cluster-secret` and so has no member key, but this node has no secret.
     #[error(
-        "this node's cluster was founded with a cluster-secret, and the node has none. Give it that of the other members"
+        "this node's cluster was founded with a cluster-secret, and the node has none. Give this node the same cluster-secret as the other members"
     )]
     SecretRemoved,
     /// The member key file cannot be read or written.
@@ -168,7 +169,7 @@ pub fn check_own_part(registry: &Registry, me: NodeId, address: &NodeAddress) ->
     })?;
     if registry.nodes.contains_key(&me) && registry.set_name() != address.set_name() {
         let (before, now) = (directive(registry.set_name()), directive(address.set_name()));
-        tracing::warn!("this node had {before}, and has {now} from now on; it knows no other member");
+        tracing::warn!("changing this node's setting from {before} to {now}: the change is allowed because this node knows no other member");
     }
     Ok(())
 }

@@ -122,7 +122,7 @@ fn master_to_ask(
     let owner = slots.first().and_then(owner_of).ok_or_else(|| refused("the slots have no owner"))?;
     let (target, _) = registry.shard_of(to).ok_or_else(|| refused(&format!("Unknown node {to}")))?;
     if slots.iter().flat_map(|range| range.slots()).any(|slot| registry.slots.owner(slot) != Some(owner)) {
-        return Err(refused("the slots belong to several shards: move those of one at a time"));
+        return Err(refused("the slots belong to several shards: move the slots of one shard at a time"));
     }
     let shard_config = registry.shards.get(&owner);
     let shard_config = shard_config.ok_or_else(|| refused("the slots' shard does not exist any more"))?;

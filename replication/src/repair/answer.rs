@@ -16,13 +16,13 @@ const ANSWER_BYTES: usize = 256 << 10;
 #[derive(Debug, thiserror::Error)]
 pub enum AnswerError {
     /// The message is not a question for log bytes.
-    #[error("not a question for log bytes")]
+    #[error("the message is not a request for log bytes")]
     NotAQuestion,
     /// This node's log belongs to another shard.
     #[error("this node's log belongs to shard {0}")]
     OtherShard(ShardId),
     /// From `same` on this node's log holds other records than the asking node's log, or none yet.
-    #[error("this node's log is the same only up to LSN {same}; {from} was asked for")]
+    #[error("this node's log matches the requester's log only up to LSN {same}, but LSN {from} was requested")]
     Diverged {
         /// The LSN up to which the two logs are the same.
         same: Lsn,

@@ -121,7 +121,7 @@ pub fn open_store(
                 return Err(error);
             }
         };
-        tracing::warn!(%error, "the data are damaged; another member of the shard is asked before anything is served");
+        tracing::warn!(%error, "requesting a copy from another member of the shard before serving: this node's data are damaged");
         let error = match damage {
             Damage::Log => error,
             Damage::Images => match Store::open_damaged(root, config.clone(), &error) {
@@ -202,7 +202,7 @@ fn known_shard(
 fn replace_images(store: &Store, shard: &KnownShard) -> Result<(), String> {
     let damaged = store.damaged_images(REPLACED_IMAGES_MAX + 1);
     if damaged.len() > REPLACED_IMAGES_MAX {
-        return Err(format!("more than {REPLACED_IMAGES_MAX} are damaged"));
+        return Err(format!("more than {REPLACED_IMAGES_MAX} slot images are damaged"));
     }
     let runtime = platform::runtime().map_err(|error| error.to_string())?;
     let (description, mut refusals) = (LogDescription::of(store), Vec::new());
@@ -241,7 +241,7 @@ fn repair_with_members(
     loop {
         match repair_log(root, extent, &mut members) {
             Ok(repaired) if repaired.places.is_empty() && abandoned_from.is_none() => {
-                return Err("no damage is found on a second look".to_owned());
+                return Err("a second check found no damage".to_owned());
             }
             Ok(repaired) => {
                 for place in &repaired.places {
@@ -261,7 +261,7 @@ fn repair_with_members(
                     Abandoned::Everything => {
                         tracing::warn!(
                             from_lsn = from.0,
-                            "no member has the lost bytes, and slot images go further: everything is copied from the shard's master"
+                            "copying all data from the shard's master: no member has the lost bytes of the log, and the slot images contain later changes"
                         );
                         return Ok(Vec::new());
                     }
@@ -270,7 +270,8 @@ fn repair_with_members(
                     from_lsn = from.0,
                     damaged_lsn = lost.start.0,
                     damaged_file = kept.map(|path| path.display().to_string()),
-                    "the log's end is damaged, and no member has it: the shard's master has other records there, or has released them. It is given up"
+                    "discarding the damaged end of the log: no other member has supplied these records, and the shard's master has \
+                     different records at that position or has already deleted them"
                 );
                 abandoned_from = Some(from);
             }
@@ -282,12 +283,12 @@ fn repair_with_members(
                     if is_urgent {
                         tracing::error!(
                             why = %error,
-                            "no member has sent the log's lost bytes; this node goes on asking. Start the other members of the shard. If \
-                             none has the bytes, stop this node: `holdfast salvage {}` says what would be lost without them",
+                            "no member has sent the log's lost bytes; this node keeps retrying. Start the other members of the shard. If none \
+                             has the bytes, stop this node: `holdfast salvage {}` says what would be lost without them",
                             root.display()
                         );
                     } else {
-                        tracing::warn!(why = %error, "no member has sent the log's lost bytes yet; this node goes on asking");
+                        tracing::warn!(why = %error, "no member has sent the log's lost bytes yet; this node keeps retrying");
                     }
                     set_status(WAITING_STATUS);
                     last_logged = state;

@@ -24,7 +24,7 @@ pub enum LogByteError {
     /// The member leads the shard and has different records there, because this node's were never
     /// acknowledged; or it has deleted them.
     #[error(
-        "it leads the shard at epoch {epoch}, and its log does not have these records from LSN {same} on"
+        "the member is the shard's master at epoch {epoch}, and its log does not contain these records from LSN {same} on"
     )]
     OtherHistory {
         /// The epoch at which it leads.

@@ -63,7 +63,7 @@ impl LogByteSource {
             }
         }
         if refusals.is_empty() {
-            return Err("there is no other member of the shard to get it from".into());
+            return Err("there is no other member of the shard to get a copy from".into());
         }
         Err(refusals.join("; "))
     }

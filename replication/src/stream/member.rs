@@ -18,7 +18,7 @@ use super::acknowledged::Acknowledged;
 
 /// A message came from an epoch that is over.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("a message of epoch {found}; nothing older than epoch {fence} is accepted any more")]
+#[error("rejected a message of epoch {found}: this node no longer accepts messages older than epoch {fence}")]
 pub struct Fenced {
     /// The message's epoch.
     pub found: Epoch,
@@ -133,7 +133,7 @@ impl ShardMember {
     /// for the disk.
     pub fn set_trusted(&self) {
         if let Err(error) = self.store.directory().mark_log_complete() {
-            tracing::warn!(%error, "the log is complete, but that cannot be stored: after a restart this node does not trust its log");
+            tracing::warn!(%error, "the log is complete, but this state could not be saved: after a restart this node will not trust its log");
         }
     }
 

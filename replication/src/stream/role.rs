@@ -100,7 +100,7 @@ pub enum RoleError {
     #[error(transparent)]
     Rebuild(#[from] RebuildError),
     /// The slot images are damaged.
-    #[error("this node's slot images are damaged: it cannot lead before it has copied them")]
+    #[error("this node's slot images are damaged: this node cannot become master until it has copied them from another member")]
     Damaged,
     /// The task that did the work has failed.
     #[error(transparent)]
@@ -306,7 +306,7 @@ impl RoleKeeper {
             // Write the buffered records, because the reported positions do not count them. If that fails,
             // the election goes on without them: this node has stopped, and another one can lead.
             if let Err(error) = member.write_appended() {
-                tracing::warn!(%error, "the log cannot be written: the election counts what was written before");
+                tracing::warn!(%error, "the log cannot be written: the election considers only the records that were already written");
             }
             Ok(())
         })
@@ -326,7 +326,7 @@ impl RoleKeeper {
             match platform::spawn_blocking(move || log.sync()).await {
                 Ok(Ok(_)) => member.changed.notify_one(),
                 Ok(Err(error)) => {
-                    tracing::warn!(%error, "the log cannot be synced: this node is not promoted where it would be the only one in sync");
+                    tracing::warn!(%error, "the log cannot be synced: this node will not be promoted if it would be the only in-sync member");
                 }
                 Err(error) => tracing::error!(%error, "syncing the log for an election failed"),
             }
@@ -447,7 +447,7 @@ pub(crate) fn begin_to_lead(
     }
     if store.use_outdated()? {
         tracing::warn!(
-            "these data are from before this node's last start, and an operator has accepted that: this node leads with them"
+            "becoming master with data from before this node's last start, because an operator has accepted the loss"
         );
     }
     if store.is_damaged() {

@@ -62,15 +62,15 @@ pub struct Mastership {
 enum SendError {
     #[error(transparent)]
     Peer(PeerError),
-    #[error("it is not a replica of this shard any more, or it has a newer connection")]
+    #[error("the peer is no longer a replica of this shard, or has opened a newer connection")]
     NotServed,
-    #[error("its question was answered")]
+    #[error("the peer's request was answered")]
     Answered,
     #[error("this node is not the master")]
     NotMaster,
     #[error("{0}")]
     Read(#[from] ReadError),
-    #[error("{fault}; no other member gave the bytes ({why}): a replica that needs them gets a full copy")]
+    #[error("{fault}; no other member supplied the bytes ({why}): a replica that needs them gets a full copy")]
     Damaged { fault: ReadError, why: String },
     #[error("the log was truncated")]
     Truncated,
@@ -142,7 +142,7 @@ impl Sender {
         let connection = match share(connection) {
             Ok(connection) => connection,
             Err(error) => {
-                return tracing::warn!(replica = %peer, %error, "a replica's connection is lost; it connects again");
+                return tracing::warn!(replica = %peer, %error, "a replica's connection is lost; the replica will reconnect");
             }
         };
         let Connection { reader, writer, .. } = connection;
@@ -192,7 +192,7 @@ impl Sender {
         let Message::Follow { shard, history, first_lsn, end_epoch, end_lsn, fence, copy, data_port } =
             first_message
         else {
-            return Err(PeerError::UnexpectedMessage("its first message is not Follow").into());
+            return Err(PeerError::UnexpectedMessage("the first message is not Follow").into());
         };
         let mastership = (*self.mastership.borrow())
             .filter(|mastership| mastership.shard.0 == *shard)
@@ -202,7 +202,7 @@ impl Sender {
         if mastership.epoch < Epoch(fence) {
             let (mine, theirs) = (mastership.epoch, fence);
             return Err(SendError::Refused(format!(
-                "this node is the master of epoch {mine}, the replica knows {theirs}"
+                "this node is the master of epoch {mine}, but the replica knows epoch {theirs}"
             )));
         }
         let data = SocketAddr::new(address.ip(), data_port);
@@ -372,7 +372,7 @@ impl Stream {
             && Lsn(copy.start_lsn) >= mine.first_lsn
             && copy.next_slot <= SLOT_COUNT
         {
-            tracing::info!(replica = %peer, next_slot = copy.next_slot, "a full copy goes on");
+            tracing::info!(replica = %peer, next_slot = copy.next_slot, "resuming a full copy");
             return self.begin_copy(copy.next_slot, Lsn(copy.start_lsn), writer).await;
         }
         let decision = match rejoin(&mine, theirs) {

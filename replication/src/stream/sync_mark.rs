@@ -57,7 +57,8 @@ impl SyncMark {
             platform::wait_for_simulated_disk(store.log()).await;
             let changed = platform::spawn_blocking(move || change(&store, &replicas, is_wanted)).await;
             if let Err(error) = changed.unwrap_or_else(|error| Err(error.into())) {
-                tracing::warn!(%error, "appendfsync cannot be noted in the data directory: until it is, writes wait for this disk, and an election after a power cut may wait for all members");
+                tracing::warn!(%error, "the appendfsync setting cannot be saved in the data directory: until a retry succeeds, writes wait for this disk, \
+                 and an election after a power cut may wait for all members");
                 platform::sleep_ms(AGAIN_MS).await;
             }
         }));

@@ -125,7 +125,7 @@ impl Catalog {
                 let read = contents::read(&*self.objects, &object.name).map_err(|error| match error {
                     ArchiveError::Damaged { object, what } => damaged(
                         &object,
-                        format!("{what}. `holdfast archive repair` corrects that. If no master is left, move this object away, and name a time with --until"),
+                        format!("{what}. To correct the archive, run `holdfast archive repair`. If no master is left, move this object away, and name a time with --until"),
                     ),
                     other => other,
                 });

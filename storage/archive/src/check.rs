@@ -104,7 +104,7 @@ impl Check {
             && let Err(error) =
                 prune_listed(&*objects, self.own, &mut timelines, self.now_ms, keep_ms, &mut found.pruned)
         {
-            tracing::warn!(%error, "old objects could not be deleted from the archive; this is tried again in an hour");
+            tracing::warn!(%error, "old objects could not be deleted from the archive; retrying in an hour");
         }
         self.complete.given_up_ms = self.complete.given_up_ms.max(found.pruned.horizon_ms);
         for tip in self
@@ -246,7 +246,7 @@ impl Check {
             true => found.lost_images.first().map(|object| object.name(&self.own)),
             false => Some(self.own.name(Object::Index(*name))),
         };
-        let damage = lost.map(|name| damaged(&name, "it is missing or garbled"));
+        let damage = lost.map(|name| damaged(&name, "the object is missing or garbled"));
         found.damage = damage
             .or_else(|| timeline.between(name.from, self.archived).err())
             .map(|error| error.to_string());

@@ -44,7 +44,7 @@ pub trait Objects: Send + Sync {
 
     /// As [`Self::get`], for an object that must exist.
     fn read(&self, name: &str, part: Option<Range<u64>>) -> Result<Bytes> {
-        self.get(name, part)?.ok_or_else(|| damaged(name, "it is missing"))
+        self.get(name, part)?.ok_or_else(|| damaged(name, "the object is missing"))
     }
 }
 

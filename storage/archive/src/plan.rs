@@ -30,18 +30,18 @@ pub enum PlanError {
     #[error(transparent)]
     Archive(#[from] ArchiveError),
     /// The archive does not have this moment of a shard that had slots then.
-    #[error("the archive does not have this moment of the shard {0}")]
+    #[error("the archive does not contain this point in time for the shard {0}")]
     Lacks(ShardId),
     /// The shard's history has forked into these timelines.
     #[error("the shard {} has more than one branch", .0[0].shard)]
     Forked(Vec<TimelineId>),
     /// A clock went back, so the time occurs at both these LSNs of the shard's log.
     #[error(
-        "a clock of the shard {0} went back, so this time came twice in its log: at LSN {1} and at LSN {2}"
+        "a clock of the shard {0} went back, so this time occurs twice in the shard's log: at LSN {1} and at LSN {2}"
     )]
     TimeCameTwice(ShardId, Lsn, Lsn),
     /// The archive began later.
-    #[error("the archive begins after this moment")]
+    #[error("the archive begins after this point in time")]
     TooEarly,
 }
 
@@ -158,7 +158,7 @@ fn timeline_at(
         Some(at_ms) => Ok((has_index(head, at_ms) && at_ms <= head.last_ms()).then_some(head)),
         None if head.complete.is_none() => Err(PlanError::Archive(damaged(
             &head.id.name(Object::Complete),
-            "it is missing, so the end of the log is not known. Name a time with --until; `holdfast wal ls URL` shows the last one",
+            "the object is missing, so the end of the log is not known. Name a time with --until; `holdfast wal ls URL` shows the latest available time",
         ))),
         // Do not fall back to an older timeline: it would lack writes that the archive knows of.
         None => Ok((!head.indexes.is_empty()).then_some(head)),
@@ -275,7 +275,7 @@ pub fn cut_at(catalog: &Catalog, timeline: &Timeline, lsn: Lsn, at_ms: u64) -> R
         }
     }
     Err(failure
-        .unwrap_or_else(|| damaged(&timeline.id.folder(), format!("it has no index before LSN {lsn}"))))
+        .unwrap_or_else(|| damaged(&timeline.id.folder(), format!("the timeline has no index before LSN {lsn}"))))
 }
 
 /// The cut at this LSN, from this index.

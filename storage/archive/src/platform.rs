@@ -43,10 +43,10 @@ impl<'u> Location<'u> {
     /// password.
     pub fn parse(url: &'u str) -> Result<Self, &'static str> {
         match url.split_once("://") {
-            _ if url.contains(char::is_control) => Err("a URL has no control characters"),
+            _ if url.contains(char::is_control) => Err("the URL must not contain control characters"),
             Some(("file", path)) if path.starts_with('/') => Ok(Self::Folder(path)),
             Some(("s3", rest)) if rest.contains(['@', ':', '?']) => Err(
-                "s3://bucket/path has no host, password or option: they come from AWS_ENDPOINT_URL, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+                "s3://bucket/path must not contain a host, password or option: set the endpoint and credentials with AWS_ENDPOINT_URL, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
             ),
             Some(("s3", rest)) => {
                 let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
@@ -75,7 +75,7 @@ pub fn read_keys(path: &str) -> Result<Keys> {
     let unusable = |why: &str| ArchiveError::Key(format!("cannot use the archive's key file {path}: {why}"));
     let mut bytes = Vec::new();
     match std::fs::File::open(path).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes)) {
-        Ok(length) if length as u64 == BYTES_MAX => Err(unusable("it is too long for one")),
+        Ok(length) if length as u64 == BYTES_MAX => Err(unusable("the file is too long to be a key file")),
         Ok(_) => Keys::parse(&bytes).map_err(unusable),
         Err(error) => Err(unusable(&error.to_string())),
     }

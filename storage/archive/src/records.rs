@@ -44,7 +44,7 @@ impl Records {
                 if begins_epoch && log.record(chunk.first).header.kind != RecordKind::EpochStart {
                     return Err(damaged(
                         &name,
-                        "the object before it, in which its epoch begins, is missing",
+                        "the preceding object, in which this object's epoch begins, is missing",
                     ));
                 }
                 Ok((chunk, log))

@@ -339,7 +339,7 @@ fn load_images(
                 damaged(&name, format!("the image of slot {}: {what}", slots[place]))
             };
             let mut chunks =
-                bytes.get(at..at + part.bytes as usize).ok_or_else(|| wrong(&"the object ends before it"))?;
+                bytes.get(at..at + part.bytes as usize).ok_or_else(|| wrong(&"the object ends before the end of this image"))?;
             while !chunks.is_empty() {
                 let ChunkHeader { stamp, index: number, .. } =
                     ChunkHeader::decode(chunks).map_err(|error| match error {
@@ -347,7 +347,7 @@ fn load_images(
                         _ => wrong(&error),
                     })?;
                 if (stamp.shard, stamp.slot, stamp.sequence.0) != (timeline.shard, slots[place], sequence) {
-                    return Err(wrong(&"it is not the one that the index names"));
+                    return Err(wrong(&"the image is not the one that the index names"));
                 }
                 if number == 0 {
                     data.begin_load(stamp.sequence, stamp.lsn);
@@ -423,7 +423,7 @@ impl Rehearsal {
             let differs = || -> ArchiveError {
                 damaged(
                     &self.name,
-                    format!("the image of slot {slot} is not what the older image and the log give"),
+                    format!("the image of slot {slot} does not match the result of replaying the log onto the older image"),
                 )
             };
             is_same.then_some(()).ok_or_else(differs)

@@ -371,7 +371,7 @@ impl Timeline {
         match index.objects.iter().find(|object| !self.has_images(object)) {
             Some(object) => Err(damaged(
                 &object.name(&self.id),
-                format!("it is missing, was found garbled, or has not {} bytes", object.bytes),
+                format!("the object is missing, was found garbled, or is not {} bytes long", object.bytes),
             )),
             None => Ok(()),
         }

@@ -8,7 +8,7 @@ use core::sync::atomic::{AtomicBool, Ordering};
 pub const NEEDS_NEWER: &str = "nothing is damaged, but this needs a newer holdfast";
 /// Why something that only a later format level has is refused.
 pub const UPGRADE_UNFINISHED: &str =
-    "the version before this one could not read that: first run `holdfast upgrade finish`";
+    "this feature is disabled until the upgrade is finished: first run `holdfast upgrade finish`";
 
 /// The formats that a cluster or a lone node writes. A program reads all levels up to [`Self::newest`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]

@@ -26,10 +26,10 @@ impl Applied {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ApplyError {
     /// The key holds another type.
-    #[error("{0} meets a key that holds another type")]
+    #[error("{0} was applied to a key that holds another type")]
     WrongType(&'static str),
     /// The key is missing.
-    #[error("{0} meets a missing key")]
+    #[error("{0} was applied to a missing key")]
     Missing(&'static str),
     /// An index is beyond the end of the list.
     #[error("{0} names an element that is not there")]

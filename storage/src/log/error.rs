@@ -49,7 +49,7 @@ impl std::fmt::Display for LogHealth {
         match self {
             Self::Good => Ok(()),
             Self::NoSpace => f.write_str(": the log's disk has no space left"),
-            Self::Deleted => f.write_str(": this node's data are only in its memory; do not stop it"),
+            Self::Deleted => f.write_str(": this node's data are only in its memory; do not stop this node"),
             Self::Poisoned(reason) => write!(f, ": {reason}"),
         }
     }
@@ -65,7 +65,7 @@ pub enum AppendError {
     #[error("this node is stopping and logs nothing more")]
     Ended,
     /// The log has failed, and stays so until a restart.
-    #[error("{cause}: the log takes nothing more: {0}; restart the node after the disk is repaired or replaced", cause = Cause::DiskFailed)]
+    #[error("{cause}: the log accepts no more writes: {0}; restart the node after the disk is repaired or replaced", cause = Cause::DiskFailed)]
     Poisoned(String),
     /// The bytes from the master do not begin at the end of this log.
     #[error("records for LSN {found} were offered to a log that ends at {end}")]
@@ -163,8 +163,9 @@ pub enum OpenError {
     },
     /// The newest segment is missing.
     #[error(
-        "{}: the segment after this one, which begins at LSN {end}, is missing: a segment is sealed only when the next one exists. \
-         Restore it; or, where another member of the shard has the data, move this node's directory away and let it copy from there",
+        "{}: the segment after this one, which begins at LSN {end}, is missing: a segment is sealed only when the next one \
+         exists. Restore the missing segment; or, if another member of the shard has the data, move this node's directory \
+         away and let it copy from there",
         path.display()
     )]
     MissingNewest {
@@ -175,8 +176,8 @@ pub enum OpenError {
     },
     /// A segment between two others is missing.
     #[error(
-        "{}: the log goes from LSN {end} to {next}: a segment between them is missing. Restore it; or, where another member of the shard has the \
-         data, move this node's directory away and let it copy from there",
+        "{}: the log goes from LSN {end} to {next}: a segment between them is missing. Restore the missing segment; or, if \
+         another member of the shard has the data, move this node's directory away and let it copy from there",
         path.display()
     )]
     Missing {

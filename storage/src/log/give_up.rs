@@ -63,7 +63,7 @@ pub(super) fn give_up_beginning(directory: &Path, found: &mut FoundLog) -> io::R
         damage = why,
         begins_at_lsn = begins_at.0,
         quarantine = %quarantined.display(),
-        "the log is damaged in a part that slot images hold: nothing is lost. This part is quarantined, and the log begins after it"
+        "quarantining a damaged part of the log: nothing is lost, because the slot images contain the same changes. The log now begins after the damaged part"
     );
     Ok(())
 }

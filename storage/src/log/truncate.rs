@@ -307,7 +307,7 @@ pub(super) fn quarantine_tail(directory: &Path, found: &FoundLog) -> io::Result<
     });
     let Err(error) = copied else {
         let bytes = found.cut_end.since(end);
-        tracing::warn!(quarantine = %kept.display(), bytes, end_lsn = end.0, "the log's end is damaged or was never finished: records behind it are quarantined. holdfast restore --quarantine brings their keys back");
+        tracing::warn!(quarantine = %kept.display(), bytes, end_lsn = end.0, "the log's end is damaged or was never finished: the records after that position are quarantined. To recover their keys, run holdfast restore --quarantine");
         return Ok(Some(kept));
     };
     files::remove_directory(&kept)?;

@@ -30,25 +30,26 @@ use crate::store::Store;
 #[derive(Debug, thiserror::Error)]
 pub enum MigrationError {
     /// The slot is migrating already.
-    #[error("slot {0} is on its way already")]
+    #[error("slot {0} is already being migrated")]
     Busy(SlotId),
     /// The slot does not belong to the shard that offers it.
     #[error("as far as this node knows, slot {0} does not belong to the shard that offers it")]
     NotTheirs(SlotId),
     /// The target has keys in the slot, from a time when an operator took the slot away without them.
     #[error(
-        "the target still has keys in slot {0}, from before the slot was taken from it, and they may be the only copy. When it has no \
-         slots, CLUSTER FORGET of its shard's nodes quarantines them, and FLUSHALL there deletes them"
+        "the target still has keys in slot {0}, from before the slot was taken from the target, and these keys may be the \
+         only copy. Once the target has no slots, you can quarantine the keys with CLUSTER FORGET of its shard's nodes, or \
+         delete the keys with FLUSHALL on the target"
     )]
     HasKeys(SlotId),
     /// A command holds the slot for long, for example a script.
-    #[error("slot {0} is in use by a command that takes long")]
+    #[error("slot {0} is in use by a long-running command")]
     InUse(SlotId),
     /// This node is a standby or the target of an import, which rely on its slots; or it is fenced.
     #[error("slots cannot move while holdfast import runs, or while this cluster is a standby or fenced")]
     ImportRunning,
     /// This node is not the master of its shard, or a new master is being chosen.
-    #[error("this node does not lead its shard any more")]
+    #[error("this node is no longer the master of its shard")]
     NotMaster,
     /// The log accepts no records.
     #[error(transparent)]
@@ -60,7 +61,7 @@ pub enum MigrationError {
     #[error("image of a slot: {0}")]
     Image(#[from] ImageError),
     /// The slot was not announced.
-    #[error("slot {0} came unasked")]
+    #[error("received data for slot {0}, which is not part of this migration")]
     Unannounced(SlotId),
     /// Records are missing between the newest one and the received one.
     #[error("slot {slot}: record {found} came after {known}")]

@@ -104,7 +104,7 @@ fn check(log: &Log, segment: &SealedSegment, max_bytes: u64, slice: &mut Checked
 fn check_header(log: &Log, segment: &SealedSegment, block: &[u8]) -> Result<(), HeaderFault> {
     let (header, _) = SegmentHeader::decode(block)?;
     if header.first_lsn != segment.first_lsn || header.shard != log.owner() {
-        return Err(HeaderFault::Damaged("it belongs to another segment"));
+        return Err(HeaderFault::Damaged("the data belong to another segment"));
     }
     Ok(())
 }

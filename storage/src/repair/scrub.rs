@@ -149,8 +149,8 @@ impl Scrub {
             Err(reason) => tracing::error!(
                 reason,
                 places = faults,
-                "damaged slot images could not be replaced; the scrub tries again. DO NOT stop this node before that has worked \
-                 or a replica is in sync: its next start would find the damage"
+                "damaged slot images could not be replaced; the scrub will retry. DO NOT stop this node until the images are \
+                 replaced or a replica is in sync: the node's next start would find the damage"
             ),
         }
     }
@@ -299,8 +299,8 @@ impl Scrub {
             Err(error) => {
                 tracing::error!(
                     file = %segment.path.display(), %error, places,
-                    "a damaged segment could not be repaired; the scrub tries again. It is needed at a restart and by replicas \
-                     that are behind until a checkpoint covers it (BGSAVE takes one)"
+                    "a damaged segment could not be repaired; the scrub will retry. Until a checkpoint covers the segment, a restart and \
+                     any replica that is behind still need it. Run BGSAVE to take a checkpoint"
                 );
                 Err(error.to_string())
             }

@@ -26,7 +26,7 @@ impl<F: FnMut(Range<Lsn>) -> Result<Vec<u8>, String>> ByteSource for F {
 
 /// Provides no bytes: for a node that has no other member of its shard to ask.
 pub fn no_source(_: Range<Lsn>) -> Result<Vec<u8>, String> {
-    Err("there is no other member of the shard to get it from".into())
+    Err("there is no other member of the shard to get a copy from".into())
 }
 
 /// What is known about a log that cannot be opened.

@@ -194,8 +194,8 @@ impl Store {
             tracing::warn!(
                 from_lsn = copied_from.0,
                 oldest_lsn = oldest.0,
-                "a full copy to a replica takes so long that the log since its beginning is several times as long as the data; this log is \
-                 not kept any longer, and the copy has to begin anew"
+                "no longer retaining the log for a slow full copy to a replica: the log written since the copy began is several \
+                 times as large as the data. The copy has to start again"
             );
         }
         oldest

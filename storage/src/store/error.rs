@@ -33,9 +33,9 @@ pub enum StoreError {
     Append(#[from] AppendError),
     /// The log is missing as a whole, although the rest of the directory shows that there was one.
     #[error(
-        "{path} is empty, but this node has had a log; refusing to start without its last records. Bring the directory \
-         back (is its file system mounted?); or, where another node has the data, move the node's whole directory away, start the node \
-         empty and add it as a new replica",
+        "{path} is empty, but this node has had a log; refusing to start without its last records. Restore the directory (is \
+         its file system mounted?); or, where another node has the data, move the node's whole directory away, start the \
+         node empty and add it as a new replica",
         path = path.display()
     )]
     LogLost {
@@ -44,9 +44,9 @@ pub enum StoreError {
     },
     /// The newest part of the log is missing.
     #[error(
-        "the log in {path} ends at LSN {end}, but the slot images hold changes up to LSN {imaged}: the log's newest part is missing. Bring \
-         it back; or, where another node has the data, move the node's whole directory away, start the node empty and add it as a new \
-         replica",
+        "the log in {path} ends at LSN {end}, but the slot images hold changes up to LSN {imaged}: the log's newest part is \
+         missing. Restore the missing segments; or, if another node has the data, move the node's whole directory away, \
+         start the node empty and add it as a new replica",
         path = path.display()
     )]
     LogEndsEarly {

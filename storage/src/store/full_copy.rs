@@ -170,8 +170,8 @@ impl Store {
         if let Some(kept) = &kept {
             kept.take_log(old_log.as_deref())?;
             tracing::warn!(
-                "this node's data are quarantined. To bring keys back: holdfast restore --quarantine {} --into HOST:PORT. Delete them when they are not \
-                 needed any more",
+                "this node's data are quarantined. To bring keys back: holdfast restore --quarantine {} --into HOST:PORT. Delete the \
+                 quarantined files when you no longer need them",
                 kept.path().display()
             );
         }

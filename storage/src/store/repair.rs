@@ -43,7 +43,7 @@ impl Store {
         let holds = |segment: &SealedSegment| segment.first_lsn <= lsn && lsn < segment.end_lsn;
         let segment = self.log.sealed_segments().into_iter().find(holds);
         let segment = segment
-            .ok_or("the damaged segment is still being written: repair it when it is full, or at a start")?;
+            .ok_or("the damaged segment is still being written: it can be repaired only when it is full, or when the node starts")?;
         self.with_scrub(|scrub| scrub.verify_segment_now(&self.log, &segment, from))
     }
 

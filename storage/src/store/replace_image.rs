@@ -53,9 +53,9 @@ impl Store {
         let end = end.min(positions.committed_lsn()).min(positions.written_lsn());
         let bytes = self.slots.with(id, |slot| slot.memory_bytes()) as u64;
         if !self.is_complete() {
-            return refuse("this node lacks data itself");
+            return refuse("this node's own data are incomplete");
         } else if bytes > PAST_SLOT_BYTES_MAX.min(available_memory_bytes() / 4) {
-            return refuse("the slot is too large to be held twice");
+            return refuse("the slot is too large to keep a second copy in memory");
         }
         self.load_image(id, &LoadIntoSlots(&slots))?;
         if slots.with(id, |slot| slot.newest_lsn()) > end {

@@ -110,7 +110,7 @@ impl Store {
     /// node has to lead.
     pub fn apply_all(&self) -> Result<(), AppendError> {
         let Err(error) = self.apply_waiting() else { return Ok(()) };
-        tracing::warn!(%error, "the data do not fit the log: all slots are loaded again from images and log");
+        tracing::warn!(%error, "reloading all slots from the images and the log: the data in memory do not match the log");
         let _maintaining = self.maintaining.lock();
         let _applying = self.applying.lock();
         let mut received = self.receiving.lock();

@@ -39,7 +39,7 @@ fn a_copy_of_a_directory_forks_the_archive_and_a_repair_chooses_one_log() {
 
     let node = real.address().to_string();
     let repair = || storage.documented("holdfast archive repair", &[("10.0.0.1:7000", &node)]);
-    assert!(repair().contains("this node's counts now"));
+    assert!(repair().contains("this node's log now takes precedence"));
     assert!(succeeded(&verify()).contains("2 keys restored"));
     storage.documented("holdfast restore-point year-end", &[("10.0.0.1:7000", &node)]);
     succeeded(&storage.holdfast(&["restore", "--verify", "--archive", &url, "--until", "year-end"]));

@@ -181,7 +181,7 @@ fn failover_force_and_takeover_promote_the_replica_of_a_silent_master() {
         let ask = || cluster.ask(replica, &["CLUSTER", "FAILOVER", mode]);
         let reply = ask();
         if !reply.is_ok() {
-            assert!(reply.to_string().contains("does not lead its shard yet"), "{mode}: {reply}");
+            assert!(reply.to_string().contains("is not the master of its shard yet"), "{mode}: {reply}");
             println!("asked again: {}", ask());
         }
         let mut client = cluster.client(replica);

@@ -397,7 +397,7 @@ fn damage_that_a_checkpoint_covers_does_not_keep_a_lone_node_from_starting() {
     let (is_done, output) = output_of(salvage(&directory, &[]));
     assert!(is_done && output.contains("Nothing is lost") && output.contains("Start the node"), "{output}");
     node.start();
-    assert!(node.log().contains("in a part that slot images hold: nothing is lost"), "{}", node.log());
+    assert!(node.log().contains("a damaged part of the log: nothing is lost"), "{}", node.log());
     assert_eq!(info_number(node.address(), "scrub_damage_repaired").unwrap(), 1);
     let mut client = node.client();
     for key in &keys {

@@ -282,7 +282,7 @@ fn a_replica_set_grows_by_itself_and_shrinks_by_one_command() {
     assert_has(&shrink(3).unwrap(), &["takes over", "is no longer a member"]);
     assert_has(&set.nodes[0].say("CLUSTER INFO"), &["cluster_votes_moving:0"]);
     for member in 3..5 {
-        wait_until_status_says(&set, member, &["was removed from its cluster while it ran"]);
+        wait_until_status_says(&set, member, &["was removed from its cluster while it was running"]);
         set.kill9(member);
     }
     wait_until_well(&set, 3);

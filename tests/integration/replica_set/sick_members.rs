@@ -38,7 +38,7 @@ fn each_replica_in_turn_stands_still_and_costs_neither_a_write_nor_a_connection(
         set.resume(sick);
         assert_eq!(say(&mut clients[sick], "GET count"), format!("{count}"));
     }
-    assert!(!set.nodes[1].log().contains("goes on alone"));
+    assert!(!set.nodes[1].log().contains("continues alone"));
 }
 
 #[test]

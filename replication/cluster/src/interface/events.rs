@@ -42,7 +42,7 @@ impl Culprit {
             Self::PathToVoters => {
                 "the network of this machine and of the other voters, and start the replica. To continue with one copy instead: CONFIG SET last-replica-wait 0"
             }
-            Self::FullLink => "which clients fetch so much, with COMMANDLOG GET 10 large-reply",
+            Self::FullLink => "which clients fetch large replies, with COMMANDLOG GET 10 large-reply",
             Self::Replica(_) => "that replica's processor, disk and network",
         }
     }
@@ -259,7 +259,7 @@ impl fmt::Display for Event {
             ),
             Self::ElectionFirst { shard, doubt: Doubt::Untrusted } => write!(
                 f,
-                "This node's log may have lost its end in a restart of the machine, or its directory was copied: an election comes first in shard {shard}"
+                "Requesting an election in shard {shard} before serving: this node's log may have lost its end in a restart of the machine, or its directory was copied"
             ),
             Self::ReplicaLeavesSet { node, why: OutOfSyncReason::Left } => {
                 write!(f, "Replica {node} asks to leave the in-sync set")
@@ -276,7 +276,7 @@ impl fmt::Display for Event {
             }
             Self::NotServingYet(down) => write!(f, "The cluster does not serve yet ({})", down.name()),
             Self::Met { target } => {
-                write!(f, "CLUSTER MEET with {}:{}: it is a member", target.ip, target.bus_port)
+                write!(f, "CLUSTER MEET with {}:{}: that node is a member of this cluster", target.ip, target.bus_port)
             }
             Self::MeetFailed { target, refusal: Some(refusal) } => {
                 write!(f, "CLUSTER MEET with {}:{} failed: {refusal}", target.ip, target.bus_port)
@@ -285,13 +285,13 @@ impl fmt::Display for Event {
                 write!(f, "CLUSTER MEET with {}:{} failed: no answer", target.ip, target.bus_port)
             }
             Self::NotJoining(obstacle) => {
-                write!(f, "This empty node does not join yet: {obstacle}. To do: {}", obstacle.remedy())
+                write!(f, "This empty node does not join yet: {obstacle}. What to do: {}", obstacle.remedy())
             }
             Self::Replacing { old, new } => write!(
                 f,
-                "The empty node {new} takes the place of {old}, which does not answer and is removed when the new one is in sync"
+                "The empty node {new} takes the place of {old}, which does not answer and will be removed when the new node is in sync"
             ),
-            Self::HandoverFailed { shard } => write!(f, "The failover of shard {shard} was given up"),
+            Self::HandoverFailed { shard } => write!(f, "The failover of shard {shard} was aborted"),
             Self::CannotWriteLog { shard, to } => {
                 write!(
                     f,
@@ -300,7 +300,7 @@ impl fmt::Display for Event {
             }
             Self::HandsOverWhenSlow { shard, to, culprit } => write!(
                 f,
-                "Handing shard {shard} over to {to}: this node has held up its writes during the last 20 s. Check {}",
+                "Handing shard {shard} over to {to}: this node has delayed the shard's writes during the last 20 s. Check {}",
                 culprit.remedy()
             ),
             Self::StepsDown { shard, to } => write!(
@@ -351,12 +351,12 @@ impl fmt::Display for Event {
                 write!(f, "An election for shard {shard} begins at epoch {epoch}")
             }
             Self::MasterChanged { shard, epoch, master, was } => {
-                write!(f, "Shard {shard} is led by {master} at epoch {epoch}, no longer by {was}")
+                write!(f, "The master of shard {shard} is now {master} at epoch {epoch}; the previous master was {was}")
             }
             Self::UncleanPromotion { shard, epoch, master, kept, in_sync } => {
                 write!(
                     f,
-                    "UNCLEAN FAILOVER: shard {shard} is led at epoch {epoch} by {master}, which was not in sync"
+                    "UNCLEAN FAILOVER: the master of shard {shard} at epoch {epoch} is {master}, which was not in sync"
                 )?;
                 write!(f, "; acknowledged writes beyond its log's end")?;
                 kept.iter().try_for_each(|at| write!(f, " ({at})"))?;

@@ -139,11 +139,12 @@ impl fmt::Display for AdminError {
             Self::NotMade(error) => error.fmt(f),
             Self::NoAnswer(Target { ip, bus_port }) => write!(
                 f,
-                "ERR {ip}:{bus_port} does not answer: is a node running there, can its bus port be reached from here, and has it the same \
-                 cluster-secret? The log of both nodes says more. If CLUSTER NODES lists it all the same, it announces an address \
-                 at which it cannot be reached: correct cluster-announce-ip there"
+                "ERR {ip}:{bus_port} does not answer. Check that a node is running at that address, that its bus port can be reached \
+                 from this node, and that both nodes have the same cluster-secret. The logs of both nodes contain details. If \
+                 CLUSTER NODES lists the other node anyway, that node announces an unreachable address: correct its \
+                 cluster-announce-ip"
             ),
-            Self::StartedAgain => f.write_str("ERR This node was reset, or removed from its cluster, meanwhile"),
+            Self::StartedAgain => f.write_str("ERR This node was reset, or removed from its cluster, while the command was running"),
             Self::ResetUnderWay => f.write_str("ERR CLUSTER RESET is under way already"),
             Self::ResetWithKeys => f.write_str("ERR CLUSTER RESET can't be called with master nodes containing keys"),
             Self::ResetWhileSlotsMove => {
@@ -151,16 +152,16 @@ impl fmt::Display for AdminError {
             }
             Self::LastCopy(node) => write!(
                 f,
-                "ERR Node {node} is the last living member in sync of a shard with slots: their keys would be lost with it. Try again when its master \
-                 answers, or when the node leads the shard and its slots have moved. If its data are lost for good, run `holdfast cluster \
-                 accept-loss` for the member that is left first"
+                "ERR Node {node} is the last living member in sync of a shard with slots, so the keys in those slots would be lost \
+                 with the node. Try again when the shard's master answers, or when the node is master and its slots have moved. If \
+                 the master's data are permanently lost, first run `holdfast cluster accept-loss` for the remaining member"
             ),
             Self::MasterDoesNotAnswer => f.write_str(
                 "ERR This replica's master does not answer, so its data may be the last copy. Try again when the shard has a master that serves",
             ),
             Self::StillInSync => f.write_str(
-                "ERR This replica is in sync, and its master does not answer: what both have acknowledged may be on no other \
-                 disk. Try again when the shard has a master that serves",
+                "ERR This replica is in sync, and its master does not answer: the writes that both nodes have acknowledged may be on \
+                 no other disk. Try again when the shard has a master that serves",
             ),
             Self::VoteNeeded { of, silent } => {
                 write!(f, "ERR The metadata group needs the vote of node {of}: ")?;
@@ -174,7 +175,7 @@ impl fmt::Display for AdminError {
                 others.iter().try_for_each(|voter| write!(f, ", {voter}"))
             }
             Self::UsersNotConfirmed => f.write_str(
-                "CLUSTERDOWN The users are changed, but not all nodes have confirmed it in time: some nodes may still go by the old rules",
+                "CLUSTERDOWN The users are changed, but not all nodes have confirmed the change in time: some nodes may still apply the old rules",
             ),
             Self::Failed(why) => write!(f, "ERR {why}"),
         }

@@ -289,7 +289,8 @@ impl Joining {
     /// not list it. The registry may be stale, so the peer is asked again.
     pub fn note_unknown_member(&mut self, token: u64) {
         if let Some(meeting) = self.meetings.iter_mut().find(|meeting| meeting.token == token) {
-            let why = "it says that it is in this node's cluster, whose registry does not have it. Does one of them run on a copy of the other's directory?";
+            let why = "the other node claims to be in this node's cluster, but the cluster's registry does not list that node. Check \
+             whether one of the two nodes runs on a copy of the other's directory";
             meeting.last_error = Some(String::from(why));
         }
     }

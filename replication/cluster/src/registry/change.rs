@@ -588,19 +588,19 @@ impl fmt::Display for Refusal {
                 write!(f, "Another start of this node is known (incarnation {recorded}), and the present start does not follow it")
             }
             Self::ShardConfigChanged { shard, now } => {
-                write!(f, "Shard {shard} has moved on to epoch {} under {}", now.epoch, now.master)
+                write!(f, "Shard {shard} has changed: its epoch is now {} and its master is {}", now.epoch, now.master)
             }
             Self::ElectionUnderWay(shard) => {
                 write!(f, "An election or handover is under way in shard {shard}, try again")
             }
             Self::NotAMember(node) => write!(f, "Node {node} is not a member of the shard"),
-            Self::InSyncSetChanged => f.write_str("The in-sync set has moved on"),
+            Self::InSyncSetChanged => f.write_str("The in-sync set has changed since the request was made"),
             Self::UncleanNotAllowed(shard) => {
                 write!(f, "Shard {shard} promotes only members of its in-sync set")
             }
-            Self::VotersChanged => f.write_str("The set of voters has moved on"),
+            Self::VotersChanged => f.write_str("The set of voters has changed since the request was made"),
             Self::BadVoters => f.write_str("Voters must be an odd number of members"),
-            Self::LearnersChanged => f.write_str("The learners of the metadata group or the members have moved on"),
+            Self::LearnersChanged => f.write_str("The learners of the metadata group or the members have changed since the request was made"),
             Self::UsersChanged => f.write_str("Other clients are changing the users; try again"),
             Self::ConfigEpochNotAlone => f.write_str(
                 "The user can assign a config epoch only when the node does not know any other node.",
@@ -615,22 +615,22 @@ impl fmt::Display for Refusal {
             ),
             Self::FailoverOutOfSync { in_sync } => write!(
                 f,
-                "This replica is out of sync: it may lack acknowledged writes and cannot take over. Those in sync are {}. If their data are \
-                 lost for good, `holdfast cluster accept-loss` promotes this replica",
+                "This replica is out of sync: it may lack acknowledged writes and cannot take over. The members in sync are {}. If \
+                 their data are permanently lost, `holdfast cluster accept-loss` promotes this replica",
                 in_sync.join(", ")
             ),
             Self::LossNotNeeded { members } => write!(
                 f,
-                "No write has to be lost: {} may have all of them. It takes over as soon as it can. If its data are lost, stop it and try \
-                 again when it has failed",
+                "No write has to be lost: {} may have all acknowledged writes, and will take over as soon as possible. If the data \
+                 of such a member are lost, stop that member, and try again when it is marked as failed",
                 members.join(", ")
             ),
             Self::FresherMember { address } => {
                 write!(f, "{address} has more of the writes than this node: promote that member instead")
             }
-            Self::NothingToAccept => f.write_str("This node leads its shard: nothing has to be lost"),
+            Self::NothingToAccept => f.write_str("This node is already the master of its shard: nothing has to be lost"),
             Self::NoReplicaTakesOver(shard) => {
-                write!(f, "No replica of shard {shard} can take over: none is well")
+                write!(f, "No replica of shard {shard} can take over: none is healthy")
             }
             Self::NoMajority => f.write_str("No majority of the voters is reachable, nothing can be decided"),
             Self::MergeRefused => f.write_str(
@@ -641,10 +641,10 @@ impl fmt::Display for Refusal {
                  directory",
             ),
             Self::NotJoined => f.write_str(
-                "The cluster has admitted this node, but sends it nothing: can its nodes reach this node's bus? It tries again",
+                "The cluster has admitted this node, but has sent nothing to it. Check that the cluster's nodes can reach this node's bus port. The join is retried automatically",
             ),
             Self::Joining => f.write_str(
-                "This node has been admitted to another cluster and cannot leave its own metadata group: its log says why. It tries again",
+                "This node has been admitted to another cluster and cannot leave its own metadata group. See this node's log for the reason. The join is retried automatically",
             ),
             Self::NotReached(why) => write!(f, "The node cannot be met: {why}"),
             Self::OtherReplicaSet { of_node, of_members } => write!(
@@ -660,7 +660,7 @@ impl fmt::Display for Refusal {
             Self::WitnessHoldsNoData => {
                 f.write_str("A witness only votes: it gets no slots, is not a replica, and has no replicas")
             }
-            Self::NoVacancy(obstacle) => write!(f, "The node cannot join by itself: {obstacle}"),
+            Self::NoVacancy(obstacle) => write!(f, "The node cannot join automatically: {obstacle}"),
             Self::WitnessWithData => f.write_str("A member with data cannot become a witness"),
             Self::ReplicateOtherMember => {
                 f.write_str("In a replica set every replica follows the master that has the slots: name that master")

@@ -63,21 +63,21 @@ impl Obstacle {
                 "start the other members, and check cluster-seeds, cluster-secret, and that this node's holdfast is not older. Only if there is no cluster yet: holdfast cluster create"
             }
             Self::WasRemoved => "stop the node, or restart it to let it join again",
-            Self::OtherName => "give it the replica-set of the members, or other cluster-seeds",
+            Self::OtherName => "give this node the same replica-set as the members, or change its cluster-seeds",
             Self::NoMajority => {
-                "start the members that do not answer, with their disks. If most are lost for good: holdfast cluster recover (docs/operations/runbook/majority-lost.md)"
+                "start the members that do not answer, with their disks. If most members are permanently lost: holdfast cluster recover (docs/operations/runbook/majority-lost.md)"
             }
             Self::NameInUse => {
-                "if it lasts, stop one of the two. For a further member, restart the empty one with another cluster-announce-hostname"
+                "if this persists, stop one of the two nodes. To add the empty node as an extra member, restart it with another cluster-announce-hostname"
             }
-            Self::NoPassword => "restart it with the cluster's requirepass, or with its `user` lines",
-            Self::OtherKind => "give it the `witness` that the member had, or first: holdfast cluster remove",
+            Self::NoPassword => "restart this node with the cluster's requirepass, or with its `user` lines",
+            Self::OtherKind => "give this node the same `witness` setting as the old member, or first remove the old member: holdfast cluster remove",
             Self::OnlyCopy => {
                 "start the shard's other members, or bring the old disk back. If the newest writes are lost for good: holdfast cluster accept-loss, for a member that is left (docs/operations/runbook/newest-writes-lost.md)"
             }
-            Self::NoNamesake => "choose its part: holdfast cluster add",
+            Self::NoNamesake => "choose this node's role with: holdfast cluster add",
             Self::NotFailed | Self::NoMaster => {
-                "nothing for some seconds; if it lasts, see holdfast status at a member"
+                "wait a few seconds; if this persists, run holdfast status against a member"
             }
         }
     }
@@ -87,12 +87,12 @@ impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::NoAnswer => "no node of cluster-seeds answers for a cluster that has slots",
-            Self::WasRemoved => "it was removed from its cluster while it ran",
+            Self::WasRemoved => "the node was removed from its cluster while it was running",
             Self::OtherName => "the nodes of cluster-seeds have another replica-set",
             Self::NoMajority => "the cluster has no majority of its voters",
             Self::NameInUse => "a member with the same host and port answers",
-            Self::NoPassword => "it was started without a password, and the cluster has one",
-            Self::NotFailed => "the cluster has not given the old member up yet",
+            Self::NoPassword => "the node was started without a password, and the cluster has one",
+            Self::NotFailed => "the cluster has not marked the old member as failed yet",
             Self::OtherKind => "only one of the old member and the new node is a witness",
             Self::OnlyCopy => "the old member may have the only copy of a write",
             Self::NoNamesake => "no member of the sharded cluster has the same host and port",

@@ -183,7 +183,7 @@ fn a_node_leaves_only_while_the_shard_config_of_its_shard_is_as_it_was() {
     for change in [voiding, start] {
         let mut r = before.clone();
         apply_ok(&mut r, change);
-        assert!(refusal(&mut r, leave(&before, master)).contains("moved on"));
+        assert!(refusal(&mut r, leave(&before, master)).contains("changed"));
     }
     // The node has left, and is back in a shard of its own whose shard config looks like that of the old one.
     let mut r = lone(9, "a");
@@ -216,10 +216,10 @@ fn an_election_has_one_winner_at_a_new_highest_epoch() {
     assert_eq!(begun, Outcome::Epoch(highest.next()));
     assert_eq!(r.shards[&shard].fence(), highest.next(), "frames of the old epoch are refused");
     let begin_again = Change::BeginElection { shard, expected: seen, candidate: None };
-    assert!(refusal(&mut r, begin_again).contains("has moved on"), "the election has begun already");
+    assert!(refusal(&mut r, begin_again).contains("has changed"), "the election has begun already");
     let expected = r.shards[&shard].expected();
     assert!(
-        refusal(&mut r, Change::Promote { shard, expected: seen, master: node_id(4) }).contains("moved on"),
+        refusal(&mut r, Change::Promote { shard, expected: seen, master: node_id(4) }).contains("changed"),
         "no promotion without the election's epoch"
     );
     assert!(
@@ -231,7 +231,7 @@ fn an_election_has_one_winner_at_a_new_highest_epoch() {
     assert_eq!((shard_config.master, shard_config.epoch), (node_id(4), highest.next()));
     assert_eq!(shard_config.replicas, BTreeSet::from([node_id(1)]), "the old master is a replica");
     assert!(!shard_config.in_sync.contains(&node_id(1)));
-    assert!(refusal(&mut r, Change::Promote { shard, expected, master: node_id(1) }).contains("moved on"));
+    assert!(refusal(&mut r, Change::Promote { shard, expected, master: node_id(1) }).contains("changed"));
 }
 
 #[test]
@@ -401,7 +401,7 @@ fn a_promotion_is_void_when_its_winner_has_started_again_since_it_was_chosen() {
             follows: Vec::new(),
         },
     );
-    assert!(refusal(&mut r, promote).contains("moved on"));
+    assert!(refusal(&mut r, promote).contains("changed"));
 }
 
 #[test]

@@ -139,7 +139,7 @@ pub async fn dial_server(
     node: NodeId,
     kind: FrameKind,
 ) -> Result<BusConnection, String> {
-    let address = members.bus_of(node).ok_or("its address is not known")?;
+    let address = members.bus_of(node).ok_or("the other node's address is not known")?;
     match connect::connect(&me.identity(), address, kind, Some(node)).await {
         Ok((connection, _)) => Ok(connection),
         Err(error) => Err(error.to_string()),

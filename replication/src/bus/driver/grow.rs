@@ -51,7 +51,7 @@ pub(super) async fn found_with_data(
         group.propose(Change::AssignSlots { node, slots }).await.map_err(StartError::NotGrown)?;
         tracing::info!(
             keys = store.slots().key_count(),
-            "this lone node is the master of a replica set now, and has its only copy: add two members with `holdfast cluster create`"
+            "this lone node is the master of a replica set now, and holds the only copy of the data: add two members with `holdfast cluster create`"
         );
     }
     Ok(())

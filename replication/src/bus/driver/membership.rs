@@ -26,7 +26,7 @@ impl Driver {
             Ok(()) => self.group.join(self.me.identity(), cluster, seeds).await.err()?.into(),
             Err(error) => error,
         };
-        tracing::error!(%error, %cluster, "this node cannot join the cluster that has admitted it; it tries again");
+        tracing::error!(%error, %cluster, "this node cannot join the cluster that has admitted it; retrying automatically");
         Some(Input::JoinFailed(error.to_string()))
     }
 
@@ -65,7 +65,7 @@ impl Driver {
 }
 
 fn not_founded(error: &StartError) -> Input {
-    tracing::error!(%error, "this node is in no cluster and cannot found one; it tries again");
+    tracing::error!(%error, "this node is in no cluster and cannot found one; retrying automatically");
     Input::NotFounded(error.to_string())
 }
 

@@ -33,7 +33,7 @@ impl Driver {
         platform::spawn(async move {
             let noted = platform::spawn_blocking(move || store.directory().note_start_recorded()).await;
             if let Ok(Err(error)) = noted {
-                tracing::warn!(%error, "the note that the cluster has recorded this start could not be stored; the next start reports it again");
+                tracing::warn!(%error, "could not save the fact that the cluster has recorded this start; the node will report this start again after its next restart");
             }
         });
     }
@@ -53,7 +53,7 @@ impl Driver {
             match member.store.use_outdated() {
                 Ok(false) => {}
                 Ok(true) => tracing::info!(
-                    "the later starts of this node have acknowledged nothing: this directory has all its writes after all"
+                    "using this directory's data: the later starts of this node acknowledged no writes, so the directory contains all of the node's writes"
                 ),
                 Err(error) => {
                     tracing::error!(%error, "this directory has all writes of its node, but cannot be loaded")
@@ -117,7 +117,7 @@ impl Driver {
                     "this directory is older than its node's last start: it may lack acknowledged writes. This node cannot become master until it has copied everything from another member of its shard. If no other member has the data, holdfast status names the command that accepts the loss"
                 );
                 if let Err(error) = self.follow_later_start(recorded).await {
-                    tracing::error!(%error, "this node's directory is older than its node's last start, and that could not be stored; it tries again");
+                    tracing::error!(%error, "this node's directory is older than its node's last start, and that could not be stored; retrying automatically");
                 }
             }
         }
@@ -147,7 +147,7 @@ impl Driver {
         let begin =
             |store: &Store| store.directory().note_fork().and_then(|()| store.directory().begin_start());
         if let Err(error) = self.join_as_new_start(begin).await {
-            tracing::error!(%error, "this node cannot join its cluster again after the fork; it tries again");
+            tracing::error!(%error, "this node cannot join its cluster again after the fork; retrying automatically");
         }
     }
 

@@ -259,7 +259,8 @@ impl MigrationContext {
                 tracing::warn!(
                     slots = SlotRange::list(slots),
                     file = %file.display(),
-                    "these slots have moved to other shards while this node was out of sync: its old keys of them are quarantined. holdfast restore --quarantine brings them back"
+                    "these slots have moved to other shards while this node was out of sync: this node's old keys in these slots are \
+                     quarantined. To recover the keys, run holdfast restore --quarantine"
                 );
             }
         }

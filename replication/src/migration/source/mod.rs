@@ -106,13 +106,13 @@ impl MigrationRunner {
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
     /// A client cancelled the migration.
-    #[error("it was cancelled")]
+    #[error("the migration was cancelled")]
     Cancelled,
     /// This node's shard does not own this slot.
     #[error("this node is not the master of slot {0}")]
     NotMine(SlotId),
     /// Another node leads this shard, or an election is under way.
-    #[error("this node does not lead its shard any more")]
+    #[error("this node is no longer the master of its shard")]
     NotMaster,
     /// The target is not a master.
     #[error("node {0} is not a master of this cluster")]
@@ -127,7 +127,7 @@ pub enum SourceError {
     #[error(transparent)]
     Read(#[from] ReadError),
     /// The target did not take the last records in time.
-    #[error("the other master did not take the last records within {} ms", SENDING_MS_MAX)]
+    #[error("the other master did not confirm the last records within {} ms", SENDING_MS_MAX)]
     Stuck,
     /// The target does not keep up with the writes to the slots.
     #[error("clients write to the slots faster than the other master can receive the changes")]
@@ -186,7 +186,7 @@ impl MigrationSource {
                     )
                 }
                 Err(error) => {
-                    tracing::warn!(slots = slots_text(&slots), to = self.context.name_of(to), %error, "slots stay where they are");
+                    tracing::warn!(slots = slots_text(&slots), to = self.context.name_of(to), %error, "the slot migration did not complete: the slots stay where they are");
                 }
             }
             self.context.status.migrations.set_stage(name, stage, &text);
@@ -284,7 +284,7 @@ impl MigrationSource {
             .send(&Message::Offer { name: name.to_vec(), to: shard, slots: ranges.to_vec(), bytes })
             .await?;
         let Message::Accepted = Message::decode(&outgoing.receive().await?)? else {
-            return Err(PeerError::UnexpectedMessage("it neither accepts nor refuses the slots").into());
+            return Err(PeerError::UnexpectedMessage("the reply to the offer of slots is neither an acceptance nor a rejection").into());
         };
         context.leaving_slots.lock().extend(slots);
         let result = outgoing.run(name, cancellations).await;
@@ -373,7 +373,7 @@ impl OutgoingMigration<'_> {
                     Err(error) => Err(error.into()),
                 }
             } else {
-                Err(SourceError::NotHandedOver("it decides nothing in time".to_owned()))
+                Err(SourceError::NotHandedOver("no decision was made in time".to_owned()))
             };
             let Err(error) = handed_over else { break };
             departure.open(&self.context.member.store);
@@ -392,7 +392,7 @@ impl OutgoingMigration<'_> {
             if !is_worth_it || closing == CLOSINGS_MAX {
                 return Err(error);
             }
-            tracing::info!(%error, "slots could not be handed over yet; it is tried again");
+            tracing::info!(%error, "slots could not be handed over yet; retrying automatically");
             platform::sleep_ms(CLOSING_PAUSE_MS).await;
         }
         Ok(())
@@ -616,7 +616,7 @@ async fn end(
     };
     let ended = platform::spawn_blocking(move || departure.end(&store, &has_gone)).await?;
     if let Err(error) = ended {
-        tracing::warn!(%error, "cleaning up after a slot migration failed; it is done later");
+        tracing::warn!(%error, "cleaning up after a slot migration failed; the cleanup will be retried later");
     }
     Ok(())
 }

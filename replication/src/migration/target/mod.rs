@@ -42,7 +42,7 @@ const TIMEOUTS_OF_SILENCE: u64 = 2;
 enum TargetError {
     #[error(transparent)]
     Peer(PeerError),
-    #[error("it was cancelled")]
+    #[error("the migration was cancelled")]
     Cancelled,
     #[error("this node is stopping")]
     Stopping,
@@ -50,7 +50,7 @@ enum TargetError {
     NotMoved,
     #[error("this node is not the master of that shard")]
     NotMaster,
-    #[error("its maxmemory leaves {left} bytes, and the keys take about {bytes}")]
+    #[error("the target's maxmemory leaves {left} bytes free, but the keys need about {bytes}")]
     NoMemory { bytes: u64, left: u64 },
     #[error(transparent)]
     Migration(#[from] MigrationError),
@@ -102,7 +102,7 @@ pub async fn serve(context: Arc<MigrationContext>, connection: BusConnection) {
         let body = next_body(&mut reader, context.node_timeout_ms * TIMEOUTS_OF_SILENCE).await?;
         match Message::decode(&body)? {
             Message::Offer { name, to, slots, bytes } => {
-                let name = name.try_into().map_err(|_| invalid("its name is not that of a migration"))?;
+                let name = name.try_into().map_err(|_| invalid("the migration's name is not valid"))?;
                 let left = context.status.memory_left();
                 if bytes > left {
                     return Err(TargetError::NoMemory { bytes, left });
@@ -110,7 +110,7 @@ pub async fn serve(context: Arc<MigrationContext>, connection: BusConnection) {
                 receive_slots(&context, peer, name, to, slots, &mut reader, &mut writer).await
             }
             Message::Ask { name, slots, to } => {
-                let name = name.try_into().map_err(|_| invalid("its name is not that of a migration"))?;
+                let name = name.try_into().map_err(|_| invalid("the migration's name is not valid"))?;
                 let request = MigrationRequest { name, slots, to };
                 move_for_node(&context, Request::MoveSlots { request, is_waited_for: true }, &mut writer)
                     .await
@@ -118,11 +118,11 @@ pub async fn serve(context: Arc<MigrationContext>, connection: BusConnection) {
             Message::Enqueue { .. } => {
                 serve_slot_requests(&context, body.clone(), &mut reader, &mut writer).await
             }
-            _ => Err(invalid("its first message neither offers nor asks for slots").into()),
+            _ => Err(invalid("the first message is neither an offer of slots nor a request for slots").into()),
         }
     };
     if let Err(error) = served.await {
-        tracing::info!(from = context.name_of(peer), %error, "slots are not taken");
+        tracing::info!(from = context.name_of(peer), %error, "an incoming slot migration was rejected or has failed");
         let refusal = match error {
             TargetError::Cancelled => Message::Cancelled,
             error => Message::Refused { reason: error.to_string() },
@@ -143,7 +143,7 @@ async fn serve_slot_requests(
 ) -> Result<(), TargetError> {
     loop {
         let Message::Enqueue { slot, to, position } = Message::decode(&body)? else {
-            return Err(invalid("it is not a request to queue a slot").into());
+            return Err(invalid("expected a request to queue a slot").into());
         };
         let slot = SlotId::new(slot).ok_or(invalid(NO_SLOT))?;
         move_for_node(context, Request::QueueSlot(SlotRequest { slot, to, position }), writer).await?;
@@ -187,10 +187,10 @@ async fn receive_slots(
     context.check_replicas()?;
     let registry = context.registry();
     let theirs = registry.shard_of(source).filter(|(_, shard_config)| shard_config.master == source);
-    let theirs = theirs.ok_or(invalid("it leads no shard"))?.0;
+    let theirs = theirs.ok_or(invalid("the node that offers the slots is not the master of a shard"))?.0;
     let ids: Vec<SlotId> = slots.iter().flat_map(|range| range.slots()).collect();
     if ids.is_empty() {
-        return Err(invalid("it offers no slot").into());
+        return Err(invalid("the offer contains no slots").into());
     }
     // Subscribe before listing the migration as begun: after that only `cancellations` reports a client's
     // cancellation.
@@ -423,7 +423,7 @@ impl IncomingMigration<'_> {
     }
 }
 
-const NO_SLOT: &str = "it names a slot that does not exist";
+const NO_SLOT: &str = "the message names a slot that does not exist";
 
 fn invalid(why: &'static str) -> PeerError {
     PeerError::UnexpectedMessage(why)
@@ -460,7 +460,7 @@ fn write_message(
         Message::Last { number, tokens } => {
             return Ok(AfterWrite::Complete(number, arrival.complete(store, &by_slot(tokens)?)?));
         }
-        _ => return Err(invalid("it belongs to no slot migration to this node").into()),
+        _ => return Err(invalid("the message is not part of a slot migration to this node").into()),
     };
     let end = store.log().end().lsn;
     store.log().write_up_to(end).map_err(MigrationError::from)?;

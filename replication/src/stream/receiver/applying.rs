@@ -36,7 +36,7 @@ impl FollowTask {
         if error.is_newer() {
             return FollowError::Newer(error.to_string());
         }
-        tracing::warn!(%error, "the data do not match the log; they are thrown away and copied from the master");
+        tracing::warn!(%error, "discarding this node's data and copying them from the master: the data do not match the log");
         match self.start_over().await {
             Ok(()) => FollowError::DataMismatch(error.to_string()),
             Err(error) => error,

@@ -96,11 +96,11 @@ enum FollowError {
     Peer(PeerError),
     #[error(transparent)]
     Fenced(#[from] Fenced),
-    #[error("the log cannot be truncated at LSN {0}, because slot images go beyond it: everything is copied")]
+    #[error("the log cannot be truncated at LSN {0}, because slot images contain later changes: a full copy is needed")]
     CannotTruncate(Lsn),
     #[error("the master's records could not be written: {0}")]
     Append(AppendError),
-    #[error("the data do not fit the master's records ({0}): everything is copied")]
+    #[error("the data do not match the master's records ({0}): a full copy is needed")]
     DataMismatch(String),
     #[error("{0}")]
     Newer(String),
@@ -232,7 +232,7 @@ impl FollowTask {
         if is_early || self.last_logged.as_ref() == Some(&text) {
             tracing::debug!(master = %self.target.master, error = text, "replication from the master has failed");
         } else {
-            tracing::warn!(master = %self.target.master, error = text, "replication from the master has failed; this node tries again");
+            tracing::warn!(master = %self.target.master, error = text, "replication from the master has failed; retrying automatically");
             self.last_logged = Some(text);
         }
     }
@@ -451,7 +451,7 @@ impl FollowTask {
             // A message of another epoch than the one that this node follows is not meant for this log.
             self.context.member.check_epoch(Epoch(epoch))?;
             if Epoch(epoch) != self.target.epoch {
-                return Err(PeerError::UnexpectedMessage("it is of another epoch").into());
+                return Err(PeerError::UnexpectedMessage("the message belongs to another epoch").into());
             }
         }
         if self.has_other_data() && !matches!(message, Message::Refused { .. } | Message::CopyBegins { .. }) {
@@ -469,7 +469,7 @@ impl FollowTask {
         let needs_images = self.context.member.store.is_damaged();
         match message {
             Message::Heartbeat { .. } | Message::Chunk { .. } | Message::CutTo { .. } if needs_images => {
-                Err(PeerError::UnexpectedMessage("log, but this node needs a full copy").into())
+                Err(PeerError::UnexpectedMessage("a message of the log stream arrived, but this node needs a full copy").into())
             }
             Message::Heartbeat { committed_lsn, .. } => {
                 self.on_streaming().await?;
@@ -503,10 +503,10 @@ impl FollowTask {
             | Message::Leaves { .. }
             | Message::AskLog { .. }
             | Message::AskImage { .. } => {
-                Err(PeerError::UnexpectedMessage("only a replica sends that").into())
+                Err(PeerError::UnexpectedMessage("the master sent a message that only a replica may send").into())
             }
             Message::LogBytes { .. } | Message::OtherHistory { .. } => {
-                Err(PeerError::UnexpectedMessage("an answer without a question").into())
+                Err(PeerError::UnexpectedMessage("a reply arrived without a request").into())
             }
         }
     }
@@ -525,7 +525,7 @@ impl FollowTask {
     /// Notes that the master agreed to continue at the end of this log.
     async fn on_streaming(&mut self) -> Result<(), FollowError> {
         if self.copy.as_ref().is_some_and(|copy| copy.progress().is_some()) {
-            return Err(PeerError::UnexpectedMessage("log between the images").into());
+            return Err(PeerError::UnexpectedMessage("a message of the log stream arrived before all slot images were received").into());
         }
         if self.copy.is_none() && !self.context.member.store.is_complete() {
             // Nothing had to be copied: the empty log is the beginning of the master's log.
@@ -597,7 +597,7 @@ impl FollowTask {
                     end_lsn = end.lsn.0,
                     end_epoch = %end.epoch,
                     kept = %kept.display(),
-                    "this node's log differs from the shard's log: its tail was quarantined. holdfast restore --quarantine brings its keys back"
+                    "this node's log differs from the shard's log: its tail was quarantined. To recover the keys in that tail, run holdfast restore --quarantine"
                 );
                 Ok(())
             }
@@ -623,14 +623,14 @@ impl FollowTask {
     ) -> Result<(), FollowError> {
         self.set_link_state(LinkState::Copying);
         if self.copy.as_ref().is_some_and(|copy| copy.is_continued_by(start_lsn, resume_slot)) {
-            tracing::info!(master = %self.target.master, resume_slot, "the copy of the master's data goes on");
+            tracing::info!(master = %self.target.master, resume_slot, "resuming the copy of the master's data");
             return Ok(());
         }
         if resume_slot > 0 {
             self.copy = None;
-            return Err(PeerError::UnexpectedMessage("it continues a copy that was never begun").into());
+            return Err(PeerError::UnexpectedMessage("the master tried to resume a full copy that this node has not begun").into());
         }
-        tracing::info!(master = %self.target.master, start_lsn = start_lsn.0, "all of the master's data is copied");
+        tracing::info!(master = %self.target.master, start_lsn = start_lsn.0, "starting a full copy of the master's data");
         let FollowTarget { shard, epoch, .. } = self.target;
         let history = history.into_iter().map(|(epoch, lsn)| (Epoch(epoch), Lsn(lsn))).collect();
         let begin = move |store: &Store| CopyIn::begin(store, shard, epoch, start_lsn, history);
@@ -643,7 +643,7 @@ impl FollowTask {
         work: impl FnOnce(&mut CopyIn, &Store) -> Result<(), CopyInError> + Send + 'static,
     ) -> Result<(), FollowError> {
         let Some(mut copy) = self.copy.take() else {
-            return Err(PeerError::UnexpectedMessage("an image without a copy").into());
+            return Err(PeerError::UnexpectedMessage("a slot image arrived, but no full copy is in progress").into());
         };
         let (member, epoch) = (self.context.member.clone(), self.target.epoch);
         let work = move || {
@@ -661,7 +661,7 @@ impl FollowTask {
                 self.failed_copies += 1;
                 let pause_ms = pause_before_copy_ms(self.failed_copies);
                 let (received_bytes, missing_bytes) = copy.received_and_missing_bytes();
-                tracing::warn!(%error, received_bytes, missing_bytes, pause_ms, "a copy of the master's data has failed, and begins again after a pause. If the disk is full: it needs room for about as many bytes more as were missing");
+                tracing::warn!(%error, received_bytes, missing_bytes, pause_ms, "a copy of the master's data has failed, and will be retried after a pause. If the disk is full, free at least as many bytes as missing_bytes shows");
                 Err(error.into())
             }
         }

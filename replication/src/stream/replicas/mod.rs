@@ -334,7 +334,7 @@ impl Replicas {
         if may_go_alone && state.keeper.in_sync.len() == 1 && std::mem::take(&mut state.keeps_two_copies) {
             tracing::warn!(
                 waited_ms = limits.last_wait_ms,
-                "no replica has followed within last-replica-wait: this master goes on alone, and new writes are only on its disk"
+                "no replica has followed within last-replica-wait: this master continues alone, and new writes are only on its disk"
             );
         }
         for judged in &replicas {

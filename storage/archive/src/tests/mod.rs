@@ -243,7 +243,7 @@ fn a_rehearsal_notices_images_that_the_log_does_not_give() {
     let catalog = Catalog::read(objects.clone(), CLUSTER, &[]).unwrap();
     let rehearsal = Rehearsal::of(&catalog, &catalog.timelines[0]).unwrap().unwrap();
     let error = rehearsal.compare(&objects, &[SlotId::from_key(b"key")], &mut |_| ()).unwrap_err();
-    assert!(error.to_string().contains("is not what the older image and the log give"), "{error}");
+    assert!(error.to_string().contains("does not match the result of replaying the log"), "{error}");
 }
 
 #[test]

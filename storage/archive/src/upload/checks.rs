@@ -298,7 +298,7 @@ impl Checks {
             for number in found.rivals.drain(..) {
                 verdict
                     .repaired
-                    .push(format!("the timeline {number} has another log; this node's counts now"));
+                    .push(format!("the timeline {number} contains a different log; this node's log now takes precedence"));
             }
             found.others.iter().for_each(|tip| branches::note(&mut complete.succeeds, *tip));
         }
@@ -316,7 +316,7 @@ impl Checks {
         let refills = refills
             .or_else(|| found.lacks_setup.then(|| "the users and the configuration are missing".into()));
         if let Some(damage) = found.damage.as_ref().or(refills.as_ref()) {
-            tracing::error!(damage, "the archive lacks something; this master uploads it afresh");
+            tracing::error!(damage, "the archive lacks something; this master is uploading the missing data again");
             verdict.repaired.extend(verdict.is_repairing.then(|| format!("{damage}: uploaded afresh")));
         }
         if let Some((_, index)) = leading.index.as_mut().filter(|_| found.damage.is_some()) {
@@ -345,7 +345,7 @@ impl Checks {
             && !verdict.is_reuploading
             && !self.reads_all
         {
-            verdict.repaired.push("older moments are lost, and are no longer reported".to_owned());
+            verdict.repaired.push("older points in time are lost, and are no longer reported".to_owned());
         }
         verdict.is_repairing &= !is_at_rest;
         let requests = 2 + (found.listed / NAMES_PER_REQUEST) as u64;

@@ -227,7 +227,7 @@ impl Pass {
         if step.progress.restorable_from_ms.is_none() && !step.settings.is_backup {
             tracing::info!(
                 bytes = self.index.stored_bytes(),
-                "the archive has all slot images: every moment from now on can be restored"
+                "the archive has all slot images: every point in time from now on can be restored"
             );
         }
         step.progress.restorable_from_ms.get_or_insert(name.at_ms);

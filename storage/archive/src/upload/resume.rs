@@ -108,7 +108,7 @@ pub(super) fn begin(
     complete.claim = Claim { epoch, turn: turn.saturating_add(1), writer };
     if left.is_some_and(|left| matches!(left.ended, Some(Ended::Claimed | Ended::Overwritten))) {
         tracing::error!(
-            "another node has written to this shard's archive, probably one on a copy of a directory; stop it, or take its `archive` away"
+            "another node has written to this shard's archive, probably one on a copy of a directory; stop that node, or remove its `archive` setting"
         );
         if continued.is_none() {
             complete.displaced_ms = Some(step.progress.complete_ms);
@@ -179,7 +179,8 @@ pub(super) fn begin(
             archived_lsn = last.end().0,
             first_lsn = log.first_lsn().0,
             end_lsn = log.end().lsn.0,
-            "the archive has a gap: this node has released log that the archive lacks, or its directory is an older one. What the archive has stays; new moments can be restored once all slot images are uploaded"
+            "the archive has a gap: this node has deleted log records that the archive lacks, or runs on an older directory. The \
+             archive's existing contents are kept; new points in time can be restored once all slot images are uploaded"
         ),
         (None, None, None) => {}
     }
@@ -295,7 +296,7 @@ fn take_over(objects: &dyn Objects, mut timeline: Timeline, leading: &mut Leadin
     });
     let (index, chunks) = match checked {
         Err(error @ ArchiveError::Damaged { .. }) => {
-            tracing::error!(%error, "moments that need this object cannot be restored; later ones will not need it");
+            tracing::error!(%error, "points in time that need this object cannot be restored; later points in time will not need the object");
             return Ok(None);
         }
         checked => checked?,

@@ -182,7 +182,7 @@ impl Step<'_> {
         let Some(stored) = if_valid(contents::read::<Complete>(self.objects, &name))? else {
             tracing::error!(
                 name,
-                "an object that was uploaded is gone or garbled: the archive was emptied, or is another one now"
+                "an object that was uploaded is gone or garbled: the archive was emptied, or was replaced by another archive"
             );
             leading.ended = Some(Ended::Gone);
             return Ok(());
@@ -194,7 +194,7 @@ impl Step<'_> {
         {
             // The previous master's upload came late, or the storage has gone back to an earlier state.
             self.put(&name, contents::encode(&name, own))?;
-            leading.doubt = Some(format!("{name} was an older one than this master has written"));
+            leading.doubt = Some(format!("{name} was older than the version that this master had written"));
         }
         Ok(())
     }

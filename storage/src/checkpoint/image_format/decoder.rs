@@ -122,7 +122,7 @@ impl ImageDecoder {
             if self.keys != header.keys {
                 return Err(ImageError::Entries {
                     raw_offset: raw_end,
-                    what: "the header counts other keys than there are",
+                    what: "the number of keys differs from the count in the header",
                 });
             }
         }
@@ -131,10 +131,10 @@ impl ImageDecoder {
 
     fn expect_next(&mut self, header: &ChunkHeader) -> Result<(), ImageError> {
         if self.done {
-            return Err(ImageError::Order("the image has ended before"));
+            return Err(ImageError::Order("the image is already complete"));
         }
         if *self.stamp.get_or_insert(header.stamp) != header.stamp {
-            return Err(ImageError::Order("it is of another image"));
+            return Err(ImageError::Order("the chunk belongs to another image"));
         }
         if header.index != self.next_index || header.raw_offset != self.raw_offset {
             return Err(ImageError::Order("chunks before it are missing"));

@@ -195,7 +195,7 @@ fn chunks_of_other_images_or_out_of_order_are_refused() {
     decoder.push_chunk(&bytes, |_, _| {}).unwrap();
     assert_eq!(
         decoder.push_chunk(&other[first..], |_, _| {}),
-        Err(ImageError::Order("it is of another image"))
+        Err(ImageError::Order("the chunk belongs to another image"))
     );
 }
 

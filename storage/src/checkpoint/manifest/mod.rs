@@ -69,9 +69,10 @@ pub enum ManifestError {
     /// All image files are missing. This is not treated as a loss: a file system may be unmounted, and the
     /// node must not fill the disk below the mount point.
     #[error(
-        "{path} has no image files, but this node has had some; refusing to start without them. Bring the directory back (is its file system \
-         mounted?); or, where another node has the data, move the node's whole directory away, start the node empty and add it as a new \
-         replica. As a last resort `holdfast salvage` says what is lost without them, and lets the node go on with the rest",
+        "{path} has no image files, but this node has had some; refusing to start without them. Restore the directory (is \
+         its file system mounted?); or, if another node has the data, move this node's whole directory away, start the node \
+         empty and add it as a new replica. As a last resort, `holdfast salvage` reports what is lost without the image \
+         files, and lets the node continue with the remaining data",
         path = path.display()
     )]
     AllImagesLost {
@@ -500,7 +501,7 @@ fn replace_state(
     tracing::warn!(
         reason = %failure,
         quarantine = quarantined.map(|path| path.display().to_string()),
-        "the node's small state is broken; it is only an index, and is quarantined and built anew"
+        "rebuilt the node's state database, which was damaged. The database is only an index, so no data are lost; the damaged copy is quarantined"
     );
     Ok(state)
 }
@@ -532,7 +533,7 @@ fn shortfall(dir: &DataDir, rows: &ImageRows) -> Option<String> {
     let (found, noted, path) = (tally_of(rows), dir.identity().images, dir.images());
     (!found.reaches(noted)).then(|| match found.slots < noted.slots {
         true => format!("{} of {} slots have an image in {}", found.slots, noted.slots, path.display()),
-        false => format!("some slots have only older images in {} than they had", path.display()),
+        false => format!("the newest images of some slots are missing from {}, which contains only older images of those slots", path.display()),
     })
 }
 
@@ -659,7 +660,7 @@ pub fn scan(directory: &Path, images_from: u64) -> Result<ImageRows, ImageFileEr
             }
         })?;
         if let Some(offset) = foreign_at {
-            let what = "the images before it are of another shard, so image files of two nodes were mixed";
+            let what = "the preceding images are of another shard, so image files of two nodes were mixed";
             return Err(file.damaged(offset, None, ImageError::Order(what)));
         }
     }

@@ -133,7 +133,7 @@ pub enum PassError {
     #[error(transparent)]
     Manifest(#[from] ManifestError),
     /// The log will not become durable and committed as far as the images reach.
-    #[error("checkpoint given up: the log up to LSN {lsn} is not safe: {reason}")]
+    #[error("checkpoint aborted: the log up to LSN {lsn} is not safe: {reason}")]
     LogNotSafe {
         /// Up to where the log has to be safe.
         lsn: Lsn,
@@ -141,7 +141,7 @@ pub enum PassError {
         reason: String,
     },
     /// The shard is electing a master, or has a new one. Nothing is wrong with this node.
-    #[error("checkpoint given up: the shard's master changes")]
+    #[error("checkpoint aborted: the shard's master is changing")]
     MasterChanges,
 }
 

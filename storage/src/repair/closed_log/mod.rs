@@ -190,10 +190,10 @@ impl SegmentRepair<'_> {
                 let length = record_length(&bytes[next..]).filter(|&length| length >= RECORD_HEADER_SIZE);
                 let record = length
                     .and_then(|length| bytes.get(next..next + length))
-                    .ok_or_else(|| RepairError::Wrong { lsn, why: "it is not a whole record".into() })?;
+                    .ok_or_else(|| RepairError::Wrong { lsn, why: "the received bytes are not a whole record".into() })?;
                 let after = lsn.advance(record.len() as u64);
                 if self.next.is_some_and(|next| after > next) {
-                    let why = "it reaches into the next segment".into();
+                    let why = "the received record extends into the next segment".into();
                     return Err(RepairError::Wrong { lsn, why });
                 }
                 verify(record, &(lsn..after), &log.history)?;
@@ -252,7 +252,7 @@ impl SegmentRepair<'_> {
             && self.log.first_lsn == first_lsn
         {
             let why =
-                "it is the log's only segment, so the epochs before it are recorded nowhere else".into();
+                "the damaged segment is the log's only segment, so the earlier epochs are recorded nowhere else".into();
             return Err(RepairError::Wrong { lsn: first_lsn, why });
         }
         let watermark = Watermark::newest_in(&self.segment.block).unwrap_or(Watermark {

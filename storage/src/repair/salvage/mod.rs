@@ -69,7 +69,7 @@ pub enum SalvageError {
     Directory(#[from] DataDirError),
     /// The node was copying a master's data, and had never finished.
     #[error(
-        "the copy of a master's data was not finished: there is nothing to save; start the node, it copies everything anew"
+        "the copy of a master's data was not finished: there is nothing to save; start the node, and it will copy all data again automatically"
     )]
     Incomplete,
     /// The images cannot be read.

@@ -48,7 +48,7 @@ const EFFECTS: [(&str, &str); 26] = [
     ("suspicions", "does not answer (PFAIL)"),
     ("failures", "a majority of the voters suspects it (FAIL)"),
     ("elections", " begins at epoch "),
-    ("masters-changed", ", no longer by "),
+    ("masters-changed", "; the previous master was "),
     ("minorities", "Cluster state changed: fail (no_majority_of_voters_heard)"),
     ("leases-over", "This master's lease has run out"),
     ("writes-held", "Holding writes: handing shard "),

@@ -74,8 +74,8 @@ impl fmt::Display for QueueError {
         match self {
             Self::Failing(why) => write!(
                 f,
-                "ERR queued slots have not moved yet: {why}. Their master tries again, until it gets \
-                 CLUSTER CANCELSLOTMIGRATIONS"
+                "ERR queued slots have not moved yet: {why}. Their master retries automatically. To cancel, send CLUSTER \
+                 CANCELSLOTMIGRATIONS to that master"
             ),
             Self::Dropped => f.write_str(
                 "ERR queued slots have not moved: the migration was cancelled, or its target has left the cluster",

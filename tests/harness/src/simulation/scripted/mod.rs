@@ -541,7 +541,7 @@ impl Simulation {
                 let millis = self.rng.u64(300..900);
                 self.run_for(Duration::from_millis(millis));
                 self.ask(master, "BGSAVE")?;
-                self.run_until_traced(", no longer by ", Duration::from_secs(5));
+                self.run_until_traced("; the previous master was ", Duration::from_secs(5));
                 self.set_isolated_from_nodes(master, false);
                 self.run_for(Duration::from_millis(6000));
                 self.set_job_pause(master, None);
@@ -591,7 +591,7 @@ impl Simulation {
                 self.set_isolated(third, true);
                 self.kill(master);
                 self.set_cut_between(&[master], &[replica], false);
-                self.run_until_traced(", no longer by ", Duration::from_secs(5));
+                self.run_until_traced("; the previous master was ", Duration::from_secs(5));
                 let slow = Fault::SlowLinks(third, Duration::from_millis(60));
                 self.set_fault(&slow, true);
                 self.set_isolated(third, false);

@@ -74,7 +74,7 @@ impl Simulation {
         others.iter().for_each(|node| self.set_held_between(from, *node, true));
         self.send_without_waiting(replica, "CLUSTER FAILOVER FORCE");
         // The request is given up when each voter has had half a second.
-        self.run_until_traced(", no longer by ", Duration::from_millis(1500));
+        self.run_until_traced("; the previous master was ", Duration::from_millis(1500));
         let millis = self.rng.u64(200..700);
         self.run_for(Duration::from_millis(millis));
         others.iter().chain([&LEADER]).for_each(|node| self.set_held_between(from, *node, false));
@@ -96,7 +96,7 @@ impl Simulation {
         note(format_args!("SCENARIO n{from} takes over from n{master}, and gives slots to n{to}"));
         if master != from {
             self.send_without_waiting(from, "CLUSTER FAILOVER");
-            self.run_until_traced(", no longer by ", STEP);
+            self.run_until_traced("; the previous master was ", STEP);
         }
         self.run_for(Duration::from_millis(500));
         self.move_until(from, to, MigrationPhase::ArrivedUndecided);
