@@ -480,7 +480,9 @@ impl Handle {
             if platform::now_ms().saturating_sub(asked_ms) >= FAILOVER_TIMEOUT_MS {
                 let why = match self.view().routes.down {
                     Some(down) => down.name(),
-                    None => "an in-sync member of the shard has not answered, or no member is eligible to become master",
+                    None => {
+                        "an in-sync member of the shard has not answered, or no member is eligible to become master"
+                    }
                 };
                 return Err(format!(
                     "ERR this node is not the master of its shard yet: {why}. The election continues; `holdfast status` shows which members do not answer"

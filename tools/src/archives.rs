@@ -77,7 +77,9 @@ impl KeyOption {
         let file = self.archive_key_file.as_deref().or(node.map(|node| node.text("key_file")));
         match holdfast_archive::platform::open(url, creates, file.unwrap_or_default()) {
             Err(error @ ArchiveError::Key(_)) if self.archive_key_file.is_none() => {
-                bail!("{error}. This path comes from the node's configuration. Name a copy of the key file on this machine with --archive-key-file")
+                bail!(
+                    "{error}. This path comes from the node's configuration. Name a copy of the key file on this machine with --archive-key-file"
+                )
             }
             opened => Ok(opened?),
         }
@@ -358,12 +360,16 @@ fn contents(catalog: &Catalog) -> String {
     let describe = |timeline: &Timeline| {
         let span = |(first_ms, last_ms): (u64, u64)| match timeline.id.is_backup {
             false => format!("every moment from {} to {}", utc(first_ms), utc(last_ms)),
-            true => format!("slot images taken at {}, which are a backup only if a restore point follows", utc(first_ms)),
+            true => format!(
+                "slot images taken at {}, which are a backup only if a restore point follows",
+                utc(first_ms)
+            ),
         };
         let moments = match timeline.whole_spans(&*catalog.objects) {
             Err(error) => error.to_string(),
             Ok(spans) if spans.is_empty() => {
-                "no point in time can be restored: the slot images are incomplete, or objects are missing".to_owned()
+                "no point in time can be restored: the slot images are incomplete, or objects are missing"
+                    .to_owned()
             }
             Ok(spans) => spans.into_iter().map(span).collect::<Vec<_>>().join(", then objects are MISSING, "),
         };

@@ -134,7 +134,10 @@ fn show(names: &[String], is_json: bool, node: &NamedNode) -> Result<()> {
 }
 
 fn change(node: &NamedNode, verb: &str, name: &str, value: &[&[u8]]) -> Result<()> {
-    ensure!(!is_secret(name), "this command cannot change passwords or secrets: see docs/operations/secret.md");
+    ensure!(
+        !is_secret(name),
+        "this command cannot change passwords or secrets: see docs/operations/secret.md"
+    );
     let name = main_name(name).with_context(|| format!("there is no directive {name}"))?;
     let send = |member: &mut NodeClient| {
         member.set_answer_timeout(TIMEOUT)?;

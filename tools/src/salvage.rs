@@ -84,10 +84,7 @@ pub fn salvage(arguments: &SalvageArguments, out: &mut dyn Write) -> Result<()> 
             salvage.keys()
         )?;
     } else if losses.need_no_salvage() && !has_metadata {
-        bail!(
-            "the data in {} need no salvage, and a salvage cannot restore the metadata",
-            dir.display()
-        );
+        bail!("the data in {} need no salvage, and a salvage cannot restore the metadata", dir.display());
     } else if losses.need_no_salvage() && losses.harmless.is_empty() {
         bail!("the log in {} is valid: start the node", dir.display());
     }
@@ -130,7 +127,10 @@ pub fn salvage(arguments: &SalvageArguments, out: &mut dyn Write) -> Result<()> 
         let aim = if losses.lose_nothing() { "rebuild the images" } else { "continue without the lost data" };
         writeln!(out, "\nNothing is changed. To {aim}, run this again with --accept-loss.")?;
         if !losses.lose_nothing() && others.iter().any(|other| other.is_in_sync) {
-            writeln!(out, "First try to start a member that was in sync: that member holds the data that this node has lost.")?;
+            writeln!(
+                out,
+                "First try to start a member that was in sync: that member holds the data that this node has lost."
+            )?;
         }
         return Ok(());
     }
@@ -138,7 +138,11 @@ pub fn salvage(arguments: &SalvageArguments, out: &mut dyn Write) -> Result<()> 
         "it is not known whether this node is a standby, or fenced. To continue anyway, delete the file that the following error names",
     )?;
     let kept = salvage.accept()?;
-    writeln!(out, "\nDone: start the node{}.", if has_metadata { "" } else { " as a standalone node (--cluster-enabled no)" })?;
+    writeln!(
+        out,
+        "\nDone: start the node{}.",
+        if has_metadata { "" } else { " as a standalone node (--cluster-enabled no)" }
+    )?;
     if let Some(kept) = kept {
         let kept = kept.display();
         writeln!(
@@ -279,8 +283,9 @@ fn describe_losses(losses: &Losses, keys: u64) -> String {
             lost.what
         ));
     }
-    let rebuilt =
-        |(slot, what)| format!("damaged: the image of slot {slot}: {what}. The image can be rebuilt from the log");
+    let rebuilt = |(slot, what)| {
+        format!("damaged: the image of slot {slot}: {what}. The image can be rebuilt from the log")
+    };
     lines.extend(losses.rebuilt.iter().take(LINES_MAX).map(rebuilt));
     lines.extend(and_more(losses.rebuilt.len(), "slots that can be rebuilt"));
     lines.extend(losses.images.iter().take(LINES_MAX).map(|(slot, image)| lost_image(*slot, image)));

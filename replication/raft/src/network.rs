@@ -136,7 +136,9 @@ impl RaftNetwork<TypeConfig> for MemberClient {
             Ok(Answer::Append(response)) => {
                 let member = raft_id(self.target);
                 if self.common.progress.on_answer(member, leader, before, last, &response) {
-                    return Err(unreachable(&RequestError::Refused("the member has lost its log".into())).into());
+                    return Err(
+                        unreachable(&RequestError::Refused("the member has lost its log".into())).into()
+                    );
                 }
                 if matches!(response, AppendEntriesResponse::Success) {
                     self.common.progress.note_committed(member, leader, committed);

@@ -257,12 +257,16 @@ impl Run {
                 self.identity.starts.judge(*node, &claim, &place),
                 Verdict::Unclear | Verdict::Copy { .. }
             ) {
-                let why = format!("ERR The leader of the metadata group has heard from node {node} at another address");
+                let why = format!(
+                    "ERR The leader of the metadata group has heard from node {node} at another address"
+                );
                 return WriteOutcome::Done(LoggedOutcome::Refused(why), 0);
             }
         }
         let written = platform::within_ms(self.commit_ms(), self.write_in_turn(change)).await;
-        written.unwrap_or_else(|| WriteOutcome::Unknown("no majority of voters has stored the change in time".into()))
+        written.unwrap_or_else(|| {
+            WriteOutcome::Unknown("no majority of voters has stored the change in time".into())
+        })
     }
 
     async fn write_in_turn(&self, change: LoggedChange) -> WriteOutcome {

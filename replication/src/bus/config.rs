@@ -169,7 +169,9 @@ pub fn check_own_part(registry: &Registry, me: NodeId, address: &NodeAddress) ->
     })?;
     if registry.nodes.contains_key(&me) && registry.set_name() != address.set_name() {
         let (before, now) = (directive(registry.set_name()), directive(address.set_name()));
-        tracing::warn!("changing this node's setting from {before} to {now}: the change is allowed because this node knows no other member");
+        tracing::warn!(
+            "changing this node's setting from {before} to {now}: the change is allowed because this node knows no other member"
+        );
     }
     Ok(())
 }

@@ -56,8 +56,7 @@ fn not_taken(error: QueueError) -> RequestFailure {
 }
 
 fn no_longer_master() -> RequestFailure {
-    let text =
-        "ERR the slot's owner is no longer the master of its shard: CLUSTER NODES shows whether the slot moves";
+    let text = "ERR the slot's owner is no longer the master of its shard: CLUSTER NODES shows whether the slot moves";
     RequestFailure::OutcomeUnknown(text.into())
 }
 

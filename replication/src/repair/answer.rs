@@ -22,7 +22,9 @@ pub enum AnswerError {
     #[error("this node's log belongs to shard {0}")]
     OtherShard(ShardId),
     /// From `same` on this node's log holds other records than the asking node's log, or none yet.
-    #[error("this node's log matches the requester's log only up to LSN {same}, but LSN {from} was requested")]
+    #[error(
+        "this node's log matches the requester's log only up to LSN {same}, but LSN {from} was requested"
+    )]
     Diverged {
         /// The LSN up to which the two logs are the same.
         same: Lsn,

@@ -100,7 +100,9 @@ pub enum RoleError {
     #[error(transparent)]
     Rebuild(#[from] RebuildError),
     /// The slot images are damaged.
-    #[error("this node's slot images are damaged: this node cannot become master until it has copied them from another member")]
+    #[error(
+        "this node's slot images are damaged: this node cannot become master until it has copied them from another member"
+    )]
     Damaged,
     /// The task that did the work has failed.
     #[error(transparent)]

@@ -70,7 +70,9 @@ enum SendError {
     NotMaster,
     #[error("{0}")]
     Read(#[from] ReadError),
-    #[error("{fault}; no other member supplied the bytes ({why}): a replica that needs them gets a full copy")]
+    #[error(
+        "{fault}; no other member supplied the bytes ({why}): a replica that needs them gets a full copy"
+    )]
     Damaged { fault: ReadError, why: String },
     #[error("the log was truncated")]
     Truncated,

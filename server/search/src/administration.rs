@@ -27,7 +27,9 @@ fn unknown_index() -> CommandError {
 
 fn check_size(definitions: &Definitions, arguments: &[&[u8]]) -> CommandResult {
     match definitions.bytes() + arguments.iter().map(|word| word.len() + 3).sum::<usize>() > BYTES_MAX {
-        true => Err(refused(format_args!("the index definitions and aliases together may take at most {BYTES_MAX} bytes"))),
+        true => Err(refused(format_args!(
+            "the index definitions and aliases together may take at most {BYTES_MAX} bytes"
+        ))),
         false => Ok(()),
     }
 }
@@ -41,7 +43,9 @@ pub fn create(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
         return Err(refused_in_known_words("Index already exists"));
     }
     if definitions.entries(Part::Indexes).count() >= INDEXES_MAX {
-        return Err(refused(format_args!("there can be at most {INDEXES_MAX} indexes. Remove one with FT.DROPINDEX")));
+        return Err(refused(format_args!(
+            "there can be at most {INDEXES_MAX} indexes. Remove one with FT.DROPINDEX"
+        )));
     }
     check_size(&definitions, arguments)?;
     let schema = Schema::parse(name, &arguments[2..])?;

@@ -119,7 +119,9 @@ impl Entry {
     fn problem(&self, now_ms: u64) -> Option<(String, &'static str)> {
         let (what, remedy) = match self.stage {
             Stage::TooLarge(bytes) => (
-                format!("does not fit into memory: the indexes took {bytes} bytes before this index was complete"),
+                format!(
+                    "does not fit into memory: the indexes took {bytes} bytes before this index was complete"
+                ),
                 "raise maxmemory, or remove an index with FT.DROPINDEX",
             ),
             _ => (

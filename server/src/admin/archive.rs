@@ -117,8 +117,9 @@ fn raise_tokens(context: &mut NodeContext<'_, '_, '_>, given: i64) -> CommandRes
     }
     node.may_append(&node.config.snapshot())?;
     let slots: Vec<SlotId> = upload::role(&**node).slots.iter().flat_map(|range| range.slots()).collect();
-    let busy =
-        || CommandError::Text("TRYAGAIN This node is not a master, or does not accept writes at present".into());
+    let busy = || {
+        CommandError::Text("TRYAGAIN This node is not a master, or does not accept writes at present".into())
+    };
     let is_paused = node.pause.wait_if_held(true, platform::wall_clock_ms()).is_some();
     if is_paused || node.scripts.has_long_running() && !node.store.slots().are_unlocked(&slots, false) {
         return Err(busy());

@@ -31,8 +31,9 @@ pub fn finish_upgrade(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Ne
 pub fn unfence(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let cluster = context.node.cluster.clone().ok_or(CommandError::ClusterDisabled)?;
     let from = cluster.view().registry.fenced_by().cloned();
-    let fence =
-        from.clone().ok_or_else(|| refused("There is no fence to lift: no majority of this cluster has recorded a recovery elsewhere"))?;
+    let fence = from.clone().ok_or_else(|| {
+        refused("There is no fence to lift: no majority of this cluster has recorded a recovery elsewhere")
+    })?;
     let to = Some(Successor { is_overruled: true, ..fence });
     Ok(Next::ok_later(context.session.protocol, async move {
         cluster

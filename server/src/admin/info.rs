@@ -438,7 +438,9 @@ fn safety(node: &Node, text: &mut String) {
     ];
     for (kind, names, command) in unusable.iter().filter(|(_, names, _)| !names.is_empty()) {
         let what = format!("this node cannot use these stored {kind}: {names}");
-        let remedy = format!("see the node's log for the reason. Install the version that stored them, or run: {command}");
+        let remedy = format!(
+            "see the node's log for the reason. Install the version that stored them, or run: {command}"
+        );
         line(text, format_args!("{PROBLEM_PREFIX}stored_{kind}:{what}{BEFORE_REMEDY}{remedy}"));
     }
     let has_keys = |number: &u16| node.store.slots().counts_of(DatabaseId(*number as u8)).0 > 0;

@@ -75,7 +75,10 @@ pub fn info_problems(node: &Node, text: &mut String) {
     }
     let is_off = node.has_index_definitions() && !node.config.snapshot().search_indexes;
     let off = || {
-        ("this node answers no search, because of 'search-indexes no'".to_owned(), "restart the node without that setting")
+        (
+            "this node answers no search, because of 'search-indexes no'".to_owned(),
+            "restart the node without that setting",
+        )
     };
     if let Some((what, remedy)) = is_off.then(off).or_else(|| statuses.into_iter().find_map(|it| it.problem))
     {

@@ -139,9 +139,9 @@ impl Report {
                 let others: Vec<String> = others.map(u64::to_string).collect();
                 format!("this node writes the timeline {own}, and another log is in {}", others.join(" and "))
             }
-            Health::Damaged if !self.lacks_key => {
-                damage.clone().unwrap_or_else(|| "another node has written to this node's timeline".to_owned())
-            }
+            Health::Damaged if !self.lacks_key => damage
+                .clone()
+                .unwrap_or_else(|| "another node has written to this node's timeline".to_owned()),
             Health::Unshared if let Some(why) = other_key => {
                 format!("another shard uses a different archive-key-file: {why}")
             }

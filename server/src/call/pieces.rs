@@ -37,7 +37,9 @@ pub fn restore(node: &Node, context: &mut DataContext<'_, '_>) -> CommandResult 
     let key = arguments[1];
     let prefix = format!("{{{}}}\0progress ", tag_of(SlotId::from_key(key)));
     if key.starts_with(prefix.as_bytes()) {
-        return Err(CommandError::Text("ERR this key name is reserved for internal use by HF.RESTORE".into()));
+        return Err(CommandError::Text(
+            "ERR this key name is reserved for internal use by HF.RESTORE".into(),
+        ));
     }
     let progress_key = format!("{prefix}{:032x}", xxhash_rust::xxh3::xxh3_128(key));
     let transfer = Transfer { key, progress_key: progress_key.as_bytes(), id: number(arguments[2])? };

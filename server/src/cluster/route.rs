@@ -147,7 +147,9 @@ pub fn on_own_port(routes: &Routes) -> OnOwnPort {
             "MASTERDOWN This replica set is not formed yet, or this node has not joined it. holdfast status says what to do"
         }
         (_, Some(DownReason::Copy)) => "MASTERDOWN This node runs on a copy of another member's directory",
-        (Owner::Other(_), _) => "MASTERDOWN This member holds no data. Use its service-port, which forwards to the master",
+        (Owner::Other(_), _) => {
+            "MASTERDOWN This member holds no data. Use its service-port, which forwards to the master"
+        }
         (_, Some(DownReason::Minority)) => {
             "MASTERDOWN Most members of the replica set do not answer this member"
         }

@@ -55,7 +55,10 @@ impl Config {
         }
         // Sentinel clients would be sent to `port`, and stay there when this member has become a replica.
         if self.sentinel_port != 0 && self.service_port == 0 {
-            return Err("sentinel-port needs a service-port, to which Sentinel clients are sent: set service-port".into());
+            return Err(
+                "sentinel-port needs a service-port, to which Sentinel clients are sent: set service-port"
+                    .into(),
+            );
         }
         Ok(())
     }

@@ -127,7 +127,12 @@ pub async fn once_a_second(node: Arc<Node>) {
             close_idle_clients(&node);
             for client in node.clients.close_late_logins(node.config.snapshot().login_timeout * 1000, now_ms)
             {
-                node.refused_logins.add(client.address, "", "the client did not log in within login-timeout", now_ms);
+                node.refused_logins.add(
+                    client.address,
+                    "",
+                    "the client did not log in within login-timeout",
+                    now_ms,
+                );
             }
         }
         node.refused_logins.sum_up(now_ms);

@@ -266,7 +266,8 @@ fn how_to_import(config: &Config, found: &Path) -> String {
         let file = platform::absolute(file).display().to_string().replace('\'', r"'\''");
         format!("holdfast import --from '{file}' --to {}{tls}", SocketAddr::new(host, config.any_port()))
     };
-    let mut text = format!("When the node is serving, import the keys with this command:\n    {}", command(found));
+    let mut text =
+        format!("When the node is serving, import the keys with this command:\n    {}", command(found));
     let dump = found.with_file_name("dump.rdb");
     if dump != found && files::exists(&dump).unwrap_or(false) {
         text += &format!(

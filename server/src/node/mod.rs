@@ -499,7 +499,10 @@ impl Node {
     /// Asks for a checkpoint in the background.
     pub fn checkpoint_in_background(&self, reason: &'static str) {
         if self.checkpoint_wanted.send(reason).is_err() {
-            tracing::warn!(reason, "skipping the requested background checkpoint, because the node is shutting down");
+            tracing::warn!(
+                reason,
+                "skipping the requested background checkpoint, because the node is shutting down"
+            );
         }
     }
 }

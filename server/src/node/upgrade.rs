@@ -73,7 +73,9 @@ fn has_notes(node: &Node) -> bool {
 
 fn check_standbys(node: &Node) -> Result<(), String> {
     if !has_notes(node) {
-        return Err("this node does not know whether there is a standby: send the request to a master".to_owned());
+        return Err(
+            "this node does not know whether there is a standby: send the request to a master".to_owned()
+        );
     }
     unready_standby(node).map_or(Ok(()), |standby| Err(standby_is_not_ready(&standby, "this node")))
 }
@@ -110,10 +112,7 @@ pub async fn follow(node: Arc<Node>) {
         if registry.is_founded() && registry.format_level != slots.format_level() {
             if let Err(error) = use_level(&node, registry.format_level).await {
                 if !std::mem::replace(&mut has_failed, true) {
-                    tracing::warn!(
-                        error,
-                        "this node cannot record that the upgrade is finished; retrying"
-                    );
+                    tracing::warn!(error, "this node cannot record that the upgrade is finished; retrying");
                 }
                 platform::sleep_ms(AGAIN_MS).await;
             }
@@ -134,7 +133,10 @@ pub async fn follow(node: Arc<Node>) {
                 cluster.propose(Change::RaiseFormatLevel { level }).await
             };
             if let Err(why) = raised.await {
-                tracing::warn!(why, "this new cluster has older formats until you run `holdfast upgrade finish`");
+                tracing::warn!(
+                    why,
+                    "this new cluster has older formats until you run `holdfast upgrade finish`"
+                );
             }
         }
         if views.changed().await.is_err() {

@@ -80,7 +80,10 @@ pub trait Masters {
             let answers: CommandResult<Vec<Answer>> = answers.into_iter().collect();
             answers.map_err(|error| match is_half_done {
                 true => CommandError::Text(
-                    format!("ERR the command was applied in some parts of the set, but not in others: {error}").into(),
+                    format!(
+                        "ERR the command was applied in some parts of the set, but not in others: {error}"
+                    )
+                    .into(),
                 ),
                 false => error,
             })

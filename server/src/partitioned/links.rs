@@ -150,7 +150,9 @@ async fn run(node: Arc<Node>, to: NodeId, mut queued: mpsc::UnboundedReceiver<Ba
     let Some(cluster) = &node.cluster else { return };
     let BusConnection { reader, writer, .. } = match cluster.dial_server(to, FrameKind::Commands).await {
         Ok(connection) => connection,
-        Err(error) => return tracing::debug!(%to, error, "cannot connect to a master that holds parts of partitioned sorted sets"),
+        Err(error) => {
+            return tracing::debug!(%to, error, "cannot connect to a master that holds parts of partitioned sorted sets");
+        }
     };
     let unanswered = Unanswered::default();
     let silence_ms = || timeout_ms(&node) - AGAIN_MS;

@@ -151,7 +151,9 @@ pub fn fill(
         }
         [name, pairs @ ..] if is(name, "ADD") => {
             if is_open {
-                return refused("ERR the part is in use: members from a backup cannot be added to it".to_owned());
+                return refused(
+                    "ERR the part is in use: members from a backup cannot be added to it".to_owned(),
+                );
             }
             let entries: Option<SmallList<(f64, Bin<'_>)>> = pairs
                 .chunks(2)

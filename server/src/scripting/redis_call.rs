@@ -277,8 +277,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         if spec.has(Flag::Pubsub) {
             self.published_bytes += call.bytes();
             if self.published_bytes > buffer_bytes_max.min(PUBLISHED_BYTES_MAX) {
-                let text =
-                    "ERR the script publishes more than 512 MB, or more than can be buffered in memory until the script ends";
+                let text = "ERR the script publishes more than 512 MB, or more than can be buffered in memory until the script ends";
                 return Err(CommandError::OwnLimit(text.into()));
             }
         }
@@ -350,7 +349,8 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             let looks_at_all =
                 handler.locks_all_in_transaction(true) || matches!(handler, Handler::SlotBySlot(_));
             if looks_at_all && !visits_no_slot(spec, args) {
-                let text = "ERR This command accesses all slots, which a script in a cluster is not allowed to do";
+                let text =
+                    "ERR This command accesses all slots, which a script in a cluster is not allowed to do";
                 return Err(CommandError::OwnLimit(text.into()));
             }
             let slot = route::single_slot(slots).map_err(|_| not_here())?;

@@ -274,8 +274,9 @@ pub fn cut_at(catalog: &Catalog, timeline: &Timeline, lsn: Lsn, at_ms: u64) -> R
             found => return found,
         }
     }
-    Err(failure
-        .unwrap_or_else(|| damaged(&timeline.id.folder(), format!("the timeline has no index before LSN {lsn}"))))
+    Err(failure.unwrap_or_else(|| {
+        damaged(&timeline.id.folder(), format!("the timeline has no index before LSN {lsn}"))
+    }))
 }
 
 /// The cut at this LSN, from this index.

@@ -338,8 +338,9 @@ fn load_images(
             let wrong = |what: &dyn std::fmt::Display| {
                 damaged(&name, format!("the image of slot {}: {what}", slots[place]))
             };
-            let mut chunks =
-                bytes.get(at..at + part.bytes as usize).ok_or_else(|| wrong(&"the object ends before the end of this image"))?;
+            let mut chunks = bytes
+                .get(at..at + part.bytes as usize)
+                .ok_or_else(|| wrong(&"the object ends before the end of this image"))?;
             while !chunks.is_empty() {
                 let ChunkHeader { stamp, index: number, .. } =
                     ChunkHeader::decode(chunks).map_err(|error| match error {
@@ -423,7 +424,9 @@ impl Rehearsal {
             let differs = || -> ArchiveError {
                 damaged(
                     &self.name,
-                    format!("the image of slot {slot} does not match the result of replaying the log onto the older image"),
+                    format!(
+                        "the image of slot {slot} does not match the result of replaying the log onto the older image"
+                    ),
                 )
             };
             is_same.then_some(()).ok_or_else(differs)

@@ -68,7 +68,8 @@ impl Item {
     }
 }
 
-pub(crate) const TWO_LOGS: &str = "the object does not match the neighbouring objects: two nodes have uploaded different logs";
+pub(crate) const TWO_LOGS: &str =
+    "the object does not match the neighbouring objects: two nodes have uploaded different logs";
 
 fn is_same_log(objects: &dyn Objects, id: TimelineId, one: LogName, other: LogName) -> Result<bool> {
     let (earlier, later) = (LogChunk::read(objects, &id, &one)?, LogChunk::read(objects, &id, &other)?);

@@ -57,7 +57,9 @@ fn the_watchdog_is_notified_while_a_worker_runs_a_long_command() {
     // A thread that reports no progress would count as hung after half of the watchdog's time.
     std::thread::sleep(WATCHDOG * 2);
     // The node counts that time anew whenever its watchdog wakes late.
-    wait_for("the warning", TIMEOUT, || Some(node.log()).filter(|log| !log.contains("busy with a long-running")));
+    wait_for("the warning", TIMEOUT, || {
+        Some(node.log()).filter(|log| !log.contains("busy with a long-running"))
+    });
     supervisor.discard_notifications();
     assert!(supervisor.is_notified("WATCHDOG=1", WATCHDOG * 2), "{}", node.log());
     let log = node.log();

@@ -67,7 +67,9 @@ impl Session {
             if matches!(&*name, b"exec" | b"discard" | b"unwatch") {
                 (self.in_transaction, self.is_watching) = (false, false);
             }
-            bail!("not sent: the connection was lost after MULTI or WATCH. Send DISCARD, and then start the transaction again");
+            bail!(
+                "not sent: the connection was lost after MULTI or WATCH. Send DISCARD, and then start the transaction again"
+            );
         }
         let mut asked = None;
         for _ in 0..REDIRECTIONS_MAX {

@@ -116,7 +116,9 @@ pub(crate) fn describe(error: &RedisError) -> String {
         ErrorKind::Parse => {
             "the reply is not in Redis's protocol. Check the port; if it speaks TLS, add --tls".into()
         }
-        ErrorKind::UnexpectedReturnType => "the reply does not have the type that a holdfast node would return".into(),
+        ErrorKind::UnexpectedReturnType => {
+            "the reply does not have the type that a holdfast node would return".into()
+        }
         _ => describe_tls(&text).map_or(text, str::to_owned),
     }
 }

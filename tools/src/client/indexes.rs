@@ -26,7 +26,10 @@ pub(crate) fn create(target: &Servers, commands: &[Command]) -> Result<String> {
                 let taken = format!("; these names were taken already: {}", kept.join(" "));
                 let taken = if kept.is_empty() { "" } else { &taken };
                 done.with_context(|| {
-                    format!("the keys are in the target, but this command has failed: {}{taken}", words.join(" "))
+                    format!(
+                        "the keys are in the target, but this command has failed: {}{taken}",
+                        words.join(" ")
+                    )
                 })?
             }
         }

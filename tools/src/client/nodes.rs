@@ -320,7 +320,9 @@ pub fn writable_node(address: &str, login: &Login) -> Result<(String, u16)> {
         return Ok((host, port));
     }
     let master = masters(address, login)?.0.pop();
-    master.with_context(|| format!("the replica set of {address} has no master: first run holdfast cluster create"))
+    master.with_context(|| {
+        format!("the replica set of {address} has no master: first run holdfast cluster create")
+    })
 }
 
 /// A command as text, without its passwords.

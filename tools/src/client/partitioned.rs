@@ -68,7 +68,8 @@ impl Listed {
         loop {
             let (next, sets, parts) = ask(cursor)?;
             for set in sets.chunks_exact(3) {
-                let directory = Directory::for_member(&set[2]).context("a partitioned sorted set was written by a newer version of holdfast")?;
+                let directory = Directory::for_member(&set[2])
+                    .context("a partitioned sorted set was written by a newer version of holdfast")?;
                 self.sets.push((number(&set[0])? as i64, set[1].clone(), directory));
             }
             for part in parts.chunks_exact(2) {

@@ -46,7 +46,10 @@ pub fn accept_loss(
     let mut node = NodeClient::connect(&host, port, login)?;
     node.set_answer_timeout(ANSWER_TIMEOUT)?;
     let nodes = node.cluster_nodes()?;
-    let own = nodes.iter().find(|line| line.has("myself")).context("the node does not list itself in CLUSTER NODES")?;
+    let own = nodes
+        .iter()
+        .find(|line| line.has("myself"))
+        .context("the node does not list itself in CLUSTER NODES")?;
     ensure!(
         !own.has("witness"),
         "{} is a witness, so it holds no data and cannot become master: name a replica",

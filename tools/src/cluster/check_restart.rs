@@ -137,7 +137,9 @@ pub(super) fn survey(addresses: &[String], login: &Login) -> Result<Option<Surve
         for ((host, port), id) in places.iter().zip(ids) {
             if !is_stopped(host, *port) {
                 id?;
-                bail!("{host}:{port} is running, but does not report the state of its cluster. Check the node with holdfast status");
+                bail!(
+                    "{host}:{port} is running, but does not report the state of its cluster. Check the node with holdfast status"
+                );
             }
         }
         return Ok(None);
@@ -183,7 +185,10 @@ fn judge(cluster: &ClusterState, named: &[(&str, Option<&str>)]) -> Result<()> {
     }
     let mut nodes = cluster.nodes.iter().filter(|node| node.state != NodeState::FILES_DELETED);
     if let Some(node) = nodes.find(|node| node.stats.iter().any(|it| !it.safety.damage.is_empty())) {
-        bail!("the next start of {} may fail, because the node reports damage. Repair the damage first: holdfast status says how", node.address);
+        bail!(
+            "the next start of {} may fail, because the node reports damage. Repair the damage first: holdfast status says how",
+            node.address
+        );
     }
     let Some(first) = named.iter().position(|(_, id)| is_well(*id)) else { return Ok(()) };
     // The nodes before the first well one are restarted first, and may be the members that do not answer.

@@ -175,7 +175,10 @@ fn surviving(registry: &Registry, me: NodeId, arguments: &RecoverArguments) -> R
     let is_other = |name: &&String| !is_named(&registry.nodes[&me], name);
     let others = Vec::from_iter(arguments.keep.iter().filter(is_other).cloned());
     let (keep, lost) = (named(&others)?, named(&arguments.lost)?);
-    ensure!(!lost.contains(&me), "this node cannot be among the lost nodes, because it becomes the first member of the new cluster");
+    ensure!(
+        !lost.contains(&me),
+        "this node cannot be among the lost nodes, because it becomes the first member of the new cluster"
+    );
     if lost.is_empty() {
         return Ok(keep.into_iter().chain([me]).collect());
     }

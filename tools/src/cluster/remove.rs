@@ -79,7 +79,10 @@ pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
         "{node} is no longer a member. If it still runs with its old directory, it quarantines its data: stop it"
     )?;
     if is_replica_set && lines.len() <= 3 {
-        writeln!(out, "fewer than three members are left, so there is no failover. Add a member with holdfast cluster add")?;
+        writeln!(
+            out,
+            "fewer than three members are left, so there is no failover. Add a member with holdfast cluster add"
+        )?;
     }
     Ok(())
 }

@@ -112,7 +112,9 @@ pub fn plan(known: &KnownMetadata, after: &Recovered, now_ms: u64) -> String {
                 let moved_in = match SlotRange::list(registry.moved_in(shard.shard)) {
                     slots if slots.is_empty() => slots,
                     slots => {
-                        format!("; so are ALL keys of slots {slots}, if these slots moved to the shard while the new master was away")
+                        format!(
+                            "; so are ALL keys of slots {slots}, if these slots moved to the shard while the new master was away"
+                        )
                     }
                 };
                 format!(

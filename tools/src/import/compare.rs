@@ -264,7 +264,9 @@ impl Comparison {
             keys.iter().flat_map(|key| [vec![b"TYPE", *key], vec![b"MEMORY", b"USAGE", key]]).collect();
         let mut questions: Vec<(usize, [Vec<&[u8]>; 2])> = Vec::new();
         for (index, about) in ask(source, part.database, &about)?.chunks_exact(2).enumerate() {
-            let Value::SimpleString(kind) = &about[0] else { bail!("the reply to TYPE is not the name of a type") };
+            let Value::SimpleString(kind) = &about[0] else {
+                bail!("the reply to TYPE is not the name of a type")
+            };
             let length: &[u8] = match Type::named(kind) {
                 None if kind != "none" => continue,
                 None | Some(Type::String) => b"STRLEN",

@@ -117,7 +117,10 @@ pub(crate) fn open_without_source(servers: Servers, ask: impl FnOnce(bool) -> Re
         is_complete &= offset.is_some();
         print_line(match offset {
             Some(offset) => {
-                format!("The target contains the data of master {} of the source up to replication offset {offset}.", shard + 1)
+                format!(
+                    "The target contains the data of master {} of the source up to replication offset {offset}.",
+                    shard + 1
+                )
             }
             None => format!("The target's copy of master {} of the source is NOT COMPLETE.", shard + 1),
         });

@@ -270,7 +270,9 @@ impl Follow {
         }
         print_line(format!("switched already: {}", state.get("summary")));
         if state.at(FINISHED).is_empty() {
-            print_line("running --on-switch and the steps at the source now, because the run that switched has not finished them");
+            print_line(
+                "running --on-switch and the steps at the source now, because the run that switched has not finished them",
+            );
             run_hook(&self.terms, &self.source, target)?;
             let note = state.at(fence::STREAM);
             let masters = if self.terms.keeps_source {
@@ -318,7 +320,10 @@ impl Follow {
             let settled = self.source.layout().and_then(|layout| {
                 for address in &layout.masters {
                     let mut master = self.source.connect(address)?;
-                    ensure!(!layout.is_cluster || !moves_slots(&mut master)?, "slots are moving at {address}");
+                    ensure!(
+                        !layout.is_cluster || !moves_slots(&mut master)?,
+                        "slots are moving at {address}"
+                    );
                 }
                 Ok(layout)
             });
@@ -427,8 +432,9 @@ impl Follow {
                     return afterwards;
                 }
                 Outcome::Undone(why) => {
-                    screen
-                        .say(format!("not switched: {why}. The source takes writes, and the import continues"));
+                    screen.say(format!(
+                        "not switched: {why}. The source takes writes, and the import continues"
+                    ));
                     if is_asked {
                         first.note(run, control::STREAM, TAKEN, &format!("{REFUSED}{why}"))?;
                     }

@@ -23,7 +23,9 @@ use crate::client::servers::Servers;
 pub(super) fn read(source: &mut NodeClient) -> Result<Vec<Command>> {
     let names = match source.call::<Vec<String>>(&["FT._LIST"]) {
         Err(error) if has_no_search(Failure::of(&error)) => return Ok(Vec::new()),
-        names => names.context("cannot find out whether the source has search indexes (--without 'FT.*' leaves all indexes out)")?,
+        names => names.context(
+            "cannot find out whether the source has search indexes (--without 'FT.*' leaves all indexes out)",
+        )?,
     };
     let address = source.address.clone();
     let read = |name: &String| {
@@ -141,7 +143,9 @@ fn command(name: &str, info: &[Value]) -> Result<Command> {
 
 /// The words of FT.CREATE for one field.
 fn field(described: &[String]) -> Result<Vec<String>> {
-    let [_, source, _, name, _, kind, rest @ ..] = described else { bail!("the reply to FT.INFO has an unknown format") };
+    let [_, source, _, name, _, kind, rest @ ..] = described else {
+        bail!("the reply to FT.INFO has an unknown format")
+    };
     let (mut words, mut rest) = (vec![source.clone(), "AS".to_owned(), name.clone(), kind.clone()], rest);
     if let [word, algorithm, after @ ..] = rest
         && word == "algorithm"

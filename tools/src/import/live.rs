@@ -59,7 +59,10 @@ fn resume_at(master: &mut NodeClient, positions: &[String]) -> Result<Position> 
         let end = offset + u64::from(*step > 0);
         let is_there = id == field("master_replid")? && end <= number("master_repl_offset")?
             || id == field("master_replid2")? && end < number("second_repl_offset")?;
-        ensure!(is_there, again("the source no longer has all the writes that the target has received from it"));
+        ensure!(
+            is_there,
+            again("the source no longer has all the writes that the target has received from it")
+        );
     }
     let first = positions.into_iter().min_by_key(Position::order).context("the target has no master")?;
     let is_kept =

@@ -154,7 +154,8 @@ impl<'w> Link<'w> {
         let line = self.line()?;
         let Some(mark) = line.strip_prefix("$EOF:") else {
             let length = line.strip_prefix('$').and_then(|length| length.parse::<usize>().ok());
-            let mut left = length.with_context(|| format!("the source has sent {line:?} instead of an RDB file"))?;
+            let mut left =
+                length.with_context(|| format!("the source has sent {line:?} instead of an RDB file"))?;
             loop {
                 let length = left.min(self.unread.len());
                 take(self.unread.drain(..length).as_slice())?;

@@ -104,7 +104,10 @@ fn move_element(
     if batches.is_due(home) {
         let found = batches.read(source, &[&[b"LINDEX", from, if takes_left { b"0" } else { b"-1" }]])?;
         let [Value::BulkString(element)] = &found[..] else {
-            bail!("the source has moved an element of \"{}\", but that list has no element at the target", from.escape_ascii());
+            bail!(
+                "the source has moved an element of \"{}\", but that list has no element at the target",
+                from.escape_ascii()
+            );
         };
         batches.add(home, &[if puts_left { b"LPUSH" } else { b"RPUSH" }, to, element]);
     }

@@ -255,7 +255,9 @@ pub(super) fn leave_source(
         ))
     })();
     let left = left.map_err(|error: anyhow::Error| {
-        error.context("the switch is done, and the source refuses writes, but a final step at the source has failed")
+        error.context(
+            "the switch is done, and the source refuses writes, but a final step at the source has failed",
+        )
     });
     Ok([vec![left?], released?].concat().join("\n"))
 }

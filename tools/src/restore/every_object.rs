@@ -21,7 +21,9 @@ pub(super) fn verify(catalog: &Catalog) -> Result<()> {
     let verified = verified?;
     for (shard, first_ms, last_ms) in &verified.whole {
         let (shard, first, last) = (short(*shard), utc(*first_ms), utc(*last_ms));
-        print_line(format!("shard {shard}: the objects of every point in time from {first} to {last} are valid"));
+        print_line(format!(
+            "shard {shard}: the objects of every point in time from {first} to {last} are valid"
+        ));
     }
     for timeline in catalog.timelines.iter().filter(|timeline| timeline.is_overruled) {
         print_line(format!("left out: {}, a branch that was not chosen", timeline.id.folder()));

@@ -57,8 +57,7 @@ pub(super) fn restore(
             return Err(error);
         }
         Err(error) => {
-            return Err(error)
-                .with_context(|| format!("delete {} before you retry", unfinished.display()));
+            return Err(error).with_context(|| format!("delete {} before you retry", unfinished.display()));
         }
     };
     let moved = (|| {

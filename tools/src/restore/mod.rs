@@ -231,7 +231,9 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
             setups.check()?;
             verify(&reading, chosen.catalog)?;
             match arguments.until {
-                Some(_) => print_line("Other points in time were not checked. To check all of them, leave out --until"),
+                Some(_) => print_line(
+                    "Other points in time were not checked. To check all of them, leave out --until",
+                ),
                 None => every_object::verify(chosen.catalog)?,
             }
             if arguments.until.is_none() && chosen.catalog.is_continuous() {

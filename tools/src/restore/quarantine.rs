@@ -149,7 +149,10 @@ fn quarantines_at(path: &Path) -> Result<Vec<(PathBuf, Form)>> {
         };
         match form_of(&inner)?.filter(has_lost_writes) {
             Some(form) => _ = found.insert((files::modified_ms(&inner)?, inner), form),
-            None => print_line(format!("skipping {}: to read it, give its own path with --quarantine", inner.display())),
+            None => print_line(format!(
+                "skipping {}: to read it, give its own path with --quarantine",
+                inner.display()
+            )),
         }
     }
     ensure!(
@@ -269,7 +272,8 @@ impl Quarantine {
     fn read_directory(&mut self, path: &Path) -> Result<()> {
         let found = Salvage::examine(path, 1, RecordsAfterGap::LeaveOut)?;
         if !found.losses().lose_nothing() {
-            self.damage.push(format!("the quarantine is damaged: holdfast salvage {} shows where", path.display()));
+            self.damage
+                .push(format!("the quarantine is damaged: holdfast salvage {} shows where", path.display()));
         }
         // The keys are dropped slot by slot, so that they are not in memory twice.
         let mut load = |id, slot: &mut Slot| {
@@ -474,7 +478,11 @@ impl Quarantine {
         file.finish().with_context(cannot)?;
         print_line(format!("{} written to {}", counted(keys, "key"), path.display()));
         print_locks(locks);
-        ensure!(sets == 0, "{} left out: only --into can restore such sets", counted(sets, "partitioned sorted set"));
+        ensure!(
+            sets == 0,
+            "{} left out: only --into can restore such sets",
+            counted(sets, "partitioned sorted set")
+        );
         Ok(())
     }
 

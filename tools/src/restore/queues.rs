@@ -50,7 +50,9 @@ pub(super) fn patterns_of(servers: &Servers) -> Result<Vec<String>> {
     let mut node = servers.connect(&servers.masters()?.0)?;
     match node.call::<BTreeMap<String, String>>(&["CONFIG", "GET", "at-least-once-keys"]) {
         Err(error) if Failure::of(&error).has_code(&["NOPERM"]) => {
-            print_line("warning: this user cannot ask which lists are job queues; name the queues with --queue");
+            print_line(
+                "warning: this user cannot ask which lists are job queues; name the queues with --queue",
+            );
             Ok(Vec::new())
         }
         found => Ok(found?.values().flat_map(|all| all.split_whitespace()).map(str::to_owned).collect()),

@@ -140,7 +140,9 @@ pub fn promote(mut side: Side, yes: bool, partial: bool, is_dry: bool) -> Result
             print_line(format!(
                 "The writes that {source} has acknowledged after the times in this table may be missing."
             ));
-            lag.trouble.iter().for_each(|trouble| print_line(format!("The standby reports a problem: {trouble}")));
+            lag.trouble
+                .iter()
+                .for_each(|trouble| print_line(format!("The standby reports a problem: {trouble}")));
             if may_tear(&side, lag) {
                 print_line(
                     "The standby's masters may be at different points in time: a transaction over several masters may have been applied only in part.",

@@ -101,7 +101,10 @@ impl Reader<'_> {
                 ReadReply::Diverged(position) => {
                     self.deliver(asked, News::WentBack(position))?;
                     *self.position = position;
-                    bail!("{} has gone back in time: its log no longer contains records that the standby has read", self.client.address);
+                    bail!(
+                        "{} has gone back in time: its log no longer contains records that the standby has read",
+                        self.client.address
+                    );
                 }
             };
             is_continued();

@@ -50,7 +50,10 @@ pub(super) fn verify(root: &Path, directory: &Path, out: &mut dyn Write) -> Resu
     if end < needed {
         end = verify_log(directory, &mut std::io::sink())?;
     }
-    ensure!(end >= needed, "the log ends at LSN {end}, but the images reach to LSN {needed}: the end of the log is missing");
+    ensure!(
+        end >= needed,
+        "the log ends at LSN {end}, but the images reach to LSN {needed}: the end of the log is missing"
+    );
     let first = reader::open_segments(directory)?.segments.first().map(|segment| segment.header.first_lsn);
     let covered = DataDir::open_read_only(root)?.identity().covered_lsn;
     ensure!(
@@ -79,7 +82,9 @@ fn verify_images(root: &Path) -> Result<(DataDir, ImageRows)> {
             verified => return Ok((data, verified?)),
         }
     }
-    bail!("the node's slot images keep changing during the check: stop the node, or check a snapshot of its directory")
+    bail!(
+        "the node's slot images keep changing during the check: stop the node, or check a snapshot of its directory"
+    )
 }
 
 /// Returns the end of the log.

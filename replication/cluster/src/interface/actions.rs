@@ -183,7 +183,9 @@ impl fmt::Display for Action {
             Self::PauseWrites { shard, epoch, to } => {
                 write!(f, "Holding writes: handing shard {shard} over to {to} at epoch {epoch}")
             }
-            Self::ResumeWrites { shard } => write!(f, "Writes continue: the handover of shard {shard} is over"),
+            Self::ResumeWrites { shard } => {
+                write!(f, "Writes continue: the handover of shard {shard} is over")
+            }
             Self::Join { cluster, .. } => write!(f, "Joining cluster {cluster}"),
             Self::MoveSlots { slots, to } => write!(
                 f,

@@ -63,7 +63,9 @@ impl Obstacle {
                 "start the other members, and check cluster-seeds, cluster-secret, and that this node's holdfast is not older. Only if there is no cluster yet: holdfast cluster create"
             }
             Self::WasRemoved => "stop the node, or restart it to let it join again",
-            Self::OtherName => "give this node the same replica-set as the members, or change its cluster-seeds",
+            Self::OtherName => {
+                "give this node the same replica-set as the members, or change its cluster-seeds"
+            }
             Self::NoMajority => {
                 "start the members that do not answer, with their disks. If most members are permanently lost: holdfast cluster recover (docs/operations/runbook/majority-lost.md)"
             }
@@ -71,7 +73,9 @@ impl Obstacle {
                 "if this persists, stop one of the two nodes. To add the empty node as an extra member, restart it with another cluster-announce-hostname"
             }
             Self::NoPassword => "restart this node with the cluster's requirepass, or with its `user` lines",
-            Self::OtherKind => "give this node the same `witness` setting as the old member, or first remove the old member: holdfast cluster remove",
+            Self::OtherKind => {
+                "give this node the same `witness` setting as the old member, or first remove the old member: holdfast cluster remove"
+            }
             Self::OnlyCopy => {
                 "start the shard's other members, or bring the old disk back. If the newest writes are lost for good: holdfast cluster accept-loss, for a member that is left (docs/operations/runbook/newest-writes-lost.md)"
             }

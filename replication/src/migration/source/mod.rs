@@ -284,7 +284,10 @@ impl MigrationSource {
             .send(&Message::Offer { name: name.to_vec(), to: shard, slots: ranges.to_vec(), bytes })
             .await?;
         let Message::Accepted = Message::decode(&outgoing.receive().await?)? else {
-            return Err(PeerError::UnexpectedMessage("the reply to the offer of slots is neither an acceptance nor a rejection").into());
+            return Err(PeerError::UnexpectedMessage(
+                "the reply to the offer of slots is neither an acceptance nor a rejection",
+            )
+            .into());
         };
         context.leaving_slots.lock().extend(slots);
         let result = outgoing.run(name, cancellations).await;

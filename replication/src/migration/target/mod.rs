@@ -118,7 +118,9 @@ pub async fn serve(context: Arc<MigrationContext>, connection: BusConnection) {
             Message::Enqueue { .. } => {
                 serve_slot_requests(&context, body.clone(), &mut reader, &mut writer).await
             }
-            _ => Err(invalid("the first message is neither an offer of slots nor a request for slots").into()),
+            _ => {
+                Err(invalid("the first message is neither an offer of slots nor a request for slots").into())
+            }
         }
     };
     if let Err(error) = served.await {

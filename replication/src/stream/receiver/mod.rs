@@ -96,7 +96,9 @@ enum FollowError {
     Peer(PeerError),
     #[error(transparent)]
     Fenced(#[from] Fenced),
-    #[error("the log cannot be truncated at LSN {0}, because slot images contain later changes: a full copy is needed")]
+    #[error(
+        "the log cannot be truncated at LSN {0}, because slot images contain later changes: a full copy is needed"
+    )]
     CannotTruncate(Lsn),
     #[error("the master's records could not be written: {0}")]
     Append(AppendError),
@@ -469,7 +471,10 @@ impl FollowTask {
         let needs_images = self.context.member.store.is_damaged();
         match message {
             Message::Heartbeat { .. } | Message::Chunk { .. } | Message::CutTo { .. } if needs_images => {
-                Err(PeerError::UnexpectedMessage("a message of the log stream arrived, but this node needs a full copy").into())
+                Err(PeerError::UnexpectedMessage(
+                    "a message of the log stream arrived, but this node needs a full copy",
+                )
+                .into())
             }
             Message::Heartbeat { committed_lsn, .. } => {
                 self.on_streaming().await?;
@@ -503,7 +508,8 @@ impl FollowTask {
             | Message::Leaves { .. }
             | Message::AskLog { .. }
             | Message::AskImage { .. } => {
-                Err(PeerError::UnexpectedMessage("the master sent a message that only a replica may send").into())
+                Err(PeerError::UnexpectedMessage("the master sent a message that only a replica may send")
+                    .into())
             }
             Message::LogBytes { .. } | Message::OtherHistory { .. } => {
                 Err(PeerError::UnexpectedMessage("a reply arrived without a request").into())
@@ -525,7 +531,10 @@ impl FollowTask {
     /// Notes that the master agreed to continue at the end of this log.
     async fn on_streaming(&mut self) -> Result<(), FollowError> {
         if self.copy.as_ref().is_some_and(|copy| copy.progress().is_some()) {
-            return Err(PeerError::UnexpectedMessage("a message of the log stream arrived before all slot images were received").into());
+            return Err(PeerError::UnexpectedMessage(
+                "a message of the log stream arrived before all slot images were received",
+            )
+            .into());
         }
         if self.copy.is_none() && !self.context.member.store.is_complete() {
             // Nothing had to be copied: the empty log is the beginning of the master's log.
@@ -628,7 +637,10 @@ impl FollowTask {
         }
         if resume_slot > 0 {
             self.copy = None;
-            return Err(PeerError::UnexpectedMessage("the master tried to resume a full copy that this node has not begun").into());
+            return Err(PeerError::UnexpectedMessage(
+                "the master tried to resume a full copy that this node has not begun",
+            )
+            .into());
         }
         tracing::info!(master = %self.target.master, start_lsn = start_lsn.0, "starting a full copy of the master's data");
         let FollowTarget { shard, epoch, .. } = self.target;
@@ -643,7 +655,10 @@ impl FollowTask {
         work: impl FnOnce(&mut CopyIn, &Store) -> Result<(), CopyInError> + Send + 'static,
     ) -> Result<(), FollowError> {
         let Some(mut copy) = self.copy.take() else {
-            return Err(PeerError::UnexpectedMessage("a slot image arrived, but no full copy is in progress").into());
+            return Err(PeerError::UnexpectedMessage(
+                "a slot image arrived, but no full copy is in progress",
+            )
+            .into());
         };
         let (member, epoch) = (self.context.member.clone(), self.target.epoch);
         let work = move || {

@@ -88,7 +88,9 @@ pub fn get(context: &mut DataContext<'_, '_>) -> CommandResult {
     let (mut options, mut layout) = (OptionReader::after(arguments, 2), Layout::default());
     let mut paths: Vec<(&[u8], Path)> = Vec::new();
     if arguments[2..].iter().map(|word| word.len() + 1).sum::<usize>() > PATH_BYTES_MAX {
-        return Err(refused(format_args!("the paths are too long: one command accepts at most {PATH_BYTES_MAX} bytes")));
+        return Err(refused(format_args!(
+            "the paths are too long: one command accepts at most {PATH_BYTES_MAX} bytes"
+        )));
     }
     while let Some(word) = options.next_word() {
         match () {

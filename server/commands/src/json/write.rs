@@ -205,7 +205,9 @@ pub fn merge(context: &mut DataContext<'_, '_>) -> CommandResult {
     found.dedup_by(|one, other| one.steps == other.steps);
     let is_nested = |pair: &[Match<'_>]| pair[0].steps.starts_with(&pair[1].steps);
     if patch.root().kind() == Kind::Object && found.windows(2).any(is_nested) {
-        return Err(refused("an object cannot be merged here, because the path matches both a value and another value nested in it. Use a more specific path"));
+        return Err(refused(
+            "an object cannot be merged here, because the path matches both a value and another value nested in it. Use a more specific path",
+        ));
     }
     let (mut changes, mut budget) = (Changes::of(Some(root)), budget_for(root));
     budget.grant(patch.root());

@@ -54,7 +54,9 @@ fn run(context: &mut DataContext<'_, '_>, may_store: bool) -> CommandResult {
             let value = get.value(data, element).unwrap_or_default();
             bytes += if *get == Pattern::Element { 0 } else { value.len() };
             if bytes > STORED_BYTES_MAX {
-                let text = format!("ERR SORT can store no more than {STORED_BYTES_MAX} bytes of values fetched with GET");
+                let text = format!(
+                    "ERR SORT can store no more than {STORED_BYTES_MAX} bytes of values fetched with GET"
+                );
                 return Err(CommandError::Text(text.into()));
             }
             stored.push(data, &[&value])

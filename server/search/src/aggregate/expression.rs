@@ -83,8 +83,9 @@ impl Expression {
             (.., numbers) => numbers.and_then(|(one, other)| one.partial_cmp(&other)),
         };
         let compute = |compute: fn(f64, f64) -> f64| {
-            let (one, other) = numbers
-                .ok_or_else(|| refused(format_args!("'{sign}' was applied to a value that is not a number")))?;
+            let (one, other) = numbers.ok_or_else(|| {
+                refused(format_args!("'{sign}' was applied to a value that is not a number"))
+            })?;
             Ok(Cell::Number(compute(one, other)))
         };
         let compare = |holds: fn(std::cmp::Ordering) -> bool| Ok(Cell::of_truth(order.is_some_and(holds)));

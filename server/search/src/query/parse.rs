@@ -50,7 +50,9 @@ impl<'a> Settings<'a> {
             b"TIMEOUT" => _ = options.count("TIMEOUT")?,
             b"DIALECT" => match options.value("DIALECT")? {
                 dialect @ (b"1" | b"2") => self.is_dialect_2 = dialect == b"2",
-                dialect => return Err(unsupported(dialect, "as a dialect: only dialects 1 and 2 are supported")),
+                dialect => {
+                    return Err(unsupported(dialect, "as a dialect: only dialects 1 and 2 are supported"));
+                }
             },
             b"SCORER" => match options.value("SCORER")? {
                 scorer if is(scorer, "BM25STD") => self.other_scorer = None,
@@ -520,9 +522,9 @@ impl<'a> Parser<'_, 'a> {
                 self.of_kind(field, "GEO")?.map(|field| Condition::Circle(field, center, radius_m))
             }
             _ => {
-                return Err(
-                    self.syntax("brackets must contain [from to], [longitude latitude radius unit] or VECTOR_RANGE")
-                );
+                return Err(self.syntax(
+                    "brackets must contain [from to], [longitude latitude radius unit] or VECTOR_RANGE",
+                ));
             }
         };
         Ok(condition.unwrap_or(Condition::NOTHING))

@@ -304,8 +304,10 @@ fn make_images(node: &Node, slots: &[SlotId], send: &dyn Fn(Copied) -> bool) {
 
 /// HF.STANDBY COPY: the next pieces, once the log that they reflect is committed.
 pub fn copy_more(node: &Arc<Node>, session: &Session) -> CommandResult<Next> {
-    let ((history_version, made), node) =
-        (session.slot_copy.clone().ok_or(text("ERR No copy has been started on this connection"))?, node.clone());
+    let ((history_version, made), node) = (
+        session.slot_copy.clone().ok_or(text("ERR No copy has been started on this connection"))?,
+        node.clone(),
+    );
     Ok(later(session.protocol, async move {
         let Some(next) = platform::within_ms(WAIT_MS, made.lock().await.recv()).await else {
             return Ok(Copied::default());

@@ -38,7 +38,11 @@ impl Connection {
                 names.iter().for_each(|it| permission::log_in_by_certificate(node, session, it))
             }
             Start::Moved(moved) => resume(node, session, *moved).await.map_err(|why| {
-                tracing::debug!(client = session.info.id, why, "closing a moved connection that cannot be resumed on this member");
+                tracing::debug!(
+                    client = session.info.id,
+                    why,
+                    "closing a moved connection that cannot be resumed on this member"
+                );
                 disconnected()
             })?,
         }
@@ -186,7 +190,10 @@ fn log_in(node: &Node, session: &mut Session, login: &MovedLogin) -> Result<(), 
     let (is_sure, table) = (node.is_sure_of_users(), node.users.table());
     // CLIENT KILL USER cannot reach a session in transit, so a session of a disabled user ends here.
     let is_same = |user: &User| passwords_of(user) == login.passwords && user.is_on();
-    let user = table.get(login.user.as_bytes()).filter(|user| is_same(user)).ok_or("the client's user has changed")?;
+    let user = table
+        .get(login.user.as_bytes())
+        .filter(|user| is_same(user))
+        .ok_or("the client's user has changed")?;
     let proof = match &login.passwords {
         None => Proof::Password("".into()),
         Some(hashes) => {

@@ -259,7 +259,9 @@ impl PsyncConnection<'_> {
             return Err(io::Error::other("this node has another role now"));
         }
         if psync_replica.id.is_none() && self.node.store.log().health() == LogHealth::NoSpace {
-            return Err(io::Error::other("the log needs the disk space that the psync replica's RDB file uses"));
+            return Err(io::Error::other(
+                "the log needs the disk space that the psync replica's RDB file uses",
+            ));
         }
         let session = &connection.session;
         if !session.login.needs_no_check() {

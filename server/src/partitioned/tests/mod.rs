@@ -420,7 +420,12 @@ fn a_silent_part_is_never_taken_for_an_empty_one() {
     }
     let half_done = run("ZADD z 1 m250 1 m251 1 m252").unwrap_err().to_string();
     assert!(half_done.starts_with("ERR the command was applied in some parts"), "{half_done}");
-    assert!(run("ZREMRANGEBYSCORE z 0 3").unwrap_err().to_string().starts_with("ERR the command was applied in some parts"));
+    assert!(
+        run("ZREMRANGEBYSCORE z 0 3")
+            .unwrap_err()
+            .to_string()
+            .starts_with("ERR the command was applied in some parts")
+    );
     let other = (0..500)
         .map(|number| format!("m{number}"))
         .find(|member| directory.part_of(member.as_bytes()) != lost);

@@ -70,7 +70,9 @@ impl<'t> Replies<'t> {
         let text = format!("{usable} usable Sentinels. An election needs {needed} voters");
         match usable >= needed {
             true => reply.simple(&format!("OK {text}")),
-            false => reply.error(&format!("NOQUORUM {text}: `holdfast status` shows which voters do not answer")),
+            false => {
+                reply.error(&format!("NOQUORUM {text}: `holdfast status` shows which voters do not answer"))
+            }
         }
     }
 

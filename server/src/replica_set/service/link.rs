@@ -154,7 +154,9 @@ impl Link {
                     {
                         Ok(())
                     }
-                    Kind::Data => Err("the other member has sent more data than flow control allows".to_owned()),
+                    Kind::Data => {
+                        Err("the other member has sent more data than flow control allows".to_owned())
+                    }
                     Kind::Alive => Ok(()),
                     Kind::Credit => {
                         self.channel_of(message).iter().for_each(|channel| channel.on_credit());

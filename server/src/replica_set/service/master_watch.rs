@@ -129,7 +129,9 @@ impl Watch {
         let since_ms = self.lacking_since_ms.take();
         let shard = match (down, shard) {
             (Some(Minority), _) => return ServiceTarget::Closed("most members do not answer"),
-            (Some(Copy), _) => return ServiceTarget::Closed("this node runs on a copy of a running member's directory"),
+            (Some(Copy), _) => {
+                return ServiceTarget::Closed("this node runs on a copy of a running member's directory");
+            }
             (Some(NotJoined | CatchingUp), _) => {
                 return ServiceTarget::Closed("catching up with the other members");
             }
@@ -337,10 +339,7 @@ pub async fn close_clients(node: &Node) {
     };
     if platform::within_ms(QUIET_TIMEOUT_MS + STOP_MS_MAX, all_closed).await.is_none() {
         let clients = of_service_port().inspect(|client| client.kill()).count();
-        tracing::warn!(
-            clients,
-            "disconnecting clients of service-port before they have read their replies"
-        );
+        tracing::warn!(clients, "disconnecting clients of service-port before they have read their replies");
     }
 }
 

@@ -296,9 +296,9 @@ impl Checks {
         if found.is_repair {
             verdict.repaired.extend(complete.garbled.iter().map(|name| format!("{name} is garbled")));
             for number in found.rivals.drain(..) {
-                verdict
-                    .repaired
-                    .push(format!("the timeline {number} contains a different log; this node's log now takes precedence"));
+                verdict.repaired.push(format!(
+                    "the timeline {number} contains a different log; this node's log now takes precedence"
+                ));
             }
             found.others.iter().for_each(|tip| branches::note(&mut complete.succeeds, *tip));
         }
@@ -316,7 +316,10 @@ impl Checks {
         let refills = refills
             .or_else(|| found.lacks_setup.then(|| "the users and the configuration are missing".into()));
         if let Some(damage) = found.damage.as_ref().or(refills.as_ref()) {
-            tracing::error!(damage, "the archive lacks something; this master is uploading the missing data again");
+            tracing::error!(
+                damage,
+                "the archive lacks something; this master is uploading the missing data again"
+            );
             verdict.repaired.extend(verdict.is_repairing.then(|| format!("{damage}: uploaded afresh")));
         }
         if let Some((_, index)) = leading.index.as_mut().filter(|_| found.damage.is_some()) {
