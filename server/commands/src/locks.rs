@@ -9,7 +9,7 @@ use holdfast_protocol::command_table::arguments::{integer, is};
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_storage::mutation::{DeleteReason, Mutation, SmallList};
 use holdfast_storage::number::parse_i64;
-use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::slots::{LockedSlots, Refusal};
 use holdfast_storage::types::ValueRef;
 
 use crate::context::{CommandResult, DataContext, TypedValues};
@@ -39,7 +39,11 @@ pub fn is_lock(value: ValueRef<'_>, expiry_ms: Option<u64>) -> bool {
 
 /// Gives each lock in the slot a new token, if its token is among `old`. Owner and expiry stay. For a node
 /// that has lost writes, in which any of its locks may have changed hands.
-pub fn renew_tokens(data: &mut LockedSlots<'_>, slot: SlotId, old: RangeInclusive<i64>) {
+pub fn renew_tokens(
+    data: &mut LockedSlots<'_>,
+    slot: SlotId,
+    old: RangeInclusive<i64>,
+) -> Result<(), Refusal> {
     let mut found = Vec::new();
     for (database, keys) in data.slot(slot).databases().filter(|(_, keys)| keys.volatile_len() > 0) {
         keys.for_each(|name, value, expiry_ms| {
@@ -52,10 +56,11 @@ pub fn renew_tokens(data: &mut LockedSlots<'_>, slot: SlotId, old: RangeInclusiv
     }
     for (database, name) in found.into_iter().filter(|(database, _)| database.is_selectable()) {
         data.select(database);
-        let token = data.fencing_token(&name).to_string().into_bytes();
+        let token = data.fencing_token(&name)?.to_string().into_bytes();
         let pairs = SmallList::one((TOKEN.into(), token.into()));
-        data.mutate_in(slot, &Mutation::HashSet { key: name.into(), pairs });
+        data.mutate_in(slot, &Mutation::HashSet { key: name.into(), pairs })?;
     }
+    Ok(())
 }
 
 /// Whether the lock at `name` is held with `token`.
@@ -94,17 +99,17 @@ pub fn lock(context: &mut DataContext<'_, '_>) -> CommandResult {
             return Ok(());
         }
         None => {
-            let token = data.fencing_token(name);
+            let token = data.fencing_token(name)?;
             let mut text = itoa::Buffer::new();
             let pairs = [(OWNER.into(), owner.into()), (TOKEN.into(), text.format(token).as_bytes().into())];
-            data.mutate(&Mutation::HashSet { key: name.into(), pairs: SmallList::of(pairs.into()) });
+            data.mutate(&Mutation::HashSet { key: name.into(), pairs: SmallList::of(pairs.into()) })?;
             token
         }
     };
     // A reply with a token waits until its own log record is durable. So always change the expiry time, to
     // force a record: the record of this owner's first request may not be durable yet.
     let at_ms = if data.expiry_ms(name) == Some(at_ms) { at_ms + 1 } else { at_ms };
-    data.mutate(&Mutation::ExpireAt { key: name.into(), at_ms });
+    data.mutate(&Mutation::ExpireAt { key: name.into(), at_ms })?;
     reply.integer(token);
     Ok(())
 }
@@ -116,7 +121,7 @@ pub fn extend(context: &mut DataContext<'_, '_>) -> CommandResult {
     let at_ms = end_ms(data, [arguments[3], arguments[4]], "hf.extend")?;
     let is_held = is_held(data, name, integer(arguments[2])?)?;
     if is_held {
-        data.mutate(&Mutation::ExpireAt { key: name.into(), at_ms });
+        data.mutate(&Mutation::ExpireAt { key: name.into(), at_ms })?;
     }
     reply.integer(is_held.into());
     Ok(())
@@ -128,7 +133,7 @@ pub fn unlock(context: &mut DataContext<'_, '_>) -> CommandResult {
     let name = arguments[1];
     let is_held = is_held(data, name, integer(arguments[2])?)?;
     if is_held {
-        data.mutate(&Mutation::Delete { key: name.into(), reason: DeleteReason::Command });
+        data.mutate(&Mutation::Delete { key: name.into(), reason: DeleteReason::Command })?;
     }
     reply.integer(is_held.into());
     Ok(())

@@ -5,7 +5,7 @@
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_storage::mutation::{Bin, DeleteReason, ListEnd, Mutation};
 use holdfast_storage::platform::heap;
-use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::slots::{LockedSlots, Refusal};
 use holdfast_storage::types::key_hash::hash_of;
 
 /// The bytes of a result that one mutation carries.
@@ -188,12 +188,10 @@ impl Gathered {
 
     /// Replaces whatever `key` holds by the result, and returns its number of elements. An empty result
     /// deletes the key.
-    pub fn store(self, data: &mut LockedSlots<'_>, key: &[u8]) -> usize {
-        if !data.has_room_for(self.bytes + 2 * self.count + (self.pieces.len() + 1) * (key.len() + 16)) {
-            return 0;
-        }
+    pub fn store(self, data: &mut LockedSlots<'_>, key: &[u8]) -> Result<usize, Refusal> {
+        data.has_room_for(self.bytes + 2 * self.count + (self.pieces.len() + 1) * (key.len() + 16))?;
         if data.get(key).is_some() {
-            data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
+            data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command })?;
         }
         for piece in releasing(self.pieces) {
             let (key, elements) = (key.into(), elements_of(&piece));
@@ -207,10 +205,10 @@ impl Gathered {
                     let entries = entries.map(|(score, member)| (f64::from_le_bytes(*score), member.into()));
                     Mutation::SortedSetAdd { key, entries: entries.collect() }
                 }
-            });
+            })?;
         }
-        data.make_pops_final(key);
-        self.count
+        data.make_pops_final(key)?;
+        Ok(self.count)
     }
 }
 

@@ -62,7 +62,7 @@ pub fn create(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
         arguments[2..].iter().map(|word| utf8(word).map(Text::string)).collect();
     let words = Text::array(&words?);
     context.call.data.note_changes_for_indexes();
-    definitions.put(context.call.data, Part::Indexes, name, words);
+    definitions.put(context.call.data, Part::Indexes, name, words)?;
     context.call.reply.ok();
     Ok(())
 }
@@ -129,9 +129,10 @@ pub fn dropindex(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     assert!(keys.iter().all(|key| data.hold(SlotId::from_key(key))), "this command may lock any slot");
     let deletions =
         keys.iter().map(|key| Mutation::Delete { key: key[..].into(), reason: DeleteReason::Command });
-    if data.has_room_for(keys.iter().map(|key| key.len() + DELETION_BYTES).sum()) {
-        definitions.remove(data, Part::Indexes, &name);
-        deletions.for_each(|deletion| _ = data.mutate(&deletion));
+    data.has_room_for(keys.iter().map(|key| key.len() + DELETION_BYTES).sum())?;
+    definitions.remove(data, Part::Indexes, &name)?;
+    for deletion in deletions {
+        data.mutate(&deletion)?;
     }
     context.call.reply.ok();
     Ok(())
@@ -172,7 +173,7 @@ fn put_alias(context: &mut SearchContext<'_, '_, '_>, may_exist: bool) -> Comman
         find(context, arguments[1])?;
     }
     check_size(&definitions, &[arguments[1], name.as_bytes()])?;
-    definitions.put(context.call.data, Part::Aliases, alias, Text::string(&name));
+    definitions.put(context.call.data, Part::Aliases, alias, Text::string(&name))?;
     context.call.reply.ok();
     Ok(())
 }
@@ -184,7 +185,7 @@ pub fn aliasdel(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
         return Err(refused_in_known_words("Alias does not exist"));
     }
     let (definitions, _) = find(context, alias.as_bytes())?;
-    definitions.remove(context.call.data, Part::Aliases, alias);
+    definitions.remove(context.call.data, Part::Aliases, alias)?;
     context.call.reply.ok();
     Ok(())
 }

@@ -12,7 +12,7 @@ use holdfast_json::{Edit, Json, JsonRef, Place, Step, Text, unquoted};
 use holdfast_protocol::command_table::errors::CommandResult;
 use holdfast_storage::keyspace::Keyspace;
 use holdfast_storage::mutation::{DeleteReason, Mutation};
-use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::slots::{LockedSlots, Refusal};
 use holdfast_storage::types::ValueRef;
 
 use crate::schema::Schema;
@@ -108,26 +108,32 @@ impl Definitions {
     }
 
     /// Stores an entry in the definitions that the command [holds](Self::hold).
-    pub(crate) fn put(self, data: &mut LockedSlots<'_>, part: Part, name: &str, value: Text) {
+    pub(crate) fn put(
+        self,
+        data: &mut LockedSlots<'_>,
+        part: Part,
+        name: &str,
+        value: Text,
+    ) -> Result<(), Refusal> {
         let empty = self.0.is_none().then(|| Text::parse(EMPTY.as_bytes()).expect("it is JSON"));
         let edits = empty.map(|empty| (Place::ROOT, empty)).into_iter().chain([(place(part, name), value)]);
         let edits = Vec::from_iter(edits.map(|(place, text)| (place, Edit::Put(Cow::Owned(text)))));
         drop(self);
-        in_database(data, |data| data.edit_json(KEY, &edits));
+        data.in_database(DatabaseId::INDEXES, |data| data.edit_json(KEY, &edits))
     }
 
     /// Removes an entry that exists. An index takes its aliases along.
-    pub(crate) fn remove(self, data: &mut LockedSlots<'_>, part: Part, name: &str) {
+    pub(crate) fn remove(self, data: &mut LockedSlots<'_>, part: Part, name: &str) -> Result<(), Refusal> {
         let is_index = matches!(part, Part::Indexes);
         if is_index && self.entries(part).count() == 1 {
             let deletion = Mutation::Delete { key: KEY.into(), reason: DeleteReason::Command };
-            return in_database(data, |data| _ = data.mutate(&deletion));
+            return data.in_database(DatabaseId::INDEXES, |data| data.mutate(&deletion).map(drop));
         }
         let aliases = self.aliases().filter(|(_, index)| is_index && index == name);
         let places = aliases.map(|(alias, _)| place(Part::Aliases, &alias)).chain([place(part, name)]);
         let edits = Vec::from_iter(places.map(|place| (place, Edit::Remove)));
         drop(self);
-        in_database(data, |data| data.edit_json(KEY, &edits));
+        data.in_database(DatabaseId::INDEXES, |data| data.edit_json(KEY, &edits))
     }
 }
 
@@ -145,11 +151,4 @@ fn strings(array: JsonRef<'_>) -> Vec<String> {
 
 fn place(part: Part, name: &str) -> Place {
     Place::of(&[part.step(), Step::Name(Text::string(name).as_str())])
-}
-
-fn in_database(data: &mut LockedSlots<'_>, change: impl FnOnce(&mut LockedSlots<'_>)) {
-    let selected = data.database();
-    data.select(DatabaseId::INDEXES);
-    change(data);
-    data.select(selected);
 }

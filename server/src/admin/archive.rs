@@ -128,8 +128,9 @@ fn raise_tokens(context: &mut NodeContext<'_, '_, '_>, given: i64) -> CommandRes
     if !data.may_change() {
         return Err(busy());
     }
-    slots.iter().for_each(|&slot| data.raise_tokens(slot, given));
+    let raised = slots.iter().try_for_each(|&slot| data.raise_tokens(slot, given));
     context.call.data.note_shown_lsn(data.commit().map_err(|error| CommandError::misconf(&error))?);
+    raised?;
     context.call.reply.ok();
     Ok(())
 }

@@ -53,6 +53,16 @@ struct QueueEntry {
 }
 
 impl QueueEntry {
+    /// As before any command, an expired key is deleted first, and the log says so.
+    fn delete_expired_destination(&self, data: &mut LockedSlots<'_>) -> CommandResult {
+        let Some(index) = self.command.destination else { return Ok(()) };
+        let destination = &*self.arguments[index];
+        if data.keyspace(destination).is_expired(destination, data.now_ms()) {
+            data.mutate(&Mutation::Delete { key: destination.into(), reason: DeleteReason::Expired })?;
+        }
+        Ok(())
+    }
+
     fn args(&self) -> SmallVec<[&[u8]; 8]> {
         self.arguments.iter().map(|word| &**word).collect()
     }
@@ -98,19 +108,13 @@ impl QueuedClient for QueueEntry {
         if self.client.has_left() || !self.blocked.begin_serving() {
             return Serving::Gone;
         }
-        if let Some(index) = self.command.destination {
-            // As before any command, an expired key is deleted first, and the log says so.
-            let destination = &*self.arguments[index];
-            if data.keyspace(destination).is_expired(destination, data.now_ms()) {
-                data.mutate(&Mutation::Delete { key: destination.into(), reason: DeleteReason::Expired });
-            }
-        }
+        let expired = self.delete_expired_destination(data);
         let (began_ns, args, mut bytes) = (platform::monotonic_ns(), self.args(), Vec::new());
         let mut reply = ReplyWriter::new(&mut bytes, self.protocol);
         data.begin(&args);
         let config = self.node.config.snapshot();
         self.popped.iter().for_each(|_| delivery::expect_pop(data, [key].into_iter(), &config));
-        let taken = (self.command.take)(data, &mut reply, &args, Some(key));
+        let taken = expired.and_then(|()| (self.command.take)(data, &mut reply, &args, Some(key)));
         if let Some(popped) = &self.popped {
             let deliveries = &self.node.deliveries;
             let elements = deliveries.take_pop(data, &self.client, &config, Some(self.began_ns));
@@ -118,7 +122,7 @@ impl QueuedClient for QueueEntry {
         }
         // If the log refuses the change, as when its disk is full, the element stays in the key and the
         // client gets the error.
-        match data.take_refusal().map_or(taken, |why| Err(CommandError::refused(why))) {
+        match taken {
             Ok(true) => {}
             Ok(false) => {
                 self.blocked.not_served();

@@ -117,13 +117,12 @@ impl<'c> Call<'c> {
     ) -> CommandResult<Next> {
         context.arguments = self.args;
         let mut audited = None;
-        match self.handler.uses_declared_keys() {
-            true => self.expire_keys(node, context.data),
-            false => {
-                audited = self.audited(session);
-                if within == Within::Group && self.surveys_keys() {
-                    context.data.exclude_others();
-                }
+        if self.handler.uses_declared_keys() {
+            self.expire_keys(node, context.data).map_err(|why| refused_change(context, why))?;
+        } else {
+            audited = self.audited(session);
+            if within == Within::Group && self.surveys_keys() {
+                context.data.exclude_others();
             }
         }
         let here = match self.handler {
@@ -138,7 +137,7 @@ impl<'c> Call<'c> {
                 Some(result.inspect(|_| self.note_intervention(node, session)))
             }
         };
-        let result = match here {
+        let mut result = match here {
             None | Some(Err(CommandError::Partitioned)) => {
                 // HF.ZRESTORE is audited although it has a key.
                 audited = audited.or_else(|| self.audited(session));
@@ -152,10 +151,9 @@ impl<'c> Call<'c> {
         if matches!(self.id, CommandId::Flushall | CommandId::Flushdb) {
             node.tracking.on_flush();
         }
-        let result = match context.data.take_refusal() {
-            None => result,
-            Some(why) => Err(refused_change(context, why)),
-        };
+        if let Err(CommandError::Refused(why)) = result {
+            result = Err(refused_change(context, why));
+        }
         match audited {
             None => result,
             Some(command) => self.audit(session, command, result),
@@ -223,13 +221,17 @@ impl<'c> Call<'c> {
 
     /// Deletes those of its keys that have expired, so that the command does not find them, and the log has
     /// their deletion.
+    ///
+    /// # Errors
+    /// When a deletion is refused. A write must not run then, because it would treat the key as missing.
     #[inline]
-    pub fn expire_keys(&self, node: &Node, data: &mut LockedSlots<'_>) {
+    pub fn expire_keys(&self, node: &Node, data: &mut LockedSlots<'_>) -> Result<(), Refusal> {
         // A transaction or script may hold far more slots than this command has keys. It is cheaper then to
         // look up each key.
         if data.may_have_volatile_keys(self.args.len()) {
-            delete_expired(node, data, self);
+            delete_expired(node, data, self)?;
         }
+        Ok(())
     }
 
     /// Registers the command's keys for CLIENT TRACKING, so that the client is notified when they change. For
@@ -361,7 +363,7 @@ fn fenced(node: &Arc<Node>, context: &mut DataContext<'_, '_>) -> CommandResult 
 }
 
 #[inline(never)]
-fn delete_expired(node: &Node, data: &mut LockedSlots<'_>, call: &Call<'_>) {
+fn delete_expired(node: &Node, data: &mut LockedSlots<'_>, call: &Call<'_>) -> Result<(), Refusal> {
     let spec = call.spec;
     // An admitted write always deletes its expired keys, even if the disk has become full since. Otherwise it
     // would treat an expired key as missing, and log a change that does not fit the stored value. A read does
@@ -369,16 +371,17 @@ fn delete_expired(node: &Node, data: &mut LockedSlots<'_>, call: &Call<'_>) {
     let is_held_back = spec.has(Flag::Readonly) && node.pause.is_on();
     let may_delete = spec.has(Flag::Write) || node.may_expire() && !is_held_back;
     if !may_delete || !data.may_change() {
-        return;
+        return Ok(());
     }
     let now_ms = data.now_ms();
     for key in call.keys() {
         let keyspace = data.keyspace(key);
         if keyspace.volatile_len() > 0 && keyspace.is_expired(key, now_ms) {
-            data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Expired });
+            data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Expired })?;
             node.stats.expired_keys.add(1);
         }
     }
+    Ok(())
 }
 
 /// Checks whether the command may run now, if it is a write.

@@ -49,6 +49,7 @@ pub fn restore(node: &Node, context: &mut DataContext<'_, '_>) -> CommandResult 
     let staying = if evicts { 0 } else { used.saturating_sub(replaced) };
     let room = limit(config.maxmemory, used, staying).saturating_sub(node.store.slots().unfinished_bytes());
     data.take_piece(transfer, number(arguments[3])?, piece, room).map_err(|fault| match fault {
+        PieceFault::Refused(why) => why.into(),
         PieceFault::NoRoom => CommandError::Oom,
         PieceFault::Stale => CommandError::Text("STALE The earlier pieces of this value are gone".into()),
         PieceFault::Invalid => CommandError::Text("ERR Bad data format".into()),

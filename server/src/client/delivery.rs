@@ -218,14 +218,19 @@ impl Deliveries {
         let issuer = self.process.load(Relaxed);
         let holder =
             Some(client.receipts.holder.load(Relaxed)).filter(|holder| *holder != 0).unwrap_or(issuer);
-        let ticket =
+        let kept =
             data.keep_in_flight(&pop, holder, issuer, |count| self.next_number.fetch_add(count, Relaxed));
+        // The pop was accepted under the same locks, so no refusal is expected. The pop cannot fail any more,
+        // but a plain pop can still be undone if the client does not get its reply.
+        let Ok(ticket) = kept else { return Some(Taken::Plain(pop)) };
         let mut pending = self.pending.lock();
         pending.resets.on_pop(data, &pop, &ticket, blocked_ns);
         let held = data.ids().take(SETTLED_SLOTS_MAX);
         let received: Vec<_> = held.filter_map(|slot| pending.received.remove(&slot)).collect();
         drop(pending);
-        received.iter().flat_map(|(_, tickets)| tickets).for_each(|ticket| data.settle(ticket));
+        let mut tickets = received.iter().flat_map(|(_, tickets)| tickets);
+        // A refusal is ignored: the elements then stay in flight, and at worst are delivered a second time.
+        let _ = tickets.try_for_each(|ticket| data.settle(ticket));
         Some(Taken::InFlight(ticket))
     }
 

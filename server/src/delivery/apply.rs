@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use holdfast_cluster::gossip::view::Owner;
 use holdfast_ids::SlotId;
 use holdfast_storage::slots::in_flight::Ticket;
-use holdfast_storage::slots::{LockedSlots, Pop, Scratch};
+use holdfast_storage::slots::{LockedSlots, Pop, Refusal, Scratch};
 
 use crate::blocking;
 use crate::client::delivery::Fate;
@@ -68,19 +68,20 @@ fn change_slot(
     }
 }
 
-/// Returns how many elements are back, and whether the log has refused a change.
-fn undo(node: &Node, data: &mut LockedSlots<'_>, pop: &Pop) -> (usize, bool) {
+/// Returns how many elements are back.
+fn undo(node: &Node, data: &mut LockedSlots<'_>, pop: &Pop) -> Result<usize, Refusal> {
     data.begin(&[if pop.is_of_list() { b"lpush" } else { b"zadd" }]);
-    let count = data.undo(pop);
+    let count = data.undo(pop)?;
     node.stats.undone_elements.add(count as u64);
-    (count, data.take_refusal().is_some())
+    Ok(count)
 }
 
 /// Undoes a pop on a worker's thread. `false`: nothing has changed, and the elements are still the client's.
 pub fn undo_now(node: &Node, pop: &Pop) -> bool {
     let (slot, mut count) = (SlotId::from_key(pop.key()), 0);
     change_slot(node, slot, &mut Scratch::default(), &|| node.scripts.has_long_running(), |data| {
-        count = undo(node, data, pop).0
+        // After a refusal nothing has changed, which is what the caller is told.
+        count = undo(node, data, pop).unwrap_or(0);
     });
     count > 0
 }
@@ -95,21 +96,22 @@ impl SlotWork {
         node.deliveries.post(Fate::NotReceived, returning);
     }
 
-    /// Leaves in `self` what the log's disk has no space for.
+    /// Leaves in `self` the work that is refused, for example because the log's disk has no space for it.
     fn change(&mut self, node: &Node, data: &mut LockedSlots<'_>) {
-        self.received.drain(..).for_each(|ticket| data.settle(&ticket));
+        self.received.retain(|ticket| data.settle(ticket).is_err());
         // The newest pop goes back first, so that the list has its old order.
         self.pops.sort_unstable_by_key(|pop| Reverse(pop.number()));
-        self.pops.retain(|pop| undo(node, data, pop).1);
+        self.pops.retain(|pop| undo(node, data, pop).is_err());
         self.returning.sort_unstable_by_key(|ticket| Reverse((ticket.issuer, ticket.number)));
         self.returning.retain(|ticket| {
             data.begin(&[b"lpush"]);
-            let count = data.return_to_list(ticket) as u64;
+            let Ok(count) = data.return_to_list(ticket) else { return true };
+            let count = count as u64;
             node.stats.redelivered_elements.add(count);
             if count == ticket.count {
                 node.deliveries.pending.lock().resets.on_return(data, ticket);
             }
-            data.take_refusal().is_some()
+            false
         });
     }
 }

@@ -28,7 +28,7 @@ use holdfast_storage::IMPORT_NOTE;
 use holdfast_storage::keyspace::Keyspace;
 use holdfast_storage::log::KEY_BYTES_MAX;
 use holdfast_storage::mutation::{DeleteReason, Expiry, Mutation};
-use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::slots::{LockedSlots, Refusal};
 use holdfast_storage::types::ValueRef;
 
 use super::target::{check_may_begin, check_space, libraries, text, under_locks};
@@ -75,14 +75,15 @@ fn check_run(state: &State, run: &[u8], may_be_broken: bool) -> CommandResult {
     }
 }
 
-fn note(data: &mut LockedSlots<'_>, mutation: &Mutation<'_>) {
+fn note(data: &mut LockedSlots<'_>, mutation: &Mutation<'_>) -> Result<(), Refusal> {
     data.select(DatabaseId::SYSTEM);
-    data.mutate_in(SlotId::default(), mutation);
+    data.mutate_in(SlotId::default(), mutation)?;
+    Ok(())
 }
 
-fn set(data: &mut LockedSlots<'_>, fields: &[(&[u8], &[u8])]) {
+fn set(data: &mut LockedSlots<'_>, fields: &[(&[u8], &[u8])]) -> Result<(), Refusal> {
     let pairs = fields.iter().map(|&(name, value)| (name.into(), value.into())).collect();
-    note(data, &Mutation::HashSet { key: STATE.into(), pairs });
+    note(data, &Mutation::HashSet { key: STATE.into(), pairs })
 }
 
 fn deletion(key: &[u8]) -> Mutation<'_> {
@@ -90,17 +91,17 @@ fn deletion(key: &[u8]) -> Mutation<'_> {
 }
 
 /// Resets the import state, with no streams yet, and closes the node to other writers.
-fn begin(data: &mut LockedSlots<'_>, run: &[u8], source: &[u8]) {
-    note(data, &deletion(STATE));
-    set(data, &[(b"phase", b"importing"), (b"run", run), (b"source", source)]);
-    note(data, &Mutation::SetString { key: IMPORT_NOTE.into(), value: source.into(), expiry: Expiry::Clear });
+fn begin(data: &mut LockedSlots<'_>, run: &[u8], source: &[u8]) -> Result<(), Refusal> {
+    note(data, &deletion(STATE))?;
+    set(data, &[(b"phase", b"importing"), (b"run", run), (b"source", source)])?;
+    note(data, &Mutation::SetString { key: IMPORT_NOTE.into(), value: source.into(), expiry: Expiry::Clear })
 }
 
-fn delete_everything(data: &mut LockedSlots<'_>) {
+fn delete_everything(data: &mut LockedSlots<'_>) -> Result<(), Refusal> {
     for (slot, name) in libraries(data) {
-        data.mutate_in(slot, &deletion(&name));
+        data.mutate_in(slot, &deletion(&name))?;
     }
-    data.flush_all();
+    data.flush_all()
 }
 
 /// As [`under_locks`]; `work` gets the import's state.
@@ -157,7 +158,7 @@ fn change_phase(
         (b"begin", [_, wanted]) if wanted.iter().any(u8::is_ascii_control) => {
             return Err(CommandError::Syntax);
         }
-        (b"begin", [run, wanted]) if is_closed(state) && *wanted == source => set(data, &[(b"run", run)]),
+        (b"begin", [run, wanted]) if is_closed(state) && *wanted == source => set(data, &[(b"run", run)])?,
         (b"begin", _) if is_closed(state) => {
             let source = String::from_utf8_lossy(source);
             return Err(text(format!(
@@ -167,24 +168,27 @@ fn change_phase(
         (b"begin", _) if data.is_import_target() => {
             return Err(text("ERR This node is a standby, or fenced"));
         }
-        (b"begin", [run, source]) => check_may_begin(node, data).map(|()| begin(data, run, source))?,
+        (b"begin", [run, source]) => {
+            check_may_begin(node, data)?;
+            begin(data, run, source)?;
+        }
         (b"restart", [run]) => {
             check_run(state, run, true)?;
-            delete_everything(data);
+            delete_everything(data)?;
             node.tracking.on_flush();
-            begin(data, run, source);
+            begin(data, run, source)?;
         }
         (b"end", [run, _]) if field(state, "phase") == b"switched" && field(state, "run") == *run => {}
         (b"end", [run, summary]) => {
             check_run(state, run, false)?;
-            set(data, &[(b"phase", b"switched"), (b"summary", summary)]);
-            note(data, &deletion(IMPORT_NOTE));
+            set(data, &[(b"phase", b"switched"), (b"summary", summary)])?;
+            note(data, &deletion(IMPORT_NOTE))?;
         }
         (b"cancel", []) if is_closed(state) => {
-            delete_everything(data);
+            delete_everything(data)?;
             node.tracking.on_flush();
-            set(data, &[(b"phase", b"cancelled")]);
-            note(data, &deletion(IMPORT_NOTE));
+            set(data, &[(b"phase", b"cancelled")])?;
+            note(data, &deletion(IMPORT_NOTE))?;
         }
         (b"cancel", []) => {}
         _ => return Err(CommandError::Syntax),
@@ -299,7 +303,10 @@ fn run(
         (None, _) => pieces::restore(node, &mut context),
     };
     context.data.set_now_ms(now_ms);
-    context.data.take_refusal().map_or(done, |why| Err(refused_change(&context, why)))
+    match done {
+        Err(CommandError::Refused(why)) => Err(refused_change(&context, why)),
+        done => done,
+    }
 }
 
 /// `HF.IMPORT APPLY run stream from to [count argument …]…`: if the stream is at `from`, runs the commands
@@ -366,7 +373,7 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
                 if matches!(call.handler, Handler::Search(_)) && !data.has_changes() {
                     return Err(error);
                 }
-                set(data, &[(b"phase", b"broken")]);
+                set(data, &[(b"phase", b"broken")])?;
                 // The batch's earlier commands stay, and a stream's failures are not audited otherwise.
                 let spec = CommandId::HfImport.spec_for(arguments);
                 AuditedCommand::new(spec, arguments, &session.info).log_error("INCOMPLETE");
@@ -386,9 +393,9 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
                 replies.truncate_to(start);
             }
         }
-        set(data, &[(&stream, to)]);
+        set(data, &[(&stream, to)])?;
         if !commands.is_empty() {
-            set(data, &[(b"applied-ms", data.now_ms().to_string().as_bytes())]);
+            set(data, &[(b"applied-ms", data.now_ms().to_string().as_bytes())])?;
         }
         Ok(())
     })

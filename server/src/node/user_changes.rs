@@ -147,10 +147,8 @@ fn append<T>(
     held.mutate_in(
         slot,
         &Mutation::SetString { key: key.into(), value: text.into_bytes().into(), expiry: Expiry::Clear },
-    );
-    if let Some(why) = held.take_refusal() {
-        return Err(CommandError::refused(why));
-    }
+    )
+    .map_err(CommandError::refused)?;
     let era = held.era();
     let lsn = held.commit().map_err(|error| CommandError::misconf(&error))?;
     Ok(Some(Changed { value, point: ReplyPoint { lsn, era } }))

@@ -321,18 +321,18 @@ mod tests {
         let mut data = test.node.store.lock(&[slot], platform::wall_clock_ms(), &mut scratch);
         for number in 0..100_000 {
             let key = format!("{{t}}{number}").into_bytes();
-            data.mutate(&Mutation::SetInteger { key: key.into(), value: 1 });
+            data.mutate(&Mutation::SetInteger { key: key.into(), value: 1 }).unwrap();
         }
         for number in 0..sets {
             let directory = Directory::new(SetId(number as u128));
             if number > 0 {
                 let key = format!("{{t}}set{number}").into_bytes();
                 let entries = SmallList::one((DIRECTORY_SCORE, directory.to_member().into()));
-                data.mutate(&Mutation::SortedSetAdd { key: key.into(), entries });
+                data.mutate(&Mutation::SortedSetAdd { key: key.into(), entries }).unwrap();
             }
             data.select(DatabaseId::PARTS);
             let (key, value) = (directory.id.set_key(slot), directory.parts as i64);
-            data.mutate(&Mutation::SetInteger { key: key.into(), value });
+            data.mutate(&Mutation::SetInteger { key: key.into(), value }).unwrap();
             data.select(DatabaseId::ZERO);
         }
         data.commit().expect("the log takes it");

@@ -90,7 +90,7 @@ fn part(context: &mut DataContext<'_, '_>) -> CommandResult {
             let (low, high) = (place(low)?, place(high)?);
             let ranks = data.sorted_set(key)?.map_or(0..0, |set| low.rank(set)..high.rank(set));
             let ranks = ranks.start..ranks.end.max(ranks.start);
-            remove_ranks(data, key, ranks.clone());
+            remove_ranks(data, key, ranks.clone())?;
             reply.count(ranks.len());
             Ok(())
         }
@@ -187,7 +187,7 @@ fn take(
     let members: SmallList<_> =
         pairs.zip(&taken).filter(|(_, taken)| **taken).map(|(pair, _)| pair[0].into()).collect();
     if !members.is_empty() {
-        data.mutate(&Mutation::SortedSetRemove { key: key.into(), members });
+        data.mutate(&Mutation::SortedSetRemove { key: key.into(), members })?;
     }
     reply.array(taken.len());
     taken.into_iter().for_each(|taken| reply.integer(taken.into()));
@@ -208,7 +208,8 @@ fn create(
     let directory = Directory::for_member(member).ok_or(CommandError::Syntax)?;
     data.select(database);
     if data.keyspace(key).is_expired(key, data.now_ms()) {
-        data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Expired });
+        data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Expired })
+            .inspect_err(|_| data.select(DatabaseId::PARTS))?;
     }
     let value = data.peek(key);
     let (is_free, is_done) = (value.is_none(), Directory::from_value(value) == Some(directory));
@@ -230,12 +231,13 @@ fn create(
     }
     if is_free {
         let entries = SmallList::of(vec![(DIRECTORY_SCORE, member.into())]);
-        data.mutate(&Mutation::SortedSetAdd { key: key.into(), entries });
+        data.mutate(&Mutation::SortedSetAdd { key: key.into(), entries })
+            .inspect_err(|_| data.select(DatabaseId::PARTS))?;
     }
     data.select(DatabaseId::PARTS);
     if is_free && !directory.is_alias {
         let (key, value) = (directory.id.set_key(slot), directory.parts as i64);
-        data.mutate(&Mutation::SetInteger { key: key.into(), value });
+        data.mutate(&Mutation::SetInteger { key: key.into(), value })?;
     }
     match is_free || is_done {
         true => reply.ok(),
@@ -287,7 +289,7 @@ fn forget(
 ) -> CommandResult {
     let ended = have_ended(data, keys, databases)?;
     let ended = keys.iter().zip(ended).filter(|(_, ended)| *ended).map(|(key, _)| *key);
-    delete(data, &ended.collect::<Vec<_>>());
+    delete(data, &ended.collect::<Vec<_>>())?;
     reply.ok();
     Ok(())
 }

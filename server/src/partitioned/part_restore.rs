@@ -14,7 +14,7 @@ use holdfast_protocol::command_table::arguments::{MUST_BE_POSITIVE, at_least, cu
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::ReplyWriter;
 use holdfast_storage::mutation::{Bin, DeleteReason, Mutation, SmallList};
-use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::slots::{LockedSlots, Refusal};
 use holdfast_storage::types::{StringRef, ValueRef};
 
 use super::place::{score_to_bytes, split_score};
@@ -147,7 +147,7 @@ pub fn fill(
             if is_open {
                 return refused("BUSYKEY The part exists already.".to_owned());
             }
-            delete(data, &[open_key, &part]);
+            delete(data, &[open_key, &part])?;
         }
         [name, pairs @ ..] if is(name, "ADD") => {
             if is_open {
@@ -163,7 +163,7 @@ pub fn fill(
                 })
                 .collect();
             let entries = entries.filter(|entries| !entries.is_empty()).ok_or(CommandError::Syntax)?;
-            data.mutate(&Mutation::SortedSetAdd { key: (&part[..]).into(), entries });
+            data.mutate(&Mutation::SortedSetAdd { key: (&part[..]).into(), entries })?;
         }
         // A repeated OPEN skips the count check, because clients may have changed the part since.
         [name, _] if is(name, "OPEN") && is_open => {}
@@ -171,7 +171,7 @@ pub fn fill(
             if at_least(expected, 0, MUST_BE_POSITIVE)? != members as u64 {
                 return refused(format!("ERR the part has {members} members now: import it again"));
             }
-            data.mutate(&Mutation::SetInteger { key: open_key.into(), value: new_opening(rng) });
+            data.mutate(&Mutation::SetInteger { key: open_key.into(), value: new_opening(rng) })?;
         }
         _ => return Err(CommandError::Syntax),
     }
@@ -196,17 +196,18 @@ pub fn close(
     };
     let is_meant = integer(opening)? == present;
     if is_meant {
-        delete(data, &[open_key, &part]);
+        delete(data, &[open_key, &part])?;
     }
     reply.integer(is_meant.into());
     Ok(())
 }
 
 /// Deletes each of `keys` that exists.
-pub fn delete(data: &mut LockedSlots<'_>, keys: &[&[u8]]) {
+pub fn delete(data: &mut LockedSlots<'_>, keys: &[&[u8]]) -> Result<(), Refusal> {
     for &key in keys {
         if data.peek(key).is_some() {
-            data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
+            data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command })?;
         }
     }
+    Ok(())
 }

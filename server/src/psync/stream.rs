@@ -149,11 +149,14 @@ impl PsyncStream {
         let mut others = data.visit(slot, notes);
         others.retain(|(id, _)| *id != self.id);
         others.sort_by_key(|(_, place)| std::cmp::Reverse(place.lsn));
-        for (id, _) in others.iter().skip(PSYNC_REPLICAS_MAX) {
-            data.mutate_in(slot, &Mutation::Delete { key: key(id), reason: DeleteReason::Command });
-        }
+        let surplus = others.iter().skip(PSYNC_REPLICAS_MAX);
+        let deletions =
+            surplus.map(|(id, _)| Mutation::Delete { key: key(id), reason: DeleteReason::Command });
         let value = place.text().into_bytes().into();
-        data.mutate_in(slot, &Mutation::SetString { key: key(&self.id), value, expiry: Expiry::Clear });
+        let note = Mutation::SetString { key: key(&self.id), value, expiry: Expiry::Clear };
+        // A refusal is ignored: this node has stopped accepting writes since the check above, so it writes no
+        // note either.
+        let _ = deletions.chain([note]).try_for_each(|mutation| data.mutate_in(slot, &mutation).map(drop));
         if let Err(error) = data.commit().and_then(|lsn| node.store().log().submit(lsn)) {
             tracing::warn!(%error, "could not record a psync replica's position in the log");
         }

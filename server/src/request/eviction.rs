@@ -152,7 +152,8 @@ fn evict_one(
     // Another worker may have evicted the key first. The caller checks the memory again in any case.
     let bytes = data.keyspace(&key).memory_usage(&key, now_ms).filter(|_| data.may_change());
     if bytes.is_some() {
-        data.mutate(&Mutation::Delete { key: (&*key).into(), reason: DeleteReason::Evicted });
+        // A refusal is ignored: no client waits for this deletion, and the caller checks the memory again.
+        let _ = data.mutate(&Mutation::Delete { key: (&*key).into(), reason: DeleteReason::Evicted });
         node.stats.evicted_keys.add(1);
     }
     blocking::commit_and_serve(node, data, events).map_err(|_| Room::Full)?;
@@ -264,7 +265,7 @@ mod tests {
         let mut scratch = Scratch::default();
         let mut data = test.node.store.lock(&[SlotId::from_key(b"{s}et")], now_ms, &mut scratch);
         let entries = SmallList::one((DIRECTORY_SCORE, member[..].into()));
-        data.mutate(&Mutation::SortedSetAdd { key: b"{s}et"[..].into(), entries });
+        data.mutate(&Mutation::SortedSetAdd { key: b"{s}et"[..].into(), entries }).unwrap();
         data.commit().expect("the log takes it");
         let mut rng = fastrand::Rng::with_seed(1);
         let mut evicted = || {

@@ -3,7 +3,7 @@
 use holdfast_ids::SlotId;
 use holdfast_storage::keyspace::ExpiredFields;
 use holdfast_storage::mutation::{DeleteReason, Mutation};
-use holdfast_storage::slots::{LockedSlots, Scratch, expiry};
+use holdfast_storage::slots::{LockedSlots, Refusal, Scratch, expiry};
 
 use crate::client::key_events::Recorder;
 use crate::node::Node;
@@ -56,23 +56,8 @@ pub fn delete_batch(node: &Node, id: SlotId, scratch: &mut Scratch, events: Opti
         data.set_listener(events);
     }
     data.select(database);
-    let (mut keys, mut fields) = (Vec::with_capacity(KEY_BATCH), Vec::new());
-    data.take_expired(id, KEY_BATCH, &mut keys);
-    for key in &keys {
-        data.mutate(&Mutation::Delete { key: (&**key).into(), reason: DeleteReason::Expired });
-    }
-    node.stats.expired_keys.add(keys.len() as u64);
-    data.take_expired_fields(id, FIELD_BATCH, &mut fields);
-    for expired in &fields {
-        match expired {
-            ExpiredFields::Hash { key, fields } => {
-                data.expire_fields(key, fields.iter().map(|field| &**field))
-            }
-            ExpiredFields::Stream { key, count } => {
-                data.mutate(&Mutation::IdempotencyExpired { key: (&**key).into(), count: *count });
-            }
-        }
-    }
+    // A refusal is ignored: clients do not see expired keys and fields, and a later batch deletes them.
+    let _ = delete_due(node, &mut data, id);
     let batch = match first_due(&data) {
         _ if !data.has_changes() => Batch::Nothing,
         Some(_) => Batch::More,
@@ -82,6 +67,28 @@ pub fn delete_batch(node: &Node, id: SlotId, scratch: &mut Scratch, events: Opti
     // A client that is blocked in XREADGROUP is notified when its stream has expired. After a failure the log
     // keeps the error, and every write is answered with it.
     blocking::commit_and_serve(node, data, events).map_or(Batch::Nothing, |_| batch)
+}
+
+/// Deletes one batch of the expired keys and fields that a held slot has in the selected database.
+fn delete_due(node: &Node, data: &mut LockedSlots<'_>, id: SlotId) -> Result<(), Refusal> {
+    let (mut keys, mut fields) = (Vec::with_capacity(KEY_BATCH), Vec::new());
+    data.take_expired(id, KEY_BATCH, &mut keys);
+    for key in &keys {
+        data.mutate(&Mutation::Delete { key: (&**key).into(), reason: DeleteReason::Expired })?;
+    }
+    node.stats.expired_keys.add(keys.len() as u64);
+    data.take_expired_fields(id, FIELD_BATCH, &mut fields);
+    for expired in &fields {
+        match expired {
+            ExpiredFields::Hash { key, fields } => {
+                data.expire_fields(key, fields.iter().map(|field| &**field))?;
+            }
+            ExpiredFields::Stream { key, count } => {
+                data.mutate(&Mutation::IdempotencyExpired { key: (&**key).into(), count: *count })?;
+            }
+        }
+    }
+    Ok(())
 }
 
 #[cfg(all(test, not(feature = "simulation")))]

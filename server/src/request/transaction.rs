@@ -129,10 +129,12 @@ fn watch(
     let request = Request { call, queued: &[], needs: Needs::for_watch(routed) };
     run_under_locks(node, session, request, output, scratch, |session, Request { call, .. }, context, _| {
         let (data, watching) = (&mut *context.data, &mut session.watching);
-        call.expire_keys(node, data);
+        // Refusals are ignored here: WATCH only reads, and an expired key or field that is still stored
+        // can only make EXEC fail.
+        let _ = call.expire_keys(node, data);
         for key in call.keys() {
             if data.may_change() && node.may_expire() {
-                delete_some_expired_fields(data, key);
+                let _ = delete_some_expired_fields(data, key);
             }
             if watching.keys.insert((data.database(), key.into())) {
                 watching.bytes += Watching::memory_bytes(key);

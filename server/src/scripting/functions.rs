@@ -164,6 +164,7 @@ pub fn manage_for_source(node: &Node, context: &mut DataContext<'_, '_>) -> Comm
         let mut held = slots.lock_for_script(&[], platform::wall_clock_ms(), log, &mut scratch);
         match changes.apply(node, &mut held) {
             Err(_) if !held.may_change() => return Err(CommandError::ReadOnly),
+            Err(refused @ CommandError::Refused(_)) => return Err(refused),
             Err(_) => context.reply.truncate_to(start),
             Ok(()) => {
                 context.data.note_shown_lsn(held.commit().map_err(|error| CommandError::misconf(&error))?);
@@ -312,18 +313,17 @@ impl<'l> Changes<'l> {
         }
         // No other change of libraries runs now: each has the multi-slot lock to itself.
         check_current(node, self.loaded)?;
-        let selected = data.database();
-        data.select(DatabaseId::SYSTEM);
-        for (name, slot) in old {
-            let reason = DeleteReason::Command;
-            data.mutate_in(slot, &Mutation::Delete { key: name.as_bytes().into(), reason });
-        }
-        for (name, library) in &self.new {
-            let (key, value) = (name.as_bytes().into(), library.to_bytes().into());
-            data.mutate_in(library.slot, &Mutation::SetString { key, value, expiry: Expiry::Clear });
-        }
-        data.select(selected);
-        Ok(())
+        data.in_database(DatabaseId::SYSTEM, |data| {
+            for (name, slot) in old {
+                let reason = DeleteReason::Command;
+                data.mutate_in(slot, &Mutation::Delete { key: name.as_bytes().into(), reason })?;
+            }
+            for (name, library) in &self.new {
+                let (key, value) = (name.as_bytes().into(), library.to_bytes().into());
+                data.mutate_in(library.slot, &Mutation::SetString { key, value, expiry: Expiry::Clear })?;
+            }
+            Ok(())
+        })
     }
 
     /// The libraries after the changes.

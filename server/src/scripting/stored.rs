@@ -81,12 +81,10 @@ fn hold(node: &Node, session: &Session, data: &mut LockedSlots<'_>) -> CommandRe
     Ok(stores)
 }
 
-fn change(node: &Node, data: &mut LockedSlots<'_>, mutation: &Mutation<'_>) {
+fn change(node: &Node, data: &mut LockedSlots<'_>, mutation: &Mutation<'_>) -> CommandResult {
     node.standby.note_setup_change();
-    let selected = data.database();
-    data.select(DatabaseId::SYSTEM);
-    data.mutate_in(SlotId::default(), mutation);
-    data.select(selected);
+    data.in_database(DatabaseId::SYSTEM, |data| data.mutate_in(SlotId::default(), mutation))?;
+    Ok(())
 }
 
 /// SCRIPT LOAD of a script that compiles.
@@ -108,7 +106,7 @@ pub fn load(
             // The reply still waits for the record that has stored it.
         } else if count < COUNT_MAX && bytes + text.len() <= BYTES_MAX {
             let pairs = SmallList::one((name.as_bytes().into(), text.into()));
-            change(node, data, &Mutation::HashSet { key: SCRIPTS.into(), pairs });
+            change(node, data, &Mutation::HashSet { key: SCRIPTS.into(), pairs })?;
         } else if node.scripts.is_first_overflow() {
             tracing::warn!(
                 count,
@@ -121,11 +119,12 @@ pub fn load(
     Ok(())
 }
 
-fn delete_all(node: &Node, data: &mut LockedSlots<'_>) {
+fn delete_all(node: &Node, data: &mut LockedSlots<'_>) -> CommandResult {
     let number = platform::rng().i64(1..);
-    change(node, data, &Mutation::Delete { key: SCRIPTS.into(), reason: DeleteReason::Command });
-    change(node, data, &Mutation::SetInteger { key: SCRIPTS_FLUSHED.into(), value: number });
+    change(node, data, &Mutation::Delete { key: SCRIPTS.into(), reason: DeleteReason::Command })?;
+    change(node, data, &Mutation::SetInteger { key: SCRIPTS_FLUSHED.into(), value: number })?;
     node.scripts.follow_flush(number);
+    Ok(())
 }
 
 /// Replies with the names of the stored scripts, or with their texts. The request holds no slots.
@@ -147,7 +146,7 @@ pub fn list(node: &Node, context: &mut DataContext<'_, '_>, wants_texts: bool) -
 }
 
 /// Makes these the stored scripts, as far as the limits allow. Slot 0 is held.
-pub fn replace(node: &Node, data: &mut LockedSlots<'_>, texts: &[&[u8]]) {
+pub fn replace(node: &Node, data: &mut LockedSlots<'_>, texts: &[&[u8]]) -> CommandResult {
     let (mut wanted, mut bytes) = (BTreeMap::new(), 0);
     for text in texts.iter().take(COUNT_MAX) {
         bytes += text.len();
@@ -157,12 +156,13 @@ pub fn replace(node: &Node, data: &mut LockedSlots<'_>, texts: &[&[u8]]) {
     if stored.into_iter().flat_map(Hash::iter).all(|(name, _)| wanted.contains_key(name)) {
         wanted.retain(|name, _| stored.is_none_or(|stored| !stored.contains(name)));
     } else {
-        delete_all(node, data);
+        delete_all(node, data)?;
     }
     for (name, text) in wanted {
         let pairs = SmallList::one((name.into(), text.into()));
-        change(node, data, &Mutation::HashSet { key: SCRIPTS.into(), pairs });
+        change(node, data, &Mutation::HashSet { key: SCRIPTS.into(), pairs })?;
     }
+    Ok(())
 }
 
 /// SCRIPT FLUSH
@@ -171,7 +171,7 @@ pub fn replace(node: &Node, data: &mut LockedSlots<'_>, texts: &[&[u8]]) {
 /// As [`load`].
 pub fn flush(node: &Node, session: &Session, data: &mut LockedSlots<'_>) -> CommandResult {
     if hold(node, session, data)? {
-        delete_all(node, data);
+        delete_all(node, data)?;
     }
     node.scripts.flush();
     Ok(())

@@ -42,7 +42,7 @@ pub fn finish_missed_migrations(
     for &id in &slots {
         change_as(store, id, &mut scratch, |set| {
             if !set.has_moving() && has_moved_out(id) {
-                set.flush_moving_data(id);
+                set.flush_moving_data(id)?;
                 delete_note(set, id, QUEUED)?;
             }
             Ok(WriterNumber::MOVED_AWAY)

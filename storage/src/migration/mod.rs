@@ -23,7 +23,7 @@ use crate::platform::clock;
 use crate::platform::sabotage::{self, Switch};
 use crate::slots::notes::{ARRIVAL_TOKEN, MOVING, MigrationNote, QUEUED, queued_to};
 use crate::slots::writers::WriterNumber;
-use crate::slots::{LockedSlots, MigrationPhase, Scratch, Slot};
+use crate::slots::{LockedSlots, MigrationPhase, Refusal, Scratch, Slot};
 use crate::store::Store;
 
 /// Why a slot cannot migrate.
@@ -51,6 +51,9 @@ pub enum MigrationError {
     /// This node is not the master of its shard, or a new master is being chosen.
     #[error("this node is no longer the master of its shard")]
     NotMaster,
+    /// A change of the slot was refused.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
     /// The log accepts no records.
     #[error(transparent)]
     Append(#[from] AppendError),
@@ -185,7 +188,7 @@ impl IncomingSlots {
         }
         for &slot in slots {
             let begun = change(store, slot, &mut arrival.scratch, |set| {
-                set.flush_moving_data(slot);
+                set.flush_moving_data(slot)?;
                 // A migration that was queued when this shard last owned the slot must not send it away
                 // again.
                 delete_note(set, slot, QUEUED)?;
@@ -221,7 +224,7 @@ impl IncomingSlots {
         let decoder = &mut self.decoder;
         change(store, slot, &mut self.scratch, |set| {
             if header.index == 0 {
-                set.flush_moving_data(slot);
+                set.flush_moving_data(slot)?;
             }
             let mut failed = None;
             decoder.push_chunk(chunk, |_, entry| {
@@ -230,7 +233,7 @@ impl IncomingSlots {
                     failed = load(set, slot, entry).err();
                 }
             })?;
-            failed.map_or(Ok(()), |source| Err(MigrationError::Apply { slot, source }))
+            failed.map_or(Ok(()), Err)
         })?;
         if header.last {
             self.newest.insert(slot, sequence);
@@ -273,10 +276,7 @@ impl IncomingSlots {
             if !self.newest.contains_key(&slot) {
                 return Err(MigrationError::Unannounced(slot));
             }
-            change(store, slot, &mut self.scratch, |set| {
-                set.raise_tokens(slot, given);
-                Ok(())
-            })?;
+            change(store, slot, &mut self.scratch, |set| Ok(set.raise_tokens(slot, given)?))?;
         }
         let slots: Vec<SlotId> = self.slots().filter(|_| !self.is_kept).collect();
         let tokens: BTreeMap<SlotId, i64> = tokens.iter().copied().filter(|_| !self.is_kept).collect();
@@ -325,7 +325,7 @@ impl IncomingSlots {
         let slots: Vec<SlotId> = self.slots().collect();
         let dropped = slots.iter().try_for_each(|&slot| {
             change(store, slot, &mut self.scratch, |set| {
-                set.flush_moving_data(slot);
+                set.flush_moving_data(slot)?;
                 delete_note(set, slot, MOVING)
             })
         });
@@ -421,7 +421,7 @@ impl OutgoingSlots {
             change_as(store, slot, &mut scratch, |set| {
                 let is_gone = is_gone(slot);
                 if is_gone {
-                    set.flush_moving_data(slot);
+                    set.flush_moving_data(slot)?;
                 }
                 delete_note(set, slot, MOVING)?;
                 Ok(if is_gone { WriterNumber::MOVED_AWAY } else { WriterNumber::MOVING })
@@ -469,7 +469,7 @@ pub fn finish_old_migrations(
                 return Ok(WriterNumber::MOVING);
             }
             if cleanup == MigrationCleanup::Drop {
-                set.flush_moving_data(id);
+                set.flush_moving_data(id)?;
                 emptied += 1;
             }
             delete_note(set, id, MOVING)?;
@@ -562,11 +562,11 @@ pub(crate) fn apply_body(set: &mut LockedSlots<'_>, slot: SlotId, body: &[u8]) -
         Mutation::SwapDatabases { one, other } if one.max(other) == DatabaseId::SYSTEM => {}
         mutation => {
             set.select(database);
-            failed = set.try_mutate_in(slot, &mutation).err();
+            failed = apply_mutation(set, slot, &mutation).err();
         }
     });
     read.map_err(|source| MigrationError::Body { slot, source })?;
-    failed.map_or(Ok(()), |source| Err(MigrationError::Apply { slot, source }))
+    failed.map_or(Ok(()), Err)
 }
 
 fn write_note(
@@ -575,9 +575,18 @@ fn write_note(
     mutation: &Mutation<'_>,
 ) -> Result<(), MigrationError> {
     set.select(DatabaseId::SYSTEM);
-    let noted = set.try_mutate_in(slot, mutation);
+    let noted = apply_mutation(set, slot, mutation);
     set.select(DatabaseId::ZERO);
-    noted.map(|_| ()).map_err(|source| MigrationError::Apply { slot, source })
+    noted
+}
+
+fn apply_mutation(
+    set: &mut LockedSlots<'_>,
+    slot: SlotId,
+    mutation: &Mutation<'_>,
+) -> Result<(), MigrationError> {
+    let applied = set.try_mutate_in(slot, mutation)?;
+    applied.map(drop).map_err(|source| MigrationError::Apply { slot, source })
 }
 
 /// Writes the note with the slot's migration state.
@@ -594,9 +603,9 @@ pub(crate) fn delete_note(set: &mut LockedSlots<'_>, slot: SlotId, key: &[u8]) -
     write_note(set, slot, &Mutation::Delete { key: key.into(), reason: DeleteReason::Command })
 }
 
-fn load(set: &mut LockedSlots<'_>, slot: SlotId, entry: Entry<'_>) -> Result<(), ApplyError> {
+fn load(set: &mut LockedSlots<'_>, slot: SlotId, entry: Entry<'_>) -> Result<(), MigrationError> {
     set.select(entry.database);
-    set.try_mutate_in(slot, &restoring(entry)).map(|_| ())
+    apply_mutation(set, slot, &restoring(entry))
 }
 
 /// The mutation that loads an entry of an image.

@@ -26,12 +26,13 @@ fn push(store: &Store, key: &[u8], value: &[u8]) {
     let mut scratch = Scratch::default();
     let mut set = store.lock(&[slot()], 1, &mut scratch);
     let values = std::iter::once(value.into()).collect();
-    set.mutate(&Mutation::ListPush { key: key.into(), end: crate::mutation::ListEnd::Right, values });
+    set.mutate(&Mutation::ListPush { key: key.into(), end: crate::mutation::ListEnd::Right, values })
+        .unwrap();
     set.commit().unwrap();
 }
 
 fn token(store: &Store) -> i64 {
-    store.lock(&[slot()], 1, &mut Scratch::default()).fencing_token(KEY)
+    store.lock(&[slot()], 1, &mut Scratch::default()).fencing_token(KEY).unwrap()
 }
 
 fn send_image(from: &Store, to: &Store, arrival: &mut IncomingSlots) {
@@ -101,7 +102,7 @@ fn parts_of_partitioned_sets_move_with_their_slot_and_flushall_leaves_them() {
     for database in [DatabaseId::PARTS, DatabaseId::SYSTEM, DatabaseId::ZERO] {
         change(&from, &|set| {
             set.select(database);
-            set.mutate(&Mutation::SetInteger { key: KEY.into(), value: 1 });
+            set.mutate(&Mutation::SetInteger { key: KEY.into(), value: 1 }).unwrap();
         });
     }
     let has = |store: &Store| {
@@ -110,7 +111,7 @@ fn parts_of_partitioned_sets_move_with_their_slot_and_flushall_leaves_them() {
             [DatabaseId::PARTS, DatabaseId::SYSTEM, DatabaseId::ZERO].map(|database| has(slot, database))
         })
     };
-    change(&from, &|set| set.flush_all_databases(slot()));
+    change(&from, &|set| set.flush_all_databases(slot()).unwrap());
     assert_eq!((has(&from), from.slots().key_count()), ([true, true, false], 1), "the node is not empty");
     let departure = OutgoingSlots::begin(&from, TO, vec![slot()]).unwrap().0;
     let mut arrival = begin_arrival(&to).unwrap();
@@ -428,7 +429,7 @@ fn tokens_that_a_slot_brings_along_do_not_count_the_time_twice() {
     let (store, mut scratch) = (open(directory.path()), Scratch::default());
     let given = holdfast_ids::TokenBase::default().at(now_ms).value();
     let mut set = store.lock(&[slot()], now_ms, &mut scratch);
-    set.raise_tokens(slot(), given);
+    set.raise_tokens(slot(), given).unwrap();
     set.commit().unwrap();
     store.log().advance_token_clock(now_ms);
     assert!((given + 1..given + 5).contains(&token(&store)));

@@ -129,7 +129,9 @@ mod tests {
         let mut scratch = Scratch::default();
         let mut slots = store.lock(&ids, 1, &mut scratch);
         for &key in keys {
-            slots.mutate(&Mutation::SetString { key: key.into(), value: key.into(), expiry: Expiry::Clear });
+            slots
+                .mutate(&Mutation::SetString { key: key.into(), value: key.into(), expiry: Expiry::Clear })
+                .unwrap();
         }
         slots.commit().unwrap()
     }

@@ -58,7 +58,8 @@ mod tests {
         let id = SlotId::from_key(b"{1}");
         let mut data = store.lock(&[id], 1, &mut scratch);
         data.select(DatabaseId(5));
-        data.mutate(&Mutation::SetAdd { key: b"{1}".into(), members: SmallList::one(b"member".into()) });
+        data.mutate(&Mutation::SetAdd { key: b"{1}".into(), members: SmallList::one(b"member".into()) })
+            .unwrap();
         data.commit().unwrap();
         let state = || (store.digest(), store.slots().memory_bytes(), store.log().end());
         let (before, mut pass) = (state(), DefragPass::default());

@@ -91,7 +91,7 @@ mod tests {
         let change = |mutation: Mutation<'_>| {
             let mut scratch = Scratch::default();
             let mut data = store.lock(&[SlotId::from_key(mutation.key().unwrap())], 1, &mut scratch);
-            data.mutate(&mutation);
+            data.mutate(&mutation).unwrap();
             data.commit().unwrap();
         };
         let [a, b] = [b"a", b"b"].map(|key| SlotId::from_key(key));

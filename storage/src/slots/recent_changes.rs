@@ -107,13 +107,15 @@ mod tests {
             (SlotId::from_key(b"t"), rng.choice(KEYS).unwrap(), rng.choice(KEYS).unwrap());
         let (is_movable, second) = (key != other && data.peek(key).is_some(), DatabaseId(1));
         match rng.u8(..40) {
-            0 => drop(data.flush_slot(slot)),
-            1 => data.swap_databases(slot, DatabaseId::ZERO, second),
-            2..4 if is_movable => data.rename(key, other),
-            4..6 if is_movable => data.move_to_database(key, second),
-            6..10 if is_movable => data.copy_value(key, DatabaseId::ZERO, other),
-            10..16 => drop(data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command })),
-            _ => drop(data.mutate(&Mutation::SetInteger { key: key.into(), value: rng.i64(..) })),
+            0 => drop(data.flush_slot(slot).unwrap()),
+            1 => data.swap_databases(slot, DatabaseId::ZERO, second).unwrap(),
+            2..4 if is_movable => data.rename(key, other).unwrap(),
+            4..6 if is_movable => data.move_to_database(key, second).unwrap(),
+            6..10 if is_movable => data.copy_value(key, DatabaseId::ZERO, other).unwrap(),
+            10..16 => drop(
+                data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command }).unwrap(),
+            ),
+            _ => drop(data.mutate(&Mutation::SetInteger { key: key.into(), value: rng.i64(..) }).unwrap()),
         }
     }
 
@@ -174,7 +176,7 @@ mod tests {
 
         let note = |data: &mut LockedSlots<'_>| {
             data.select(DatabaseId::SYSTEM);
-            data.mutate(&Mutation::SetInteger { key: KEYS[0].into(), value: 1 });
+            data.mutate(&Mutation::SetInteger { key: KEYS[0].into(), value: 1 }).unwrap();
         };
         let (_, noted) = with_slot(&store, note);
         assert_eq!(read_lsn(&store, KEYS[1]), noted);

@@ -12,18 +12,23 @@ use crate::platform::locks::{MappedMutexGuard, Mutex, MutexGuard};
 /// Records up to this many bytes are accepted without a look at the disk: the log has a reserve for them.
 const UNCHECKED_BYTES: usize = 64 << 10;
 
-/// Why a change was refused.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// Why a change was refused. The refused change has not been made, and the command must make no further one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refusal {
     /// Only the master's log may change these slots.
+    #[error("the slots are closed to commands")]
     Closed,
     /// The node has become a standby or an import target since the command was admitted.
+    #[error("this node is a standby or the target of an import")]
     ImportTarget,
     /// The log's disk has no space for the record.
+    #[error("the log's disk has no space for the change")]
     NoSpace,
     /// The change would exceed the memory margin.
+    #[error("the change does not fit into memory")]
     NoMemory,
     /// The change needs a higher format level.
+    #[error("{}", holdfast_ids::UPGRADE_UNFINISHED)]
     UpgradeUnfinished,
 }
 

@@ -17,7 +17,7 @@ use crate::mutation::{
     DecodeError, DeleteReason, Expiry, Fragment, ListEnd, Mutation, SmallList, decode_body,
 };
 use crate::slots::notes::{ARRIVAL_TOKEN, IMPORT_NOTE, MOVING, MigrationNote, STANDBY_MARK};
-use crate::slots::{LockedSlots, Slots};
+use crate::slots::{LockedSlots, Refusal, Slots};
 use crate::types::ValueRef;
 
 const PREFIX: &[u8] = b":standby ";
@@ -48,6 +48,9 @@ pub enum StepError {
     /// The log's disk cannot take what is staged.
     #[error("the log's disk has no space for the staged changes")]
     Space,
+    /// A change was refused.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
 }
 
 impl StepError {
@@ -136,46 +139,47 @@ pub(super) fn slot_note(slot: SlotId, state: Vec<u8>) -> Mutation<'static> {
     }
 }
 
-fn note(data: &mut LockedSlots<'_>, mutation: &Mutation<'_>) {
+fn note(data: &mut LockedSlots<'_>, mutation: &Mutation<'_>) -> Result<(), Refusal> {
     data.select(DatabaseId::SYSTEM);
-    data.mutate_in(SlotId::default(), mutation);
+    data.mutate_in(SlotId::default(), mutation)?;
+    Ok(())
 }
 
-fn set(data: &mut LockedSlots<'_>, key: &[u8], value: &impl Serialize) {
-    note(data, &Mutation::SetString { key: key.into(), value: encode(value).into(), expiry: Expiry::Clear });
+fn set(data: &mut LockedSlots<'_>, key: &[u8], value: &impl Serialize) -> Result<(), Refusal> {
+    note(data, &Mutation::SetString { key: key.into(), value: encode(value).into(), expiry: Expiry::Clear })
 }
 
-fn set_field(data: &mut LockedSlots<'_>, key: &[u8], field: &[u8], value: &[u8]) {
-    note(data, &Mutation::HashSet { key: key.into(), pairs: SmallList::one((field.into(), value.into())) });
+fn set_field(data: &mut LockedSlots<'_>, key: &[u8], field: &[u8], value: &[u8]) -> Result<(), Refusal> {
+    note(data, &Mutation::HashSet { key: key.into(), pairs: SmallList::one((field.into(), value.into())) })
 }
 
-fn delete(data: &mut LockedSlots<'_>, key: &[u8]) {
-    note(data, &Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
+fn delete(data: &mut LockedSlots<'_>, key: &[u8]) -> Result<(), Refusal> {
+    note(data, &Mutation::Delete { key: key.into(), reason: DeleteReason::Command })
 }
 
-fn delete_all(data: &mut LockedSlots<'_>, is_deleted: impl Fn(&[u8]) -> bool) {
+fn delete_all(data: &mut LockedSlots<'_>, is_deleted: impl Fn(&[u8]) -> bool) -> Result<(), Refusal> {
     let mut keys = Vec::new();
     data.notes(SlotId::default()).for_each(|key, _, _| keys.extend(is_deleted(key).then(|| key.to_vec())));
     // The order of a table differs from run to run, and the simulation needs the same log each time.
     keys.sort_unstable();
-    keys.iter().for_each(|key| delete(data, key));
+    keys.iter().try_for_each(|key| delete(data, key))
 }
 
 /// Notes what a standby needs of the log; with `None`, that it needs nothing any more.
-pub fn set_needs(data: &mut LockedSlots<'_>, standby: Id, needs: Option<Needs>) {
+pub fn set_needs(data: &mut LockedSlots<'_>, standby: Id, needs: Option<Needs>) -> Result<(), Refusal> {
     match needs {
         Some(needs) => set_field(data, NEEDS, &standby.0, &encode(&needs)),
         None => {
             let fields = SmallList::one(standby.0[..].into());
-            note(data, &Mutation::HashDelete { key: NEEDS.into(), fields });
+            note(data, &Mutation::HashDelete { key: NEEDS.into(), fields })
         }
     }
 }
 
 /// Stores the role, and opens or closes the node to writes accordingly. All slots must be held, so that no
 /// command is under way.
-pub fn set_role(data: &mut LockedSlots<'_>, role: &Role) {
-    role_notes(role).iter().for_each(|mutation| note(data, mutation));
+pub fn set_role(data: &mut LockedSlots<'_>, role: &Role) -> Result<(), Refusal> {
+    role_notes(role).iter().try_for_each(|mutation| note(data, mutation))
 }
 
 /// The changes of slot 0's notes that give a node this role.
@@ -200,11 +204,11 @@ pub(super) fn role_notes(role: &Role) -> [Mutation<'static>; 2] {
 
 /// Notes that the node opens now. If it was a standby, its progress stays: that says which writes only the
 /// other cluster has.
-pub fn open(data: &mut LockedSlots<'_>, opened: &Opened, was_standby: bool) {
+pub fn open(data: &mut LockedSlots<'_>, opened: &Opened, was_standby: bool) -> Result<(), Refusal> {
     delete_all(data, |key| {
         key == SLOTS || key.starts_with(STAGED.as_bytes()) || key == PROGRESS && !was_standby
-    });
-    set(data, OPENED, opened);
+    })?;
+    set(data, OPENED, opened)
 }
 
 fn take_step<'s>(steps: &mut &'s [u8]) -> Result<(Step, SlotId, &'s [u8]), UnknownFormat> {
@@ -251,13 +255,14 @@ pub fn is_replacement(database: DatabaseId, mutation: &Mutation<'_>) -> bool {
     database == DatabaseId::SYSTEM && mutation.key() == Some(REPLACED)
 }
 
-fn flush(data: &mut LockedSlots<'_>, slot: SlotId) {
+fn flush(data: &mut LockedSlots<'_>, slot: SlotId) -> Result<(), Refusal> {
     if data.slot(slot).holds_keys() {
         data.select(DatabaseId::SYSTEM);
-        data.mutate_in(slot, &Mutation::SetInteger { key: REPLACED.into(), value: 1 });
-        data.mutate_in(slot, &Mutation::Delete { key: REPLACED.into(), reason: DeleteReason::Command });
-        data.flush_moving_data(slot);
+        data.mutate_in(slot, &Mutation::SetInteger { key: REPLACED.into(), value: 1 })?;
+        data.mutate_in(slot, &Mutation::Delete { key: REPLACED.into(), reason: DeleteReason::Command })?;
+        data.flush_moving_data(slot)?;
     }
+    Ok(())
 }
 
 /// The comparisons that [`Step::Compare`] has begun: the slot, its digest, and that of the source.
@@ -305,7 +310,7 @@ fn apply_within(
         };
         match step {
             Step::Apply => apply_body(data, slot, bytes)?,
-            Step::Flush => flush(data, slot),
+            Step::Flush => flush(data, slot)?,
             Step::Compare => {
                 let source = u64::from_le_bytes(bytes.try_into().map_err(|_| UnknownFormat)?);
                 if let Some(Comparisons(all)) = comparisons {
@@ -315,20 +320,20 @@ fn apply_within(
             Step::Stage => {
                 let (key, piece) = staged()?;
                 let values = SmallList::one(lz4_flex::block::compress_prepend_size(piece).into());
-                note(data, &Mutation::ListPush { key: key.into(), end: ListEnd::Right, values });
+                note(data, &Mutation::ListPush { key: key.into(), end: ListEnd::Right, values })?;
             }
             Step::Unstage if depth == UNSTAGE_DEPTH_MAX => return Err(UnknownFormat.into()),
             Step::Unstage => unstage(data, &staged()?.0, depth + 1, comparisons)?,
-            Step::Discard => delete(data, &staged()?.0),
+            Step::Discard => delete(data, &staged()?.0)?,
             Step::SetSlot => {
                 decode::<SlotState>(bytes)?;
-                note(data, &slot_note(slot, bytes.to_vec()));
+                note(data, &slot_note(slot, bytes.to_vec()))?;
             }
             Step::SetProgress => {
                 let heard_ms = data.now_ms();
-                set(data, PROGRESS, &Progress { heard_ms, ..decode(bytes)? });
+                set(data, PROGRESS, &Progress { heard_ms, ..decode(bytes)? })?;
             }
-            Step::Reset => delete_all(data, |key| key.starts_with(PREFIX) && key != ROLE),
+            Step::Reset => delete_all(data, |key| key.starts_with(PREFIX) && key != ROLE)?,
         }
     }
     Ok(())
@@ -360,7 +365,7 @@ fn unstage(
         };
         let piece = pieces.get(0).and_then(|piece| lz4_flex::block::decompress_size_prepended(piece).ok());
         steps.append(&mut piece.ok_or(UnknownFormat)?);
-        note(data, &Mutation::ListPop { key: key.into(), end: ListEnd::Left, count: 1 });
+        note(data, &Mutation::ListPop { key: key.into(), end: ListEnd::Left, count: 1 })?;
         // A piece may end inside a step.
         let mut rest = &steps[..];
         while take_item(&mut rest).is_ok() {}
@@ -421,7 +426,7 @@ impl MigrationEvent {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::slots::{Refusal, Scratch};
+    use crate::slots::Scratch;
     use crate::standby::format::Standing;
     use crate::store::testing::open;
 
@@ -433,13 +438,13 @@ mod tests {
         let standing = Standing { is_switching: true, ..Standing::default() };
         let mut scratch = Scratch::default();
         let mut slots = store.lock(&[SlotId::default()], 1, &mut scratch);
-        set_role(&mut slots, &Role { standing, ..Role::default() });
+        set_role(&mut slots, &Role { standing, ..Role::default() }).unwrap();
         slots.commit().unwrap();
         for (mut scratch, refusal) in [(scratch, Some(Refusal::ImportTarget)), (Scratch::for_import(), None)]
         {
             let mut slots = store.lock(&[id], 1, &mut scratch);
-            slots.mutate(&Mutation::SetInteger { key: b"key".as_slice().into(), value: 1 });
-            assert_eq!((slots.take_refusal(), slots.has_changes()), (refusal, refusal.is_none()));
+            let result = slots.mutate(&Mutation::SetInteger { key: b"key".as_slice().into(), value: 1 });
+            assert_eq!((result.err(), slots.has_changes()), (refusal, refusal.is_none()));
             slots.commit().unwrap();
         }
     }

@@ -109,7 +109,8 @@ mod tests {
     fn set(store: &Store, key: &[u8], value: &[u8]) {
         let mut scratch = Scratch::default();
         let mut data = store.lock(&[SlotId::from_key(key)], clock::wall_clock_ms(), &mut scratch);
-        data.mutate(&Mutation::SetString { key: key.into(), value: value.into(), expiry: Expiry::Clear });
+        data.mutate(&Mutation::SetString { key: key.into(), value: value.into(), expiry: Expiry::Clear })
+            .unwrap();
         store.log().write_up_to(data.commit().unwrap()).unwrap();
     }
 

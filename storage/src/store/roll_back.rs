@@ -164,7 +164,8 @@ mod tests {
         data.mutate(&Mutation::SetAdd {
             key: key.into(),
             members: [member.as_bytes().into()].into_iter().collect(),
-        });
+        })
+        .unwrap();
     }
 
     fn commit(store: &Store, key: &[u8], number: u64) {
@@ -185,7 +186,7 @@ mod tests {
         let mut data = store.lock_for_script(&[], 1, &mut scratch);
         for key in KEYS {
             assert!(data.hold(SlotId::from_key(key)));
-            data.flush_slot(SlotId::from_key(key));
+            data.flush_slot(SlotId::from_key(key)).unwrap();
             push(&mut data, key, u64::MAX);
         }
         data.count_memory(KEYS.map(SlotId::from_key).into_iter());

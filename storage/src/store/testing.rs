@@ -31,6 +31,6 @@ pub(crate) fn set(store: &Store, key: &str, value: &str) -> Lsn {
     let mut scratch = Scratch::default();
     let mut slots = store.lock(&[SlotId::from_key(key.as_bytes())], 1, &mut scratch);
     let (key, value) = (key.as_bytes().into(), value.as_bytes().into());
-    slots.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear });
+    slots.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear }).unwrap();
     slots.commit().unwrap()
 }

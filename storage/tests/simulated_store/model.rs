@@ -33,7 +33,7 @@ pub fn make_change(store: &Store, rng: &mut fastrand::Rng) -> Option<Change> {
     };
     let mut scratch = Scratch::default();
     let mut slots = store.lock(&[slot_of(&mutation)], 1, &mut scratch);
-    slots.mutate(&mutation);
+    slots.mutate(&mutation).unwrap();
     let has_changes = slots.has_changes();
     let end = slots.commit().ok()?;
     has_changes.then_some(Change { end, mutation })

@@ -35,7 +35,7 @@ fn set(store: &Store, key: &str) -> Option<Lsn> {
     let mut scratch = Scratch::default();
     let mut slots = store.lock(&[SlotId::from_key(key.as_bytes())], 1, &mut scratch);
     let (key, value) = (key.as_bytes().into(), [7; 900].as_slice().into());
-    slots.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear });
+    slots.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear }).unwrap();
     let end = slots.commit().ok()?;
     store.log().write_up_to(end).ok()?;
     Some(end)

@@ -569,7 +569,7 @@ mod tests {
         let write = |mutation: Mutation<'_>| {
             let mut scratch = Scratch::default();
             let mut data = store.lock(&[SlotId::from_key(mutation.key().unwrap())], 1, &mut scratch);
-            data.mutate(&mutation);
+            data.mutate(&mutation).unwrap();
             data.commit().unwrap()
         };
         let push = |key: &'static [u8]| Mutation::ListPush {
@@ -591,7 +591,7 @@ mod tests {
         write(Mutation::Move { key: b"pushed".as_slice().into(), to_database: DatabaseId(1) });
         let mut scratch = Scratch::default();
         let mut data = store.lock_for_script(&[], 1, &mut scratch);
-        data.swap(DatabaseId(1), DatabaseId(2));
+        data.swap(DatabaseId(1), DatabaseId(2)).unwrap();
         data.commit().unwrap();
         let quarantine =
             Quarantine::read(&[store.truncate_at(cut).unwrap()], Wanted::All, Vec::new(), Vec::new())

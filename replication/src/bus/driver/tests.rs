@@ -173,7 +173,7 @@ fn closed_slots_show_a_migration_and_the_keys_of_a_slot_that_has_just_arrived() 
     IncomingSlots::begin(&store, ShardId([2; 20]), &[slot], &|_| true).unwrap().open(&store);
     let mut scratch = Scratch::default();
     let mut data = store.lock(&[slot], 1, &mut scratch);
-    data.mutate(&Mutation::SetInteger { key: KEY.into(), value: 1 });
+    data.mutate(&Mutation::SetInteger { key: KEY.into(), value: 1 }).unwrap();
     data.commit().unwrap();
     store.slots().close_to_commands();
     assert_eq!(actions::contents(&store), SlotContents { hold_keys: true, are_moving: false });

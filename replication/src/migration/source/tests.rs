@@ -20,7 +20,7 @@ async fn keys_are_deleted_also_when_their_slot_has_moved_on_to_a_third_shard() {
         let store = &fixture.context.member.store;
         let mut scratch = Scratch::default();
         let mut data = store.lock(&[slot], 1, &mut scratch);
-        data.mutate(&Mutation::SetInteger { key: KEY.into(), value: 1 });
+        data.mutate(&Mutation::SetInteger { key: KEY.into(), value: 1 }).unwrap();
         data.commit().unwrap();
         let departure = OutgoingSlots::begin(store, shard(2), vec![slot]).unwrap().0;
         end(&fixture.context, Arc::new(departure), shard(1), true).await.unwrap();

@@ -93,7 +93,7 @@ async fn clients_wait_here_only_for_a_moment_while_nothing_is_committed_or_decid
     let (mut scratch, value) = (Scratch::default(), vec![7_u8; 2 * UNCOMMITTED_BYTES_MAX as usize]);
     let mut set = store.lock(&[SlotId::from_key(b"key")], 1, &mut scratch);
     let (key, value) = (b"key".as_slice().into(), value.as_slice().into());
-    set.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear });
+    set.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear }).unwrap();
     set.commit().unwrap();
 
     let last = Message::Last { number: 1, tokens: Vec::new() }.encode().unwrap();

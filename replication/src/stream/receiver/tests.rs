@@ -59,7 +59,9 @@ fn a_copy_quarantines_images_that_hold_changes_which_the_shard_has_given_up() {
         let store = Store::open(directory.path(), StoreConfig::default()).unwrap().0;
         let mut scratch = holdfast_storage::slots::Scratch::default();
         let mut locked = store.lock(&[SlotId::from_key(b"key")], 1, &mut scratch);
-        locked.mutate(&holdfast_storage::mutation::Mutation::SetInteger { key: b"key"[..].into(), value: 1 });
+        locked
+            .mutate(&holdfast_storage::mutation::Mutation::SetInteger { key: b"key"[..].into(), value: 1 })
+            .unwrap();
         locked.commit().unwrap();
         let end = store.log().end().lsn;
         store.log().write_up_to(end).unwrap();

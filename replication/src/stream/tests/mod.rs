@@ -168,7 +168,7 @@ impl Node {
         let mut slots = self.store.lock(&[SlotId::from_key(key.as_bytes())], 1, &mut scratch);
         assert!(slots.may_change(), "this node is not the master");
         let (key, value) = (key.as_bytes().into(), value.as_bytes().into());
-        slots.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear });
+        slots.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear }).unwrap();
         let lsn = slots.commit().unwrap();
         self.store.log().write_up_to(lsn).unwrap();
     }

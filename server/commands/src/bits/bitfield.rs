@@ -169,7 +169,7 @@ fn run(context: &mut DataContext<'_, '_>, steps: &[Step]) -> CommandResult {
         let makes_longer = length_after > length && start < length_after && end == length_after;
         if is_changed || makes_longer {
             let bytes = bytes[..(end - start) as usize].into();
-            data.mutate(&Mutation::SpliceString { key: key.into(), offset: start, bytes });
+            data.mutate(&Mutation::SpliceString { key: key.into(), offset: start, bytes })?;
         }
     }
     Ok(())

@@ -119,16 +119,17 @@ pub fn bitop(context: &mut DataContext<'_, '_>) -> CommandResult {
         (start as u64, result(operation, &parts.collect::<Vec<_>>()))
     };
     let pieces: Vec<_> = (0..length).step_by(piece_bytes).map(piece_at).collect();
-    if length > 0 && data.has_room_for(length + pieces.len() * (destination.len() + 32)) {
+    if length > 0 {
+        data.has_room_for(length + pieces.len() * (destination.len() + 32))?;
         for (offset, piece) in releasing(pieces) {
             let (key, bytes) = (destination.into(), piece.into());
             data.mutate(&match offset {
                 0 => Mutation::SetString { key, value: bytes, expiry: Expiry::Clear },
                 _ => Mutation::SpliceString { key, offset, bytes },
-            });
+            })?;
         }
-    } else if length == 0 && data.get(destination).is_some() {
-        data.mutate(&Mutation::Delete { key: destination.into(), reason: DeleteReason::Command });
+    } else if data.get(destination).is_some() {
+        data.mutate(&Mutation::Delete { key: destination.into(), reason: DeleteReason::Command })?;
     }
     reply.count(length);
     Ok(())

@@ -34,7 +34,7 @@ pub fn setbit(context: &mut DataContext<'_, '_>) -> CommandResult {
     // A bit beyond the string's end makes the string longer, even if the bit is 0.
     if known.is_none() || was_set != is_set {
         let byte = if is_set { byte | mask } else { byte & !mask };
-        data.mutate(&Mutation::SpliceString { key: key.into(), offset: place, bytes: (&[byte][..]).into() });
+        data.mutate(&Mutation::SpliceString { key: key.into(), offset: place, bytes: (&[byte][..]).into() })?;
     }
     reply.integer(was_set.into());
     Ok(())

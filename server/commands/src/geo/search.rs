@@ -66,7 +66,7 @@ fn search(context: &mut DataContext<'_, '_>, variant: SearchVariant) -> CommandR
         true => gather(data, select(data, found, &query)?.iter().map(|it| (score(it), it.member)))?,
         false => gather(data, found.map(|it| (score(&it), it.member)))?,
     };
-    reply.count(result.store(data, key));
+    reply.count(result.store(data, key)?);
     Ok(())
 }
 

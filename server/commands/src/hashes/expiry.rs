@@ -7,7 +7,7 @@ use foldhash::HashSet;
 use holdfast_protocol::command_table::arguments::{integer, is};
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_storage::mutation::Mutation;
-use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::slots::{LockedSlots, Refusal};
 use holdfast_storage::types::LiveHash;
 
 use super::expired_fields::{delete_expired_of, expire_now};
@@ -17,20 +17,21 @@ use crate::keys::{Condition, round_to_seconds};
 use crate::strings::options::{AllowedOptions, SetOptions};
 
 /// Sets the fields' expiry time. If that time has passed, deletes the fields.
-fn expire_at(data: &mut LockedSlots<'_>, key: &[u8], fields: &[&[u8]], at_ms: u64) {
+fn expire_at(data: &mut LockedSlots<'_>, key: &[u8], fields: &[&[u8]], at_ms: u64) -> Result<(), Refusal> {
     if fields.is_empty() {
-        return;
+        return Ok(());
     }
     if at_ms <= data.now_ms() {
         return expire_now(data, key, fields);
     }
     let fields = fields.iter().map(|&field| field.into()).collect();
-    data.mutate_or_report(&Mutation::FieldsExpireAt { key: key.into(), at_ms, fields });
+    data.mutate_or_report(&Mutation::FieldsExpireAt { key: key.into(), at_ms, fields })
 }
 
-fn persist(data: &mut LockedSlots<'_>, key: &[u8], fields: &[&[u8]]) {
+fn persist(data: &mut LockedSlots<'_>, key: &[u8], fields: &[&[u8]]) -> Result<(), Refusal> {
     let fields = fields.iter().map(|&field| field.into()).collect();
-    data.mutate(&Mutation::FieldsExpireAt { key: key.into(), at_ms: 0, fields });
+    data.mutate(&Mutation::FieldsExpireAt { key: key.into(), at_ms: 0, fields })?;
+    Ok(())
 }
 
 /// The fields that a command changes. Each is listed only once, even if the command names it several times.
@@ -141,7 +142,7 @@ fn expire(
             }
         });
     }
-    expire_at(data, key, &changed.in_order, at_ms.unsigned_abs());
+    expire_at(data, key, &changed.in_order, at_ms.unsigned_abs())?;
     Ok(())
 }
 
@@ -199,7 +200,7 @@ pub fn hpersist(context: &mut DataContext<'_, '_>) -> CommandResult {
         });
     }
     if !changed.in_order.is_empty() {
-        persist(data, key, &changed.in_order);
+        persist(data, key, &changed.in_order)?;
     }
     Ok(())
 }
@@ -218,7 +219,7 @@ pub fn hgetdel(context: &mut DataContext<'_, '_>) -> CommandResult {
     }
     if !taken.in_order.is_empty() {
         let fields = taken.in_order.into_iter().map(Into::into).collect();
-        data.mutate(&Mutation::HashDelete { key: key.into(), fields });
+        data.mutate(&Mutation::HashDelete { key: key.into(), fields })?;
     }
     Ok(())
 }
@@ -244,12 +245,12 @@ pub fn hgetex(context: &mut DataContext<'_, '_>) -> CommandResult {
     match at_ms {
         Some(at_ms) => {
             let fields: Vec<&[u8]> = fields.iter().copied().filter(exists).collect();
-            expire_at(data, key, &fields, at_ms);
+            expire_at(data, key, &fields, at_ms)?;
         }
         None if options.persist => {
             let fields: Vec<&[u8]> = fields.iter().copied().filter(expires).collect();
             if !fields.is_empty() {
-                persist(data, key, &fields);
+                persist(data, key, &fields)?;
             }
         }
         None => {}
@@ -294,12 +295,14 @@ pub fn hsetex(context: &mut DataContext<'_, '_>) -> CommandResult {
             kept.entry(at_ms).or_default().push(field);
         }
     }
-    delete_expired_of(data, key, fields.iter().copied());
+    delete_expired_of(data, key, fields.iter().copied())?;
     let pairs = pairs.map(|(field, value)| (field.into(), value.into())).collect();
-    data.mutate(&Mutation::HashSet { key: key.into(), pairs });
-    kept.into_iter().for_each(|(at_ms, fields)| expire_at(data, key, &fields, at_ms));
+    data.mutate(&Mutation::HashSet { key: key.into(), pairs })?;
+    for (at_ms, fields) in kept {
+        expire_at(data, key, &fields, at_ms)?;
+    }
     if let Some(at_ms) = at_ms {
-        expire_at(data, key, &fields, at_ms);
+        expire_at(data, key, &fields, at_ms)?;
     }
     Ok(())
 }

@@ -31,9 +31,9 @@ fn set_pairs(context: &mut DataContext<'_, '_>) -> CommandResult<usize> {
     data.hash(key)?;
     let pairs = arguments[2..].chunks_exact(2);
     pairs.clone().try_for_each(|pair| check_length(pair[0], pair[1]))?;
-    delete_expired_of(data, key, pairs.clone().map(|pair| pair[0]));
+    delete_expired_of(data, key, pairs.clone().map(|pair| pair[0]))?;
     let pairs = pairs.map(|pair| (pair[0].into(), pair[1].into())).collect();
-    Ok(data.mutate(&Mutation::HashSet { key: key.into(), pairs }).added)
+    Ok(data.mutate(&Mutation::HashSet { key: key.into(), pairs })?.added)
 }
 
 /// Refuses a field and a value that together do not fit in a log record.
@@ -51,11 +51,11 @@ pub fn hsetnx(context: &mut DataContext<'_, '_>) -> CommandResult {
     check_length(field, value)?;
     let is_new = !data.hash(key)?.is_some_and(|hash| hash.contains(field));
     if is_new {
-        delete_expired_of(data, key, std::iter::once(field));
+        delete_expired_of(data, key, std::iter::once(field))?;
         data.mutate(&Mutation::HashSet {
             key: key.into(),
             pairs: SmallList::one((field.into(), value.into())),
-        });
+        })?;
     }
     reply.integer(is_new.into());
     Ok(())
@@ -69,9 +69,9 @@ pub fn hdel(context: &mut DataContext<'_, '_>) -> CommandResult {
         reply.integer(0);
         return Ok(());
     }
-    delete_expired_of(data, key, arguments[2..].iter().copied());
+    delete_expired_of(data, key, arguments[2..].iter().copied())?;
     let fields = arguments[2..].iter().map(|&field| field.into()).collect();
-    reply.count(data.mutate(&Mutation::HashDelete { key: key.into(), fields }).changed);
+    reply.count(data.mutate(&Mutation::HashDelete { key: key.into(), fields })?.changed);
     Ok(())
 }
 

@@ -13,7 +13,7 @@ use std::ops::Range;
 use holdfast_protocol::command_table::arguments::is;
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_storage::mutation::{Expiry, Mutation};
-use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::slots::{LockedSlots, Refusal};
 use holdfast_storage::types::StringRef;
 
 use self::registers::{REGISTERS, Registers};
@@ -38,7 +38,7 @@ pub fn pfadd(context: &mut DataContext<'_, '_>) -> CommandResult {
             _ => None,
         };
         let value = sketch.into_bytes();
-        write(data, key, &value, ranges.as_deref());
+        write(data, key, &value, ranges.as_deref())?;
     }
     reply.integer(is_changed.into());
     Ok(())
@@ -66,15 +66,21 @@ fn changed_ranges(before: &[u8], after: &[u8], gap: usize) -> Option<Vec<Range<u
 }
 
 /// Writes the whole `value`, or only its `ranges` if they are given.
-fn write(data: &mut LockedSlots<'_>, key: &[u8], value: &[u8], ranges: Option<&[Range<usize>]>) {
+fn write(
+    data: &mut LockedSlots<'_>,
+    key: &[u8],
+    value: &[u8],
+    ranges: Option<&[Range<usize>]>,
+) -> Result<(), Refusal> {
     let Some(ranges) = ranges else {
-        data.mutate(&Mutation::SetString { key: key.into(), value: value.into(), expiry: Expiry::Keep });
-        return;
+        data.mutate(&Mutation::SetString { key: key.into(), value: value.into(), expiry: Expiry::Keep })?;
+        return Ok(());
     };
     for range in ranges {
         let (offset, bytes) = (range.start as u64, value[range.clone()].into());
-        data.mutate(&Mutation::SpliceString { key: key.into(), offset, bytes });
+        data.mutate(&Mutation::SpliceString { key: key.into(), offset, bytes })?;
     }
+    Ok(())
 }
 
 /// `PFCOUNT key [key …]`
@@ -98,7 +104,7 @@ pub fn pfcount(context: &mut DataContext<'_, '_>) -> CommandResult {
     let count = sketch.count()?;
     if data.may_store_results() {
         let (offset, bytes) = (COUNT.start as u64, count.to_le_bytes().to_vec().into());
-        data.mutate(&Mutation::SpliceString { key: key.into(), offset, bytes });
+        data.mutate(&Mutation::SpliceString { key: key.into(), offset, bytes })?;
     }
     reply.integer(count as i64);
     Ok(())
@@ -140,7 +146,7 @@ pub fn pfmerge(context: &mut DataContext<'_, '_>) -> CommandResult {
     }
     sketch.invalidate_count();
     let value = sketch.into_bytes();
-    write(data, destination, &value, None);
+    write(data, destination, &value, None)?;
     reply.ok();
     Ok(())
 }
@@ -180,7 +186,7 @@ pub fn pfdebug(context: &mut DataContext<'_, '_>) -> CommandResult {
     }
     if sketch.is_dense() && !was_dense {
         let value = sketch.into_bytes();
-        write(data, key, &value, None);
+        write(data, key, &value, None)?;
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 
 use holdfast_json::{BYTES_MAX, DEPTH_MAX, Edit, Json, JsonRef, Match, Path, Place, Step};
 use holdfast_protocol::resp::ReplyWriter;
-use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::slots::{LockedSlots, Refusal};
 
 use super::access::{budget_for, document, no_key, no_value, path, refused, write_each};
 use crate::context::{CommandResult, DataContext};
@@ -85,15 +85,16 @@ impl<'t> Changes<'t> {
     }
 
     /// Makes the changes without a check.
-    pub fn make(&self, data: &mut LockedSlots<'_>, key: &[u8]) {
+    pub fn make(&self, data: &mut LockedSlots<'_>, key: &[u8]) -> Result<(), Refusal> {
         if !self.is_empty() {
-            data.edit_json(key, &self.edits);
+            data.edit_json(key, &self.edits)?;
         }
+        Ok(())
     }
 
     pub fn check_and_make(&self, data: &mut LockedSlots<'_>, key: &[u8]) -> CommandResult {
         check_memory(data, self.check_size()?)?;
-        self.make(data, key);
+        self.make(data, key)?;
         Ok(())
     }
 }

@@ -126,7 +126,9 @@ pub fn mset(context: &mut DataContext<'_, '_>) -> CommandResult {
         all.push((key, changes));
     }
     drop(drafts);
-    all.iter().for_each(|(key, changes)| changes.make(data, key));
+    for (key, changes) in &all {
+        changes.make(data, key)?;
+    }
     reply.ok();
     Ok(())
 }
@@ -229,7 +231,7 @@ pub fn del(context: &mut DataContext<'_, '_>) -> CommandResult {
         return Ok(());
     };
     if path.is_root() {
-        data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
+        data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command })?;
         reply.count(1);
         return Ok(());
     }

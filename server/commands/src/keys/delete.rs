@@ -11,10 +11,10 @@ pub fn del(context: &mut DataContext<'_, '_>) -> CommandResult {
     let mut deleted = 0;
     for &key in &arguments[1..] {
         if data.get(key).is_some() {
-            data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
+            data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command })?;
             deleted += 1;
         } else {
-            data.make_pops_final(key);
+            data.make_pops_final(key)?;
         }
     }
     reply.count(deleted);

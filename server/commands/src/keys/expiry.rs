@@ -41,12 +41,12 @@ fn expire_at(
     let at_ms = at_ms.ok_or(CommandError::InvalidExpire { command })?;
     let changes = data.get(key).is_some() && condition.allows(data.expiry_ms(key), at_ms);
     if changes && at_ms <= now_ms {
-        data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
+        data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command })?;
     } else if changes {
-        data.mutate_or_report(&Mutation::ExpireAt { key: key.into(), at_ms: at_ms.unsigned_abs() });
+        data.mutate_or_report(&Mutation::ExpireAt { key: key.into(), at_ms: at_ms.unsigned_abs() })?;
     } else if at_ms <= now_ms && condition.allows(data.expiry_ms(key), at_ms) {
         // As DEL of a list whose last element was popped.
-        data.make_pops_final(key);
+        data.make_pops_final(key)?;
     }
     reply.integer(changes.into());
     Ok(())
@@ -148,7 +148,7 @@ pub fn persist(context: &mut DataContext<'_, '_>) -> CommandResult {
     let key = arguments[1];
     let expires = data.get(key).is_some() && data.expiry_ms(key).is_some();
     if expires {
-        data.mutate(&Mutation::Persist { key: key.into() });
+        data.mutate(&Mutation::Persist { key: key.into() })?;
     }
     reply.integer(expires.into());
     Ok(())

@@ -27,7 +27,7 @@ pub fn dbsize(context: &mut DataContext<'_, '_>) -> CommandResult {
 pub fn flushall(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     check_how(arguments)?;
-    data.flush_all();
+    data.flush_all()?;
     reply.ok();
     Ok(())
 }
@@ -36,7 +36,7 @@ pub fn flushall(context: &mut DataContext<'_, '_>) -> CommandResult {
 pub fn flushdb(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     check_how(arguments)?;
-    data.flush();
+    data.flush()?;
     reply.ok();
     Ok(())
 }
@@ -59,7 +59,7 @@ pub fn swapdb(context: &mut DataContext<'_, '_>) -> CommandResult {
     within_int(arguments[1]).ok_or(text("ERR invalid first DB index"))?;
     within_int(arguments[2]).ok_or(text("ERR invalid second DB index"))?;
     let (one, other) = (databases.parse_id(arguments[1])?, databases.parse_id(arguments[2])?);
-    data.swap(one, other);
+    data.swap(one, other)?;
     reply.ok();
     Ok(())
 }

@@ -16,7 +16,7 @@ pub fn rename(context: &mut DataContext<'_, '_>) -> CommandResult {
         return Err(CommandError::NoSuchKey);
     }
     if from != to {
-        data.rename(from, to);
+        data.rename(from, to)?;
     }
     reply.ok();
     Ok(())
@@ -31,7 +31,7 @@ pub fn renamenx(context: &mut DataContext<'_, '_>) -> CommandResult {
     }
     let is_free = data.get(to).is_none();
     if is_free {
-        data.fill_free_name(|data| data.rename(from, to));
+        data.fill_free_name(|data| data.rename(from, to))?;
     }
     reply.integer(is_free.into());
     Ok(())
@@ -66,9 +66,9 @@ pub fn copy(context: &mut DataContext<'_, '_>) -> CommandResult {
         check_memory(data, data.keyspace(from).memory_usage(from, 0).unwrap_or(0))?;
     }
     if copies && replace {
-        data.copy_value(from, there, to);
+        data.copy_value(from, there, to)?;
     } else if copies {
-        data.fill_free_name(|data| data.copy_value(from, there, to));
+        data.fill_free_name(|data| data.copy_value(from, there, to))?;
     }
     reply.integer(copies.into());
     Ok(())
@@ -86,7 +86,7 @@ pub fn move_key(context: &mut DataContext<'_, '_>) -> CommandResult {
     }
     let moves = data.get(key).is_some() && !exists(data, there, key);
     if moves {
-        data.move_to_database(key, there);
+        data.move_to_database(key, there)?;
     }
     reply.integer(moves.into());
     Ok(())

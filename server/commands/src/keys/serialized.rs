@@ -78,10 +78,10 @@ pub fn restore(context: &mut DataContext<'_, '_>) -> CommandResult {
     };
     if matches!(expiry, Expiry::At(at_ms) if at_ms <= data.now_ms()) {
         if exists {
-            data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
+            data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command })?;
         }
     } else {
-        data.put_value(key, value, expiry);
+        data.put_value(key, value, expiry)?;
         if let Some(seconds) = options.idle_seconds {
             data.keyspace(key).set_idle_seconds(key, seconds);
         }

@@ -55,7 +55,7 @@ fn pop(
         if data.list(key)?.is_some() {
             reply.array(2);
             reply.bulk(key);
-            pop_one(data, reply, key, end);
+            pop_one(data, reply, key, end)?;
             return Ok(true);
         }
     }
@@ -74,7 +74,7 @@ fn pop_many(
         if data.list(key)?.is_some() {
             reply.array(2);
             reply.bulk(key);
-            pop_into_array(data, reply, key, pop.end, pop.count);
+            pop_into_array(data, reply, key, pop.end, pop.count)?;
             return Ok(true);
         }
     }

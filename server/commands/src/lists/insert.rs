@@ -37,7 +37,7 @@ fn push(context: &mut DataContext<'_, '_>, end: ListEnd, may_create: bool) -> Co
     };
     let values: SmallList<_> = arguments[2..].iter().map(|&value| value.into()).collect();
     let length = length + values.len();
-    data.mutate(&Mutation::ListPush { key: key.into(), end, values });
+    data.mutate(&Mutation::ListPush { key: key.into(), end, values })?;
     reply.integer(length as i64);
     Ok(())
 }
@@ -63,7 +63,7 @@ pub fn linsert(context: &mut DataContext<'_, '_>) -> CommandResult {
     };
     let length = list.len() + 1;
     let index = (found + usize::from(after)) as u64;
-    data.mutate(&Mutation::ListInsert { key: key.into(), index, value: value.into() });
+    data.mutate(&Mutation::ListInsert { key: key.into(), index, value: value.into() })?;
     reply.integer(length as i64);
     Ok(())
 }
@@ -74,7 +74,7 @@ pub fn lset(context: &mut DataContext<'_, '_>) -> CommandResult {
     let (key, index, value) = (arguments[1], arguments[2], arguments[3]);
     let length = data.list(key)?.ok_or(CommandError::NoSuchKey)?.len();
     let index = index_from_head(integer(index)?, length).ok_or(CommandError::IndexOutOfRange)? as u64;
-    data.mutate(&Mutation::ListSet { key: key.into(), index, value: value.into() });
+    data.mutate(&Mutation::ListSet { key: key.into(), index, value: value.into() })?;
     reply.ok();
     Ok(())
 }

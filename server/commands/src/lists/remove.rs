@@ -4,7 +4,7 @@ use holdfast_protocol::command_table::arguments::{MUST_BE_POSITIVE, at_least, in
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::ReplyWriter;
 use holdfast_storage::mutation::{DeleteReason, ListEnd, Mutation};
-use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::slots::{LockedSlots, Refusal};
 use holdfast_storage::types::{List, ValueRef};
 
 use super::end::end_of;
@@ -33,14 +33,19 @@ fn pop(context: &mut DataContext<'_, '_>, end: ListEnd) -> CommandResult {
     match (data.list(key)?.is_some(), count) {
         (false, None) => reply.null(),
         (false, Some(_)) => reply.null_array(),
-        (true, None) => pop_one(data, reply, key, end),
-        (true, Some(count)) => pop_into_array(data, reply, key, end, count),
+        (true, None) => pop_one(data, reply, key, end)?,
+        (true, Some(count)) => pop_into_array(data, reply, key, end, count)?,
     }
     Ok(())
 }
 
 /// Removes an element from an existing list and replies with it.
-pub fn pop_one(data: &mut LockedSlots<'_>, reply: &mut ReplyWriter<'_>, key: &[u8], end: ListEnd) {
+pub fn pop_one(
+    data: &mut LockedSlots<'_>,
+    reply: &mut ReplyWriter<'_>,
+    key: &[u8],
+    end: ListEnd,
+) -> Result<(), Refusal> {
     let list = data.keyspace(key).peek(key, data.now_ms());
     let Some(ValueRef::List(list)) = list else { unreachable!("the caller checked that the list exists") };
     let element = match end {
@@ -48,7 +53,7 @@ pub fn pop_one(data: &mut LockedSlots<'_>, reply: &mut ReplyWriter<'_>, key: &[u
         ListEnd::Right => list.get(list.len() - 1),
     };
     reply.bulk(element.expect("a list is never empty"));
-    data.pop_elements(key, end, 1);
+    data.pop_elements(key, end, 1)
 }
 
 /// Removes up to `count` elements from an existing list and replies with them.
@@ -58,7 +63,7 @@ pub fn pop_into_array(
     key: &[u8],
     end: ListEnd,
     count: u64,
-) {
+) -> Result<(), Refusal> {
     let list = data.list(key).ok().flatten().expect("the caller checked that the list exists");
     let count = count.min(list.len() as u64);
     reply.array(count as usize);
@@ -67,8 +72,9 @@ pub fn pop_into_array(
         ListEnd::Right => list.iter_rev().take(count as usize).for_each(|element| reply.bulk(element)),
     }
     if count > 0 {
-        data.pop_elements(key, end, count);
+        data.pop_elements(key, end, count)?;
     }
+    Ok(())
 }
 
 /// `LMPOP numkeys key [key …] LEFT|RIGHT [COUNT count]`
@@ -80,7 +86,7 @@ pub fn lmpop(context: &mut DataContext<'_, '_>) -> CommandResult {
         if data.list(key)?.is_some() {
             reply.array(2);
             reply.bulk(key);
-            pop_into_array(data, reply, key, pop.end, pop.count);
+            pop_into_array(data, reply, key, pop.end, pop.count)?;
             return Ok(());
         }
     }
@@ -97,15 +103,15 @@ pub fn ltrim(context: &mut DataContext<'_, '_>) -> CommandResult {
         let kept = range_from_head(start, stop, length);
         let key = key.into();
         if kept.is_empty() {
-            data.mutate(&Mutation::Delete { key, reason: DeleteReason::Command });
+            data.mutate(&Mutation::Delete { key, reason: DeleteReason::Command })?;
         } else if kept.len() < length {
-            data.mutate(&Mutation::ListTrim { key, start: kept.start as u64, length: kept.len() as u64 });
+            data.mutate(&Mutation::ListTrim { key, start: kept.start as u64, length: kept.len() as u64 })?;
         } else {
             data.report_needless(&Mutation::ListTrim { key, start: 0, length: length as u64 });
         }
     } else if (0..start).contains(&stop) {
         // This empties a list of any length, and is a common way to purge a queue.
-        data.make_pops_final(key);
+        data.make_pops_final(key)?;
     }
     reply.ok();
     Ok(())
@@ -142,10 +148,10 @@ pub fn lrem(context: &mut DataContext<'_, '_>) -> CommandResult {
         let (end, count) =
             (if count < 0 { ListEnd::Right } else { ListEnd::Left }, limit.min(list.len()) as u64);
         removed = data
-            .mutate(&Mutation::ListRemoveEqual { key: key.into(), end, count, value: wanted.into() })
+            .mutate(&Mutation::ListRemoveEqual { key: key.into(), end, count, value: wanted.into() })?
             .changed;
     } else if removed > 0 {
-        data.mutate(&Mutation::ListRemove { key: key.into(), indexes });
+        data.mutate(&Mutation::ListRemove { key: key.into(), indexes })?;
     }
     reply.integer(removed as i64);
     Ok(())

@@ -53,7 +53,7 @@ pub fn transfer(
         // time with it.
         changes.iter().for_each(|change| data.report_needless(change));
     } else {
-        data.mutate_all(&changes);
+        data.mutate_all(&changes)?;
     }
     Ok(true)
 }

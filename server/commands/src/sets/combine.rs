@@ -63,7 +63,7 @@ fn show(context: &mut DataContext<'_, '_>, operation: Operation) -> CommandResul
 
 fn store(context: &mut DataContext<'_, '_>, operation: Operation) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    reply.count(combine(data, &arguments[2..], operation)?.store(data, arguments[1]));
+    reply.count(combine(data, &arguments[2..], operation)?.store(data, arguments[1])?);
     Ok(())
 }
 

@@ -16,7 +16,7 @@ pub fn sadd(context: &mut DataContext<'_, '_>) -> CommandResult {
     );
     let added = members.len();
     if added > 0 {
-        data.mutate(&Mutation::SetAdd { key: key.into(), members });
+        data.mutate(&Mutation::SetAdd { key: key.into(), members })?;
     }
     reply.integer(added as i64);
     Ok(())
@@ -33,7 +33,7 @@ pub fn srem(context: &mut DataContext<'_, '_>) -> CommandResult {
     let members = distinct(arguments[2..].iter().copied().filter(|member| set.contains(member)));
     let removed = members.len();
     if removed > 0 {
-        data.mutate(&Mutation::SetRemove { key: key.into(), members });
+        data.mutate(&Mutation::SetRemove { key: key.into(), members })?;
     }
     reply.integer(removed as i64);
     Ok(())
@@ -61,12 +61,12 @@ pub fn smove(context: &mut DataContext<'_, '_>) -> CommandResult {
     let has = data.set(source)?.is_some_and(|set| set.contains(member));
     let target_has = data.set(destination)?.is_some_and(|set| set.contains(member));
     if has && source != destination {
-        data.mutate(&Mutation::SetRemove { key: source.into(), members: SmallList::one(member.into()) });
+        data.mutate(&Mutation::SetRemove { key: source.into(), members: SmallList::one(member.into()) })?;
         if !target_has {
             data.mutate(&Mutation::SetAdd {
                 key: destination.into(),
                 members: SmallList::one(member.into()),
-            });
+            })?;
         }
     }
     reply.integer(has.into());

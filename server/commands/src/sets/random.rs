@@ -32,21 +32,19 @@ pub fn spop(context: &mut DataContext<'_, '_>) -> CommandResult {
     let Some(count) = count else {
         let member = set.random(rng).into_owned();
         reply.bulk(&member);
-        data.mutate(&Mutation::SetRemove { key: key.into(), members: SmallList::one(member.into()) });
+        data.mutate(&Mutation::SetRemove { key: key.into(), members: SmallList::one(member.into()) })?;
         return Ok(());
     };
     if count >= set.len() as u64 {
         reply.set(set.len());
         set.iter().for_each(|member| reply.bulk(&member));
-        data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
+        data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command })?;
         return Ok(());
     }
     if count as usize > PIECE_LEN.max(set.len() / 16) {
         let (length, bytes) = (set.len(), set.memory_bytes() / set.len() * count as usize);
-        return match data.has_room_for(bytes + length / PIECE_LEN * key.len()) {
-            true => pop_many(context, count as usize, length),
-            false => Ok(()),
-        };
+        data.has_room_for(bytes + length / PIECE_LEN * key.len())?;
+        return pop_many(context, count as usize, length);
     }
     let members: Vec<Bin<'_>> = distinct_members(set, count as usize, rng)
         .into_iter()
@@ -55,7 +53,7 @@ pub fn spop(context: &mut DataContext<'_, '_>) -> CommandResult {
     reply.set(members.len());
     members.iter().for_each(|member| reply.bulk(member));
     if !members.is_empty() {
-        data.mutate(&Mutation::SetRemove { key: key.into(), members: SmallList::of(members) });
+        data.mutate(&Mutation::SetRemove { key: key.into(), members: SmallList::of(members) })?;
     }
     Ok(())
 }
@@ -77,7 +75,7 @@ fn pop_many(context: &mut DataContext<'_, '_>, mut wanted: usize, mut unseen: us
             }
             unseen -= 1;
         });
-        data.mutate(&Mutation::SetRemove { key: key.into(), members });
+        data.mutate(&Mutation::SetRemove { key: key.into(), members })?;
     }
     Ok(())
 }

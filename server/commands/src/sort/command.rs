@@ -62,7 +62,7 @@ fn run(context: &mut DataContext<'_, '_>, may_store: bool) -> CommandResult {
             stored.push(data, &[&value])
         })
     })?;
-    reply.count(stored.store(data, destination));
+    reply.count(stored.store(data, destination)?);
     Ok(())
 }
 

@@ -128,7 +128,7 @@ pub fn add_members(
     let Outcome { entries, added, score } = decide(data.sorted_set(key)?, options, given)?;
     let changed = entries.len();
     if changed > 0 {
-        data.mutate(&Mutation::SortedSetAdd { key: key.into(), entries });
+        data.mutate(&Mutation::SortedSetAdd { key: key.into(), entries })?;
     }
     match score {
         _ if !options.increment => reply.count(if options.count_changes { changed } else { added }),

@@ -73,7 +73,7 @@ fn store(context: &mut DataContext<'_, '_>, operation: Operation) -> CommandResu
     let query = CombineQuery::parse(data, arguments, 2, allowed)?;
     let result =
         gather(data, query.shares(data).flat_map(|share| in_order(query.combine(operation, share))))?;
-    reply.count(result.store(data, arguments[1]));
+    reply.count(result.store(data, arguments[1])?);
     Ok(())
 }
 

@@ -4,7 +4,7 @@
 use holdfast_protocol::command_table::arguments::{MUST_BE_POSITIVE, at_least, is};
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::{Arguments, ReplyWriter};
-use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::slots::{LockedSlots, Refusal};
 
 use crate::blocking::{AwaitedValue, BlockingCommand, keys_to_check, seconds};
 use crate::context::{CommandResult, DataContext, TypedValues};
@@ -38,7 +38,7 @@ fn pop(context: &mut DataContext<'_, '_>, end: End) -> CommandResult {
     let length = data.sorted_set(key)?.map_or(0, |set| set.len());
     let count = count.unwrap_or(1).min(length as u64) as usize;
     reply.array(if nested { count } else { count * 2 });
-    take(data, reply, key, end, count, nested);
+    take(data, reply, key, end, count, nested)?;
     Ok(())
 }
 
@@ -50,8 +50,8 @@ fn take(
     end: End,
     count: usize,
     nested: bool,
-) {
-    let Ok(Some(set)) = data.sorted_set(key) else { return };
+) -> Result<(), Refusal> {
+    let Ok(Some(set)) = data.sorted_set(key) else { return Ok(()) };
     let show = |(member, score): (&[u8], f64)| {
         if nested {
             reply.array(2);
@@ -65,8 +65,9 @@ fn take(
         End::Highest => set.iter_rev_from(set.len() - 1).take(count).for_each(show),
     }
     if count > 0 {
-        data.pop_members(key, start..start + count);
+        data.pop_members(key, start..start + count)?;
     }
+    Ok(())
 }
 
 fn end_of(word: &[u8]) -> CommandResult<End> {
@@ -122,7 +123,7 @@ fn pop_blocking(
         if data.sorted_set(key)?.is_some() {
             reply.array(3);
             reply.bulk(key);
-            take(data, reply, key, end, 1, false);
+            take(data, reply, key, end, 1, false)?;
             return Ok(true);
         }
     }
@@ -142,7 +143,7 @@ fn pop_many(
             reply.array(2);
             reply.bulk(key);
             reply.array(count);
-            take(data, reply, key, pop.end, count, true);
+            take(data, reply, key, pop.end, count, true)?;
             return Ok(true);
         }
     }

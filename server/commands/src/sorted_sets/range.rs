@@ -52,7 +52,7 @@ pub fn zrangestore(context: &mut DataContext<'_, '_>) -> CommandResult {
         let ranks = query.ranks(set);
         set.iter_from(ranks.start).take(ranks.len()).map(|(member, score)| (score, member))
     });
-    reply.count(gather(data, entries)?.store(data, arguments[1]));
+    reply.count(gather(data, entries)?.store(data, arguments[1])?);
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use std::ops::Range;
 use foldhash::{HashSet, HashSetExt};
 use holdfast_protocol::command_table::arguments::integer;
 use holdfast_storage::mutation::{Bin, DeleteReason, Mutation, SmallList};
-use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::slots::{LockedSlots, Refusal};
 use holdfast_storage::types::SortedSet;
 
 use super::bounds::{LexRange, ScoreRange};
@@ -26,7 +26,7 @@ pub fn zrem(context: &mut DataContext<'_, '_>) -> CommandResult {
     }
     let removed = members.len();
     if removed > 0 {
-        data.mutate(&Mutation::SortedSetRemove { key: key.into(), members });
+        data.mutate(&Mutation::SortedSetRemove { key: key.into(), members })?;
     }
     reply.count(removed);
     Ok(())
@@ -57,17 +57,18 @@ fn remove_range(
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];
     let ranks = data.sorted_set(key)?.map_or(0..0, ranks);
-    remove_ranks(data, key, ranks.clone());
+    remove_ranks(data, key, ranks.clone())?;
     reply.count(ranks.len());
     Ok(())
 }
 
 /// Removes the members at `ranks` from a sorted set. The set must have these ranks.
-pub fn remove_ranks(data: &mut LockedSlots<'_>, key: &[u8], ranks: Range<usize>) {
-    let Ok(Some(set)) = data.sorted_set(key) else { return };
+pub fn remove_ranks(data: &mut LockedSlots<'_>, key: &[u8], ranks: Range<usize>) -> Result<(), Refusal> {
+    let Ok(Some(set)) = data.sorted_set(key) else { return Ok(()) };
     if ranks.len() == set.len() {
-        data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
+        data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command })?;
     } else if !ranks.is_empty() {
-        data.remove_ranks(key, ranks);
+        data.remove_ranks(key, ranks)?;
     }
+    Ok(())
 }

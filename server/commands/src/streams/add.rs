@@ -179,9 +179,9 @@ pub fn xadd(context: &mut DataContext<'_, '_>) -> CommandResult {
     let entry = Mutation::StreamAdd { key: key.into(), id, fields };
     if let Some(message) = message {
         let mutations: Vec<_> = [entry].into_iter().chain(message.remember(data, key, id)?).collect();
-        data.mutate_all(&mutations);
+        data.mutate_all(&mutations)?;
     } else {
-        data.mutate(&entry);
+        data.mutate(&entry)?;
     }
     if let Some(trim) = trim {
         trim.apply(data, key)?;

@@ -49,13 +49,13 @@ impl Claims {
         create_consumer(data, key, (group, consumer))?;
         if !self.deleted.is_empty() {
             let (key, group) = (key.into(), group.into());
-            data.mutate(&Mutation::Acknowledge { key, group, ids: self.deleted });
+            data.mutate(&Mutation::Acknowledge { key, group, ids: self.deleted })?;
         }
         if !self.entries.is_empty() {
             let entries = self.entries.into_iter().collect();
             let names = (key.into(), group.into(), consumer.into());
             let (key, group, consumer) = names;
-            data.mutate(&Mutation::Claim { key, group, consumer, at_ms, entries });
+            data.mutate(&Mutation::Claim { key, group, consumer, at_ms, entries })?;
         }
         Ok(())
     }
@@ -130,7 +130,7 @@ pub fn xclaim(context: &mut DataContext<'_, '_>) -> CommandResult {
     reply.end_array(start, shown);
     if let Some(entries_read) = moves_on {
         let (key, group) = (key.into(), name.into());
-        data.mutate(&Mutation::GroupSet { key, group, last_id, entries_read });
+        data.mutate(&Mutation::GroupSet { key, group, last_id, entries_read })?;
     }
     claims.apply(data, key, name, consumer, at_ms)?;
     note_consumer_seen(data, key, (name, consumer), shown > 0)

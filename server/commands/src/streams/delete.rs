@@ -8,7 +8,7 @@ use holdfast_protocol::command_table::arguments::{at_least, is};
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::{Arguments, ReplyWriter};
 use holdfast_storage::mutation::Mutation;
-use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::slots::{LockedSlots, Refusal};
 use holdfast_storage::types::Stream;
 use holdfast_storage::types::stream::{Keep, StreamId};
 
@@ -127,12 +127,12 @@ fn delete(
     };
     let results: BTreeMap<StreamId, i64> = ids.iter().map(|id| (*id, result(id))).collect();
     if references == References::Delete {
-        forget(data, key, pending);
+        forget(data, key, pending)?;
     }
     let deleted: Vec<StreamId> =
         results.iter().filter(|(_, result)| **result == DELETED).map(|(id, _)| *id).collect();
     if !deleted.is_empty() {
-        data.mutate(&Mutation::StreamDelete { key: key.into(), ids: deleted });
+        data.mutate(&Mutation::StreamDelete { key: key.into(), ids: deleted })?;
     }
     Ok(results)
 }
@@ -143,10 +143,11 @@ fn last_read_by_all(stream: &Stream) -> StreamId {
 }
 
 /// Removes references of groups to entries.
-fn forget(data: &mut LockedSlots<'_>, key: &[u8], pending: PendingIds) {
+fn forget(data: &mut LockedSlots<'_>, key: &[u8], pending: PendingIds) -> Result<(), Refusal> {
     for (group, ids) in pending {
-        data.mutate(&Mutation::Acknowledge { key: key.into(), group: group.into(), ids });
+        data.mutate(&Mutation::Acknowledge { key: key.into(), group: group.into(), ids })?;
     }
+    Ok(())
 }
 
 /// Which of the oldest entries to remove.
@@ -185,17 +186,17 @@ impl Trim {
         };
         let (counters, removed) = (stream.counters(), count + others.len() as u64);
         if count > 0 {
-            data.mutate(&Mutation::StreamTrim { key: key.into(), count });
+            data.mutate(&Mutation::StreamTrim { key: key.into(), count })?;
         }
         if count > 0 && self.references == References::Delete {
             let forgetting = data.stream(key)?.map(|stream| forgetting_before_first_entry(key, stream));
-            data.mutate_all(&forgetting.unwrap_or_default());
+            data.mutate_all(&forgetting.unwrap_or_default())?;
         }
         if !others.is_empty() {
             // The greatest deleted ID stays as it is. All groups have read these entries, so their lag is
             // still known.
             let deletion = Mutation::StreamDelete { key: key.into(), ids: others };
-            data.mutate_all(&[deletion, Mutation::StreamSet { key: key.into(), counters }]);
+            data.mutate_all(&[deletion, Mutation::StreamSet { key: key.into(), counters }])?;
         }
         Ok(removed)
     }
@@ -280,7 +281,7 @@ pub fn xackdel(context: &mut DataContext<'_, '_>) -> CommandResult {
     let mut acknowledged: BTreeSet<StreamId> = ids.iter().copied().filter(is_pending).collect();
     if !acknowledged.is_empty() {
         let done = acknowledged.iter().copied().collect();
-        data.mutate(&Mutation::Acknowledge { key: key.into(), group: name.into(), ids: done });
+        data.mutate(&Mutation::Acknowledge { key: key.into(), group: name.into(), ids: done })?;
     }
     let results = delete(data, key, references, &acknowledged)?;
     reply.array(ids.len());

@@ -83,16 +83,16 @@ pub fn xgroup(context: &mut DataContext<'_, '_>) -> CommandResult {
             return Err(text("BUSYGROUP Consumer Group name already exists"));
         }
         if is_new_stream {
-            data.mutate(&Mutation::StreamSet { key: key.into(), counters: Counters::default() });
+            data.mutate(&Mutation::StreamSet { key: key.into(), counters: Counters::default() })?;
         }
-        data.mutate(&Mutation::GroupSet { key: stream_key, group: group_name, last_id: from, entries_read });
+        data.mutate(&Mutation::GroupSet { key: stream_key, group: group_name, last_id: from, entries_read })?;
         reply.ok();
         return Ok(());
     }
     if is(subcommand, "DESTROY") {
         let is_known = group.is_some();
         if is_known {
-            data.mutate(&Mutation::GroupDelete { key: stream_key, group: group_name });
+            data.mutate(&Mutation::GroupDelete { key: stream_key, group: group_name })?;
         }
         reply.integer(is_known.into());
         return Ok(());
@@ -100,7 +100,7 @@ pub fn xgroup(context: &mut DataContext<'_, '_>) -> CommandResult {
     let group = group.ok_or_else(|| no_group(key, name))?;
     if sets {
         let last_id = if arguments[4] == b"$" { last_id } else { id_or_end(arguments[4], 0)? };
-        data.mutate(&Mutation::GroupSet { key: stream_key, group: group_name, last_id, entries_read });
+        data.mutate(&Mutation::GroupSet { key: stream_key, group: group_name, last_id, entries_read })?;
         reply.ok();
         return Ok(());
     }
@@ -110,12 +110,12 @@ pub fn xgroup(context: &mut DataContext<'_, '_>) -> CommandResult {
     if is(subcommand, "CREATECONSUMER") {
         let at_ms = data.now_ms();
         if !is_known {
-            data.mutate(&Mutation::ConsumerSet { key: stream_key, group: group_name, consumer, at_ms });
+            data.mutate(&Mutation::ConsumerSet { key: stream_key, group: group_name, consumer, at_ms })?;
         }
         reply.integer((!is_known).into());
     } else if is(subcommand, "DELCONSUMER") {
         if is_known {
-            data.mutate(&Mutation::ConsumerDelete { key: stream_key, group: group_name, consumer });
+            data.mutate(&Mutation::ConsumerDelete { key: stream_key, group: group_name, consumer })?;
         }
         reply.count(pending);
     } else {
@@ -133,7 +133,7 @@ pub fn xack(context: &mut DataContext<'_, '_>) -> CommandResult {
     if exists {
         let ids = arguments[3..].iter().map(|text| id(text, 0)).collect::<CommandResult<Vec<_>>>()?;
         let (key, group) = (key.into(), group.into());
-        acknowledged = data.mutate(&Mutation::Acknowledge { key, group, ids }).changed;
+        acknowledged = data.mutate(&Mutation::Acknowledge { key, group, ids })?.changed;
     }
     reply.count(acknowledged);
     Ok(())

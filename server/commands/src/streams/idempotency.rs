@@ -116,7 +116,7 @@ pub fn xidmprecord(context: &mut DataContext<'_, '_>) -> CommandResult {
         Some(_) => return Err(text("ERR IID already exists for this producer with a different stream ID")),
         None => {
             let mutations: Vec<_> = message.remember(data, key, id)?.collect();
-            data.mutate_all(&mutations);
+            data.mutate_all(&mutations)?;
         }
     }
     reply.ok();
@@ -157,7 +157,7 @@ pub fn xcfgset(context: &mut DataContext<'_, '_>) -> CommandResult {
         names_max: names_max.unwrap_or(before.names_max),
     };
     if wanted != before || stream.idempotency().is_none() {
-        data.mutate(&set_retention(key, wanted));
+        data.mutate(&set_retention(key, wanted))?;
     }
     reply.ok();
     Ok(())

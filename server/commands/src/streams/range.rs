@@ -69,7 +69,7 @@ pub fn xdel(context: &mut DataContext<'_, '_>) -> CommandResult {
     let mut deleted = 0;
     if exists {
         let ids = arguments[2..].iter().map(|text| id(text, 0)).collect::<CommandResult<Vec<_>>>()?;
-        deleted = data.mutate(&Mutation::StreamDelete { key: key.into(), ids }).changed;
+        deleted = data.mutate(&Mutation::StreamDelete { key: key.into(), ids })?.changed;
     }
     reply.count(deleted);
     Ok(())
@@ -116,7 +116,7 @@ pub fn xsetid(context: &mut DataContext<'_, '_>) -> CommandResult {
     let before = stream.counters();
     let max_deleted = if max_deleted == StreamId::MIN { before.max_deleted } else { max_deleted };
     let counters = Counters { last_id, added: added.unwrap_or(before.added), max_deleted };
-    data.mutate(&Mutation::StreamSet { key: key.into(), counters });
+    data.mutate(&Mutation::StreamSet { key: key.into(), counters })?;
     reply.ok();
     Ok(())
 }

@@ -348,14 +348,14 @@ fn read_new(
     let names = || (key.into(), name.into(), consumer.into());
     if !claimed.is_empty() {
         let (key, group, consumer) = names();
-        data.mutate(&Mutation::Claim { key, group, consumer, at_ms, entries: claimed });
+        data.mutate(&Mutation::Claim { key, group, consumer, at_ms, entries: claimed })?;
     }
     if let Some(upto) = upto {
         let (key, group, consumer) = names();
         data.mutate(&match request.is_acknowledged {
             true => Mutation::GroupSet { key, group, last_id: upto, entries_read },
             false => Mutation::Deliver { key, group, consumer, at_ms, upto, entries_read },
-        });
+        })?;
     }
     if gets_pending {
         note_consumer_seen(data, key, (name, consumer), true)?;
@@ -373,7 +373,7 @@ pub fn create_consumer(
     if group_of(data, key, group)?.1.consumer(consumer).is_none() {
         let at_ms = data.now_ms();
         let (group, consumer) = (group.into(), consumer.into());
-        data.mutate(&Mutation::ConsumerSet { key: key.into(), group, consumer, at_ms });
+        data.mutate(&Mutation::ConsumerSet { key: key.into(), group, consumer, at_ms })?;
     }
     note_consumer_seen(data, key, (group, consumer), false)
 }
@@ -423,7 +423,7 @@ fn read_pending(
     reply.end_array(start, shown);
     if !entries.is_empty() {
         let (group, consumer_name) = (name.into(), consumer.into());
-        data.mutate(&Mutation::Claim { key: key.into(), group, consumer: consumer_name, at_ms, entries });
+        data.mutate(&Mutation::Claim { key: key.into(), group, consumer: consumer_name, at_ms, entries })?;
     }
     Ok(true)
 }

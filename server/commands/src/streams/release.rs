@@ -103,7 +103,7 @@ pub fn xnack(context: &mut DataContext<'_, '_>) -> CommandResult {
     }
     reply.count(entries.len());
     if !entries.is_empty() {
-        data.mutate(&Mutation::Release { key: key.into(), group: name.into(), entries });
+        data.mutate(&Mutation::Release { key: key.into(), group: name.into(), entries })?;
     }
     Ok(())
 }

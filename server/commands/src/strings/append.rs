@@ -17,7 +17,7 @@ pub fn append(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let (key, value) = (arguments[1], arguments[2]);
     let Some(string) = data.string(key)? else {
-        data.mutate(&Mutation::SetString { key: key.into(), value: value.into(), expiry: Expiry::Clear });
+        data.mutate(&Mutation::SetString { key: key.into(), value: value.into(), expiry: Expiry::Clear })?;
         reply.count(value.len());
         return Ok(());
     };
@@ -27,7 +27,7 @@ pub fn append(context: &mut DataContext<'_, '_>) -> CommandResult {
     if value.is_empty() {
         data.report_needless(&appending);
     } else {
-        data.mutate(&appending);
+        data.mutate(&appending)?;
     }
     reply.count(length + value.len());
     Ok(())
@@ -47,7 +47,7 @@ pub fn setrange(context: &mut DataContext<'_, '_>) -> CommandResult {
     }
     check_length(offset, value)?;
     check_growth(data, length, offset + value.len() as u64)?;
-    data.mutate(&Mutation::SpliceString { key: key.into(), offset, bytes: value.into() });
+    data.mutate(&Mutation::SpliceString { key: key.into(), offset, bytes: value.into() })?;
     reply.count(length.max(offset as usize + value.len()));
     Ok(())
 }

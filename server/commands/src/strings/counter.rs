@@ -43,7 +43,7 @@ fn add(context: &mut DataContext<'_, '_>, increment: i64) -> CommandResult {
     let Some(value) = current.checked_add(increment) else {
         return Err(CommandError::Overflow);
     };
-    data.mutate(&Mutation::SetInteger { key: key.into(), value });
+    data.mutate(&Mutation::SetInteger { key: key.into(), value })?;
     reply.integer(value);
     Ok(())
 }
@@ -65,7 +65,7 @@ pub fn incrbyfloat(context: &mut DataContext<'_, '_>) -> CommandResult {
     }
     let text = sum.to_string();
     let value = text.as_bytes();
-    data.mutate(&Mutation::SetString { key: key.into(), value: value.into(), expiry: Expiry::Keep });
+    data.mutate(&Mutation::SetString { key: key.into(), value: value.into(), expiry: Expiry::Keep })?;
     reply.bulk(value);
     Ok(())
 }

@@ -71,7 +71,7 @@ pub fn getdel(context: &mut DataContext<'_, '_>) -> CommandResult {
     let exists = string.is_some();
     reply_string(reply, string);
     if exists {
-        data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
+        data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command })?;
     }
     Ok(())
 }
@@ -91,14 +91,14 @@ pub fn getex(context: &mut DataContext<'_, '_>) -> CommandResult {
     match options.time {
         Some(time) => match time.at_ms(now_ms, "getex")? {
             at_ms if at_ms <= now_ms => {
-                data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
+                data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command })?;
             }
             at_ms => {
-                data.mutate_or_report(&Mutation::ExpireAt { key: key.into(), at_ms });
+                data.mutate_or_report(&Mutation::ExpireAt { key: key.into(), at_ms })?;
             }
         },
         None if options.persist && data.expiry_ms(key).is_some() => {
-            data.mutate(&Mutation::Persist { key: key.into() });
+            data.mutate(&Mutation::Persist { key: key.into() })?;
         }
         None => {}
     }

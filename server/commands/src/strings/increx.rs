@@ -4,7 +4,7 @@ use holdfast_protocol::command_table::arguments::{integer, is};
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_storage::mutation::{DeleteReason, Expiry, Mutation};
 use holdfast_storage::number::long_double::LongDouble;
-use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::slots::{LockedSlots, Refusal};
 use holdfast_storage::types::StringRef;
 
 use super::options::{AllowedOptions, SetOptions};
@@ -185,23 +185,30 @@ impl<'a> IncrexArguments<'a> {
     }
 
     /// Stores the new number and its expiry time.
-    fn store(&self, data: &mut LockedSlots<'_>, key: &[u8], value: &[u8], at_ms: Option<u64>) {
+    fn store(
+        &self,
+        data: &mut LockedSlots<'_>,
+        key: &[u8],
+        value: &[u8],
+        at_ms: Option<u64>,
+    ) -> Result<(), Refusal> {
         let keeps = self.only_first_expiry && data.expiry_ms(key).is_some();
         let expiry = match at_ms.filter(|_| !keeps) {
             Some(at_ms) if at_ms <= data.now_ms() => {
                 if data.get(key).is_some() {
-                    data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
+                    data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command })?;
                 }
-                return;
+                return Ok(());
             }
             Some(at_ms) => Expiry::At(at_ms),
             None => Expiry::Keep,
         };
-        data.mutate(&Mutation::SetString { key: key.into(), value: value.into(), expiry });
+        data.mutate(&Mutation::SetString { key: key.into(), value: value.into(), expiry })?;
         // A separate mutation, because it triggers its own keyspace event.
         if self.options.persist && data.expiry_ms(key).is_some() {
-            data.mutate(&Mutation::Persist { key: key.into() });
+            data.mutate(&Mutation::Persist { key: key.into() })?;
         }
+        Ok(())
     }
 }
 
@@ -228,7 +235,7 @@ pub fn increx(context: &mut DataContext<'_, '_>) -> CommandResult {
             let (now, added) = result.unwrap_or((current, LongDouble::ZERO));
             let now = now.to_string();
             if result.is_some() {
-                parsed.store(data, key, now.as_bytes(), limits.at_ms);
+                parsed.store(data, key, now.as_bytes(), limits.at_ms)?;
             }
             reply.array(2);
             reply.double_text(now.as_bytes());
@@ -244,7 +251,7 @@ pub fn increx(context: &mut DataContext<'_, '_>) -> CommandResult {
             let result = parsed.compute(current, increment, &limits)?;
             let (now, added) = result.unwrap_or((current, 0));
             if result.is_some() {
-                parsed.store(data, key, itoa::Buffer::new().format(now).as_bytes(), limits.at_ms);
+                parsed.store(data, key, itoa::Buffer::new().format(now).as_bytes(), limits.at_ms)?;
             }
             reply.array(2);
             reply.integer(now);

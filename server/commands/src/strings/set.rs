@@ -5,7 +5,7 @@
 use holdfast_protocol::command_table::arguments::at_least;
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_storage::mutation::{DeleteReason, Expiry, Mutation};
-use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::slots::{LockedSlots, Refusal};
 use holdfast_storage::types::ValueRef;
 
 use super::options::{AllowedOptions, SetOptions, TimeOption, ValueCondition, digest as digest_of};
@@ -18,7 +18,7 @@ pub fn set(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let (key, value) = (arguments[1], arguments[2]);
     if arguments.len() == 3 {
-        store(data, key, value, Expiry::Clear);
+        store(data, key, value, Expiry::Clear)?;
         reply.ok();
         return Ok(());
     }
@@ -32,7 +32,7 @@ pub fn set(context: &mut DataContext<'_, '_>) -> CommandResult {
         None => (options.only_new || options.only_existing) && options.only_new == data.get(key).is_some(),
     };
     if !refused {
-        store(data, key, value, expiry);
+        store(data, key, value, expiry)?;
     }
     match (options.get, refused) {
         (true, _) => {}
@@ -56,17 +56,18 @@ fn expiry_after(
 
 /// Sets the key. If the expiry time has already passed, deletes the key instead, so that replicas need not
 /// check the time themselves.
-fn store(data: &mut LockedSlots<'_>, key: &[u8], value: &[u8], expiry: Expiry) {
+fn store(data: &mut LockedSlots<'_>, key: &[u8], value: &[u8], expiry: Expiry) -> Result<(), Refusal> {
     match expiry {
         Expiry::At(at_ms) if at_ms <= data.now_ms() => {
             if data.get(key).is_some() {
-                data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
+                data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command })?;
             }
         }
         _ => {
-            data.mutate(&Mutation::SetString { key: key.into(), value: value.into(), expiry });
+            data.mutate(&Mutation::SetString { key: key.into(), value: value.into(), expiry })?;
         }
     }
+    Ok(())
 }
 
 /// SETNX key value
@@ -74,7 +75,7 @@ pub fn setnx(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let is_new = data.get(arguments[1]).is_none();
     if is_new {
-        store(data, arguments[1], arguments[2], Expiry::Clear);
+        store(data, arguments[1], arguments[2], Expiry::Clear)?;
     }
     reply.integer(is_new.into());
     Ok(())
@@ -99,7 +100,7 @@ fn set_until(
 ) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let at_ms = time.at_ms(data.now_ms(), command)?;
-    store(data, arguments[1], arguments[3], Expiry::At(at_ms));
+    store(data, arguments[1], arguments[3], Expiry::At(at_ms))?;
     reply.ok();
     Ok(())
 }
@@ -109,14 +110,14 @@ pub fn getset(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let (key, value) = (arguments[1], arguments[2]);
     reply_string(reply, data.string(key)?);
-    store(data, key, value, Expiry::Clear);
+    store(data, key, value, Expiry::Clear)?;
     Ok(())
 }
 
 /// `MSET key value [key value …]`
 pub fn mset(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    store_pairs(data, pairs(arguments)?);
+    store_pairs(data, pairs(arguments)?)?;
     reply.ok();
     Ok(())
 }
@@ -127,7 +128,7 @@ pub fn msetnx(context: &mut DataContext<'_, '_>) -> CommandResult {
     let pairs = pairs(arguments)?;
     let all_new = pairs.chunks_exact(2).all(|pair| data.get(pair[0]).is_none());
     if all_new {
-        store_pairs(data, pairs);
+        store_pairs(data, pairs)?;
     }
     reply.integer(all_new.into());
     Ok(())
@@ -140,10 +141,11 @@ fn pairs<'r, 'a>(arguments: &'r [&'a [u8]]) -> CommandResult<&'r [&'a [u8]]> {
     Ok(&arguments[1..])
 }
 
-fn store_pairs(data: &mut LockedSlots<'_>, pairs: &[&[u8]]) {
+fn store_pairs(data: &mut LockedSlots<'_>, pairs: &[&[u8]]) -> Result<(), Refusal> {
     for pair in pairs.chunks_exact(2) {
-        store(data, pair[0], pair[1], Expiry::Clear);
+        store(data, pair[0], pair[1], Expiry::Clear)?;
     }
+    Ok(())
 }
 
 /// `MSETEX numkeys key value [key value …] [NX|XX] [EX seconds|PX milliseconds|EXAT time|PXAT
@@ -164,7 +166,9 @@ pub fn msetex(context: &mut DataContext<'_, '_>) -> CommandResult {
     };
     let are_set = pairs.clone().all(fits);
     if are_set {
-        pairs.for_each(|pair| store(data, pair[0], pair[1], expiry));
+        for pair in pairs {
+            store(data, pair[0], pair[1], expiry)?;
+        }
     }
     reply.integer(are_set.into());
     Ok(())
@@ -185,25 +189,24 @@ pub fn delex(context: &mut DataContext<'_, '_>) -> CommandResult {
         },
         _ => return Err(CommandError::wrong_arity(arguments)),
     };
-    delete_if(context, goes);
-    Ok(())
+    delete_if(context, goes)
 }
 
 /// DELIFEQ key value
 pub fn delifeq(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, .. } = context;
     let goes = ValueCondition::Equal(arguments[2]).is_met(data.string(arguments[1])?)?;
-    delete_if(context, goes);
-    Ok(())
+    delete_if(context, goes)
 }
 
-fn delete_if(context: &mut DataContext<'_, '_>, goes: bool) {
+fn delete_if(context: &mut DataContext<'_, '_>, goes: bool) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];
     if goes {
-        data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command });
+        data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command })?;
     }
     reply.integer(goes.into());
+    Ok(())
 }
 
 /// DIGEST key: replies with the digest that IFDEQ and IFDNE compare.

@@ -279,7 +279,7 @@ fn call_handler(id: CommandId, context: &mut DataContext<'_, '_>) -> CommandResu
 fn delete_expired<'a>(data: &mut LockedSlots<'_>, keys: impl Iterator<Item = &'a [u8]>) -> bool {
     for key in keys {
         if data.keyspace(key).is_expired(key, data.now_ms()) {
-            data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Expired });
+            data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Expired }).unwrap();
         }
     }
     data.has_changes()

@@ -98,6 +98,9 @@ pub enum CommandError {
     ClusterDownUnbound,
     /// This server does not run in cluster mode.
     ClusterDisabled,
+    /// The slots have refused a change. The server replaces this error by [`Self::refused`] when the handler
+    /// has returned.
+    Refused(Refusal),
     /// A write was sent to a replica.
     ReadOnly,
     /// The data is still being loaded.
@@ -159,6 +162,13 @@ impl From<RunAgain> for CommandError {
     }
 }
 
+impl From<Refusal> for CommandError {
+    #[cold]
+    fn from(why: Refusal) -> Self {
+        Self::Refused(why)
+    }
+}
+
 // Every command returns a `Result` with this error, so it must stay small.
 const _: () = assert!(size_of::<CommandError>() <= 32);
 
@@ -170,6 +180,7 @@ impl CommandError {
             self,
             Self::OwnLimit(_)
                 | Self::Aborted(_)
+                | Self::Refused(Refusal::NoMemory | Refusal::NoSpace)
                 | Self::Oom
                 | Self::Misconf(_)
                 | Self::NoReplicas
@@ -242,7 +253,7 @@ impl CommandError {
         Self::Misconf(reason.to_string().into())
     }
 
-    /// The error for a command whose change was refused.
+    /// The error that a client gets for a command whose change was refused.
     pub fn refused(why: Refusal) -> Self {
         match why {
             Refusal::Closed | Refusal::ImportTarget => Self::ReadOnly,
@@ -310,6 +321,7 @@ impl fmt::Display for CommandError {
             Self::ClusterDownReadOnly => "CLUSTERDOWN The cluster is down and only accepts read commands",
             Self::ClusterDownUnbound => "CLUSTERDOWN Hash slot not served",
             Self::ClusterDisabled => "ERR This instance has cluster support disabled",
+            Self::Refused(why) => return Self::refused(*why).fmt(f),
             Self::ReadOnly => "READONLY You can't write against a read only replica.",
             Self::Loading => "LOADING holdfast is loading the dataset in memory",
             Self::MasterDown => {

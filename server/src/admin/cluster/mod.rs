@@ -83,7 +83,7 @@ fn flush_slot(context: &mut NodeContext<'_, '_, '_>, slot: &[u8], how: &[&[u8]])
     if !how.iter().all(|word| is(word, "ASYNC") || is(word, "SYNC")) {
         return Err(CommandError::Syntax);
     }
-    context.call.data.flush_all_databases(slot);
+    context.call.data.flush_all_databases(slot)?;
     context.call.reply.ok();
     Ok(())
 }

@@ -371,7 +371,11 @@ impl Migration {
             return Ok(None);
         }
         node.tracking.begin_request(self.client);
-        data.mutate(&Mutation::Delete { key: (&*entry.key).into(), reason: DeleteReason::Command });
+        let deletion = Mutation::Delete { key: (&*entry.key).into(), reason: DeleteReason::Command };
+        if data.mutate(&deletion).is_err() {
+            // The key stays here, for example because this node has become a standby. The client is told so.
+            return Ok(None);
+        }
         blocking::commit_and_serve(node, data, events.as_ref()).map(Some)
     }
 }

@@ -221,7 +221,10 @@ fn note_needs(node: &Node, Read { standby, needed_lsn: lsn, format_level, .. }: 
     }
     // A late request of the former standby must not make a new standby keep log.
     if notes.role.standing.takes_writes() {
-        set_needs(&mut data, standby, Some(Needs { lsn, heard_ms, format_level }));
+        if set_needs(&mut data, standby, Some(Needs { lsn, heard_ms, format_level })).is_err() {
+            // A handover has begun since the check above. Nothing is noted, and a later request tries again.
+            return Ok(());
+        }
         *node.standby.notes.lock() = notes;
     }
     data.commit()
@@ -235,7 +238,7 @@ fn note_needs(node: &Node, Read { standby, needed_lsn: lsn, format_level, .. }: 
 pub fn forget(node: &Node, context: &mut DataContext<'_, '_>, standby: &[u8]) -> CommandResult {
     let standby = String::from_utf8_lossy(standby).parse::<ShardId>().map_err(failed)?;
     let was_known = under_locks(node, context.data, &[SlotId::default()], |data| {
-        set_needs(data, Id(standby.0), None);
+        set_needs(data, Id(standby.0), None)?;
         Ok(data.has_changes())
     })?;
     context.reply.integer(was_known.into());

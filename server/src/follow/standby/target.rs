@@ -10,7 +10,8 @@ use holdfast_ids::{ClusterId, SlotId};
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_protocol::resp::ReplyWriter;
 use holdfast_storage::log::{LogHealth, ReplyPoint};
-use holdfast_storage::slots::LockedSlots;
+use holdfast_storage::migration::MigrationError;
+use holdfast_storage::slots::{LockedSlots, Refusal};
 use holdfast_storage::standby::format::{Id, Needs, Opened, Phase, Role, SlotList, Standing, State, Step};
 use holdfast_storage::standby::source::position_at;
 use holdfast_storage::standby::steps::{self, Comparisons, Notes, StepError};
@@ -105,15 +106,20 @@ impl Transition {
 }
 
 /// Notes where in its log this master begins to take writes, and returns that LSN.
-fn note_opening(node: &Node, data: &mut LockedSlots<'_>, was: Standing, slots: &SlotList) -> u64 {
+fn note_opening(
+    node: &Node,
+    data: &mut LockedSlots<'_>,
+    was: Standing,
+    slots: &SlotList,
+) -> Result<u64, Refusal> {
     let log = node.store.log();
     let position = position_at(&log.epoch_history(), log.end().lsn);
-    steps::open(data, &Opened { position, slots: slots.clone() }, was.phase == Phase::Following);
-    position.lsn
+    steps::open(data, &Opened { position, slots: slots.clone() }, was.phase == Phase::Following)?;
+    Ok(position.lsn)
 }
 
-fn raise_tokens(data: &mut LockedSlots<'_>, slots: &SlotList, to: &Role) {
-    slots.slots().for_each(|slot| data.raise_tokens(slot, to.tokens));
+fn raise_tokens(data: &mut LockedSlots<'_>, slots: &SlotList, to: &Role) -> Result<(), Refusal> {
+    slots.slots().try_for_each(|slot| data.raise_tokens(slot, to.tokens))
 }
 
 /// HF.STANDBY CHANGE from to steps: if the role is `from`, sets it to `to` and applies the steps. Answers
@@ -138,25 +144,27 @@ pub fn change(
             Transition::Switch => {
                 // The old source continues from here.
                 let needs = Needs {
-                    lsn: note_opening(node, data, was, &slots),
+                    lsn: note_opening(node, data, was, &slots)?,
                     heard_ms: data.now_ms(),
                     format_level: 0,
                 };
-                steps::set_needs(data, to.peer, Some(needs));
-                raise_tokens(data, &slots, to);
+                steps::set_needs(data, to.peer, Some(needs))?;
+                raise_tokens(data, &slots, to)?;
             }
             Transition::Promotion => {
                 // The old source is copied anew, and may have given tokens that never arrived here.
-                note_opening(node, data, was, &slots);
-                steps::set_needs(data, to.peer, None);
-                raise_tokens(data, &slots, to);
-                slots.slots().for_each(|slot| locks::renew_tokens(data, slot, TOKENS_MIN..=to.tokens));
+                note_opening(node, data, was, &slots)?;
+                steps::set_needs(data, to.peer, None)?;
+                raise_tokens(data, &slots, to)?;
+                for slot in slots.slots() {
+                    locks::renew_tokens(data, slot, TOKENS_MIN..=to.tokens)?;
+                }
             }
-            Transition::NextTerm => raise_tokens(data, &slots, to),
+            Transition::NextTerm => raise_tokens(data, &slots, to)?,
             Transition::Closing | Transition::Other => {}
         }
         steps::apply(data, batch, None).map_err(failed)?;
-        steps::set_role(data, to);
+        steps::set_role(data, to)?;
         // What the attached service knows of the notes is outdated.
         node.standby.attached.lock().take_if(|_| is.phase != was.phase || !batch.is_empty());
         let survey = survey(node, &slots, |id, look| look(data.slot(id)));
@@ -219,7 +227,7 @@ pub fn follow_registry(node: &Arc<Node>) {
             if is_due(role.standing) && !data.is_import_target() {
                 let standing = Standing { phase: Phase::Fenced, term: registered.term, ..role.standing };
                 let (peer, peer_name) = (Id(registered.peer.0), registered.peer_name.clone());
-                steps::set_role(data, &Role { standing, peer, peer_name, kept: None, ..role });
+                steps::set_role(data, &Role { standing, peer, peer_name, kept: None, ..role })?;
             }
             Ok(())
         });
@@ -233,7 +241,8 @@ pub fn follow_registry(node: &Arc<Node>) {
 pub fn scripts(node: &Node, context: &mut DataContext<'_, '_>, texts: &[&[u8]]) -> CommandResult {
     check_space(node, texts.iter().map(|text| text.len()).sum())?;
     atomically(node, context.data, &[SlotId::default()], |data, notes| {
-        check_following(&notes).map(|()| scripting::stored::replace(node, data, texts))
+        check_following(&notes)?;
+        scripting::stored::replace(node, data, texts)
     })?;
     context.reply.ok();
     Ok(())
@@ -296,6 +305,7 @@ pub fn apply(
     check_space(node, batch.len())?;
     let refused = |error: StepError| match error {
         StepError::Space => CommandError::misconf(&LogHealth::NoSpace),
+        StepError::Refused(why) | StepError::Record(MigrationError::Refused(why)) => why.into(),
         StepError::Memory => text(error.to_string()),
         _ if error.is_newer() => text(format!("NEWER {error}")),
         StepError::Format(_) | StepError::Record(_) => text(format!("DIFFERS {error}")),

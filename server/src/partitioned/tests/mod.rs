@@ -640,7 +640,8 @@ fn commands_that_refuse_a_partitioned_set_say_why_and_leave_nothing_behind() {
     let member = Directory::new(SetId(1)).to_member();
     let entries =
         [(holdfast_commands::partitioned_set::DIRECTORY_SCORE, member[..].into())].into_iter().collect();
-    data.mutate(&holdfast_storage::mutation::Mutation::SortedSetAdd { key: b"{a}set"[..].into(), entries });
+    data.mutate(&holdfast_storage::mutation::Mutation::SortedSetAdd { key: b"{a}set"[..].into(), entries })
+        .unwrap();
     data.commit().unwrap();
     client.call("SET {a}other 1");
     let refusal = client.call("MIGRATE 127.0.0.1 1  0 10 KEYS {a}other {a}set");

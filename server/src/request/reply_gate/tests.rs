@@ -52,7 +52,7 @@ impl Rig {
     fn write(&self) -> Lsn {
         let mut scratch = Scratch::default();
         let mut data = self.store.lock(&[SlotId::from_key(b"k")], 1, &mut scratch);
-        data.mutate(&Mutation::SetInteger { key: b"k".as_slice().into(), value: 1 });
+        data.mutate(&Mutation::SetInteger { key: b"k".as_slice().into(), value: 1 }).unwrap();
         data.commit().unwrap()
     }
 

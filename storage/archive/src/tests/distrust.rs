@@ -252,7 +252,7 @@ fn a_time_that_came_twice_is_refused_until_the_operator_says_which_is_meant() {
         let first = shard.restore_point().1;
         shard.change(SlotId::from_key(b"during"), |data| {
             data.set_now_ms(wall_clock_ms() + DAY_MS);
-            data.mutate(&Mutation::SetInteger { key: b"during"[..].into(), value: 1 });
+            data.mutate(&Mutation::SetInteger { key: b"during"[..].into(), value: 1 }).unwrap();
         });
         shard.push("orders");
         if uploads_between {
@@ -474,7 +474,7 @@ fn a_write_with_a_wrong_time_is_not_left_out_silently_when_no_other_follows_soon
     shard.push("early");
     shard.change(SlotId::from_key(b"during"), |data| {
         data.set_now_ms(wall_clock_ms() + DAY_MS);
-        data.mutate(&Mutation::SetInteger { key: b"during"[..].into(), value: 1 });
+        data.mutate(&Mutation::SetInteger { key: b"during"[..].into(), value: 1 }).unwrap();
     });
     let after_ms = wall_clock_ms();
     for _ in 0..2 {

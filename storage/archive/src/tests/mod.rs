@@ -76,7 +76,7 @@ impl Shard {
     }
 
     fn mutate(&self, mutation: &Mutation<'_>) {
-        self.change(SlotId::from_key(mutation.key().unwrap()), |data| _ = data.mutate(mutation));
+        self.change(SlotId::from_key(mutation.key().unwrap()), |data| _ = data.mutate(mutation).unwrap());
     }
 
     fn set(&self, key: &str, value: &[u8]) {
@@ -284,7 +284,7 @@ fn lost_writes_can_be_restored_whether_the_new_master_continues_the_timeline_or_
         let mut scratch = Scratch::default();
         let mut data =
             shard.store.lock(&[SlotId::from_key(b"key")], wall_clock_ms() - behind_ms, &mut scratch);
-        _ = data.mutate(&Mutation::SetInteger { key: b"key"[..].into(), value: 1 });
+        data.mutate(&Mutation::SetInteger { key: b"key"[..].into(), value: 1 }).unwrap();
         let common = data.commit().unwrap();
         shard.push("list");
         shard.upload(RARELY);
@@ -366,7 +366,7 @@ fn an_older_directory_that_begins_an_epoch_hides_none_of_the_later_moments() {
     let mut shard = Shard::open(directory.path(), &objects);
     shard.change(SlotId::from_key(b"key"), |data| {
         data.set_now_ms(wall_clock_ms() - 86_400_000);
-        data.mutate(&Mutation::SetInteger { key: b"key"[..].into(), value: 1 });
+        data.mutate(&Mutation::SetInteger { key: b"key"[..].into(), value: 1 }).unwrap();
     });
     let yesterday = shard.store.log().end().lsn;
     shard.set("key", b"today");
@@ -508,7 +508,7 @@ fn a_cut_at_any_two_records_of_a_migration_neither_loses_nor_doubles_the_slot() 
     of_from.push((end(&from), 2));
     finish_old_migrations(&to.store, &|_| SlotOwner::ThisShard).unwrap();
     of_to.push((end(&to), 3));
-    to.change(slot, |data| _ = data.flush_slot(slot));
+    to.change(slot, |data| _ = data.flush_slot(slot).unwrap());
     from.upload(RARELY);
     to.upload(RARELY);
     let length = |here: Lsn, there: Lsn| {

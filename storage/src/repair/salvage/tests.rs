@@ -130,7 +130,7 @@ fn the_other_key_of_a_command_that_is_lost_in_part_is_named() {
         let mut held = store.lock(&slots, 1, &mut scratch);
         for (slot, key) in keys {
             let (key, value) = (key.into(), vec![b'd'; 500].into());
-            held.mutate_in(slot, &Mutation::SetString { key, value, expiry: Expiry::Clear });
+            held.mutate_in(slot, &Mutation::SetString { key, value, expiry: Expiry::Clear }).unwrap();
         }
         held.commit().unwrap();
         write(&store, "e");

@@ -23,15 +23,26 @@ use crate::slots::records::{SlotRecords, Stamp};
 use crate::slots::slot::Slot;
 use crate::slots::writers::WriterNumber;
 
+// Every write returns this, so it must stay small.
+const _: () = assert!(size_of::<Result<Applied, Refusal>>() <= 24);
+
+/// Marks a branch that refuses a change as unlikely.
+#[cold]
+fn refuse(why: Refusal) -> Result<(), Refusal> {
+    Err(why)
+}
+
 impl LockedSlots<'_> {
-    /// Applies the mutation and, if it changed something, adds it to the command's record. A refused mutation
-    /// does nothing, and [`LockedSlots::take_refusal`] says why: the slots are closed to commands, so only
-    /// their master's log may change them, or the log's disk has no space for the record.
+    /// Applies the mutation and, if it changed something, adds it to the command's record.
+    ///
+    /// # Errors
+    /// When the mutation is refused, for example because the log's disk has no space for the record. The
+    /// caller must make no further change, and must not report success.
     ///
     /// # Panics
     /// When the mutation contradicts the state. That is a bug: a command must read the state before it
     /// decides on a mutation.
-    pub fn mutate(&mut self, mutation: &Mutation<'_>) -> Applied {
+    pub fn mutate(&mut self, mutation: &Mutation<'_>) -> Result<Applied, Refusal> {
         let key = mutation.key().expect("a mutation of a key; see flush_slot");
         let position = self.position_of_key(key);
         self.mutate_at(position, mutation)
@@ -39,31 +50,36 @@ impl LockedSlots<'_> {
 
     /// As [`Self::mutate`], for a key that is kept in slot `id` regardless of its hash
     /// ([`DatabaseId::SYSTEM`]).
-    pub fn mutate_in(&mut self, id: SlotId, mutation: &Mutation<'_>) -> Applied {
+    pub fn mutate_in(&mut self, id: SlotId, mutation: &Mutation<'_>) -> Result<Applied, Refusal> {
         let position = self.position(id).expect("a command touches only the slots it holds");
         self.mutate_at(position, mutation)
     }
 
     /// As [`Self::mutate`], for changes of the JSON document at `key`. It makes all of them, or none if the
     /// log's disk has no space for all.
-    pub fn edit_json(&mut self, key: &[u8], edits: &[(Place, Edit<'_>)]) {
+    pub fn edit_json(&mut self, key: &[u8], edits: &[(Place, Edit<'_>)]) -> Result<(), Refusal> {
         let mutations = edits.iter().map(|(place, edit)| json::mutation_of(key, place, edit));
-        if self.has_room_for(mutations.clone().map(|mutation| mutation.bytes_max()).sum()) {
-            let position = self.position_of_key(key);
-            for (mutation, (place, edit)) in mutations.zip(edits) {
-                self.mutate_by(position, &mutation, |keys| json::apply_edit(keys, key, place, edit));
-            }
+        self.has_room_for(mutations.clone().map(|mutation| mutation.bytes_max()).sum())?;
+        let position = self.position_of_key(key);
+        for (mutation, (place, edit)) in mutations.zip(edits) {
+            self.mutate_by(position, &mutation, |keys| json::apply_edit(keys, key, place, edit))?;
         }
+        Ok(())
     }
 
     /// Deletes fields of a hash because they have expired, and counts them.
-    pub fn expire_fields<'f>(&mut self, key: &'f [u8], fields: impl Iterator<Item = &'f [u8]>) {
+    pub fn expire_fields<'f>(
+        &mut self,
+        key: &'f [u8],
+        fields: impl Iterator<Item = &'f [u8]>,
+    ) -> Result<(), Refusal> {
         let fields = fields.map(Into::into).collect();
-        let applied = self.mutate(&Mutation::FieldsExpired { key: key.into(), fields });
+        let applied = self.mutate(&Mutation::FieldsExpired { key: key.into(), fields })?;
         self.slots.expired_fields.fetch_add(applied.changed as u64, Ordering::Relaxed);
+        Ok(())
     }
 
-    pub(super) fn mutate_at(&mut self, position: usize, mutation: &Mutation<'_>) -> Applied {
+    pub(super) fn mutate_at(&mut self, position: usize, mutation: &Mutation<'_>) -> Result<Applied, Refusal> {
         self.mutate_by(position, mutation, |keys| apply(keys, mutation))
     }
 
@@ -73,7 +89,7 @@ impl LockedSlots<'_> {
         position: usize,
         mutation: &Mutation<'_>,
         change: impl FnOnce(&mut Keyspace) -> Result<Applied, ApplyError>,
-    ) -> Applied {
+    ) -> Result<Applied, Refusal> {
         self.change_by::<true>(position, mutation, change)
     }
 
@@ -85,31 +101,37 @@ impl LockedSlots<'_> {
         position: usize,
         mutation: &Mutation<'_>,
         change: impl FnOnce(&mut Keyspace) -> Result<Applied, ApplyError>,
-    ) -> Applied {
-        match self.try_mutate_by::<RECORDS>(position, mutation, change) {
+    ) -> Result<Applied, Refusal> {
+        let bytes = mutation.bytes_max();
+        if RECORDS {
+            self.admits_mutation(mutation, bytes)?;
+        }
+        match self.apply_admitted::<RECORDS>(position, mutation, bytes, change) {
             Ok(applied) => {
                 // Not for mutations from another node, whose records have these effects already.
                 if self.held[position].slot.may_have_watchers() && applied.changed > 0 {
-                    self.follow_pops(position, mutation);
+                    self.follow_pops(position, mutation)?;
                 }
-                applied
+                Ok(applied)
             }
             Err(error) => panic!("a command made a mutation that contradicts the state: {error}"),
         }
     }
 
-    /// As [`Self::mutate_in`], for a mutation from another node: one that contradicts the state is an error,
-    /// not a panic.
+    /// As [`Self::mutate_in`], for a mutation from another node: one that contradicts the state is the
+    /// inner error, not a panic.
     pub(crate) fn try_mutate_in(
         &mut self,
         id: SlotId,
         mutation: &Mutation<'_>,
-    ) -> Result<Applied, ApplyError> {
+    ) -> Result<Result<Applied, ApplyError>, Refusal> {
         let position = self.position(id).expect("a command touches only the slots it holds");
         if self.awaits_upgrade(mutation.format_level()) {
-            return Err(ApplyError::UpgradeUnfinished(mutation.name()));
+            return Ok(Err(ApplyError::UpgradeUnfinished(mutation.name())));
         }
-        self.try_mutate_by::<true>(position, mutation, |keys| apply(keys, mutation))
+        let bytes = mutation.bytes_max();
+        self.admits(bytes)?;
+        Ok(self.apply_admitted::<true>(position, mutation, bytes, |keys| apply(keys, mutation)))
     }
 
     /// Whether nothing of this level may be logged yet, because the version before this one could not read
@@ -121,36 +143,45 @@ impl LockedSlots<'_> {
             && !sabotage::is_on(Switch::UpgradeNotAwaited)
     }
 
-    /// Whether changes with this many bytes of records may be made. If not, the command is refused.
+    /// Checks that changes with this many bytes of records may be made.
     #[inline]
-    pub(super) fn admits(&mut self, bytes: usize) -> bool {
-        if !self.may_change {
-            self.refused = Some(Refusal::Closed);
-        } else if self.is_import_target() && !self.scratch.is_of_import && self.database != DatabaseId::SYSTEM
-        {
-            // Checked under the locks, or a write that was admitted just before a switch would be lost.
-            self.refused = Some(Refusal::ImportTarget);
-        }
-        self.refused.is_none() && self.has_room_for(bytes)
+    pub(super) fn admits(&mut self, bytes: usize) -> Result<(), Refusal> {
+        self.check_open()?;
+        self.has_room_for(bytes)
     }
 
-    fn try_mutate_by<const RECORDS: bool>(
+    /// As [`Self::admits`], and checks that the mutation does not need a higher format level.
+    #[inline]
+    fn admits_mutation(&mut self, mutation: &Mutation<'_>, bytes: usize) -> Result<(), Refusal> {
+        self.check_open()?;
+        // Nearly always the first comparison decides, which saves a look at the mutation.
+        if self.slots.format_level() < FormatLevel::newest() && self.awaits_upgrade(mutation.format_level()) {
+            return refuse(Refusal::UpgradeUnfinished);
+        }
+        self.has_room_for(bytes)
+    }
+
+    /// Checks that this command may change the selected database.
+    #[inline]
+    pub(super) fn check_open(&self) -> Result<(), Refusal> {
+        if !self.may_change {
+            return refuse(Refusal::Closed);
+        }
+        // Checked under the locks, or a write that was admitted just before a switch would be lost.
+        if self.is_import_target() && !self.scratch.is_of_import && self.database != DatabaseId::SYSTEM {
+            return refuse(Refusal::ImportTarget);
+        }
+        Ok(())
+    }
+
+    /// Applies a mutation that has been admitted, and whose record takes at most `bytes`.
+    fn apply_admitted<const RECORDS: bool>(
         &mut self,
         position: usize,
         mutation: &Mutation<'_>,
+        bytes: usize,
         change: impl FnOnce(&mut Keyspace) -> Result<Applied, ApplyError>,
     ) -> Result<Applied, ApplyError> {
-        let bytes = mutation.bytes_max();
-        // Nearly always the first comparison decides, which saves a look at the mutation.
-        if RECORDS
-            && self.slots.format_level() < FormatLevel::newest()
-            && self.awaits_upgrade(mutation.format_level())
-        {
-            self.refused = Some(Refusal::UpgradeUnfinished);
-        }
-        if RECORDS && !self.admits(bytes) {
-            return Ok(Applied::default());
-        }
         let held = &mut self.held[position];
         self.scratch.uncommitted.before_change(&held.slot);
         let applied = match self
@@ -207,12 +238,6 @@ impl LockedSlots<'_> {
             && !self.log.positions().lacks_replicas()
     }
 
-    /// Why a change was refused since the last call. The command must then be answered with an error.
-    #[inline]
-    pub fn take_refusal(&mut self) -> Option<Refusal> {
-        std::mem::take(&mut self.refused)
-    }
-
     /// Whether the command has changed anything so far.
     pub fn has_changes(&self) -> bool {
         self.has_changes
@@ -240,31 +265,31 @@ impl LockedSlots<'_> {
     /// A fencing token greater than any that a master of any shard has issued for the slot of `key`
     /// ([`holdfast_ids::TokenBase`]). It counts the slot's next record, which the caller has to write. That
     /// record has to be durable before a client sees the number.
-    pub fn fencing_token(&mut self, key: &[u8]) -> i64 {
+    pub fn fencing_token(&mut self, key: &[u8]) -> Result<i64, Refusal> {
         let position = self.position_of_key(key);
-        self.raise_tokens(self.held[position].id, 0);
-        self.held[position].slot.next_token(self.log.token_base())
+        self.raise_tokens(self.held[position].id, 0)?;
+        Ok(self.held[position].slot.next_token(self.log.token_base()))
     }
 
     /// Makes the next fencing tokens of a held slot greater than `given`, unless they already are.
-    pub fn raise_tokens(&mut self, id: SlotId, given: i64) {
+    pub fn raise_tokens(&mut self, id: SlotId, given: i64) -> Result<(), Refusal> {
         let position = self.position(id).expect("a command touches only the slots it holds");
         let (note, sequence) = (TokenNote::of(self.notes(id)), self.held[position].slot.sequence);
         // The time that has passed must not go into the note's offset, or a later base would count it again.
         let base = self.log.token_base().at(if given > 0 { self.now_ms } else { 0 });
         let raised = note.above(sequence, base, given);
         if raised != note {
-            let selected = std::mem::replace(&mut self.database, DatabaseId::SYSTEM);
-            self.mutate_at(position, &raised.mutation());
-            self.database = selected;
+            self.in_database(DatabaseId::SYSTEM, |data| data.mutate_at(position, &raised.mutation()))?;
         }
+        Ok(())
     }
 
     /// As [`Self::mutate`], followed by [`Self::report_needless`] if everything was as wanted already.
-    pub fn mutate_or_report(&mut self, mutation: &Mutation<'_>) {
-        if self.mutate(mutation).changed == 0 && self.refused.is_none() {
+    pub fn mutate_or_report(&mut self, mutation: &Mutation<'_>) -> Result<(), Refusal> {
+        if self.mutate(mutation)?.changed == 0 {
             self.report_needless(mutation);
         }
+        Ok(())
     }
 
     /// Tells watchers, caches and the listener of a mutation that is not applied or logged, because it would

@@ -214,10 +214,10 @@ mod tests {
         assert_eq!(data.next_slot_with_keys(0), None);
         let key = || b"key".as_slice().into();
         for id in [ids[100], ids[5000], ids[10_000]] {
-            data.mutate_in(id, &Mutation::SetInteger { key: key(), value: 1 });
+            data.mutate_in(id, &Mutation::SetInteger { key: key(), value: 1 }).unwrap();
             assert_eq!(data.next_slot_with_keys(0), Some(ids[100]));
         }
-        data.mutate_in(ids[100], &Mutation::Delete { key: key(), reason: DeleteReason::Command });
+        data.mutate_in(ids[100], &Mutation::Delete { key: key(), reason: DeleteReason::Command }).unwrap();
         assert_eq!((data.next_slot_with_keys(0), data.key_count()), (Some(ids[5000]), 2));
         let mut rng = fastrand::Rng::with_seed(1);
         let drawn = std::collections::BTreeSet::from_iter((0..50).map(|_| data.slot_of_random_key(&mut rng)));
@@ -245,7 +245,9 @@ mod tests {
             });
             has_waited.recv().expect("the other command is kept out");
             assert!(script.hold(wanted));
-            script.mutate_in(wanted, &Mutation::SetInteger { key: b"key".as_slice().into(), value: 1 });
+            script
+                .mutate_in(wanted, &Mutation::SetInteger { key: b"key".as_slice().into(), value: 1 })
+                .unwrap();
             script.commit().unwrap();
             assert_eq!(other.join().unwrap(), Some(1));
         });
@@ -259,7 +261,7 @@ mod tests {
         let mut data = store.lock_for_script(&ids[..2], 1, &mut scratch);
         for id in ids {
             assert!(data.hold(id));
-            data.mutate_in(id, &Mutation::SetInteger { key: b"key".as_slice().into(), value: 1 });
+            data.mutate_in(id, &Mutation::SetInteger { key: b"key".as_slice().into(), value: 1 }).unwrap();
         }
         assert_eq!(ids.map(|id| data.position(id)), [0, 1, 2, 3, 4].map(Some));
         let next = [0, 11, 21, 40, 41, 51].map(|from| data.next_slot_with_keys(from).map(SlotId::number));

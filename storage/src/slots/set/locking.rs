@@ -82,7 +82,6 @@ impl Slots {
             visited_lsn: Cell::default(),
             lookups: Cell::default(),
             may_change,
-            refused: None,
             may_refuse: false,
             has_changes: false,
             listener: None,

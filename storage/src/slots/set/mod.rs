@@ -135,8 +135,6 @@ pub struct LockedSlots<'a> {
     lookups: Cell<Lookups>,
     /// Whether commands may change the slots ([`Slots::close_to_commands`]).
     may_change: bool,
-    /// A change of the present command was refused. Its further changes are ignored.
-    refused: Option<Refusal>,
     /// The present command may be refused, because it has changed nothing yet.
     may_refuse: bool,
     /// The command has changed something that is not in the log yet.
@@ -179,7 +177,7 @@ impl<'a> LockedSlots<'a> {
 
 impl LockedSlots<'_> {
     /// A command begins. The listener attributes the following changes to `request`. If the log's disk has no
-    /// space for them, they are refused ([`Self::take_refusal`]).
+    /// space for them, they are refused ([`Refusal::NoSpace`]).
     #[inline]
     pub fn begin(&mut self, request: &[&[u8]]) {
         self.may_refuse = true;
@@ -191,6 +189,14 @@ impl LockedSlots<'_> {
     /// Selects the database for all further calls; it is database 0 at first.
     pub fn select(&mut self, database: DatabaseId) {
         self.database = database;
+    }
+
+    /// Runs `work` with `database` selected, and then selects the previous database again.
+    pub fn in_database<R>(&mut self, database: DatabaseId, work: impl FnOnce(&mut Self) -> R) -> R {
+        let selected = std::mem::replace(&mut self.database, database);
+        let result = work(self);
+        self.database = selected;
+        result
     }
 
     /// The selected database.

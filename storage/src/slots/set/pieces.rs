@@ -11,7 +11,7 @@
 
 use holdfast_ids::{DatabaseId, SlotId};
 
-use super::LockedSlots;
+use super::{LockedSlots, Refusal};
 use crate::apply::Applied;
 use crate::log::ELEMENT_BYTES_MAX;
 use crate::mutation::{Expiry, Mutation};
@@ -57,6 +57,14 @@ pub enum PieceFault {
     NoRoom,
     /// The key exists.
     Exists,
+    /// A change was refused.
+    Refused(Refusal),
+}
+
+impl From<Refusal> for PieceFault {
+    fn from(why: Refusal) -> Self {
+        Self::Refused(why)
+    }
 }
 
 /// What a piece belongs to.
@@ -136,7 +144,7 @@ impl LockedSlots<'_> {
         match (piece, progress.map(|(next, tail)| (u64::from_le_bytes(*next), tail))) {
             (Piece::Drop, progress) => {
                 if progress.is_some() {
-                    self.drop_transfer(transfer);
+                    self.drop_transfer(transfer)?;
                 }
                 return Ok(());
             }
@@ -144,7 +152,7 @@ impl LockedSlots<'_> {
             (Piece::Begin | Piece::Text(..) | Piece::Part(_), _) if lacks_room => {
                 return Err(PieceFault::NoRoom);
             }
-            (Piece::Begin, None) if number == 0 => self.drop_transfer(transfer),
+            (Piece::Begin, None) if number == 0 => self.drop_transfer(transfer)?,
             (_, Some((next, _))) if number > next => return Err(PieceFault::Stale),
             (Piece::Begin, _) | (_, None) => return Err(PieceFault::Stale),
             (Piece::Text(offset, bytes), _) => self.write_at(key, offset, bytes, room)?,
@@ -161,29 +169,29 @@ impl LockedSlots<'_> {
             }
             (Piece::Part(front), Some((_, tail))) => {
                 let part = [front, tail].concat();
-                if self.admits(part.len()) {
-                    self.mutate(&deletion(progress_key));
-                    // Waits until the tail is freed, if its memory is needed.
-                    self.has_memory_for(2 * part.len());
-                    self.add_part(key, &part)?;
-                }
+                self.admits(part.len())?;
+                self.mutate(&deletion(progress_key))?;
+                // Waits until the tail is freed, if its memory is needed.
+                self.has_memory_for(2 * part.len());
+                self.add_part(key, &part)?;
             }
             (Piece::End { expiry_ms, replaces }, _) => self.finish_value(home, key, expiry_ms, replaces)?,
         }
         let head = [id, number + 1].map(u64::to_le_bytes).concat();
-        self.mutate(&Mutation::SpliceString { key: progress_key.into(), offset: 0, bytes: head.into() });
+        self.mutate(&Mutation::SpliceString { key: progress_key.into(), offset: 0, bytes: head.into() })?;
         // The progress expires first. So while it exists, a missing value is a hash whose fields have
         // expired.
         for (key, kept_ms) in [(progress_key, KEPT_MS), (key, KEPT_MS + 1000)] {
-            self.mutate(&Mutation::ExpireAt { key: key.into(), at_ms: self.now_ms + kept_ms });
+            self.mutate(&Mutation::ExpireAt { key: key.into(), at_ms: self.now_ms + kept_ms })?;
         }
         Ok(())
     }
 
-    fn drop_transfer(&mut self, transfer: Transfer<'_>) {
+    fn drop_transfer(&mut self, transfer: Transfer<'_>) -> Result<(), Refusal> {
         for key in [transfer.progress_key, transfer.key] {
-            self.mutate(&deletion(key));
+            self.mutate(&deletion(key))?;
         }
+        Ok(())
     }
 
     fn write_at(&mut self, key: &[u8], offset: usize, bytes: &[u8], room: u64) -> Result<(), PieceFault> {
@@ -203,9 +211,9 @@ impl LockedSlots<'_> {
                 key: key.into(),
                 value: b""[..].into(),
                 expiry: Expiry::Clear,
-            });
+            })?;
         }
-        self.mutate(&Mutation::SpliceString { key: key.into(), offset: offset as u64, bytes: bytes.into() });
+        self.mutate(&Mutation::SpliceString { key: key.into(), offset: offset as u64, bytes: bytes.into() })?;
         Ok(())
     }
 
@@ -216,7 +224,7 @@ impl LockedSlots<'_> {
         };
         // The score -0 marks the key of a partitioned sorted set, which no client may forge.
         if !value_format::has_negative_zero(part)
-            && self.try_mutate_in(SlotId::from_key(key), &mutation).is_ok()
+            && self.try_mutate_in(SlotId::from_key(key), &mutation)?.is_ok()
         {
             return Ok(());
         }
@@ -226,7 +234,7 @@ impl LockedSlots<'_> {
         self.mutate_by(position, &deletion(key), |keys| {
             keys.remove(key);
             Ok(Applied::ONE)
-        });
+        })?;
         Err(PieceFault::Invalid)
     }
 
@@ -250,14 +258,12 @@ impl LockedSlots<'_> {
         self.mutate(&match expiry_ms {
             0 => Mutation::Persist { key: key.into() },
             at_ms => Mutation::ExpireAt { key: key.into(), at_ms },
-        });
-        if self.mutate(&Mutation::Move { key: key.into(), to_database: home }).changed > 0 {
+        })?;
+        if self.mutate(&Mutation::Move { key: key.into(), to_database: home })?.changed > 0 {
             // For key events and for popped elements, this is a RESTORE.
             let restore = Mutation::Restore { key: key.into(), value: b""[..].into(), expiry: Expiry::Clear };
             self.listener.inspect(|listener| listener.changed(home, &restore, !exists, true));
-            self.database = home;
-            self.make_pops_final(key);
-            self.database = DatabaseId::UNFINISHED;
+            self.in_database(home, |data| data.make_pops_final(key))?;
         }
         Ok(())
     }

@@ -46,13 +46,12 @@ impl LockedSlots<'_> {
     }
 
     /// Removes `count` elements from an end of a list, which must have them.
-    pub fn pop_elements(&mut self, key: &[u8], end: ListEnd, count: u64) {
+    pub fn pop_elements(&mut self, key: &[u8], end: ListEnd, count: u64) -> Result<(), Refusal> {
         if self.scratch.expects_flight
             && let Some(ValueRef::List(list)) = self.keyspace(key).peek(key, 0)
             && !self.has_memory_for(count as usize * (list.memory_bytes() / list.len() + IN_FLIGHT_BYTES))
         {
-            self.refused = Some(Refusal::NoMemory);
-            return;
+            return Err(Refusal::NoMemory);
         }
         let mut pop = self.begin_pop(key, Some(end));
         if let (Some(pop), Some(ValueRef::List(list))) = (&mut pop, self.keyspace(key).peek(key, 0)) {
@@ -66,12 +65,13 @@ impl LockedSlots<'_> {
                 ListEnd::Right => list.iter_rev().take(count as usize).for_each(keep),
             }
         }
-        let applied = self.mutate(&Mutation::ListPop { key: key.into(), end, count });
+        let applied = self.mutate(&Mutation::ListPop { key: key.into(), end, count })?;
         self.scratch.pop = pop.filter(|_| applied.changed > 0);
+        Ok(())
     }
 
     /// As [`Self::remove_ranks`], for members that a client gets.
-    pub fn pop_members(&mut self, key: &[u8], ranks: Range<usize>) {
+    pub fn pop_members(&mut self, key: &[u8], ranks: Range<usize>) -> Result<(), Refusal> {
         let mut pop = self.begin_pop(key, None);
         if let (Some(pop), Some(ValueRef::SortedSet(set))) = (&mut pop, self.keyspace(key).peek(key, 0)) {
             let members = || set.iter_from(ranks.start).take(ranks.len());
@@ -82,13 +82,14 @@ impl LockedSlots<'_> {
             }
             members().for_each(|(member, score)| Pop::write_entry(&mut pop.bytes, score.to_bits(), member));
         }
-        let applied = self.remove_ranks(key, ranks);
+        let applied = self.remove_ranks(key, ranks)?;
         self.scratch.pop = pop.filter(|_| applied.changed > 0);
+        Ok(())
     }
 
     /// Removes the members with these ranks from a sorted set, which must have them. A few short members are
     /// logged by name, which tells a reader of the log more.
-    pub fn remove_ranks(&mut self, key: &[u8], ranks: Range<usize>) -> Applied {
+    pub fn remove_ranks(&mut self, key: &[u8], ranks: Range<usize>) -> Result<Applied, Refusal> {
         const NAMED_MAX: usize = 8;
         const NAME_BYTES_MAX: usize = 96;
         if ranks.len() <= NAMED_MAX
@@ -138,10 +139,10 @@ impl LockedSlots<'_> {
 
     /// Puts the elements of a pop back, unless it has become final. Returns how many are back. Selects the
     /// pop's database.
-    pub fn undo(&mut self, pop: &Pop) -> usize {
+    pub fn undo(&mut self, pop: &Pop) -> Result<usize, Refusal> {
         let (key, expiry_ms) = (pop.key(), pop.key.expiry_ms.load(Relaxed));
         if pop.key.is_gone.load(Relaxed) || pop.made_in != self.circumstances(pop.key.database) {
-            return 0;
+            return Ok(0);
         }
         self.select(pop.key.database);
         let Some(end) = pop.end else {
@@ -165,7 +166,7 @@ impl LockedSlots<'_> {
 
     /// Applies a push or an addition, unless the key has expired or has another type. A key that is created
     /// gets the expiry time `expiry_ms`, unless that is 0.
-    fn put_back(&mut self, key: &[u8], expiry_ms: u64, adding: &Mutation<'_>) -> usize {
+    fn put_back(&mut self, key: &[u8], expiry_ms: u64, adding: &Mutation<'_>) -> Result<usize, Refusal> {
         let before = self.keyspace(key).peek(key, 0);
         let fits = match (before, adding) {
             _ if (1..=self.now_ms).contains(&expiry_ms) => false,
@@ -177,11 +178,11 @@ impl LockedSlots<'_> {
             _ => false,
         };
         let is_new = before.is_none();
-        let added = if fits { self.mutate(adding).added } else { 0 };
+        let added = if fits { self.mutate(adding)?.added } else { 0 };
         if is_new && added > 0 && expiry_ms > 0 {
-            self.mutate(&Mutation::ExpireAt { key: key.into(), at_ms: expiry_ms });
+            self.mutate(&Mutation::ExpireAt { key: key.into(), at_ms: expiry_ms })?;
         }
-        added
+        Ok(added)
     }
 
     /// Keeps the elements of a list's pop in flight. `numbers` gets their count, and returns the number of
@@ -192,133 +193,142 @@ impl LockedSlots<'_> {
         holder: u32,
         issuer: u32,
         numbers: impl FnOnce(u64) -> u64,
-    ) -> Ticket {
+    ) -> Result<Ticket, Refusal> {
         let (count, is_from_right) = (pop.entries().count() as u64, pop.end == Some(ListEnd::Right));
         let (key, database) = (pop.key().into(), pop.key.database.0);
         let ticket = Ticket { key, database, is_from_right, holder, issuer, number: numbers(count), count };
         for piece in pieces(ticket.fields().zip(pop.entries())) {
             let value = |(expiry_ms, element): (u64, &[u8])| [&expiry_ms.to_le_bytes(), element].concat();
             let pairs = piece.iter().map(|(field, entry)| (field[..].into(), value(*entry).into())).collect();
-            self.change_in_flight(&Mutation::HashSet { key: pop.key().into(), pairs });
+            self.change_in_flight(&Mutation::HashSet { key: pop.key().into(), pairs })?;
         }
-        ticket
+        Ok(ticket)
     }
 
     /// Deletes the elements of a ticket, because their client has them.
-    pub fn settle(&mut self, ticket: &Ticket) {
-        pieces(ticket.fields()).for_each(|fields| self.settle_fields(&ticket.key, &fields));
+    pub fn settle(&mut self, ticket: &Ticket) -> Result<(), Refusal> {
+        pieces(ticket.fields()).try_for_each(|fields| self.settle_fields(&ticket.key, &fields))
     }
 
-    fn settle_fields(&mut self, key: &[u8], fields: &[impl AsRef<[u8]>]) {
+    fn settle_fields(&mut self, key: &[u8], fields: &[impl AsRef<[u8]>]) -> Result<(), Refusal> {
         let fields = fields.iter().map(|field| field.as_ref().into()).collect();
-        self.change_in_flight(&Mutation::HashDelete { key: key.into(), fields });
+        self.change_in_flight(&Mutation::HashDelete { key: key.into(), fields })
     }
 
     /// Returns the elements of a ticket to their list, if they are still in flight. Returns how many are
     /// back. Selects the list's database.
-    pub fn return_to_list(&mut self, ticket: &Ticket) -> usize {
+    pub fn return_to_list(&mut self, ticket: &Ticket) -> Result<usize, Refusal> {
         pieces(ticket.fields().rev()).map(|fields| self.return_fields(ticket, &fields)).sum()
     }
 
-    fn return_fields(&mut self, ticket: &Ticket, fields: &[impl AsRef<[u8]>]) -> usize {
+    fn return_fields(&mut self, ticket: &Ticket, fields: &[impl AsRef<[u8]>]) -> Result<usize, Refusal> {
         let key = &*ticket.key;
-        let Some(hash) = in_flight::hash_of_list(self.slot(ticket.slot()), key) else { return 0 };
+        let Some(hash) = in_flight::hash_of_list(self.slot(ticket.slot()), key) else { return Ok(0) };
         let found = fields.iter().filter_map(|field| read_entry(hash.get(field.as_ref())?));
         let (expiries, values): (Vec<u64>, Vec<Bin<'_>>) =
             found.map(|(expiry_ms, element)| (expiry_ms, element.to_vec().into())).unzip();
-        let Some(&expiry_ms) = expiries.first() else { return 0 };
+        let Some(&expiry_ms) = expiries.first() else { return Ok(0) };
         let end = if ticket.is_from_right { ListEnd::Right } else { ListEnd::Left };
         self.select(DatabaseId(ticket.database));
         let values = values.into_iter().collect();
-        let count = self.put_back(key, expiry_ms, &Mutation::ListPush { key: key.into(), end, values });
-        self.settle_fields(key, fields);
-        count
+        let count = self.put_back(key, expiry_ms, &Mutation::ListPush { key: key.into(), end, values })?;
+        self.settle_fields(key, fields)?;
+        Ok(count)
     }
 
-    fn change_in_flight(&mut self, mutation: &Mutation<'_>) {
-        let selected = std::mem::replace(&mut self.database, DatabaseId::IN_FLIGHT);
-        self.mutate(mutation);
-        self.database = selected;
+    fn change_in_flight(&mut self, mutation: &Mutation<'_>) -> Result<(), Refusal> {
+        self.in_database(DatabaseId::IN_FLIGHT, |data| data.mutate(mutation))?;
+        Ok(())
     }
 
     /// Makes the pops of `key` final. Mutations do that by themselves, so this is for a command that deletes
     /// or replaces a missing key.
     #[inline]
-    pub fn make_pops_final(&mut self, key: &[u8]) {
+    pub fn make_pops_final(&mut self, key: &[u8]) -> Result<(), Refusal> {
         let position = self.position_of_key(key);
         if self.held[position].slot.may_have_watchers() && self.database.is_selectable() {
-            self.forget_pops(position, key);
+            self.forget_pops(position, key)?;
         }
+        Ok(())
     }
 
     /// Runs `work`, which renames or copies a value to a name that is free. That replaces nothing, so the
     /// pops that have emptied a list of that name may still come back.
-    pub fn fill_free_name(&mut self, work: impl FnOnce(&mut Self)) {
+    pub fn fill_free_name(
+        &mut self,
+        work: impl FnOnce(&mut Self) -> Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
         self.scratch.fills_free_name = true;
-        work(self);
+        let result = work(self);
         self.scratch.fills_free_name = false;
+        result
     }
 
-    fn forget_pops(&mut self, position: usize, key: &[u8]) {
+    fn forget_pops(&mut self, position: usize, key: &[u8]) -> Result<(), Refusal> {
         let (database, slot) = (self.database, &mut self.held[position].slot);
         if slot.watchers(database).is_some_and(|watchers| !watchers.popped.is_empty()) {
             slot.change_watchers(database, |watchers| watchers.popped.forget(key));
         }
-        self.delete_in_flight(position, database, key);
+        self.delete_in_flight(position, database, key)
     }
 
     /// Makes the pops of all keys of a database in a held slot final.
-    pub(super) fn make_all_pops_final(&mut self, position: usize, database: DatabaseId) {
+    pub(super) fn make_all_pops_final(
+        &mut self,
+        position: usize,
+        database: DatabaseId,
+    ) -> Result<(), Refusal> {
         let slot = &mut self.held[position].slot;
         if !slot.may_have_watchers() || !self.may_change {
-            return;
+            return Ok(());
         }
         if slot.watchers(database).is_some() {
             slot.change_watchers(database, |watchers| watchers.popped.forget_all());
         }
         let mut keys = Vec::new();
         slot.keyspace(DatabaseId::IN_FLIGHT).for_each(|key, _, _| keys.push(key.to_vec()));
-        keys.iter().for_each(|key| self.delete_in_flight(position, database, key));
+        keys.iter().try_for_each(|key| self.delete_in_flight(position, database, key))
     }
 
-    fn delete_in_flight(&mut self, position: usize, database: DatabaseId, key: &[u8]) {
-        let Some(hash) = in_flight::hash_of_list(&self.held[position].slot, key) else { return };
+    fn delete_in_flight(&mut self, position: usize, database: DatabaseId, key: &[u8]) -> Result<(), Refusal> {
+        let Some(hash) = in_flight::hash_of_list(&self.held[position].slot, key) else { return Ok(()) };
         let own = hash.iter().filter(|(field, _)| field.first() == Some(&database.0));
         let fields: SmallList<Bin<'_>> = own.map(|(field, _)| field.to_vec().into()).collect();
         self.change_in_flight(&match fields.len() == hash.len() {
             true => Mutation::Delete { key: key.into(), reason: DeleteReason::Command },
             false => Mutation::HashDelete { key: key.into(), fields },
-        });
+        })
     }
 
     /// The list may be gone when its elements return, so they carry its expiry time.
-    fn set_expiry_in_flight(&mut self, position: usize, key: &[u8], expiry_ms: u64) {
-        let Some(hash) = in_flight::hash_of_list(&self.held[position].slot, key) else { return };
+    fn set_expiry_in_flight(&mut self, position: usize, key: &[u8], expiry_ms: u64) -> Result<(), Refusal> {
+        let Some(hash) = in_flight::hash_of_list(&self.held[position].slot, key) else { return Ok(()) };
         let own = hash.iter().filter(|(field, _)| field.first() == Some(&self.database.0));
         let with_expiry = |(field, value): (&[u8], &[u8])| {
             Some((field.to_vec().into(), [&expiry_ms.to_le_bytes(), read_entry(value)?.1].concat().into()))
         };
         let pairs = own.filter_map(with_expiry).collect();
-        self.change_in_flight(&Mutation::HashSet { key: key.into(), pairs });
+        self.change_in_flight(&Mutation::HashSet { key: key.into(), pairs })
     }
 
     /// Notes what a command's mutation means for the pops of its keys.
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
-    pub(super) fn follow_pops(&mut self, position: usize, mutation: &Mutation<'_>) {
-        let Some(key) = mutation.key().filter(|_| self.database.is_selectable()) else { return };
+    pub(super) fn follow_pops(&mut self, position: usize, mutation: &Mutation<'_>) -> Result<(), Refusal> {
+        let Some(key) = mutation.key().filter(|_| self.database.is_selectable()) else { return Ok(()) };
         let popped = || self.held[position].slot.watchers(self.database)?.popped.get(key);
         match mutation {
             Mutation::Restore { .. } | Mutation::Copy { .. } if self.scratch.fills_free_name => {}
-            Mutation::Rename { .. } if self.scratch.fills_free_name => self.forget_pops(position, key),
-            mutations_of!(Replacing) | Mutation::Move { .. } => self.forget_pops(position, key),
+            Mutation::Rename { .. } if self.scratch.fills_free_name => self.forget_pops(position, key)?,
+            mutations_of!(Replacing) | Mutation::Move { .. } => self.forget_pops(position, key)?,
             Mutation::Rename { to, .. } => {
-                [key, to].into_iter().for_each(|key| self.forget_pops(position, key))
+                self.forget_pops(position, key)?;
+                self.forget_pops(position, to)?;
             }
-            Mutation::Copy { to, .. } => self.forget_pops(position, to),
+            Mutation::Copy { to, .. } => self.forget_pops(position, to)?,
             mutations_of!(Expiry) => {
                 let expiry_ms = self.keyspace(key).expiry_ms(key).unwrap_or(0);
                 popped().inspect(|popped| popped.expiry_ms.store(expiry_ms, Relaxed));
-                self.set_expiry_in_flight(position, key, expiry_ms);
+                self.set_expiry_in_flight(position, key, expiry_ms)?;
             }
             Mutation::SortedSetAdd { entries, .. } => {
                 popped()
@@ -335,5 +345,6 @@ impl LockedSlots<'_> {
             | Mutation::SortedSetRemoveRange { .. }
             | mutations_of!(MoreItems, Databases, String, Hash, Set, Stream, Json) => {}
         }
+        Ok(())
     }
 }

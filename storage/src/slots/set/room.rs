@@ -10,20 +10,25 @@ use crate::mutation::Mutation;
 const STEP_BYTES: usize = 1 << 20;
 
 impl LockedSlots<'_> {
-    /// Whether the command may add this many bytes to its records. If not, it changes nothing more, and
-    /// [`Self::take_refusal`] says why.
+    /// Checks that the command may add this many bytes to its records.
+    ///
+    /// # Errors
+    /// [`Refusal::NoSpace`]. The command must then change nothing.
     #[inline]
-    pub fn has_room_for(&mut self, bytes: usize) -> bool {
+    pub fn has_room_for(&mut self, bytes: usize) -> Result<(), Refusal> {
         let uncommitted = &self.scratch.uncommitted;
-        uncommitted.record_bytes + bytes <= uncommitted.room_bytes || self.finds_room_for(bytes)
+        if uncommitted.record_bytes + bytes <= uncommitted.room_bytes {
+            return Ok(());
+        }
+        self.finds_room_for(bytes)
     }
 
     /// Checks the disk's free space, unless the command has already changed something: a half-done command
     /// would be worse than records that wait for space.
     #[cold]
-    fn finds_room_for(&mut self, bytes: usize) -> bool {
+    fn finds_room_for(&mut self, bytes: usize) -> Result<(), Refusal> {
         if !self.may_refuse {
-            return true;
+            return Ok(());
         }
         let wanted = self.scratch.uncommitted.record_bytes + bytes;
         // Long records are on the disk twice while the log takes them from their temporary file.
@@ -34,29 +39,26 @@ impl LockedSlots<'_> {
         let found = [wanted + STEP_BYTES, wanted]
             .into_iter()
             .find_map(|all| Some((all, self.log.claim_space(all as u64 + to_spill(all))?)));
-        let Some((bytes, claim)) = found else {
-            self.refused = Some(Refusal::NoSpace);
-            return false;
-        };
+        let (bytes, claim) = found.ok_or(Refusal::NoSpace)?;
         (self.scratch.uncommitted.room_bytes, self.scratch.uncommitted.claim) = (bytes, Some(claim));
-        true
+        Ok(())
     }
 
     /// As [`Self::has_room_for`], also after the first change. The caller rolls back if there is none.
     pub(crate) fn has_room_to_go_on(&mut self, bytes: usize) -> bool {
-        let before = (std::mem::replace(&mut self.may_refuse, true), self.refused);
-        let has_room = self.has_room_for(bytes);
-        (self.may_refuse, self.refused) = before;
+        let before = std::mem::replace(&mut self.may_refuse, true);
+        let has_room = self.has_room_for(bytes).is_ok();
+        self.may_refuse = before;
         has_room
     }
 
     /// Applies several mutations of one command, or none of them if the log's disk has no space for all.
-    pub fn mutate_all(&mut self, mutations: &[Mutation<'_>]) {
-        if self.has_room_for(mutations.iter().map(Mutation::bytes_max).sum()) {
-            for mutation in mutations {
-                self.mutate(mutation);
-            }
+    pub fn mutate_all(&mut self, mutations: &[Mutation<'_>]) -> Result<(), Refusal> {
+        self.has_room_for(mutations.iter().map(Mutation::bytes_max).sum())?;
+        for mutation in mutations {
+            self.mutate(mutation)?;
         }
+        Ok(())
     }
 
     /// Updates the memory totals for `slots` now, instead of at the commit.

@@ -15,38 +15,41 @@ impl LockedSlots<'_> {
     /// Removes all keys of the selected database, and with those of database 0 its indexes. Like
     /// [`Self::flush_all`] and [`Self::swap`], it needs a command that holds all slots, or
     /// [may hold any](Self::may_hold_any).
-    pub fn flush(&mut self) {
+    pub fn flush(&mut self) -> Result<(), Refusal> {
         let selected = self.database;
         let indexes = if selected == DatabaseId::ZERO { DatabaseId::INDEXES } else { selected };
         let flushed = [selected, indexes];
-        for id in self.hold_to_replace(&flushed[..1 + usize::from(indexes != selected)]) {
-            self.flush_slot(id);
+        for id in self.hold_to_replace(&flushed[..1 + usize::from(indexes != selected)])? {
+            self.flush_slot(id)?;
             if indexes != selected && id == SlotId::default() {
-                self.flush_databases(id, |database| database == indexes);
+                self.flush_databases(id, |database| database == indexes)?;
             }
         }
+        Ok(())
     }
 
     /// Removes all keys of all databases that clients can select, and the unfinished values.
-    pub fn flush_all(&mut self) {
+    pub fn flush_all(&mut self) -> Result<(), Refusal> {
         let all: Vec<_> = (0..=DatabaseId::UNFINISHED.0).map(DatabaseId).collect();
-        for id in self.hold_to_replace(&all) {
-            self.flush_all_databases(id);
+        for id in self.hold_to_replace(&all)? {
+            self.flush_all_databases(id)?;
         }
+        Ok(())
     }
 
     /// Swaps what two databases hold.
-    pub fn swap(&mut self, one: DatabaseId, other: DatabaseId) {
+    pub fn swap(&mut self, one: DatabaseId, other: DatabaseId) -> Result<(), Refusal> {
         if one != other {
-            for id in self.hold_to_replace(&[one, other]) {
-                self.swap_databases(id, one, other);
+            for id in self.hold_to_replace(&[one, other])? {
+                self.swap_databases(id, one, other)?;
             }
         }
+        Ok(())
     }
 
     /// Keeps other commands out of all slots, and holds those in which these databases have keys or elements
-    /// in flight. Returns them; none if one cannot be changed now.
-    fn hold_to_replace(&mut self, databases: &[DatabaseId]) -> Vec<SlotId> {
+    /// in flight. Returns them, or [`Refusal::Closed`] if one cannot be changed now.
+    fn hold_to_replace(&mut self, databases: &[DatabaseId]) -> Result<Vec<SlotId>, Refusal> {
         self.exclude_others();
         let slots = self.slots;
         let counted = databases.iter().chain([&DatabaseId::IN_FLIGHT]);
@@ -60,25 +63,24 @@ impl LockedSlots<'_> {
         ids.sort_unstable();
         ids.dedup();
         if !ids.iter().all(|id| self.hold(*id)) || !self.may_change {
-            self.refused = Some(Refusal::Closed);
-            return Vec::new();
+            return Err(Refusal::Closed);
         }
         for database in databases {
             slots.counts(*database).replacements.fetch_add(1, Relaxed);
         }
-        ids
+        Ok(ids)
     }
 
     /// Removes all keys of the selected database from a held slot.
-    pub fn flush_slot(&mut self, id: SlotId) -> Applied {
+    pub fn flush_slot(&mut self, id: SlotId) -> Result<Applied, Refusal> {
         let position = self.position(id).expect("a command touches only the slots it holds");
         if !self.is_arriving_among_others(position) {
-            self.make_all_pops_final(position, self.database);
+            self.make_all_pops_final(position, self.database)?;
         }
         // Applying the mutation would create the database in the slot.
         let has_nothing = self.may_change && self.held[position].slot.keyspace(self.database).is_empty();
         if has_nothing || self.is_arriving_among_others(position) {
-            return Applied::default();
+            return Ok(Applied::default());
         }
         self.mutate_at(position, &Mutation::FlushSlot)
     }
@@ -90,42 +92,49 @@ impl LockedSlots<'_> {
     }
 
     /// Removes all keys from a held slot, in all databases that clients can select.
-    pub fn flush_all_databases(&mut self, id: SlotId) {
-        self.flush_databases(id, |database| database <= DatabaseId::IN_FLIGHT);
+    pub fn flush_all_databases(&mut self, id: SlotId) -> Result<(), Refusal> {
+        self.flush_databases(id, |database| database <= DatabaseId::IN_FLIGHT)
     }
 
     /// Removes from a held slot all data that a migration carries to another shard.
-    pub(crate) fn flush_moving_data(&mut self, id: SlotId) {
+    pub(crate) fn flush_moving_data(&mut self, id: SlotId) -> Result<(), Refusal> {
         self.slot_mut(id).joiner = Default::default();
         if !sabotage::is_on(Switch::LeftoversKept) {
-            self.flush_databases(id, |database| database != DatabaseId::SYSTEM);
+            self.flush_databases(id, |database| database != DatabaseId::SYSTEM)?;
         }
+        Ok(())
     }
 
-    fn flush_databases(&mut self, id: SlotId, is_flushed: impl Fn(DatabaseId) -> bool) {
+    fn flush_databases(
+        &mut self,
+        id: SlotId,
+        is_flushed: impl Fn(DatabaseId) -> bool,
+    ) -> Result<(), Refusal> {
         let position = self.position(id).expect("a command touches only the slots it holds");
         if self.is_arriving_among_others(position) {
-            return;
+            return Ok(());
         }
         let databases = self.held[position].slot.databases().map(|(id, _)| id);
         let databases: Vec<DatabaseId> = databases.filter(|id| is_flushed(*id)).collect();
-        let selected = self.database;
         for database in databases {
-            self.database = database;
-            self.make_all_pops_final(position, database);
-            self.mutate_at(position, &Mutation::FlushSlot);
+            self.in_database(database, |data| {
+                data.make_all_pops_final(position, database)?;
+                data.mutate_at(position, &Mutation::FlushSlot)
+            })?;
         }
-        self.database = selected;
+        Ok(())
     }
 
     /// Swaps what two databases hold in a held slot.
-    pub fn swap_databases(&mut self, id: SlotId, one: DatabaseId, other: DatabaseId) {
+    pub fn swap_databases(&mut self, id: SlotId, one: DatabaseId, other: DatabaseId) -> Result<(), Refusal> {
         let position = self.position(id).expect("a command touches only the slots it holds");
         if !self.is_arriving_among_others(position) {
             if one != other {
-                [one, other].into_iter().for_each(|database| self.make_all_pops_final(position, database));
+                self.make_all_pops_final(position, one)?;
+                self.make_all_pops_final(position, other)?;
             }
-            self.mutate_at(position, &Mutation::SwapDatabases { one, other });
+            self.mutate_at(position, &Mutation::SwapDatabases { one, other })?;
         }
+        Ok(())
     }
 }

@@ -12,28 +12,27 @@ use crate::types::{StringRef, Value, ValueRef, value_format};
 
 impl LockedSlots<'_> {
     /// Moves `key`, which must exist, with its expiry to another database, and replaces what it held there.
-    pub fn move_to_database(&mut self, key: &[u8], database: DatabaseId) {
-        self.mutate(&Mutation::Move { key: key.into(), to_database: database });
+    pub fn move_to_database(&mut self, key: &[u8], database: DatabaseId) -> Result<(), Refusal> {
+        self.mutate(&Mutation::Move { key: key.into(), to_database: database })?;
+        Ok(())
     }
 
     /// Moves the value of `from`, with its expiry, to another key, and replaces what that held.
     ///
     /// A record concerns one slot. So a value that moves to another slot is logged in full. In memory it is
     /// moved without copying, here and [on replicas](crate::slots::moved_values).
-    pub fn rename(&mut self, from: &[u8], to: &[u8]) {
+    pub fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<(), Refusal> {
         let (source, target) = (self.position_of_key(from), self.position_of_key(to));
         if source == target {
-            self.mutate(&Mutation::Rename { from: from.into(), to: to.into() });
-            return;
+            self.mutate(&Mutation::Rename { from: from.into(), to: to.into() })?;
+            return Ok(());
         }
-        let Some(value) = self.keyspace(from).peek(from, self.now_ms) else { return };
+        let Some(value) = self.keyspace(from).peek(from, self.now_ms) else { return Ok(()) };
         let (bytes, expiry) = (value_format::encoded_len(value) as usize, self.expiry_of(from));
         // A short string is rebuilt as quickly as it is read from the record.
         let is_marked = bytes
             >= if matches!(value, ValueRef::String(_)) { self.log.record_size() } else { MARKED_BYTES_MIN };
-        if !self.admits(from.len() + to.len() + bytes) {
-            return;
-        }
+        self.admits(from.len() + to.len() + bytes)?;
         // This grows with each change, so the values of a group are numbered in the order of their moves.
         let number = self.uncommitted_record_bytes() as u64;
         let mark = |data: &mut Self, position: usize, mark: Mark| {
@@ -50,30 +49,38 @@ impl LockedSlots<'_> {
         // The change is admitted as a whole.
         self.may_refuse = false;
         mark(self, source, Mark::Leaves(number));
-        self.mutate_by(source, &deletion(from), |keys| Ok(take_into(keys, from, &mut moving)));
+        // A refusal is returned only at the end, so that a value that has left arrives, and the marks match.
+        let left = self.mutate_by(source, &deletion(from), |keys| Ok(take_into(keys, from, &mut moving)));
         mark(self, target, Mark::Arrives(number));
+        let mut arrived = Ok(());
         if let Some(entry) = moving {
             self.scratch.record_value(self.log, (target, self.database), to, entry.value(), expiry);
-            self.put_recorded(to, expiry, |keys| keys.put_renamed(entry, to));
+            arrived = self.put_recorded(to, expiry, |keys| keys.put_renamed(entry, to));
         }
         mark(self, target, Mark::Arrived);
+        left.and(arrived)
     }
 
     /// Gives `key` this value, whatever it held before. That has the effect of [`Mutation::Restore`], but the
     /// value is logged in parts and is not copied. A collection other than a stream must not be empty.
-    pub fn put_value(&mut self, key: &[u8], value: Value, expiry: Expiry) {
+    pub fn put_value(&mut self, key: &[u8], value: Value, expiry: Expiry) -> Result<(), Refusal> {
+        self.check_open()?;
         if self.awaits_upgrade(value_format::format_level_of(value.as_ref())) {
-            self.refused = Some(Refusal::UpgradeUnfinished);
+            return Err(Refusal::UpgradeUnfinished);
         }
-        if self.admits(key.len() + value_format::encoded_len(value.as_ref()) as usize) {
-            let place = (self.position_of_key(key), self.database);
-            self.scratch.record_value(self.log, place, key, value.as_ref(), expiry);
-            self.put_recorded(key, expiry, |keys| keys.put_value(key, value, expiry));
-        }
+        self.has_room_for(key.len() + value_format::encoded_len(value.as_ref()) as usize)?;
+        let place = (self.position_of_key(key), self.database);
+        self.scratch.record_value(self.log, place, key, value.as_ref(), expiry);
+        self.put_recorded(key, expiry, |keys| keys.put_value(key, value, expiry))
     }
 
     /// Lets `put` replace the value of `key` by one that is in the records already.
-    fn put_recorded(&mut self, key: &[u8], expiry: Expiry, put: impl FnOnce(&mut Keyspace)) {
+    fn put_recorded(
+        &mut self,
+        key: &[u8],
+        expiry: Expiry,
+        put: impl FnOnce(&mut Keyspace),
+    ) -> Result<(), Refusal> {
         // Copies, watchers and listeners do not look at the value.
         let mut any = Vec::new();
         value_format::encode(ValueRef::String(StringRef::Int(0)), &mut any);
@@ -81,29 +88,31 @@ impl LockedSlots<'_> {
         self.change_by::<false>(self.position_of_key(key), &restoring, |keys| {
             put(keys);
             Ok(Applied::ONE)
-        });
+        })?;
+        Ok(())
     }
 
     /// Copies the value of `from`, with its expiry, to the key `to` of a database, and replaces what that
     /// held. The keys must not be the same.
-    pub fn copy_value(&mut self, from: &[u8], database: DatabaseId, to: &[u8]) {
+    pub fn copy_value(&mut self, from: &[u8], database: DatabaseId, to: &[u8]) -> Result<(), Refusal> {
         if database == self.database && self.position_of_key(from) == self.position_of_key(to) {
-            self.mutate(&Mutation::Copy { from: from.into(), to: to.into() });
-            return;
+            self.mutate(&Mutation::Copy { from: from.into(), to: to.into() })?;
+            return Ok(());
         }
-        let Some(value) = self.keyspace(from).peek(from, self.now_ms) else { return };
+        let Some(value) = self.keyspace(from).peek(from, self.now_ms) else { return Ok(()) };
         let (bytes, expiry) = (value_format::encoded_len(value) as usize, self.expiry_of(from));
         let (source, target) = (self.position_of_key(from), self.position_of_key(to));
-        let here = std::mem::replace(&mut self.database, database);
-        if self.admits(to.len() + bytes)
-            && let Some(value) = self.held[source].slot.keyspace(here).peek(from, self.now_ms)
-        {
+        let here = self.database;
+        self.in_database(database, |data| {
+            data.admits(to.len() + bytes)?;
+            let Some(value) = data.held[source].slot.keyspace(here).peek(from, data.now_ms) else {
+                return Ok(());
+            };
             // Recording holds each element once more. That memory is free again when the copy is made.
-            self.scratch.record_value(self.log, (target, database), to, value, expiry);
+            data.scratch.record_value(data.log, (target, database), to, value, expiry);
             let copy = value_format::copy(value);
-            self.put_recorded(to, expiry, |keys| keys.put_value(to, copy, expiry));
-        }
-        self.database = here;
+            data.put_recorded(to, expiry, |keys| keys.put_value(to, copy, expiry))
+        })
     }
 
     fn expiry_of(&self, key: &[u8]) -> Expiry {

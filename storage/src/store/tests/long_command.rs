@@ -42,17 +42,19 @@ fn copy_three_times(store: &Store) {
     ids.sort_unstable();
     let mut scratch = Scratch::default();
     let mut slots = store.lock(&ids, 1, &mut scratch);
-    slots.mutate(&Mutation::SetAdd { key: from.clone(), members });
+    slots.mutate(&Mutation::SetAdd { key: from.clone(), members }).unwrap();
     slots.commit().unwrap();
     let mut slots = store.lock(&ids, 1, &mut scratch);
     let mut value = Vec::new();
     value_format::encode(slots.get(&from).unwrap(), &mut value);
     for number in 0..3 {
         let key = format!("{{to}}{number}").into_bytes().into();
-        slots.mutate(&Mutation::Restore { key, value: value.clone().into(), expiry: Expiry::At(1 << 40) });
+        slots
+            .mutate(&Mutation::Restore { key, value: value.clone().into(), expiry: Expiry::At(1 << 40) })
+            .unwrap();
     }
     let other = Mutation::SetString { key: b"other".into(), value: b"x".into(), expiry: Expiry::Clear };
-    slots.mutate(&other);
+    slots.mutate(&other).unwrap();
     let end = slots.commit().unwrap();
     store.log().write_up_to(end).unwrap();
     assert_eq!(store.slots().key_count(), 5);
@@ -98,7 +100,7 @@ fn a_huge_element_takes_short_records_which_a_start_a_migration_and_the_tools_jo
     let mut scratch = Scratch::default();
     let mut slots = store.lock(&[id], 1, &mut scratch);
     slots.select(DatabaseId(3));
-    slots.mutate(&push);
+    slots.mutate(&push).unwrap();
     let end = slots.commit().unwrap();
     store.log().write_up_to(end).unwrap();
     let (mut at, mut reader, mut read) =
@@ -192,12 +194,12 @@ fn a_replica_moves_a_renamed_value_if_both_slots_stand_before_the_group_and_othe
             Mutation::ListPush { key: key.into(), end: ListEnd::Right, values }
         };
         let mut data = store.lock(&ids, 1, &mut scratch);
-        data.mutate_all(&[push(from, count), push(to, 1)]);
+        data.mutate_all(&[push(from, count), push(to, 1)]).unwrap();
         let middle = data.commit().unwrap();
         let mut data = store.lock(&ids, 1, &mut scratch);
-        data.mutate(&push(from, 1));
-        data.rename(from, to);
-        data.mutate_all(&[push(from, 2), push(to, 3)]);
+        data.mutate(&push(from, 1)).unwrap();
+        data.rename(from, to).unwrap();
+        data.mutate_all(&[push(from, 2), push(to, 3)]).unwrap();
         let end = data.commit().unwrap();
         store.log().write_up_to(end).unwrap();
         let (mut bytes, mut at) = (Vec::new(), Lsn::ZERO);
@@ -275,7 +277,7 @@ fn a_group_longer_than_a_message_is_applied_when_all_pieces_have_arrived() {
 fn rename_along(store: &Store, names: &[&str], is_rolled_back: bool) {
     let (all, mut scratch) = (Vec::from_iter(SlotId::all()), Scratch::default());
     let mut data = store.lock(&all, 1, &mut scratch);
-    names.windows(2).for_each(|pair| data.rename(pair[0].as_bytes(), pair[1].as_bytes()));
+    names.windows(2).for_each(|pair| data.rename(pair[0].as_bytes(), pair[1].as_bytes()).unwrap());
     if is_rolled_back {
         store.roll_back(&mut data).unwrap();
     }
@@ -347,7 +349,8 @@ fn syncs_rotations_and_other_writes_leave_a_long_group_alone_while_it_is_written
             key: key.into(),
             value: vec![7; length].into(),
             expiry: Expiry::Clear,
-        });
+        })
+        .unwrap();
         store.log().write_up_to(data.commit().unwrap()).unwrap();
     };
     let others: [&(dyn Fn() + Sync); 3] =
@@ -372,7 +375,7 @@ fn a_start_reads_the_rest_of_a_long_group_a_second_time() {
     let store = open(temp.path());
     let mut data = store.lock(&[SlotId::from_key(b"key")], 1, &mut scratch);
     let value = b"not a power of two".repeat(300_000).into();
-    data.mutate(&Mutation::SetString { key: b"key".into(), value, expiry: Expiry::Clear });
+    data.mutate(&Mutation::SetString { key: b"key".into(), value, expiry: Expiry::Clear }).unwrap();
     store.log().write_up_to(data.commit().unwrap()).unwrap();
     let digest = store.digest();
     drop(store);
@@ -393,7 +396,7 @@ fn three_copies_of_360_mb_in_one_transaction_survive_a_restart_and_reach_a_repli
     for number in 0..3 {
         let key = format!("{{to}}{number}").into_bytes().into();
         let value = value.as_slice().into();
-        slots.mutate(&Mutation::Restore { key, value, expiry: Expiry::Clear });
+        slots.mutate(&Mutation::Restore { key, value, expiry: Expiry::Clear }).unwrap();
     }
     let end = slots.commit().unwrap();
     drop(value);

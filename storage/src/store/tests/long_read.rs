@@ -38,7 +38,7 @@ impl Shard {
         let mut scratch = Scratch::default();
         let mut slot = self.master.lock(&[SlotId::from_key(b"tag")], 1, &mut scratch);
         for mutation in mutations {
-            slot.mutate(mutation);
+            slot.mutate(mutation).unwrap();
         }
         self.master.log().write_up_to(slot.commit().unwrap()).unwrap();
     }

@@ -145,7 +145,7 @@ fn a_large_slots_image_is_sent_in_pieces_and_begins_anew_when_the_slot_is_emptie
         if pieces == 3 {
             let mut scratch = Scratch::default();
             let mut slots = master.lock(&[slot], 1, &mut scratch);
-            slots.flush_slot(slot);
+            slots.flush_slot(slot).unwrap();
             slots.commit().unwrap();
             fill_a_slot(&master);
             set(&master, "{a}newer", "value");
@@ -298,7 +298,7 @@ fn when_the_slots_are_closed_every_admitted_command_is_in_the_log() {
                     let mut slots = store.lock(&[SlotId::from_key(key.as_bytes())], 1, &mut scratch);
                     if slots.may_change() {
                         let (key, value) = (key.as_bytes().into(), b"value".as_slice().into());
-                        slots.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear });
+                        slots.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear }).unwrap();
                     }
                     slots.commit().unwrap();
                 }
@@ -332,9 +332,9 @@ fn closed_slots_refuse_changes_by_commands() {
     let (id, mut scratch) = (SlotId::from_key(b"key"), Scratch::default());
     let mut slots = store.lock(&[id], 1, &mut scratch);
     let delete = Mutation::Delete { key: b"key".as_slice().into(), reason: DeleteReason::Command };
-    assert_eq!((slots.mutate(&delete).changed, slots.flush_slot(id).changed), (0, 0));
+    assert_eq!(slots.mutate(&delete), Err(Refusal::Closed));
+    assert_eq!(slots.flush_slot(id), Err(Refusal::Closed));
     assert!(slots.get(b"key").is_some() && !slots.has_changes());
-    assert_eq!((slots.take_refusal(), slots.take_refusal()), (Some(Refusal::Closed), None));
     slots.commit().unwrap();
     assert_eq!((store.digest(), store.log().end()), (digest, end));
 }
@@ -571,7 +571,9 @@ fn a_checkpoint_of_a_large_hash_is_of_one_moment_while_commands_change_it() {
         let mut slots = store.lock(&[SlotId::from_key(b"hash")], 1, &mut scratch);
         let field = format!("field {}", number % 20_000).into_bytes();
         let pairs = vec![(field.into(), format!("value {number}").into_bytes().into())];
-        slots.mutate(&Mutation::HashSet { key: b"hash".as_slice().into(), pairs: SmallList::of(pairs) });
+        slots
+            .mutate(&Mutation::HashSet { key: b"hash".as_slice().into(), pairs: SmallList::of(pairs) })
+            .unwrap();
         slots.commit().unwrap()
     };
     for number in 0..20_000 {
@@ -638,15 +640,15 @@ fn the_totals_follow_changes_of_every_kind() {
                 8 => Mutation::Delete { key: text, reason },
                 9 => Mutation::Delete { key: hash, reason },
                 10 => {
-                    slots.flush_slot(used[0]);
+                    slots.flush_slot(used[0]).unwrap();
                     continue;
                 }
                 _ => {
-                    slots.swap_databases(used[1], DATABASES[0], DATABASES[1]);
+                    slots.swap_databases(used[1], DATABASES[0], DATABASES[1]).unwrap();
                     continue;
                 }
             };
-            slots.mutate(&mutation);
+            slots.mutate(&mutation).unwrap();
         }
         let held = used.iter().map(|&id| slots.visit(id, |keys| keys.len() as u64)).sum::<u64>();
         assert_eq!(slots.key_count(), held, "a command does not see its own changes");

@@ -50,7 +50,7 @@ fn a_large_image_is_read_in_several_steps() {
         let mut value = vec![0; 1 << 20];
         fastrand::Rng::with_seed(number).fill(&mut value);
         let key = format!("{{a}}{number}").into_bytes().into();
-        slots.mutate(&Mutation::SetString { key, value: value.into(), expiry: Expiry::Clear });
+        slots.mutate(&Mutation::SetString { key, value: value.into(), expiry: Expiry::Clear }).unwrap();
     }
     slots.commit().unwrap();
     store.checkpoint().unwrap();

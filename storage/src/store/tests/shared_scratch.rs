@@ -11,7 +11,7 @@ use crate::store::testing::open;
 
 fn set(slots: &mut LockedSlots<'_>, key: &str) {
     let (key, value) = (key.as_bytes().into(), b"value".as_slice().into());
-    slots.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear });
+    slots.mutate(&Mutation::SetString { key, value, expiry: Expiry::Clear }).unwrap();
 }
 
 #[test]

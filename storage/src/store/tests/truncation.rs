@@ -63,7 +63,7 @@ fn a_scan_that_skips_empty_slots_waits_for_the_deletions_that_are_still_in_the_l
         (data.next_slot_with_keys(0), data.commit().unwrap())
     };
     let mut data = store.lock(&[id], 1, &mut scratch);
-    data.flush_slot(id);
+    data.flush_slot(id).unwrap();
     data.count_memory([id].into_iter());
     assert_eq!(first_slot(), (Some(id), Lsn::ZERO), "a deletion showed before its command had ended");
     let deleted = data.commit().unwrap();

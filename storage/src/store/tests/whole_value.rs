@@ -31,10 +31,10 @@ fn a_moved_value_keeps_its_contents_expiry_and_last_use_and_replaces_another_als
             for (database, key, members) in [(here, from, members), (there, to, SmallList::one(from.into()))]
             {
                 set.select(database);
-                set.mutate(&Mutation::SetAdd { key: key.into(), members });
+                set.mutate(&Mutation::SetAdd { key: key.into(), members }).unwrap();
             }
             set.select(here);
-            set.mutate(&Mutation::ExpireAt { key: from.into(), at_ms: 1 << 40 });
+            set.mutate(&Mutation::ExpireAt { key: from.into(), at_ms: 1 << 40 }).unwrap();
             set.keyspace(from).set_idle_seconds(from, 1000);
             set.commit().unwrap();
 
@@ -47,9 +47,10 @@ fn a_moved_value_keeps_its_contents_expiry_and_last_use_and_replaces_another_als
             }
             let mut set = store.lock(&slots(), 1, &mut scratch);
             set.select(here);
-            match here == there {
-                true => set.rename(from, to),
-                false => set.move_to_database(from, there),
+            if here == there {
+                set.rename(from, to).unwrap();
+            } else {
+                set.move_to_database(from, there).unwrap();
             }
             assert_eq!(set.uncommitted_record_bytes() > 100, here == there, "only a rename logs the value");
             assert!(set.get(from).is_none() && set.database() == here);
@@ -74,15 +75,14 @@ fn a_command_that_has_changed_nothing_is_refused_as_a_whole_without_disk_space()
     let mut scratch = Scratch::default();
     let mut set = store.lock(&slots(), 1, &mut scratch);
     set.begin(&[]);
-    assert!(!set.has_room_for(1 << 60));
+    assert_eq!(set.has_room_for(1 << 60), Err(Refusal::NoSpace));
+    assert!(!set.has_changes());
     let adding =
         |key: &'static [u8]| Mutation::SetAdd { key: key.into(), members: SmallList::one(key.into()) };
-    assert_eq!(set.mutate(&adding(KEYS[0])).changed, 0, "the rest of a refused command changes something");
-    assert_eq!((set.take_refusal(), set.take_refusal()), (Some(Refusal::NoSpace), None));
     // The next command of the same transaction.
     set.begin(&[]);
-    assert_eq!(set.mutate(&adding(KEYS[0])).changed, 1);
-    assert!(set.has_room_for(1 << 60), "half of the command would be refused");
+    assert_eq!(set.mutate(&adding(KEYS[0])).unwrap().changed, 1);
+    assert_eq!(set.has_room_for(1 << 60), Ok(()), "half of the command would be refused");
     set.commit().unwrap();
 }
 
@@ -92,11 +92,13 @@ fn a_pop_of_many_elements_comes_back_in_order() {
     let (store, mut scratch, [list, sorted]) = (open(temp.path()), Scratch::default(), KEYS);
     let mut data = store.lock(&slots(), 1, &mut scratch);
     let names = || (0..2000).map(|number| number.to_string().into_bytes().into());
-    data.mutate(&Mutation::ListPush { key: list.into(), end: ListEnd::Right, values: names().collect() });
+    data.mutate(&Mutation::ListPush { key: list.into(), end: ListEnd::Right, values: names().collect() })
+        .unwrap();
     data.mutate(&Mutation::SortedSetAdd {
         key: sorted.into(),
         entries: names().map(|name| (1.0, name)).collect(),
-    });
+    })
+    .unwrap();
     let before = KEYS.map(|key| data.digest(SlotId::from_key(key)));
     for (end, is_in_flight) in [
         (None, false),
@@ -106,13 +108,13 @@ fn a_pop_of_many_elements_comes_back_in_order() {
     ] {
         data.expect_pop();
         match end {
-            Some(end) => data.pop_elements(list, end, 1500),
-            None => data.pop_members(sorted, 0..1500),
+            Some(end) => data.pop_elements(list, end, 1500).unwrap(),
+            None => data.pop_members(sorted, 0..1500).unwrap(),
         }
         let pop = data.take_pop().unwrap();
-        let back = match is_in_flight.then(|| data.keep_in_flight(&pop, 1, 1, |_| 7)) {
-            Some(ticket) => data.return_to_list(&ticket),
-            None => data.undo(&pop),
+        let back = match is_in_flight.then(|| data.keep_in_flight(&pop, 1, 1, |_| 7).unwrap()) {
+            Some(ticket) => data.return_to_list(&ticket).unwrap(),
+            None => data.undo(&pop).unwrap(),
         };
         assert_eq!((back, KEYS.map(|key| data.digest(SlotId::from_key(key)))), (1500, before), "{end:?}");
     }
@@ -125,13 +127,13 @@ fn a_pop_comes_back_after_its_reply_was_given_up_but_not_after_its_record_may_ha
     let (store, mut scratch, list) = (open(temp.path()), Scratch::default(), KEYS[0]);
     let mut data = store.lock(&slots(), 1, &mut scratch);
     let values = [b"a", b"b"].map(|value| value.to_vec().into()).into_iter().collect();
-    data.mutate(&Mutation::ListPush { key: list.into(), end: ListEnd::Right, values });
+    data.mutate(&Mutation::ListPush { key: list.into(), end: ListEnd::Right, values }).unwrap();
     let mut undone_after = |end_era: fn(&Positions)| {
         data.expect_pop();
-        data.pop_elements(list, ListEnd::Left, 1);
+        data.pop_elements(list, ListEnd::Left, 1).unwrap();
         let pop = data.take_pop().unwrap();
         end_era(store.log().positions());
-        data.undo(&pop)
+        data.undo(&pop).unwrap()
     };
     assert_eq!(undone_after(Positions::drop_waiting_replies_only), 1);
     assert_eq!(undone_after(Positions::drop_waiting_replies), 0);

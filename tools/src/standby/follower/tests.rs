@@ -135,7 +135,7 @@ impl Source {
         let (value, mut scratch, mut body) =
             (self.written.to_string(), Scratch::default(), BodyBuilder::default());
         let mut data = self.stores[self.owner].lock(&[slot()], self.written, &mut scratch);
-        data.mutate(&pushing(value.as_bytes()));
+        data.mutate(&pushing(value.as_bytes())).unwrap();
         data.commit().unwrap();
         self.written += 1;
         self.note_heads();
