@@ -102,9 +102,10 @@ impl Standalone {
     /// When the log cannot be written. The directory stays read-only then.
     pub fn detach(&self) -> Result<(), RoleError> {
         let _beginning = self.beginning.lock();
-        match self.is_read_only() {
-            true => self.lead(self.member.store.log().epoch().begin(1, random_identity()?).detached()),
-            false => Ok(()),
+        if self.is_read_only() {
+            self.lead(self.member.store.log().epoch().begin(1, random_identity()?).detached())
+        } else {
+            Ok(())
         }
     }
 

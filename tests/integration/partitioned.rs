@@ -30,9 +30,10 @@ impl Leaderboard {
         let masters = cluster.shards(cluster.running()[0]).into_iter().map(|(master, _)| master);
         let leaderboard = Self { names: masters.map(|master| cluster.key_served_by(master, name)).collect() };
         for (name, mut client) in leaderboard.names.iter().zip(leaderboard.clients(cluster)) {
-            let args = match *name == leaderboard.names[0] {
-                true => vec!["HF.ZPARTITION", name],
-                false => vec!["HF.ZPARTITION", name, "ALIAS", &leaderboard.names[0]],
+            let args = if *name == leaderboard.names[0] {
+                vec!["HF.ZPARTITION", name]
+            } else {
+                vec!["HF.ZPARTITION", name, "ALIAS", &leaderboard.names[0]]
             };
             let reply = client.call(&args);
             assert!(reply.is_ok(), "{args:?}: {reply}\n{}", cluster.logs());

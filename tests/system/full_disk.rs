@@ -29,9 +29,10 @@ impl SmallDisk {
         std::fs::create_dir_all(path).expect("the mount point can be made");
         let options = format!("size={size}");
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &options, "tmpfs"]).arg(path).status();
-        match mounted.is_ok_and(|status| status.success()) {
-            true => Self { path: path.to_owned() },
-            false => cannot_run("no tmpfs can be mounted"),
+        if mounted.is_ok_and(|status| status.success()) {
+            Self { path: path.to_owned() }
+        } else {
+            cannot_run("no tmpfs can be mounted")
         }
     }
 }

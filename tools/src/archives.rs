@@ -208,9 +208,10 @@ impl ArchiveOptions {
         }
         // A node that does not answer is reported by the step that needs it.
         *into = target.data_address().unwrap_or_else(|_| target.address());
-        match self.node.is_typed {
-            true => self.node.login = target.login,
-            false => self.node = NamedNode { is_typed: false, ..target },
+        if self.node.is_typed {
+            self.node.login = target.login
+        } else {
+            self.node = NamedNode { is_typed: false, ..target }
         }
         Ok(())
     }
@@ -358,12 +359,15 @@ pub fn loss_name(loss: &Loss<'_>) -> String {
 fn contents(catalog: &Catalog) -> String {
     let mut lines = vec![format!("cluster {}", catalog.cluster)];
     let describe = |timeline: &Timeline| {
-        let span = |(first_ms, last_ms): (u64, u64)| match timeline.id.is_backup {
-            false => format!("every moment from {} to {}", utc(first_ms), utc(last_ms)),
-            true => format!(
-                "slot images taken at {}, which are a backup only if a restore point follows",
-                utc(first_ms)
-            ),
+        let span = |(first_ms, last_ms): (u64, u64)| {
+            if timeline.id.is_backup {
+                format!(
+                    "slot images taken at {}, which are a backup only if a restore point follows",
+                    utc(first_ms)
+                )
+            } else {
+                format!("every moment from {} to {}", utc(first_ms), utc(last_ms))
+            }
         };
         let moments = match timeline.whole_spans(&*catalog.objects) {
             Err(error) => error.to_string(),

@@ -167,9 +167,10 @@ fn text(members: &Members, names: &BTreeSet<String>) -> String {
             groups.entry(own).or_default().push(address);
         }
         for (Setting { value, origin, in_file }, addresses) in groups {
-            let (who, colour) = match addresses.len() == members.len() {
-                true => ("all".to_owned(), Colour::Plain),
-                false => (addresses.join(" "), Colour::Yellow),
+            let (who, colour) = if addresses.len() == members.len() {
+                ("all".to_owned(), Colour::Plain)
+            } else {
+                (addresses.join(" "), Colour::Yellow)
             };
             let file = in_file.as_ref().filter(|it| *it != value).map(|it| format!("(file: {}) ", shown(it)));
             let lasts = if origin == "CONFIG SET" { "until a restart" } else { "" };

@@ -28,9 +28,10 @@ pub fn confirm_by(answer: &str, yes: bool, input: &mut dyn BufRead, out: &mut dy
 
 /// A text as one word for a shell.
 pub fn shell_word(text: &str) -> String {
-    match text.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.,:/=@%+*".contains(letter)) {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
+    if text.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.,:/=@%+*".contains(letter)) {
+        text.to_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
     }
 }
 

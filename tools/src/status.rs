@@ -76,10 +76,11 @@ pub fn status(arguments: &StatusArguments) -> Result<ExitCode> {
 /// When that node does not answer.
 pub(crate) fn ask(host: &str, port: u16, login: &Login) -> Result<ClusterState> {
     let entry = NodeClient::connect_within(ANSWER_TIMEOUT, host, port, login).map_err(|error| {
-        match matches!(Failure::of(&error), Failure::NotListening | Failure::ConnectionLost) {
-            true => anyhow!("{error}.\nOr ask another node, with --node HOST:PORT. Without a master, only the members' own ports answer"),
-            false => error,
-        }
+        if matches!(Failure::of(&error), Failure::NotListening | Failure::ConnectionLost) {
+anyhow!("{error}.\nOr ask another node, with --node HOST:PORT. Without a master, only the members' own ports answer")
+} else {
+error
+}
     });
     let mut entry = entry?.at_own_port(login)?;
     // This also fails early for a user without permissions, who would see all nodes as dead.
@@ -295,12 +296,11 @@ fn ways_out(cluster: &ClusterState) -> String {
     let line = |node: &Node| {
         let address = &node.address;
         let was_in_sync = |other: &Node| other.master == node.master && other.after_power_cut.is_some();
-        let choice = match cluster.nodes.iter().any(was_in_sync) {
-            true => format!("may lack its shard's newest writes: start its master, or {POWER_CUT_PRICE}"),
-            false => {
-                "lacks its shard's newest writes: start its master. If the master's data are lost for good"
-                    .to_owned()
-            }
+        let choice = if cluster.nodes.iter().any(was_in_sync) {
+            format!("may lack its shard's newest writes: start its master, or {POWER_CUT_PRICE}")
+        } else {
+            "lacks its shard's newest writes: start its master. If the master's data are lost for good"
+                .to_owned()
         };
         format!("{address} {choice}:\n  holdfast cluster accept-loss {address}\n")
     };

@@ -145,9 +145,10 @@ impl Model {
                     incarnation: Incarnation(1),
                     no_failover: false,
                 };
-                let change = match registry.is_founded() {
-                    false => Change::Found { cluster: ClusterId([1; 20]), node },
-                    true => Change::AddNode { node, epoch: Epoch::ZERO, claims: Vec::new() },
+                let change = if registry.is_founded() {
+                    Change::AddNode { node, epoch: Epoch::ZERO, claims: Vec::new() }
+                } else {
+                    Change::Found { cluster: ClusterId([1; 20]), node }
                 };
                 assert!(!matches!(registry.apply(&change), Outcome::Refused(_)));
             }

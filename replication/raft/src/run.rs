@@ -206,9 +206,10 @@ impl Run {
 
     /// The node that leads the group. A node outside the group knows it from its sync source.
     pub fn leader(&self) -> Option<NodeId> {
-        match self.publisher.uses_sync() {
-            true => self.publisher.newest().state.leader,
-            false => leader_of(&self.raft.metrics().borrow()),
+        if self.publisher.uses_sync() {
+            self.publisher.newest().state.leader
+        } else {
+            leader_of(&self.raft.metrics().borrow())
         }
     }
 

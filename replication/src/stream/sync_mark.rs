@@ -41,10 +41,7 @@ impl SyncMark {
             })
         };
         let is_wanted = self.store.log().fsync_policy() == FsyncPolicy::Always && master_agrees();
-        let is_due = match is_wanted {
-            true => !directory.identity().synced,
-            false => directory.acks_wait_for_sync(),
-        };
+        let is_due = if is_wanted { !directory.identity().synced } else { directory.acks_wait_for_sync() };
         // After a power cut the election needs the mark, whatever `appendfsync` is at this start.
         if !is_due
             || !directory.is_log_complete()

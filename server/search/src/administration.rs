@@ -26,11 +26,12 @@ fn unknown_index() -> CommandError {
 }
 
 fn check_size(definitions: &Definitions, arguments: &[&[u8]]) -> CommandResult {
-    match definitions.bytes() + arguments.iter().map(|word| word.len() + 3).sum::<usize>() > BYTES_MAX {
-        true => Err(refused(format_args!(
+    if definitions.bytes() + arguments.iter().map(|word| word.len() + 3).sum::<usize>() > BYTES_MAX {
+        Err(refused(format_args!(
             "the index definitions and aliases together may take at most {BYTES_MAX} bytes"
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 

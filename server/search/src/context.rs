@@ -46,9 +46,10 @@ pub(crate) fn no_such_index(name: &[u8]) -> CommandError {
 
 impl SearchContext<'_, '_, '_> {
     pub(crate) fn check_database(&self) -> CommandResult {
-        match self.call.data.database() == DatabaseId::ZERO {
-            true => Ok(()),
-            false => Err(refused("Cannot create index on db != 0, nor use one there")),
+        if self.call.data.database() == DatabaseId::ZERO {
+            Ok(())
+        } else {
+            Err(refused("Cannot create index on db != 0, nor use one there"))
         }
     }
 

@@ -274,11 +274,10 @@ impl Reader<'_> {
             Kind::Text { .. } => {
                 let mut text = Analysed::default();
                 for string in strings {
-                    match string.is_empty() && field.has(Flag::IndexEmpty) {
-                        true => text.add_empty(),
-                        false => {
-                            self.words += text.add(string, &self.schema.stopwords, !field.has(Flag::NoStem))
-                        }
+                    if string.is_empty() && field.has(Flag::IndexEmpty) {
+                        text.add_empty()
+                    } else {
+                        self.words += text.add(string, &self.schema.stopwords, !field.has(Flag::NoStem))
                     }
                 }
                 Value::Text(text.finish())

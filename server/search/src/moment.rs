@@ -167,9 +167,12 @@ impl SearchContext<'_, '_, '_> {
             let evaluator = Evaluator { schema, now_ms, work: &budget };
             let doubtful = table.documents(if unchecked.is_empty() { due.iter() } else { numbers.iter() });
             let doubtful = doubtful.take_while(|_| budget.spend(DOCUMENT_STEPS));
-            let wrong = doubtful.filter(|(number, document)| match due.contains(*number) {
-                true => !evaluator.matches(&query.condition, document),
-                false => !unchecked.iter().all(|part| evaluator.matches(part, document)),
+            let wrong = doubtful.filter(|(number, document)| {
+                if due.contains(*number) {
+                    !evaluator.matches(&query.condition, document)
+                } else {
+                    !unchecked.iter().all(|part| evaluator.matches(part, document))
+                }
             });
             let wrong: RoaringBitmap = wrong.map(|(number, _)| number).collect();
             numbers -= wrong;

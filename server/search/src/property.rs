@@ -113,9 +113,10 @@ impl Property {
         data: &LockedSlots<'_>,
         document: &Document,
     ) -> Result<Cell, Stop> {
-        match self.needs_key() {
-            true => Ok(moment.read(data, document, |value| self.cell(moment, document, Some(value)))??),
-            false => Ok(self.cell(moment, document, None)?),
+        if self.needs_key() {
+            Ok(moment.read(data, document, |value| self.cell(moment, document, Some(value)))??)
+        } else {
+            Ok(self.cell(moment, document, None)?)
         }
     }
 }

@@ -118,11 +118,12 @@ impl Schema {
             }
             schema.fields.push(field);
         }
-        match options.0.is_empty() && !schema.fields.is_empty() && schema.prefixes.len() <= PREFIXES_MAX {
-            true => Ok(schema),
-            false => Err(refused(format_args!(
+        if options.0.is_empty() && !schema.fields.is_empty() && schema.prefixes.len() <= PREFIXES_MAX {
+            Ok(schema)
+        } else {
+            Err(refused(format_args!(
                 "an index has 1 to {FIELDS_MAX} fields, and at most {PREFIXES_MAX} prefixes"
-            ))),
+            )))
         }
     }
 

@@ -109,9 +109,12 @@ fn the_index_finds_what_the_plain_evaluator_finds() {
             Finder { schema: &schema, access: &access, work: &work }.candidates(&condition);
         let (index, model, _) = &*data.borrow();
         let changed = index.settle(&mut numbers, &watch, 1);
-        let is_found = |(number, document): &(u32, &Document)| match changed.contains(*number) {
-            true => matches(document),
-            false => unchecked.iter().all(|part| evaluator.matches(part, document)),
+        let is_found = |(number, document): &(u32, &Document)| {
+            if changed.contains(*number) {
+                matches(document)
+            } else {
+                unchecked.iter().all(|part| evaluator.matches(part, document))
+            }
         };
         let mut found =
             Vec::from_iter(index.table.documents(numbers.iter()).filter(is_found).map(|(_, it)| &it.key));

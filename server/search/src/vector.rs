@@ -117,11 +117,10 @@ impl Space {
             bytes: &[u8],
             read: impl Fn([u8; N]) -> f64,
         ) -> Result<Vector, String> {
-            match bytes.len() == N * space.dimensions {
-                true => space.vector(bytes.as_chunks().0.iter().map(|component| read(*component)).collect()),
-                false => {
-                    Err(format!("the vector has {} bytes instead of {}", bytes.len(), N * space.dimensions))
-                }
+            if bytes.len() == N * space.dimensions {
+                space.vector(bytes.as_chunks().0.iter().map(|component| read(*component)).collect())
+            } else {
+                Err(format!("the vector has {} bytes instead of {}", bytes.len(), N * space.dimensions))
             }
         }
         match self.encoding.1 {

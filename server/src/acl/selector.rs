@@ -319,9 +319,8 @@ impl Selector {
     /// Whether the channel `name` is allowed. With `is_pattern`, `name` must equal an allowed pattern
     /// exactly.
     pub(super) fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
-        let fits = |allowed: &String| match is_pattern {
-            true => allowed.as_bytes() == name,
-            false => glob::matches(allowed.as_bytes(), name),
+        let fits = |allowed: &String| {
+            if is_pattern { allowed.as_bytes() == name } else { glob::matches(allowed.as_bytes(), name) }
         };
         self.has_all_channels() || self.channels.iter().any(fits)
     }

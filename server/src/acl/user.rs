@@ -257,11 +257,12 @@ impl User {
 }
 
 fn checked_hash(hash: &[u8]) -> Result<String, RuleError> {
-    match hash.len() == 64 && hash.iter().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f')) {
-        true => Ok(String::from_utf8_lossy(hash).into_owned()),
-        false => Err(
+    if hash.len() == 64 && hash.iter().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f')) {
+        Ok(String::from_utf8_lossy(hash).into_owned())
+    } else {
+        Err(
             "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters",
-        ),
+        )
     }
 }
 

@@ -91,10 +91,10 @@ fn unblock(context: &mut NodeContext<'_, '_, '_>, id: &[u8], how: &[&[u8]]) -> C
     let has_ended_replica_wait = client.as_ref().is_some_and(|client| client.replica_wait.end(with_error));
     let blocked = client.and_then(|client| client.blocked.lock().clone());
     let error = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
-    let is_ended = blocked.is_some_and(|blocked| match with_error {
-        true => blocked.end_with(error.to_vec()),
-        false => blocked.time_out(),
-    });
+    let is_ended =
+        blocked.is_some_and(
+            |blocked| if with_error { blocked.end_with(error.to_vec()) } else { blocked.time_out() },
+        );
     context.call.reply.integer(i64::from(is_ended || has_ended_replica_wait));
     Ok(())
 }

@@ -103,11 +103,14 @@ fn list(node: &Node, reply: &mut ReplyWriter<'_>) {
     reply.array(shown().count());
     for Directive { name, .. } in shown() {
         let (value, configured) = (node.config.value(name), node.config.configured_value(name));
-        let origin = match () {
-            () if value.as_ref() == stored.get(*name) => "stored",
-            () if value != node.config.value_at_start(name) => "CONFIG SET",
-            () if configured.is_some() => "file",
-            () => "default",
+        let origin = if value.as_ref() == stored.get(*name) {
+            "stored"
+        } else if value != node.config.value_at_start(name) {
+            "CONFIG SET"
+        } else if configured.is_some() {
+            "file"
+        } else {
+            "default"
         };
         reply.array(4);
         [name, value.unwrap_or_default().as_str(), origin]

@@ -108,25 +108,28 @@ impl Report {
     pub fn health(&self, store: &Store, config: &Config) -> Health {
         let Progress { archived, timeline, restorable_from_ms, .. } = self.progress;
         let is_released = archived.is_some_and(|archived| archived < store.log().first_lsn());
-        match () {
-            () if config.archive.is_empty() => Health::Off,
-            () if self.due_since_ms.is_some()
-                && (is_released || timeline.is_some() && restorable_from_ms.is_none()) =>
-            {
-                Health::Gap
-            }
-            () if self.lacks_key => Health::Damaged,
-            () if !self.error.is_empty() || self.behind_ms() > config.archive_delay * 1000 + GRACE_MS => {
-                Health::Behind
-            }
-            () if !self.has_begun || self.due_since_ms.is_some() && timeline.is_none() => Health::Starting,
-            () if !self.verdict.rivals.is_empty() => Health::Forked,
-            () if self.verdict.damage.is_some() || self.verdict.is_reuploading => Health::Damaged,
-            () if !self.verdict.absent.is_empty() && (self.is_replica || timeline.is_some()) => {
-                Health::Unshared
-            }
-            () if self.verdict.other_key.is_some() => Health::Unshared,
-            () => Health::Ok,
+        if config.archive.is_empty() {
+            Health::Off
+        } else if self.due_since_ms.is_some()
+            && (is_released || timeline.is_some() && restorable_from_ms.is_none())
+        {
+            Health::Gap
+        } else if self.lacks_key {
+            Health::Damaged
+        } else if !self.error.is_empty() || self.behind_ms() > config.archive_delay * 1000 + GRACE_MS {
+            Health::Behind
+        } else if !self.has_begun || self.due_since_ms.is_some() && timeline.is_none() {
+            Health::Starting
+        } else if !self.verdict.rivals.is_empty() {
+            Health::Forked
+        } else if self.verdict.damage.is_some() || self.verdict.is_reuploading {
+            Health::Damaged
+        } else if !self.verdict.absent.is_empty() && (self.is_replica || timeline.is_some()) {
+            Health::Unshared
+        } else if self.verdict.other_key.is_some() {
+            Health::Unshared
+        } else {
+            Health::Ok
         }
     }
 

@@ -68,9 +68,10 @@ impl GroupLimit {
             }
         }
         let allowed = config.maxmemory / EXCESS_PART + (REQUEST_TIMES * self.request_bytes) as u64;
-        match spec.has(Flag::DenyOom) && grown_bytes as u64 > allowed && node.is_over_memory(config) {
-            true => Err(CommandError::Oom),
-            false => Ok(()),
+        if spec.has(Flag::DenyOom) && grown_bytes as u64 > allowed && node.is_over_memory(config) {
+            Err(CommandError::Oom)
+        } else {
+            Ok(())
         }
     }
 

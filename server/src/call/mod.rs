@@ -263,10 +263,13 @@ fn call_any_handler(
         | Handler::AllSlots(run)
         | Handler::SlotBySlot(run)
         | Handler::Plain(run) => run(context).map(|()| Next::Reply),
-        Handler::KeyOrNode(with_key, without) => match resolve(context.arguments)?.1.key_specs.is_empty() {
-            true => call_any_handler(node, session, &Handler::Node(*without), context, within),
-            false => with_key(context).map(|()| Next::Reply),
-        },
+        Handler::KeyOrNode(with_key, without) => {
+            if resolve(context.arguments)?.1.key_specs.is_empty() {
+                call_any_handler(node, session, &Handler::Node(*without), context, within)
+            } else {
+                with_key(context).map(|()| Next::Reply)
+            }
+        }
         Handler::Search(run) if within == Within::Request => {
             node.search_or_hand_off(session, context, *run).map(|()| Next::Reply)
         }

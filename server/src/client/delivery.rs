@@ -64,12 +64,12 @@ pub fn advice(clients: &[Arc<ClientInfo>], config: &Config) -> String {
         .iter()
         .map(|it| &**it)
         .filter(|it| !missing.is_empty() && !missing.contains(it));
-    let word = |pattern: &str| match pattern
-        .bytes()
-        .all(|byte| byte.is_ascii_graphic() && !b"\"'".contains(&byte))
-    {
-        true => pattern.to_owned(),
-        false => holdfast_protocol::resp::quoting::quoted(pattern.as_bytes()),
+    let word = |pattern: &str| {
+        if pattern.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"'".contains(&byte)) {
+            pattern.to_owned()
+        } else {
+            holdfast_protocol::resp::quoting::quoted(pattern.as_bytes())
+        }
     };
     Vec::from_iter(known.chain(missing.iter().copied()).map(word)).join(" ")
 }

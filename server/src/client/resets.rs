@@ -104,9 +104,10 @@ impl Resets {
                 insert_bounded(&mut self.returned, (mark_of(ticket, element), id.1), (count, moment.clone()));
             }
         };
-        match ticket.is_from_right {
-            true => ids_of(ticket).zip(list.iter_rev()).for_each(note),
-            false => ids_of(ticket).zip(list.iter()).for_each(note),
+        if ticket.is_from_right {
+            ids_of(ticket).zip(list.iter_rev()).for_each(note)
+        } else {
+            ids_of(ticket).zip(list.iter()).for_each(note)
         }
     }
 }

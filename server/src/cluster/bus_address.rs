@@ -39,11 +39,10 @@ pub fn of_cluster_node(config: &Config) -> Result<Vec<String>, String> {
 /// # Errors
 /// When `host`, which is to be announced, is for other machines, and there is no secret.
 pub fn check_announced(config: &Config, host: &str) -> Result<(), String> {
-    match host.is_empty() || is_loopback(host) || !config.cluster_secret.is_empty() {
-        true => Ok(()),
-        false => {
-            Err(format!("cluster-announce-ip {host} is refused: there is no cluster-secret. {MAKE_ONE}"))
-        }
+    if host.is_empty() || is_loopback(host) || !config.cluster_secret.is_empty() {
+        Ok(())
+    } else {
+        Err(format!("cluster-announce-ip {host} is refused: there is no cluster-secret. {MAKE_ONE}"))
     }
 }
 

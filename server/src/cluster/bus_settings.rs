@@ -33,9 +33,10 @@ pub fn announced(config: &Config, bus_port: u16) -> Announced {
         address: NodeAddress {
             ip: config.cluster_announce_ip.clone(),
             hostname: config.cluster_announce_hostname.clone(),
-            port: match config.announces_tls() {
-                true => or_own(config.cluster_announce_tls_port, config.tls_port),
-                false => or_own(config.cluster_announce_port, config.port),
+            port: if config.announces_tls() {
+                or_own(config.cluster_announce_tls_port, config.tls_port)
+            } else {
+                or_own(config.cluster_announce_port, config.port)
             },
             bus_port: or_own(config.cluster_announce_bus_port, bus_port),
             replica_set: config.is_replica_set().then(|| SetMember {
@@ -93,9 +94,10 @@ pub fn core_settings(config: &Config) -> Settings {
             .cluster_rebalance_slots
             .then(|| config.cluster_rebalance_slots_delay.saturating_mul(1000)),
         migration_barrier: config.cluster_allow_replica_migration.then(|| {
-            match sabotage::is_on(Switch::BarrierIgnored) {
-                true => 0,
-                false => usize::try_from(config.cluster_migration_barrier).unwrap_or(usize::MAX),
+            if sabotage::is_on(Switch::BarrierIgnored) {
+                0
+            } else {
+                usize::try_from(config.cluster_migration_barrier).unwrap_or(usize::MAX)
             }
         }),
         unclean_failover: config.unclean_failover,

@@ -63,9 +63,10 @@ pub fn password_positions(arguments: Arguments<'_>) -> Vec<usize> {
         // These commands take another command as their arguments. A command nested one level deeper is hidden
         // without being parsed.
         let start = arguments.len().min(if is(0, "acl") { 3 } else { 2 });
-        match is(start, "command") || is(start + 1, "dryrun") {
-            true => (start..arguments.len()).collect(),
-            false => password_positions(&arguments[start..]).iter().map(|index| start + index).collect(),
+        if is(start, "command") || is(start + 1, "dryrun") {
+            (start..arguments.len()).collect()
+        } else {
+            password_positions(&arguments[start..]).iter().map(|index| start + index).collect()
         }
     } else {
         Vec::new()
@@ -79,11 +80,10 @@ fn in_config_set(arguments: Arguments<'_>) -> Vec<usize> {
     let (mut found, mut follows_secret) = (Vec::new(), false);
     for index in 2..arguments.len() {
         let word = text(index);
-        let is_hidden = match index.is_multiple_of(2) {
-            true => {
-                find(&word).is_none() && (follows_secret || is_secret(&word) || word.contains(['=', ' ']))
-            }
-            false => find(&text(index - 1)).is_none() || is_secret(&text(index - 1)),
+        let is_hidden = if index.is_multiple_of(2) {
+            find(&word).is_none() && (follows_secret || is_secret(&word) || word.contains(['=', ' ']))
+        } else {
+            find(&text(index - 1)).is_none() || is_secret(&text(index - 1))
         };
         if is_hidden || has_credentials(&word) {
             found.push(index);

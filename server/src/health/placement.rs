@@ -108,9 +108,10 @@ pub fn indispensable(nodes: &[Node]) -> Vec<Problem> {
         shard.count() > 1 && shard.machines(None).len() == 1 && separate(shard, &shards).is_none()
     };
     let of_copies = shards.iter().filter(on_one).map(|Members { master, .. }| {
-        let data = match master.is_of_replica_set {
-            true => "the data".to_owned(),
-            false => format!("slots {}", master.slots.join(" ")),
+        let data = if master.is_of_replica_set {
+            "the data".to_owned()
+        } else {
+            format!("slots {}", master.slots.join(" "))
         };
         let what = format!("machine {} has all copies of {data}", master.machine);
         (what, "add a replica on another machine: holdfast cluster add")

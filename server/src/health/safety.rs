@@ -183,9 +183,10 @@ fn memory(node: &Node) -> Found {
         100.. => format!("memory is full ({used} of {max}): writes are refused"),
         _ => format!("memory is {percent} % full ({used} of {max}): at 100 % writes are refused"),
     };
-    let remedy = match node.is_of_replica_set {
-        true => "raise maxmemory with holdfast config set, or delete keys",
-        false => "raise maxmemory, delete keys, or add a master: holdfast cluster add",
+    let remedy = if node.is_of_replica_set {
+        "raise maxmemory with holdfast config set, or delete keys"
+    } else {
+        "raise maxmemory, delete keys, or add a master: holdfast cluster add"
     };
     Some((what, remedy.to_owned()))
 }

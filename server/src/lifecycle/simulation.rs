@@ -160,9 +160,8 @@ fn workers_hang() -> bool {
 async fn run_worker(node: Arc<Node>, accepted: UnboundedReceiver<Offer>) {
     let mut work = Box::pin(worker_loop::run(node.clone(), accepted, false));
     loop {
-        let has_ended = poll_fn(|context| match workers_hang() {
-            true => Poll::Ready(false),
-            false => work.as_mut().poll(context).map(|()| true),
+        let has_ended = poll_fn(|context| {
+            if workers_hang() { Poll::Ready(false) } else { work.as_mut().poll(context).map(|()| true) }
         });
         if has_ended.await {
             return;

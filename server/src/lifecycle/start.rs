@@ -106,11 +106,12 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     let snapshot = config.snapshot().clone();
     // The systemd unit gives the port as an option, so the default says nothing about the node.
     let lacks_port = only_checks && config.configured_value("port").is_none();
-    match lacks_port && snapshot.port == snapshot.service_port {
-        true => Config { port: UNIT_PORT, ..Config::clone(&snapshot) }.check_replica_set().inspect(|()| {
+    if lacks_port && snapshot.port == snapshot.service_port {
+        Config { port: UNIT_PORT, ..Config::clone(&snapshot) }.check_replica_set().inspect(|()| {
             println!("the file has no port: checking it with --port {UNIT_PORT}, as the systemd unit holdfast@{UNIT_PORT} would start it");
-        })?,
-        false => snapshot.check_replica_set()?,
+        })?
+    } else {
+        snapshot.check_replica_set()?
     }
     share_scan_order(&snapshot);
     let users = Users::from_files(&config)?;
@@ -182,9 +183,12 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
 /// so it may run beside the node.
 fn check(config: &Config, lacks_port: bool) -> Result<(), String> {
     Tls::of(config)?;
-    ports::check_places(config).or_else(|error| match lacks_port {
-        true => ports::check_places(&Config { port: UNIT_PORT, ..config.clone() }),
-        false => Err(error),
+    ports::check_places(config).or_else(|error| {
+        if lacks_port {
+            ports::check_places(&Config { port: UNIT_PORT, ..config.clone() })
+        } else {
+            Err(error)
+        }
     })?;
     let said =
         "the settings are valid; ports, the log file, the data directory and the archive were not tried";
@@ -366,10 +370,7 @@ fn serve(
     service_port.0.bind()?;
     platform::set_source_address(bus_settings::source_address(snapshot));
     let parts = BusParts::new(users, &store);
-    let settings = match snapshot.cluster_enabled {
-        true => None,
-        false => without_cluster::load(&parts.users, &store)?,
-    };
+    let settings = if snapshot.cluster_enabled { None } else { without_cluster::load(&parts.users, &store)? };
     let (senders, receivers) = Workers::new(workers);
     let (mut cluster, mut standalone) = (None, None);
     if snapshot.cluster_enabled {

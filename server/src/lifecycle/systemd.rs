@@ -201,9 +201,10 @@ impl Watchdog {
                 self.last_busy = Some(("a long write of the log".to_owned(), now_ms()));
             }
             // The bus locks no slot, so no command can keep it from answering.
-            let finding = match bus_hangs(&node, interval / 2).await {
-                true => Finding::Hung("bus".to_owned()),
-                false => self.look(interval / 2),
+            let finding = if bus_hangs(&node, interval / 2).await {
+                Finding::Hung("bus".to_owned())
+            } else {
+                self.look(interval / 2)
             };
             if finding != last {
                 finding.log();

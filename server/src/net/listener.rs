@@ -163,9 +163,10 @@ async fn accept_as(
         match ConnectedClient::admit(node, address, has_room) {
             Ok(()) => {
                 let (local, now_ms) = (stream.local_addr().unwrap_or(local), platform::wall_clock_ms());
-                let info = match is_service_port {
-                    true => node.clients.connect_to_service(None, address, local, now_ms),
-                    false => node.clients.connect(address, local, now_ms),
+                let info = if is_service_port {
+                    node.clients.connect_to_service(None, address, local, now_ms)
+                } else {
+                    node.clients.connect(address, local, now_ms)
                 };
                 let client = ConnectedClient::new(node, info);
                 let keepalive_s = node.config.snapshot().tcp_keepalive;

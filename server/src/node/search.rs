@@ -31,9 +31,10 @@ const MODULES: [(&str, i64); 2] = [("ReJSON", 20803), ("search", 21005)];
 impl Node {
     /// The names and versions of the modules whose commands work on this node now.
     pub fn modules(&self) -> &'static [(&'static str, i64)] {
-        match self.store.slots().format_level() >= FormatLevel::DOCUMENTS {
-            true => &MODULES[..if self.is_sharded() { 1 } else { 2 }],
-            false => &[],
+        if self.store.slots().format_level() >= FormatLevel::DOCUMENTS {
+            &MODULES[..if self.is_sharded() { 1 } else { 2 }]
+        } else {
+            &[]
         }
     }
 

@@ -78,14 +78,17 @@ pub trait Masters {
             let answers = self.ask(asks).await;
             let is_half_done = !may_repeat && answers.iter().any(Result::is_ok);
             let answers: CommandResult<Vec<Answer>> = answers.into_iter().collect();
-            answers.map_err(|error| match is_half_done {
-                true => CommandError::Text(
-                    format!(
-                        "ERR the command was applied in some parts of the set, but not in others: {error}"
+            answers.map_err(|error| {
+                if is_half_done {
+                    CommandError::Text(
+                        format!(
+                            "ERR the command was applied in some parts of the set, but not in others: {error}"
+                        )
+                        .into(),
                     )
-                    .into(),
-                ),
-                false => error,
+                } else {
+                    error
+                }
             })
         }
     }

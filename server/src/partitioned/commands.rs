@@ -178,11 +178,12 @@ pub async fn run<M: Masters>(
 /// When it is too long.
 pub(super) fn check_length(args: &[&[u8]]) -> CommandResult {
     let is_short = args.iter().all(|word| word.len() <= ARGUMENT_BYTES_MAX);
-    match is_short && args.iter().map(|word| word.len() + 32).sum::<usize>() <= COMMAND_BYTES_MAX {
-        true => Ok(()),
-        false => Err(CommandError::Text(
+    if is_short && args.iter().map(|word| word.len() + 32).sum::<usize>() <= COMMAND_BYTES_MAX {
+        Ok(())
+    } else {
+        Err(CommandError::Text(
             "ERR a command for a partitioned sorted set may contain at most 64 MB, and 64 KB in each argument".into(),
-        )),
+        ))
     }
 }
 
@@ -293,9 +294,10 @@ async fn rank<M: Masters>(
         _ => return Err(unexpected()),
     };
     let score = parse_f64(&text).ok_or_else(unexpected)?;
-    let passed = match reverse {
-        true => (Place::After(score, member), Place::Last),
-        false => (Place::First, Place::Before(score, member)),
+    let passed = if reverse {
+        (Place::After(score, member), Place::Last)
+    } else {
+        (Place::First, Place::Before(score, member))
     };
     let rank = set.count(&Span::new(passed, false)).await?;
     Ok(encoded(protocol, |reply| {

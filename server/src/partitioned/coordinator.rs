@@ -132,9 +132,10 @@ impl Caller {
         let mut pause_ms = PAUSE_MS.0;
         // A write that cannot be repeated gets the full timeout, even if it is sent close to the deadline.
         // Otherwise its outcome would stay unknown.
-        let until_ms = match (0..answers.len()).all(|number| questions.may_repeat(number)) {
-            true => self.until_ms.get(),
-            false => self.until_ms.get().max(platform::monotonic_ms() + self.timeout_ms),
+        let until_ms = if (0..answers.len()).all(|number| questions.may_repeat(number)) {
+            self.until_ms.get()
+        } else {
+            self.until_ms.get().max(platform::monotonic_ms() + self.timeout_ms)
         };
         loop {
             let open = (0..answers.len()).filter(|number| is_open[*number]).collect();

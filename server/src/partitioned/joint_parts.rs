@@ -127,9 +127,8 @@ impl<'s> Sections<'s> {
 
     /// Number of members of these parts before the first place, in the order of reading.
     fn outside(&self) -> usize {
-        let outside = |section: &Section<'_>| match self.down {
-            true => section.set.len() - section.ranks.end,
-            false => section.ranks.start,
+        let outside = |section: &Section<'_>| {
+            if self.down { section.set.len() - section.ranks.end } else { section.ranks.start }
         };
         self.sections.iter().map(outside).sum()
     }
@@ -149,9 +148,10 @@ impl<'s> Sections<'s> {
             left > 0 && list.len() < LIST_BYTES_MAX
         };
         let sections = self.sections.iter().filter(|section| !section.ranks.is_empty());
-        match self.down {
-            true => merge(sections.map(Section::descending), true, show),
-            false => merge(sections.map(Section::ascending), false, show),
+        if self.down {
+            merge(sections.map(Section::descending), true, show)
+        } else {
+            merge(sections.map(Section::ascending), false, show)
         }
         list
     }
@@ -173,9 +173,12 @@ impl<'s> Sections<'s> {
     }
 
     fn passed_before(&self, Scored { member, score }: Scored<'_>) -> usize {
-        let passed = |Section { set, .. }: &Section<'_>| match self.down {
-            true => set.len() - set.count_up_to(member, score),
-            false => set.count_before(member, score),
+        let passed = |Section { set, .. }: &Section<'_>| {
+            if self.down {
+                set.len() - set.count_up_to(member, score)
+            } else {
+                set.count_before(member, score)
+            }
         };
         self.sections.iter().map(passed).sum()
     }

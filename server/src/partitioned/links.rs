@@ -257,10 +257,8 @@ async fn receive(reader: &mut FrameReader<impl AsyncRead + Unpin>, unanswered: &
         for (count, waiter) in waiters {
             // After an unreadable answer, the rest are `Unknown`, not `Unsent`: all requests of the frame
             // have run.
-            let answers: Option<Vec<Answer>> = match is_readable {
-                true => (0..count).map(|_| Answer::read(&mut unread)).collect(),
-                false => None,
-            };
+            let answers: Option<Vec<Answer>> =
+                if is_readable { (0..count).map(|_| Answer::read(&mut unread)).collect() } else { None };
             is_readable = answers.is_some();
             waiter.answers.send(answers.ok_or(Lost::Unknown)).ok();
         }

@@ -102,9 +102,10 @@ pub fn merge(windows: &[Window<'_>], skip: u64, count: u64, down: bool) -> Merge
             && last.is_none_or(|last| shown.is_none_or(|shown| shown.compare(*last, down).is_lt()))
     };
     let short: Vec<usize> = (0..windows.len()).filter(|index| may_hide_one(&windows[*index])).collect();
-    match short.is_empty() {
-        true => Merged::Complete(all[skip as usize..end as usize].iter().copied().map(Entry::from).collect()),
-        false => Merged::TooShort(short),
+    if short.is_empty() {
+        Merged::Complete(all[skip as usize..end as usize].iter().copied().map(Entry::from).collect())
+    } else {
+        Merged::TooShort(short)
     }
 }
 

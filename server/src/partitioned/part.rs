@@ -239,9 +239,10 @@ fn create(
         let (key, value) = (directory.id.set_key(slot), directory.parts as i64);
         data.mutate(&Mutation::SetInteger { key: key.into(), value })?;
     }
-    match is_free || is_done {
-        true => reply.ok(),
-        false => return Err(CommandError::Text("BUSYKEY Target key name already exists.".into())),
+    if is_free || is_done {
+        reply.ok()
+    } else {
+        return Err(CommandError::Text("BUSYKEY Target key name already exists.".into()));
     }
     Ok(())
 }

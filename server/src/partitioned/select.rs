@@ -71,9 +71,10 @@ impl Span {
 
     /// The rest of the span, starting at `member`.
     fn rest(mut self, Scored { member, score }: Scored<'_>) -> Self {
-        match self.down {
-            true => self.high = Place::After(score, member).to_word(),
-            false => self.low = Place::Before(score, member).to_word(),
+        if self.down {
+            self.high = Place::After(score, member).to_word()
+        } else {
+            self.low = Place::Before(score, member).to_word()
         }
         self
     }
@@ -220,9 +221,10 @@ impl<M: Masters> PartitionedSet<'_, M> {
         let first = Start { span, skip, skip_max: skip, position: None, reserve: 0 };
         let mut start = first.clone();
         for _ in 0..STEPS_MAX {
-            let step = match start.is_close() {
-                true => self.read(&start, expected, count).await?,
-                false => self.approach(&start, expected, count).await?,
+            let step = if start.is_close() {
+                self.read(&start, expected, count).await?
+            } else {
+                self.approach(&start, expected, count).await?
             };
             match step {
                 Step::Found(entries) => return Ok(entries),

@@ -227,9 +227,10 @@ fn sample(
         return None;
     }
     let keyspace = slot.keyspace(database);
-    let key = match is_volatile_only(policy) {
-        true => keyspace.random_volatile_key(rng, now_ms)?,
-        false => keyspace.random_key(rng, now_ms)?,
+    let key = if is_volatile_only(policy) {
+        keyspace.random_volatile_key(rng, now_ms)?
+    } else {
+        keyspace.random_key(rng, now_ms)?
     };
     // Never evict the directory of a partitioned set: it takes hardly any memory, and the set's members would
     // be lost on all masters.

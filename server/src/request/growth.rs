@@ -115,9 +115,10 @@ impl CallMaker {
     fn add_required(&mut self, arguments: &[ArgumentSpec], number: usize) {
         for argument in arguments.iter().filter(|argument| !argument.flags.contains(&"optional")) {
             self.words.extend(argument.token.filter(|token| !token.is_empty()).map(str::to_owned));
-            match argument.flags.contains(&"multiple") {
-                true => (1..=self.repeats).for_each(|number| self.add(argument, number)),
-                false => self.add(argument, number),
+            if argument.flags.contains(&"multiple") {
+                (1..=self.repeats).for_each(|number| self.add(argument, number))
+            } else {
+                self.add(argument, number)
             }
         }
     }

@@ -146,11 +146,14 @@ impl Needs {
             route::single_slot(all.iter().chain(&channel_slots).copied())?;
         }
         make_room(node, calls, config, slots, rng)?;
-        needs.reads = match () {
-            () if !all.is_empty() => Reads::Keys,
-            () if needs.visits_slots || !session.watching.keys.is_empty() => Reads::AnySlot,
-            () if calls.iter().any(|call| reads_shard(node, call)) => Reads::Shard,
-            () => Reads::Nothing,
+        needs.reads = if !all.is_empty() {
+            Reads::Keys
+        } else if needs.visits_slots || !session.watching.keys.is_empty() {
+            Reads::AnySlot
+        } else if calls.iter().any(|call| reads_shard(node, call)) {
+            Reads::Shard
+        } else {
+            Reads::Nothing
         };
         needs.check_read_without_keys(node)?;
         ids.clear();
@@ -286,9 +289,10 @@ pub(super) fn written_bytes(calls: &[Call<'_>]) -> usize {
 /// could run although its record cannot be written, and all readers of its changes would wait.
 #[inline]
 fn check_disk_space(node: &Node, bytes: usize) -> CommandResult {
-    match node.store.log().has_space_for(bytes as u64) {
-        true => Ok(()),
-        false => Err(CommandError::misconf(&LogHealth::NoSpace)),
+    if node.store.log().has_space_for(bytes as u64) {
+        Ok(())
+    } else {
+        Err(CommandError::misconf(&LogHealth::NoSpace))
     }
 }
 

@@ -40,10 +40,11 @@ pub(super) fn delay(node: &Node, stop: Stop, session: &mut Session, config: &Con
                 .max(2 * config.cluster_node_timeout)
                 .saturating_add(config.busy_reply_threshold.max(config.script_rollback_threshold));
             let deadline_ms = *session.retry_deadline_ms.get_or_insert(now_ms.saturating_add(timeout_ms));
-            let deadline_ms = match node.scripts.has_long_running() {
+            let deadline_ms = if node.scripts.has_long_running() {
                 // The script has its own time limit.
-                true => *session.retry_deadline_ms.insert(deadline_ms.max(now_ms + TIMEOUT_MS)),
-                false => deadline_ms,
+                *session.retry_deadline_ms.insert(deadline_ms.max(now_ms + TIMEOUT_MS))
+            } else {
+                deadline_ms
             };
             // A search also has its own time limit.
             if let Some(end) = session.long_search.as_ref().and_then(|search| search.end()) {

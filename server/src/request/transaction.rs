@@ -160,9 +160,10 @@ fn exec(
         return Err(CommandError::ExecWithoutMulti.into());
     };
     session.share_transaction_size();
-    let result = match transaction.failed {
-        true => Err(CommandError::ExecAbort.into()),
-        false => exec_queue(node, session, call, &transaction.queue, output, scratch),
+    let result = if transaction.failed {
+        Err(CommandError::ExecAbort.into())
+    } else {
+        exec_queue(node, session, call, &transaction.queue, output, scratch)
     };
     if matches!(result, Err(Stop::TryAgain | Stop::Wait(_))) {
         // Nothing has changed. The whole transaction is retried.

@@ -251,9 +251,10 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             let is_known = |spec: &CommandSpec| {
                 spec.subcommands.is_empty() || args.get(1).is_none_or(|name| spec.subcommand(name).is_some())
             };
-            match CommandId::lookup(args[0]).is_some_and(|id| is_known(id.spec())) {
-                true => text("ERR Wrong number of args calling Redis command from script"),
-                false => text("ERR Unknown Redis command called from script"),
+            if CommandId::lookup(args[0]).is_some_and(|id| is_known(id.spec())) {
+                text("ERR Wrong number of args calling Redis command from script")
+            } else {
+                text("ERR Unknown Redis command called from script")
             }
         })?;
         let call = Call::new(id, spec, args);

@@ -406,11 +406,10 @@ fn host(lua: &Lua, json_settings: &Rc<Cell<JsonSettings>>, version: &str) -> mlu
     // Every change is logged and replicated, whatever a script chooses here.
     let set_repl = move |lua: &Lua, args: MultiValue| {
         let flags = whole_number(lua, only_argument("set_repl", args)?)?.unwrap_or_default();
-        match (0..=3).contains(&flags) {
-            true => Ok(()),
-            false => Err(refuse(
-                "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.",
-            )),
+        if (0..=3).contains(&flags) {
+            Ok(())
+        } else {
+            Err(refuse("ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE."))
         }
     };
     host.raw_set("set_repl", lua.create_function(set_repl)?)?;

@@ -242,9 +242,10 @@ impl Check {
         }
         (found.setup, found.lacks_setup) = (timeline.setups.last().copied(), timeline.lacks_newest_setup());
         found.lost_images = images.iter().copied().filter(|object| !timeline.has_images(object)).collect();
-        let lost = match timeline.all_indexes.contains(name) {
-            true => found.lost_images.first().map(|object| object.name(&self.own)),
-            false => Some(self.own.name(Object::Index(*name))),
+        let lost = if timeline.all_indexes.contains(name) {
+            found.lost_images.first().map(|object| object.name(&self.own))
+        } else {
+            Some(self.own.name(Object::Index(*name)))
         };
         let damage = lost.map(|name| damaged(&name, "the object is missing or garbled"));
         found.damage = damage

@@ -226,9 +226,10 @@ impl Index {
                 && !row.parts.is_empty()
                 && row.parts.iter().all(|part| part.object < index.objects.len())
         };
-        match index.rows.iter().all(is_valid) && index.rows.is_sorted_by(|one, other| one.slot < other.slot) {
-            true => Ok(index),
-            false => Err(damaged(name, "a row is impossible")),
+        if index.rows.iter().all(is_valid) && index.rows.is_sorted_by(|one, other| one.slot < other.slot) {
+            Ok(index)
+        } else {
+            Err(damaged(name, "a row is impossible"))
         }
     }
 

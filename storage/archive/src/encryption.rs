@@ -55,9 +55,10 @@ impl Keys {
             }
             Err(_) => vec![file.to_vec()],
         };
-        match !keys.is_empty() && keys.iter().all(|key| key.len() >= KEY_BYTES_MIN) {
-            true => Ok(Self(keys)),
-            false => Err("each line must be a key of 32 characters or more, as from `openssl rand -hex 32`"),
+        if !keys.is_empty() && keys.iter().all(|key| key.len() >= KEY_BYTES_MIN) {
+            Ok(Self(keys))
+        } else {
+            Err("each line must be a key of 32 characters or more, as from `openssl rand -hex 32`")
         }
     }
 
@@ -82,12 +83,13 @@ impl Keys {
     /// Decrypts the frames from the number `first` on. Returns their bytes, and the length of the whole
     /// object.
     fn decrypt(&self, name: &str, first: u64, frames: &[u8]) -> Result<(Vec<u8>, u64)> {
-        let header = header_of(frames).ok_or_else(|| match is_plain(frames) {
-            true => ArchiveError::Key(format!(
+        let header = header_of(frames).ok_or_else(|| if is_plain(frames) {
+ArchiveError::Key(format!(
                 "{name} is not encrypted, but a key is given. An archive is encrypted as a whole or not at all: read this archive without a key, and give an encrypted archive a path of its own"
-            )),
-            false => damaged(name, "it is not encrypted, or its header is garbled"),
-        })?;
+            ))
+} else {
+damaged(name, "it is not encrypted, or its header is garbled")
+})?;
         if header[VERSION] > MAGIC[VERSION] {
             return Err(ArchiveError::Newer(name.to_owned()));
         }
@@ -192,9 +194,10 @@ impl Objects for Encryption {
         let Some(frames) = self.stored.get(name, frames)? else { return Ok(None) };
         let (plain, length) = keys()?.decrypt(name, first, &frames)?;
         let within = |offset: u64| offset.min(length).saturating_sub(first * PLAIN_BYTES) as usize;
-        match within(end) <= plain.len() {
-            true => Ok(Some(Bytes::from(plain).slice(within(start.min(end))..within(end)))),
-            false => Err(damaged(name, "its end is cut off")),
+        if within(end) <= plain.len() {
+            Ok(Some(Bytes::from(plain).slice(within(start.min(end))..within(end))))
+        } else {
+            Err(damaged(name, "its end is cut off"))
         }
     }
 

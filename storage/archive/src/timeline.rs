@@ -343,9 +343,10 @@ impl Timeline {
     pub fn check_end(&self) -> Result<()> {
         let (Some(said), Some(index)) = (&self.complete, self.indexes.last()) else { return Ok(()) };
         let newest = self.chunks.last().map_or(index.epoch, |chunk| chunk.name.epoch.max(index.epoch));
-        match (Epoch(said.epoch), Lsn(said.lsn)) > (newest, self.end()) {
-            true => Err(self.lacks(self.end().min(Lsn(said.lsn)), Lsn(said.lsn))),
-            false => Ok(()),
+        if (Epoch(said.epoch), Lsn(said.lsn)) > (newest, self.end()) {
+            Err(self.lacks(self.end().min(Lsn(said.lsn)), Lsn(said.lsn)))
+        } else {
+            Ok(())
         }
     }
 

@@ -14,27 +14,30 @@ pub(super) fn apply(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Result<Appl
         |done: Option<bool>| done.map(Applied::one_if).ok_or(ApplyError::Missing("a group's mutation"));
     let all = |count: usize| Applied { changed: count, added: 0 };
     match mutation {
-        Mutation::StreamAdd { key, id, fields } => {
-            change(keys, key, true, |stream| match stream.add(*id, fields) {
-                true => Ok(Applied { changed: 1, added: 1 }),
-                false => Err(ApplyError::Index("StreamAdd")),
-            })
-        }
+        Mutation::StreamAdd { key, id, fields } => change(keys, key, true, |stream| {
+            if stream.add(*id, fields) {
+                Ok(Applied { changed: 1, added: 1 })
+            } else {
+                Err(ApplyError::Index("StreamAdd"))
+            }
+        }),
         Mutation::StreamDelete { key, ids } => {
             change(keys, key, false, |stream| Ok(all(ids.iter().filter(|id| stream.remove(**id)).count())))
         }
-        Mutation::StreamTrim { key, count } => {
-            change(keys, key, false, |stream| match stream.trim_front(*count) {
-                true => Ok(all(*count as usize)),
-                false => Err(ApplyError::Index("StreamTrim")),
-            })
-        }
-        Mutation::StreamSet { key, counters } => {
-            change(keys, key, true, |stream| match stream.set_counters(*counters) {
-                true => Ok(Applied::ONE),
-                false => Err(ApplyError::Index("StreamSet")),
-            })
-        }
+        Mutation::StreamTrim { key, count } => change(keys, key, false, |stream| {
+            if stream.trim_front(*count) {
+                Ok(all(*count as usize))
+            } else {
+                Err(ApplyError::Index("StreamTrim"))
+            }
+        }),
+        Mutation::StreamSet { key, counters } => change(keys, key, true, |stream| {
+            if stream.set_counters(*counters) {
+                Ok(Applied::ONE)
+            } else {
+                Err(ApplyError::Index("StreamSet"))
+            }
+        }),
         Mutation::GroupSet { key, group, last_id, entries_read } => change(keys, key, false, |stream| {
             stream.set_group(group, *last_id, *entries_read);
             Ok(Applied::ONE)
@@ -78,12 +81,13 @@ pub(super) fn apply(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Result<Appl
             stream.remember(producer, name, *id, *at_ms).ok_or(ApplyError::Missing("IdempotencyAdd"))?;
             Ok(Applied::ONE)
         }),
-        Mutation::IdempotencyExpired { key, count } => {
-            change(keys, key, false, |stream| match stream.forget_oldest(*count) {
-                true => Ok(all(*count as usize)),
-                false => Err(ApplyError::Index("IdempotencyExpired")),
-            })
-        }
+        Mutation::IdempotencyExpired { key, count } => change(keys, key, false, |stream| {
+            if stream.forget_oldest(*count) {
+                Ok(all(*count as usize))
+            } else {
+                Err(ApplyError::Index("IdempotencyExpired"))
+            }
+        }),
         mutations_of!(
             Replacing, Expiry, TwoKeys, MoreItems, Databases, String, Hash, List, Set, SortedSet, Json
         ) => unreachable!("only mutations of streams come here"),

@@ -139,9 +139,8 @@ impl Log {
             let header = SegmentHeader { shard: owner, first_lsn: start_if_new, history: Vec::new() };
             let create = |size| ActiveSegment::create(directory, &header, &watermark, size, None);
             // On a full disk a short segment is enough to start.
-            let created = create(config.segment_size).or_else(|error| match is_full(&error) {
-                true => create(SEGMENT_HEADER_SIZE + SHORT_BYTES),
-                false => Err(error),
+            let created = create(config.segment_size).or_else(|error| {
+                if is_full(&error) { create(SEGMENT_HEADER_SIZE + SHORT_BYTES) } else { Err(error) }
             });
             created.map_err(io_error)?
         } else {

@@ -68,9 +68,8 @@ impl Log {
         let least = SEGMENT_HEADER_SIZE + group_length.max(SHORT_BYTES);
         let size = self.segment_size.load(Ordering::Relaxed).max(SEGMENT_HEADER_SIZE + group_length);
         if writer.active.end_lsn == writer.active.first_lsn {
-            return writer.active.reserve_space(size).or_else(|error| match is_full(&error) {
-                true => writer.active.reserve_space(least),
-                false => Err(error),
+            return writer.active.reserve_space(size).or_else(|error| {
+                if is_full(&error) { writer.active.reserve_space(least) } else { Err(error) }
             });
         }
         let header = writer.header_of_next();

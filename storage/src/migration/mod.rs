@@ -367,9 +367,12 @@ impl OutgoingSlots {
             if store.slots().with(slot, |held| held.migration_phase() != MigrationPhase::None) {
                 return Err(MigrationError::Busy(slot));
             }
-            change(store, slot, &mut scratch, |set| match store.slots().is_import_target() {
-                true => Err(MigrationError::ImportRunning),
-                false => note_migration(set, slot, MigrationNote::Out(to)),
+            change(store, slot, &mut scratch, |set| {
+                if store.slots().is_import_target() {
+                    Err(MigrationError::ImportRunning)
+                } else {
+                    note_migration(set, slot, MigrationNote::Out(to))
+                }
             })?;
         }
         Ok((Self { slots, closed: AtomicUsize::new(0) }, write_log(store)?))
@@ -611,9 +614,10 @@ fn load(set: &mut LockedSlots<'_>, slot: SlotId, entry: Entry<'_>) -> Result<(),
 /// The mutation that loads an entry of an image.
 pub fn restoring(entry: Entry<'_>) -> Mutation<'_> {
     let (key, value) = (entry.key.into(), entry.value.into());
-    match entry.is_more {
-        true => Mutation::RestoreMore { key, value },
-        false => Mutation::Restore { key, value, expiry: entry.expiry_ms.map_or(Expiry::Clear, Expiry::At) },
+    if entry.is_more {
+        Mutation::RestoreMore { key, value }
+    } else {
+        Mutation::Restore { key, value, expiry: entry.expiry_ms.map_or(Expiry::Clear, Expiry::At) }
     }
 }
 

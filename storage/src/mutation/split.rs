@@ -199,9 +199,10 @@ pub(crate) fn split_value(
     let mut is_first = true;
     value_format::encode_in_parts(value, part_bytes, &mut |part| {
         let (key, value) = (key.into(), part.into());
-        each(&match std::mem::take(&mut is_first) {
-            true => Mutation::Restore { key, value, expiry },
-            false => Mutation::RestoreMore { key, value },
+        each(&if std::mem::take(&mut is_first) {
+            Mutation::Restore { key, value, expiry }
+        } else {
+            Mutation::RestoreMore { key, value }
         });
     });
 }

@@ -246,11 +246,10 @@ impl<R: Read> FileReader<R> {
                 let name = reader.string()?.into_owned();
                 let start = bytes.len() - reader.left();
                 let value = read::contents(kind, reader, self.version == VERSION_OF_VALKEY)?;
-                let payload = match matches!(value.as_ref(), ValueRef::String(_)) {
-                    true => Vec::new(),
-                    false => {
-                        seal([&[kind], &bytes[start..bytes.len() - reader.left()]].concat(), self.version)
-                    }
+                let payload = if matches!(value.as_ref(), ValueRef::String(_)) {
+                    Vec::new()
+                } else {
+                    seal([&[kind], &bytes[start..bytes.len() - reader.left()]].concat(), self.version)
                 };
                 Item::Key(Key { database: self.database, name, expires_at_ms: None, value, payload })
             }

@@ -518,9 +518,10 @@ impl Slots {
     }
 
     fn set_refusal(&self, flag: u8, is_on: bool) {
-        match is_on {
-            true => self.refusals.fetch_or(flag, Ordering::SeqCst),
-            false => self.refusals.fetch_and(!flag, Ordering::SeqCst),
+        if is_on {
+            self.refusals.fetch_or(flag, Ordering::SeqCst)
+        } else {
+            self.refusals.fetch_and(!flag, Ordering::SeqCst)
         };
     }
 

@@ -256,9 +256,12 @@ pub(crate) fn split(
     /// No note is ever cut, however short the records are, so its readers need not join fragments.
     const UNCUT_BYTES: usize = 256;
     let bytes_max = record_size.saturating_sub(RECORD_HEADER_SIZE);
-    split_mutation(mutation, bytes_max, &mut |part| match part.bytes_max() > record_size.max(UNCUT_BYTES) {
-        true => for_each_fragment(database, part, bytes_max, &mut |fragment| each(Part::Fragment(fragment))),
-        false => each(Part::Mutation(part)),
+    split_mutation(mutation, bytes_max, &mut |part| {
+        if part.bytes_max() > record_size.max(UNCUT_BYTES) {
+            for_each_fragment(database, part, bytes_max, &mut |fragment| each(Part::Fragment(fragment)))
+        } else {
+            each(Part::Mutation(part))
+        }
     });
 }
 

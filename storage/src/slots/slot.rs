@@ -217,13 +217,13 @@ impl Slot {
     /// Bytes of memory of the slot's keys and values.
     pub fn memory_bytes(&self) -> usize {
         // Without its own size a small database would seem to take a third less than it does.
-        let own_bytes = |other: &Database| match other.id == DatabaseId::SYSTEM || other.keys.is_empty() {
-            true => 0,
-            false => size_of::<Database>(),
+        let own_bytes = |other: &Database| {
+            if other.id == DatabaseId::SYSTEM || other.keys.is_empty() { 0 } else { size_of::<Database>() }
         };
-        let of_others = match self.has_others() {
-            true => self.others.iter().map(|other| own_bytes(other) + other.keys.memory_bytes()).sum(),
-            false => usize::from(self.lone_note_bytes),
+        let of_others = if self.has_others() {
+            self.others.iter().map(|other| own_bytes(other) + other.keys.memory_bytes()).sum()
+        } else {
+            usize::from(self.lone_note_bytes)
         };
         self.first.keys.memory_bytes() + of_others
     }

@@ -64,9 +64,10 @@ pub(super) struct AddedKeys {
 impl AddedKeys {
     fn add(&mut self, id: SlotId, uncounted: i64) {
         self.count += uncounted;
-        match uncounted > 0 {
-            true => self.slots.insert(id),
-            false => self.slots.remove(&id),
+        if uncounted > 0 {
+            self.slots.insert(id)
+        } else {
+            self.slots.remove(&id)
         };
     }
 }

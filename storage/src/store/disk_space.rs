@@ -71,9 +71,10 @@ impl Store {
         let progress = self.checkpointer.progress();
         let (slots, done) = progress.slots();
         let all = self.slots.memory_bytes();
-        let images = match progress.is_running() && slots > 0 {
-            true => (u128::from(all) * u128::from(slots.saturating_sub(done)) / u128::from(slots)) as u64,
-            false => all,
+        let images = if progress.is_running() && slots > 0 {
+            (u128::from(all) * u128::from(slots.saturating_sub(done)) / u128::from(slots)) as u64
+        } else {
+            all
         };
         DiskUse {
             // A disk that cannot report its free space has another problem, which the next write will report.

@@ -115,9 +115,10 @@ impl Store {
             }
         }
         let slots = Slots::default();
-        let loaded = match damaged {
-            true => load::LoadReport::default(),
-            false => load::load_all(&manifest, config.load_threads, &LoadIntoSlots(&slots))?,
+        let loaded = if damaged {
+            load::LoadReport::default()
+        } else {
+            load::load_all(&manifest, config.load_threads, &LoadIntoSlots(&slots))?
         };
         let identity = directory.identity();
         slots.set_format_level(identity.format_level);

@@ -320,9 +320,10 @@ impl Trial {
             let unacked = client.run_all(&[&format!("SELECT {database}"), "HVALS unacked"]).flat();
             let ledger = queue.ledger();
             for number in ledger.queued[..*count].iter().filter(|number| !ledger.runs.contains_key(number)) {
-                match unacked.contains(&format!(r#""argsrepr": "({number},)""#)) {
-                    true => stranded += 1,
-                    false => missing.push((queue.name.clone(), *number)),
+                if unacked.contains(&format!(r#""argsrepr": "({number},)""#)) {
+                    stranded += 1
+                } else {
+                    missing.push((queue.name.clone(), *number))
                 }
             }
         }

@@ -106,9 +106,10 @@ impl Kubernetes {
         let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         let mut command = Command::new(repository.join("tests/system/containers/kubernetes.sh"));
         let output = command.arg(&self.0).args(args).current_dir(repository).output().expect("it starts");
-        match output.status.success() {
-            true => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
-            false => Err(text_of(&output)),
+        if output.status.success() {
+            Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+        } else {
+            Err(text_of(&output))
         }
     }
 

@@ -72,9 +72,10 @@ impl Podman {
             .env("HOLDFAST_PAGE_PORT", self.page_port.to_string())
             .output()
             .expect("env starts");
-        match output.status.success() {
-            true => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
-            false => Err(text_of(&output)),
+        if output.status.success() {
+            Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+        } else {
+            Err(text_of(&output))
         }
     }
 

@@ -165,11 +165,14 @@ fn run(session: &mut Session, words: &[Vec<u8>], is_raw: bool) -> Result<bool> {
         return Ok(true);
     }
     let mut reply = session.call(words)?;
-    let mut further = match () {
-        () if matches!(&reply, Value::SimpleString(it) if it == "QUEUED") => 0,
-        () if begins_with(words, &WITH_MESSAGES) => usize::MAX,
-        () if begins_with(words, &WITH_REPLY_FOR_EACH) => words.len().saturating_sub(2),
-        () => 0,
+    let mut further = if matches!(&reply, Value::SimpleString(it) if it == "QUEUED") {
+        0
+    } else if begins_with(words, &WITH_MESSAGES) {
+        usize::MAX
+    } else if begins_with(words, &WITH_REPLY_FOR_EACH) {
+        words.len().saturating_sub(2)
+    } else {
+        0
     };
     loop {
         if let Value::Push { kind, data } = &mut reply {

@@ -129,9 +129,10 @@ impl Servers {
 
     /// The server that was named, or the master that the Sentinels name.
     pub fn first(&self) -> Result<String> {
-        match self.has_sentinels() {
-            true => Ok(self.layout()?.masters.remove(0)),
-            false => Ok(self.known.lock()[0].clone()),
+        if self.has_sentinels() {
+            Ok(self.layout()?.masters.remove(0))
+        } else {
+            Ok(self.known.lock()[0].clone())
         }
     }
 

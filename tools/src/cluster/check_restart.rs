@@ -165,9 +165,10 @@ fn judge(cluster: &ClusterState, named: &[(&str, Option<&str>)]) -> Result<()> {
     let is_well = |id: Option<&str>| cluster.nodes.iter().any(|node| Some(&*node.id) == id && node.is_well);
     if let Some(node) = unnamed().find(|node| node.stats.is_some()) {
         let address = &node.address;
-        let drain = match node.slots.is_empty() || node.is_of_replica_set {
-            true => String::new(),
-            false => format!("holdfast cluster drain {address}, then "),
+        let drain = if node.slots.is_empty() || node.is_of_replica_set {
+            String::new()
+        } else {
+            format!("holdfast cluster drain {address}, then ")
         };
         bail!(
             "{address} is a member, and is not named. Name all members, unless this member leaves for good. In that case, first: {drain}holdfast cluster remove {address}"

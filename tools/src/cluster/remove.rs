@@ -38,9 +38,10 @@ pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
         "{node} is a master that has failed, and no replica has taken over: it may have the only copy of the newest writes. \
          `holdfast status` says what to do next"
     );
-    let first = match is_replica_set {
-        true => "First let a replica take over: CLUSTER FAILOVER on that replica",
-        false => "First give its slots away: holdfast cluster drain",
+    let first = if is_replica_set {
+        "First let a replica take over: CLUSTER FAILOVER on that replica"
+    } else {
+        "First give its slots away: holdfast cluster drain"
     };
     ensure!(leaving.slots.is_empty(), "{node} is a master that serves. {first}");
     let master = lines.iter().find(|line| leaving.master.as_ref() == Some(&line.id) && !line.has("fail"));

@@ -199,9 +199,10 @@ impl ChunkedCopy<'_, '_> {
     fn add_command(&mut self, add: Cmd) -> Result<()> {
         self.send_waiting()?;
         let expire = command("PEXPIRE", &self.name).arg(COLLECTED_MS).clone();
-        self.waiting = match self.has_begun {
-            false => vec![command("DEL", &self.name), add, expire],
-            true => vec![add, command("PTTL", &self.name), expire],
+        self.waiting = if self.has_begun {
+            vec![add, command("PTTL", &self.name), expire]
+        } else {
+            vec![command("DEL", &self.name), add, expire]
         };
         Ok(())
     }

@@ -227,9 +227,10 @@ impl<'c, 's> Copier<'c, 's> {
     /// copied.
     fn copy_in_chunks(&mut self, name: &[u8], ttl_ms: u64, mut reason: String) -> Result<bool> {
         let (kind,): (String,) = self.source.ask(&[command("TYPE", name)])?;
-        let directory = match self.source.is_alone && kind == "zset" {
-            true => partitioned::directory_of(self.source, name)?,
-            false => None,
+        let directory = if self.source.is_alone && kind == "zset" {
+            partitioned::directory_of(self.source, name)?
+        } else {
+            None
         };
         if let Some(directory) = directory {
             // The members of this set follow when all keys were copied.

@@ -45,11 +45,12 @@ impl Fence {
             for replica in connected.union(&fence.sentinels.replicas) {
                 match source.connect(replica) {
                     Ok(mut client) => {
-                        match connected.contains(replica) || is_related(&mut client, address, &info)? {
-                            true => fence.replicas.push(client),
-                            false => fence.warnings.push(format!(
+                        if connected.contains(replica) || is_related(&mut client, address, &info)? {
+                            fence.replicas.push(client)
+                        } else {
+                            fence.warnings.push(format!(
                                 "{replica} is not fenced: the Sentinels list it as a replica, but it has nothing to do with the master"
-                            )),
+                            ))
                         }
                     }
                     // The replica is running and could be promoted, so it must not stay unfenced.

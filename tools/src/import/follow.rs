@@ -380,14 +380,16 @@ impl Follow {
             }
             trouble = trouble.or_else(|| prepared.as_ref()?.1.clone());
             std::thread::sleep(tick_end.saturating_duration_since(Instant::now()));
-            let not_ready = match () {
-                () if trouble.is_some() => trouble.clone(),
-                () if !is_copied => Some("the copy is not complete".to_owned()),
-                () if !comparison.is_through() => {
-                    Some(format!("only {} % of the keys are compared", comparison.percent()))
-                }
-                () if !is_close => Some(format!("the target is {:.2} s behind", live.lag.as_secs_f64())),
-                () => None,
+            let not_ready = if trouble.is_some() {
+                trouble.clone()
+            } else if !is_copied {
+                Some("the copy is not complete".to_owned())
+            } else if !comparison.is_through() {
+                Some(format!("only {} % of the keys are compared", comparison.percent()))
+            } else if !is_close {
+                Some(format!("the target is {:.2} s behind", live.lag.as_secs_f64()))
+            } else {
+                None
             };
             let is_first_ready = not_ready.is_none() && !std::mem::replace(&mut has_been_ready, true);
             if screen.is_due() || is_first_ready {

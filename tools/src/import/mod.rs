@@ -336,10 +336,7 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
             kinds.join(", ")
         ));
     }
-    match problems.is_empty() {
-        true => Ok(()),
-        false => bail!("{}", problems.join("; ")),
-    }
+    if problems.is_empty() { Ok(()) } else { bail!("{}", problems.join("; ")) }
 }
 
 /// A number that changes with each write to the server; `None` if the server reports none.

@@ -171,12 +171,10 @@ impl Master {
                     let text = format!("{address}: {}", text_of(&error));
                     target.trouble.lock().take_if(|_| has_failed && !is_passing(&error));
                     ensure!(error.code() != "STALE", StartOver(text));
-                    let hint = match text.contains(frozen_texts::NO_SUCH_DATABASE) || text.contains("SELECT")
-                    {
-                        true => {
-                            " (`databases` says how many a node has, `cluster-databases` how many a cluster has)"
-                        }
-                        false => "",
+                    let hint = if text.contains(frozen_texts::NO_SUCH_DATABASE) || text.contains("SELECT") {
+                        " (`databases` says how many a node has, `cluster-databases` how many a cluster has)"
+                    } else {
+                        ""
                     };
                     ensure!(is_passing(&error), "{text}{hint}");
                     anyhow!(text)

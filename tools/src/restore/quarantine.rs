@@ -126,10 +126,12 @@ fn form_of(path: &Path) -> Result<Option<Form>> {
         return Ok(Some(Form::File));
     }
     let names = files::list(path).with_context(cannot)?;
-    Ok(match () {
-        () if names.iter().any(|it| it == KEYS_FILE) => Some(Form::Unsent),
-        () if names.iter().any(|it| it == "images") => Some(Form::Directory),
-        () => names.iter().any(|it| it.ends_with(".wal")).then_some(Form::Log),
+    Ok(if names.iter().any(|it| it == KEYS_FILE) {
+        Some(Form::Unsent)
+    } else if names.iter().any(|it| it == "images") {
+        Some(Form::Directory)
+    } else {
+        names.iter().any(|it| it.ends_with(".wal")).then_some(Form::Log)
     })
 }
 

@@ -111,9 +111,8 @@ impl<'c> Replay<'c> {
         chunks.reverse();
         let first = all.get(before.len()).map_or(start, |chunk| chunk.first.min(start));
         chunks.extend(self.timeline.between(first, end)?);
-        visit_all(catalog, self.timeline.id, &chunks, &mut |record, changes| match record.lsn < start {
-            true => Ok(()),
-            false => visit(record, changes),
+        visit_all(catalog, self.timeline.id, &chunks, &mut |record, changes| {
+            if record.lsn < start { Ok(()) } else { visit(record, changes) }
         })
     }
 

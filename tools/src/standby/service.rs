@@ -275,14 +275,15 @@ impl Service {
                 master.state.role.peer_name
             );
         }
-        let copied = match other.masters.is_empty() {
-            true => Ok(()),
-            false => session.if_users_changed(own, |own| {
+        let copied = if other.masters.is_empty() {
+            Ok(())
+        } else {
+            session.if_users_changed(own, |own| {
                 let warning = setup::copy(other, own)?;
                 warning.iter().filter(|_| warning != self.warning).for_each(print_line);
                 self.warning = warning;
                 Ok(())
-            }),
+            })
         };
         let trouble = trouble.or(copied.err().map(|error| format!("{error:#}")));
         let trouble = match session.tend(own, other, trouble) {

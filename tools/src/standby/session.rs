@@ -297,11 +297,12 @@ impl Session {
             return Ok(());
         }
         let version = standby.first().map(|first| first.state.users_version);
-        match self.queues.shared.have_users_changed.swap(false, Relaxed)
+        if self.queues.shared.have_users_changed.swap(false, Relaxed)
             | (self.own_users.replace(version) != version)
         {
-            true => copy(standby).inspect_err(|_| self.queues.note_users()),
-            false => Ok(()),
+            copy(standby).inspect_err(|_| self.queues.note_users())
+        } else {
+            Ok(())
         }
     }
 }

@@ -57,9 +57,10 @@ pub fn copy(source: &Side, standby: &mut Side) -> Result<Option<String>> {
     for (name, rules) in wanted.iter().filter(|(name, rules)| present.get(*name) != Some(rules)) {
         let rules = Vec::from_iter(rules.split(' ').map(str::as_bytes));
         if let Err(error) = client.call_with::<()>(&["ACL", "SETUSER", name, "reset"], &rules) {
-            match Failure::of(&error).has_code(&["ERR"]) {
-                true => refusal = Some(error),
-                false => return Err(error),
+            if Failure::of(&error).has_code(&["ERR"]) {
+                refusal = Some(error)
+            } else {
+                return Err(error);
             }
         } else if present.contains_key(name) && !copied.contains(name) {
             print_line(format!(

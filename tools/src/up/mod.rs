@@ -126,10 +126,11 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
     keep_options(&arguments.dir, &options)?;
     let progress = Progress::new();
     let started = start_nodes(arguments, &config, &configuration, &ports, &running, &progress);
-    let mut cluster = started.map_err(|error| match changed.is_empty() {
-        true => error,
-        false => anyhow!("{error:#}\nThe change of {changed} is kept. If that is the cause, give another value, or use --forget"),
-    })?;
+    let mut cluster = started.map_err(|error| if changed.is_empty() {
+error
+} else {
+anyhow!("{error:#}\nThe change of {changed} is kept. If that is the cause, give another value, or use --forget")
+})?;
     let failed = Vec::from_iter(cluster.unanswering.iter().map(|node| node.port));
     ports.retain(|port| !failed.contains(port));
     if !config.formed {

@@ -33,14 +33,16 @@ pub(super) fn verify(root: &Path, directory: &Path, out: &mut dyn Write) -> Resu
     }
     // The log first: its errors say more. A running node's log may grow beyond it, but never shrinks.
     let mut end = verify_log(directory, out)?;
-    let (data, images) =
-        verify_images(root).map_err(|error| match format!("{error:#}").contains(NEEDS_NEWER) {
-            true => error,
-            false => error.context(format!(
+    let (data, images) = verify_images(root).map_err(|error| {
+        if format!("{error:#}").contains(NEEDS_NEWER) {
+            error
+        } else {
+            error.context(format!(
                 "a start would not find all keys; holdfast salvage {} says what is lost",
                 root.display()
-            )),
-        })?;
+            ))
+        }
+    })?;
     let (identity, rows) = (data.identity(), || images.rows.values());
     ensure!(
         !identity.incomplete,

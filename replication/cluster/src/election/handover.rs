@@ -73,11 +73,12 @@ pub fn handover_to_best_replica(
     }
     let freshness = |node: NodeId| {
         let at = positions(node).filter(|at| at.can_write)?;
-        match at.shard == shard {
-            true => at.whole.then(|| (!at.stalls, at.written.epoch, at.freshness().1, at.written.lsn)),
+        if at.shard == shard {
+            at.whole.then(|| (!at.stalls, at.written.epoch, at.freshness().1, at.written.lsn))
+        } else {
             // The replica has just come from another shard, and its gossip is stale. The master added it to
             // the in-sync set, so it has the data.
-            false => shard_config.in_sync.contains(&node).then(Default::default),
+            shard_config.in_sync.contains(&node).then(Default::default)
         }
     };
     let may_lead = |node: &&NodeId| registry.nodes.get(node).is_some_and(|record| !record.no_failover);
@@ -233,9 +234,10 @@ impl ForcedFailover {
             ReplicaStep::GaveUp(shard)
         } else {
             let expected = shard_config.expected();
-            ReplicaStep::Propose(match accepts_loss {
-                true => Change::AcceptLoss { shard, expected, node: me },
-                false => Change::BeginElection { shard, expected, candidate: Some(me) },
+            ReplicaStep::Propose(if accepts_loss {
+                Change::AcceptLoss { shard, expected, node: me }
+            } else {
+                Change::BeginElection { shard, expected, candidate: Some(me) }
             })
         }
     }

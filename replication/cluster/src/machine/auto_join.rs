@@ -94,12 +94,15 @@ impl Cluster {
         let recently_ms = ran_ms.min(self.node_timeout_ms()) / 2;
         let runs = |node: &NodeId| self.table.get(*node).is_none_or(|peer| peer.runs(now_ms, recently_ms));
         let namesakes = self.registry.namesakes(&address);
-        let obstacle = match () {
+        let obstacle = if self.registry.nodes.contains_key(&sender) {
             // It has not learnt of its admission, and must meet this node again.
-            () if self.registry.nodes.contains_key(&sender) => None,
-            () if is_open && is_protected => Some(Obstacle::NoPassword),
-            () if namesakes.iter().any(runs) => Some(Obstacle::NameInUse),
-            () => self.check_vacancy(now_ms, &address).err(),
+            None
+        } else if is_open && is_protected {
+            Some(Obstacle::NoPassword)
+        } else if namesakes.iter().any(runs) {
+            Some(Obstacle::NameInUse)
+        } else {
+            self.check_vacancy(now_ms, &address).err()
         };
         for node in namesakes {
             match obstacle {

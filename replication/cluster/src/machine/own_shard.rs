@@ -154,9 +154,10 @@ impl Cluster {
 
     /// The positions that `node` last reported, however long ago.
     pub(super) fn positions_of(&self, now_ms: u64, node: NodeId) -> Option<LogReport> {
-        match node == self.me {
-            true => self.my_positions(now_ms),
-            false => self.table.get(node)?.header.as_ref()?.positions,
+        if node == self.me {
+            self.my_positions(now_ms)
+        } else {
+            self.table.get(node)?.header.as_ref()?.positions
         }
     }
 

@@ -87,9 +87,8 @@ impl UsersLease {
     /// Extends the lease from the voters' latest confirmations. Call it only once this node's incarnation is
     /// recorded: before that, its registry may be older than one that it reported before the restart.
     pub fn renew(&mut self, detector: &Detector<'_>, table: &NodeTable) {
-        let of_voter = |voter: NodeId| match voter == detector.me {
-            true => Some(detector.now_ms),
-            false => table.get(voter)?.users_confirmed_ms,
+        let of_voter = |voter: NodeId| {
+            if voter == detector.me { Some(detector.now_ms) } else { table.get(voter)?.users_confirmed_ms }
         };
         let since_ms = sorted_of_voters(detector.registry, of_voter)
             .into_iter()
@@ -109,9 +108,10 @@ impl UsersLease {
                 .get(*voter)
                 .is_some_and(|peer| detector.now_ms.saturating_sub(peer.last_ping_ms) >= ASK_AGAIN_MS)
         };
-        match self.until_ms(detector.registry) < detector.now_ms + detector.timeout_ms / 2 {
-            true => detector.registry.other_voters(detector.me).filter(is_due).collect(),
-            false => Vec::new(),
+        if self.until_ms(detector.registry) < detector.now_ms + detector.timeout_ms / 2 {
+            detector.registry.other_voters(detector.me).filter(is_due).collect()
+        } else {
+            Vec::new()
         }
     }
 }
@@ -178,9 +178,10 @@ impl UsersWait {
         self.shown_ms.entry(me).or_insert(now_ms);
         let has_lapsed = |node: NodeId| {
             let last_confirmed_ms = |voter: NodeId| {
-                let heard_ms = match voter == me {
-                    true => table.get(node).and_then(|peer| peer.heard_ms),
-                    false => self.heard_ms.get(&(voter, node)).copied(),
+                let heard_ms = if voter == me {
+                    table.get(node).and_then(|peer| peer.heard_ms)
+                } else {
+                    self.heard_ms.get(&(voter, node)).copied()
                 };
                 Some(heard_ms.unwrap_or(u64::MAX).min(*self.shown_ms.get(&voter)?))
             };

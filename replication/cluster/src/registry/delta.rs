@@ -194,13 +194,14 @@ impl RegistryHistory {
             ancestors: ancestors.clone(),
             successor: successor.clone(),
             pair_role: pair_role.clone(),
-            users: match steps().any(|step| step.changes_users) {
-                true => users.clone(),
-                false => StoredUsers {
+            users: if steps().any(|step| step.changes_users) {
+                users.clone()
+            } else {
+                StoredUsers {
                     version: users.version,
                     passwords_version: users.passwords_version,
                     ..StoredUsers::default()
-                },
+                }
             },
         };
         RegistryDelta {

@@ -136,9 +136,10 @@ impl SharedSecrets {
     pub fn count_uninformed(&self, members: impl Iterator<Item = NodeId>) -> usize {
         let is_replacing = self.0.configured.previous.is_some() || self.uses_member_key();
         let informed = self.0.informed.lock();
-        match self.has_cluster_secret() && is_replacing {
-            true => members.filter(|member| !informed.contains(member)).count(),
-            false => 0,
+        if self.has_cluster_secret() && is_replacing {
+            members.filter(|member| !informed.contains(member)).count()
+        } else {
+            0
         }
     }
 }

@@ -238,9 +238,10 @@ impl SyncSchedule {
     fn choose(&mut self, situation: &Situation<'_>, leader: Option<NodeId>) -> Option<NodeId> {
         let registry = &situation.newest.state.registry;
         let members = registry.voters.iter().chain(registry.learners.iter().flatten());
-        let others: Vec<NodeId> = match registry.is_founded() {
-            true => members.copied().filter(|node| *node != self.me).collect(),
-            false => situation.seeds.iter().copied().filter(|node| *node != self.me).collect(),
+        let others: Vec<NodeId> = if registry.is_founded() {
+            members.copied().filter(|node| *node != self.me).collect()
+        } else {
+            situation.seeds.iter().copied().filter(|node| *node != self.me).collect()
         };
         let is_better = |node: &NodeId| Some(*node) != leader && Some(*node) != self.avoided;
         let better: Vec<NodeId> = others.iter().copied().filter(is_better).collect();

@@ -184,9 +184,10 @@ async fn an_overwritten_change_is_void_only_when_a_newer_leader_has_committed_a_
         };
         let (outcome, ()) =
             tokio::join!(run.write(LoggedChange(Change::BumpEpoch { node: node.id() })), elections);
-        match commits && !brings_it_back {
-            true => assert!(matches!(outcome, WriteOutcome::Void), "{outcome:?}"),
-            false => assert!(matches!(outcome, WriteOutcome::Unknown(_)), "{commits}: {outcome:?}"),
+        if commits && !brings_it_back {
+            assert!(matches!(outcome, WriteOutcome::Void), "{outcome:?}")
+        } else {
+            assert!(matches!(outcome, WriteOutcome::Unknown(_)), "{commits}: {outcome:?}")
         }
         assert!(run.wait(Duration::from_millis(TIMEOUT_MS), |now| now.current_term > 100).await);
         let later = run.write(LoggedChange(Change::BumpEpoch { node: node.id() })).await;

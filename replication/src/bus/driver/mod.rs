@@ -441,9 +441,10 @@ impl Driver {
         // could then give the member key to a peer whose password was revoked.
         self.secrets.rely_on_users_until(if self.is_start_noted { users_known_until_ms } else { 0 });
         for event in events {
-            match event.is_warning() {
-                true => tracing::warn!("{event}"),
-                false => tracing::info!("{event}"),
+            if event.is_warning() {
+                tracing::warn!("{event}")
+            } else {
+                tracing::info!("{event}")
             }
             self.status.note_event(event);
         }

@@ -49,9 +49,10 @@ impl Driver {
         if config.announced.address.is_witness() && store.slots().key_count() > 0 {
             return Err(StartError::WitnessWithData);
         }
-        let start = match sabotage::is_on(Switch::IncarnationIgnored) {
-            true => StartClaim { incarnation: Incarnation(1), follows: Vec::new() },
-            false => own_start(&store.directory().identity()),
+        let start = if sabotage::is_on(Switch::IncarnationIgnored) {
+            StartClaim { incarnation: Incarnation(1), follows: Vec::new() }
+        } else {
+            own_start(&store.directory().identity())
         };
         let myself = OwnRecord {
             address: config.announced.address.clone(),

@@ -146,9 +146,10 @@ async fn a_node_goes_on_alone_when_the_only_voter_has_left_their_cluster() {
             }
             let (leaving, me) = (voter.view().routes.me, other.view().routes.me);
             assert!(other.view().registry.voters.iter().eq([&leaving]));
-            match is_forgotten {
-                true => other.propose(Change::ForgetNode { node: leaving, by: me }).await.map(drop),
-                false => voter.reset(false).await,
+            if is_forgotten {
+                other.propose(Change::ForgetNode { node: leaving, by: me }).await.map(drop)
+            } else {
+                voter.reset(false).await
             }
             .unwrap();
             while other.propose(Change::BumpEpoch { node: me }).await.is_err() {}

@@ -479,9 +479,10 @@ impl OutgoingMigration<'_> {
         };
         // A timeout may leave a partly sent message, so the connection cannot be used afterwards.
         platform::within_ms(SENDING_MS_MAX, rest).await.ok_or(SourceError::Stuck)??;
-        let limit_ms = match sabotage::is_on(Switch::SilentTargetAwaited) {
-            true => self.context.node_timeout_ms,
-            false => CLOSED_MS * closing + 2 * self.fastest_ms.unwrap_or(0),
+        let limit_ms = if sabotage::is_on(Switch::SilentTargetAwaited) {
+            self.context.node_timeout_ms
+        } else {
+            CLOSED_MS * closing + 2 * self.fastest_ms.unwrap_or(0)
         };
         let target = platform::within_ms(limit_ms, self.wait_until_ready(closing)).await;
         let target = target.ok_or(PeerError::Silent(limit_ms))??;

@@ -23,11 +23,14 @@ pub enum Overflow {
 impl Overflow {
     /// Parses the argument of OVERFLOW.
     pub fn parse(word: &[u8]) -> CommandResult<Self> {
-        match () {
-            () if is(word, "WRAP") => Ok(Self::Wrap),
-            () if is(word, "SAT") => Ok(Self::Saturate),
-            () if is(word, "FAIL") => Ok(Self::Fail),
-            () => Err(CommandError::Text("ERR Invalid OVERFLOW type specified".into())),
+        if is(word, "WRAP") {
+            Ok(Self::Wrap)
+        } else if is(word, "SAT") {
+            Ok(Self::Saturate)
+        } else if is(word, "FAIL") {
+            Ok(Self::Fail)
+        } else {
+            Err(CommandError::Text("ERR Invalid OVERFLOW type specified".into()))
         }
     }
 }
@@ -55,19 +58,17 @@ impl IntegerType {
     }
 
     fn limits(self) -> RangeInclusive<i128> {
-        match self.is_signed {
-            true => -(1 << (self.bits - 1))..=(1 << (self.bits - 1)) - 1,
-            false => 0..=(1 << self.bits) - 1,
+        if self.is_signed {
+            -(1 << (self.bits - 1))..=(1 << (self.bits - 1)) - 1
+        } else {
+            0..=(1 << self.bits) - 1
         }
     }
 
     /// Decodes the lowest bits of `bits` as a number of this type. Bits above the type's size are ignored.
     fn number(self, bits: u64) -> i64 {
         let unused = 64 - self.bits;
-        match self.is_signed {
-            true => (bits << unused) as i64 >> unused,
-            false => (bits << unused >> unused) as i64,
-        }
+        if self.is_signed { (bits << unused) as i64 >> unused } else { (bits << unused >> unused) as i64 }
     }
 
     /// The value that SET takes `number` to mean, before overflow handling. As in Redis, a negative number is

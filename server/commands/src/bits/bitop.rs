@@ -32,16 +32,24 @@ enum Operation {
 
 impl Operation {
     fn parse(word: &[u8]) -> CommandResult<Self> {
-        match () {
-            () if is(word, "AND") => Ok(Self::And),
-            () if is(word, "OR") => Ok(Self::Or),
-            () if is(word, "XOR") => Ok(Self::Xor),
-            () if is(word, "NOT") => Ok(Self::Not),
-            () if is(word, "DIFF") => Ok(Self::Diff),
-            () if is(word, "DIFF1") => Ok(Self::Diff1),
-            () if is(word, "ANDOR") => Ok(Self::AndOr),
-            () if is(word, "ONE") => Ok(Self::One),
-            () => Err(CommandError::Syntax),
+        if is(word, "AND") {
+            Ok(Self::And)
+        } else if is(word, "OR") {
+            Ok(Self::Or)
+        } else if is(word, "XOR") {
+            Ok(Self::Xor)
+        } else if is(word, "NOT") {
+            Ok(Self::Not)
+        } else if is(word, "DIFF") {
+            Ok(Self::Diff)
+        } else if is(word, "DIFF1") {
+            Ok(Self::Diff1)
+        } else if is(word, "ANDOR") {
+            Ok(Self::AndOr)
+        } else if is(word, "ONE") {
+            Ok(Self::One)
+        } else {
+            Err(CommandError::Syntax)
         }
     }
 

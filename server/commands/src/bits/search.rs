@@ -17,10 +17,12 @@ enum Unit {
 
 impl Unit {
     fn parse(word: &[u8]) -> CommandResult<Self> {
-        match () {
-            () if is(word, "BIT") => Ok(Self::Bits),
-            () if is(word, "BYTE") => Ok(Self::Bytes),
-            () => Err(CommandError::Syntax),
+        if is(word, "BIT") {
+            Ok(Self::Bits)
+        } else if is(word, "BYTE") {
+            Ok(Self::Bytes)
+        } else {
+            Err(CommandError::Syntax)
         }
     }
 

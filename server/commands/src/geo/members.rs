@@ -17,11 +17,14 @@ pub fn geoadd(context: &mut DataContext<'_, '_>) -> CommandResult {
     let mut options = AddOptions::default();
     let mut triples = &arguments[2..];
     while let Some((word, rest)) = triples.split_first() {
-        let option = match () {
-            () if is(word, "NX") => &mut options.only_new,
-            () if is(word, "XX") => &mut options.only_existing,
-            () if is(word, "CH") => &mut options.count_changes,
-            () => break,
+        let option = if is(word, "NX") {
+            &mut options.only_new
+        } else if is(word, "XX") {
+            &mut options.only_existing
+        } else if is(word, "CH") {
+            &mut options.count_changes
+        } else {
+            break;
         };
         *option = true;
         triples = rest;

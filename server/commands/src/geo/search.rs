@@ -62,9 +62,10 @@ fn search(context: &mut DataContext<'_, '_>, variant: SearchVariant) -> CommandR
     };
     let score = |found: &Found<'_>| if with_distances { found.distance_m / unit_m } else { found.score };
     // A stored result needs an order only to find the nearest members.
-    let result = match query.count.is_some_and(|count| !query.any && count < set.map_or(0, SortedSet::len)) {
-        true => gather(data, select(data, found, &query)?.iter().map(|it| (score(it), it.member)))?,
-        false => gather(data, found.map(|it| (score(&it), it.member)))?,
+    let result = if query.count.is_some_and(|count| !query.any && count < set.map_or(0, SortedSet::len)) {
+        gather(data, select(data, found, &query)?.iter().map(|it| (score(it), it.member)))?
+    } else {
+        gather(data, found.map(|it| (score(&it), it.member)))?
     };
     reply.count(result.store(data, key)?);
     Ok(())

@@ -128,10 +128,8 @@ fn expire(
     for &field in fields {
         // If the same command has already changed the field, use its new state.
         let is_changed = changed.contains(field);
-        let expiry_ms = |hash: LiveHash<'_>| match is_changed {
-            true => Some(at_ms.unsigned_abs()),
-            false => hash.expiry_ms(field),
-        };
+        let expiry_ms =
+            |hash: LiveHash<'_>| if is_changed { Some(at_ms.unsigned_abs()) } else { hash.expiry_ms(field) };
         reply.integer(match hash.filter(|hash| hash.contains(field)) {
             None => -2,
             Some(_) if is_changed && is_past => -2,

@@ -161,28 +161,24 @@ pub fn pfdebug(context: &mut DataContext<'_, '_>) -> CommandResult {
     let mut sketch = Sketch::read(string)?;
     let was_dense = sketch.is_dense();
     let is = |name| is(subcommand, name);
-    match () {
-        () if is("GETREG") => {
-            sketch.make_dense()?;
-            let mut registers = [0; REGISTERS];
-            sketch.merge_into(&mut registers)?;
-            reply.array(REGISTERS);
-            registers.iter().for_each(|rank| reply.integer((*rank).into()));
-        }
-        () if is("DECODE") => {
-            let text =
-                sketch.runs_as_text().ok_or(CommandError::Text("ERR HLL encoding is not sparse".into()))?;
-            reply.bulk(text.as_bytes());
-        }
-        () if is("ENCODING") => reply.simple(if was_dense { "dense" } else { "sparse" }),
-        () if is("TODENSE") => {
-            sketch.make_dense()?;
-            reply.integer((!was_dense).into());
-        }
-        () => {
-            let name = String::from_utf8_lossy(subcommand);
-            return Err(CommandError::Text(format!("ERR Unknown PFDEBUG subcommand '{name}'").into()));
-        }
+    if is("GETREG") {
+        sketch.make_dense()?;
+        let mut registers = [0; REGISTERS];
+        sketch.merge_into(&mut registers)?;
+        reply.array(REGISTERS);
+        registers.iter().for_each(|rank| reply.integer((*rank).into()));
+    } else if is("DECODE") {
+        let text =
+            sketch.runs_as_text().ok_or(CommandError::Text("ERR HLL encoding is not sparse".into()))?;
+        reply.bulk(text.as_bytes());
+    } else if is("ENCODING") {
+        reply.simple(if was_dense { "dense" } else { "sparse" })
+    } else if is("TODENSE") {
+        sketch.make_dense()?;
+        reply.integer((!was_dense).into());
+    } else {
+        let name = String::from_utf8_lossy(subcommand);
+        return Err(CommandError::Text(format!("ERR Unknown PFDEBUG subcommand '{name}'").into()));
     }
     if sketch.is_dense() && !was_dense {
         let value = sketch.into_bytes();

@@ -58,9 +58,10 @@ impl<'t> Changes<'t> {
 
     /// Checks the document's new size. Returns how many bytes of memory the changes need.
     pub fn check_size(&self) -> CommandResult<usize> {
-        match self.added_bytes > 0 && self.text_bytes > BYTES_MAX {
-            true => Err(refused(format_args!("a document may take at most {BYTES_MAX} bytes"))),
-            false => Ok(self.added_bytes + self.place_bytes),
+        if self.added_bytes > 0 && self.text_bytes > BYTES_MAX {
+            Err(refused(format_args!("a document may take at most {BYTES_MAX} bytes")))
+        } else {
+            Ok(self.added_bytes + self.place_bytes)
         }
     }
 
@@ -167,9 +168,10 @@ impl<R> Answers<'_, R> {
         wanted: &str,
         write: impl Fn(&mut ReplyWriter<'_>, R),
     ) -> CommandResult {
-        match self.is_legacy {
-            true => write(reply, self.last(wanted)?),
-            false => write_each(reply, self.each.into_iter(), write),
+        if self.is_legacy {
+            write(reply, self.last(wanted)?)
+        } else {
+            write_each(reply, self.each.into_iter(), write)
         }
         Ok(())
     }

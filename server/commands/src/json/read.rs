@@ -93,18 +93,20 @@ pub fn get(context: &mut DataContext<'_, '_>) -> CommandResult {
         )));
     }
     while let Some(word) = options.next_word() {
-        match () {
-            () if options.is("INDENT") => layout.indent = options.value()?,
-            () if options.is("NEWLINE") => layout.newline = options.value()?,
-            () if options.is("SPACE") => layout.space = options.value()?,
+        if options.is("INDENT") {
+            layout.indent = options.value()?
+        } else if options.is("NEWLINE") {
+            layout.newline = options.value()?
+        } else if options.is("SPACE") {
+            layout.space = options.value()?
+        } else if options.is("NOESCAPE") {
             // Older versions of the module escaped more.
-            () if options.is("NOESCAPE") => {}
-            () if (options.is("STRING") || options.is("EXPAND"))
-                && paths.last().is_some_and(|(last, _)| is(last, "FORMAT")) =>
-            {
-                return Err(refused("FORMAT is not supported"));
-            }
-            () => paths.push((word, path(word)?)),
+        } else if (options.is("STRING") || options.is("EXPAND"))
+            && paths.last().is_some_and(|(last, _)| is(last, "FORMAT"))
+        {
+            return Err(refused("FORMAT is not supported"));
+        } else {
+            paths.push((word, path(word)?))
         }
     }
     let Some(root) = document(data, arguments[1])? else {
@@ -147,9 +149,10 @@ pub fn mget(context: &mut DataContext<'_, '_>) -> CommandResult {
             budget.grant(json.root());
         }
         let mut pieces = Pieces::default();
-        match pieces.add(path.values(json.root(), &mut budget).map_err(refused)?, path.is_legacy) {
-            true => pieces.write(data, reply, Layout::default())?,
-            false => reply.null(),
+        if pieces.add(path.values(json.root(), &mut budget).map_err(refused)?, path.is_legacy) {
+            pieces.write(data, reply, Layout::default())?
+        } else {
+            reply.null()
         }
     }
     Ok(())

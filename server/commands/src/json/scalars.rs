@@ -16,9 +16,12 @@ pub fn toggle(context: &mut DataContext<'_, '_>) -> CommandResult {
     let answers =
         change_each(context, context.arguments[2], |old| Ok(old.as_bool().map(|old| (!old, put(!old)))))?;
     let is_legacy = answers.is_legacy;
-    answers.write(&mut context.reply, "not a bool", |reply, truth| match is_legacy {
-        true => reply.bulk(Text::boolean(truth).as_str().as_bytes()),
-        false => reply.count(truth.into()),
+    answers.write(&mut context.reply, "not a bool", |reply, truth| {
+        if is_legacy {
+            reply.bulk(Text::boolean(truth).as_str().as_bytes())
+        } else {
+            reply.count(truth.into())
+        }
     })
 }
 

@@ -30,11 +30,14 @@ pub(super) enum References {
 impl References {
     /// Parses KEEPREF, DELREF or ACKED; `None` for any other word.
     pub(super) fn of(word: &[u8]) -> Option<Self> {
-        match () {
-            () if is(word, "KEEPREF") => Some(Self::Keep),
-            () if is(word, "DELREF") => Some(Self::Delete),
-            () if is(word, "ACKED") => Some(Self::Acknowledged),
-            () => None,
+        if is(word, "KEEPREF") {
+            Some(Self::Keep)
+        } else if is(word, "DELREF") {
+            Some(Self::Delete)
+        } else if is(word, "ACKED") {
+            Some(Self::Acknowledged)
+        } else {
+            None
         }
     }
 }

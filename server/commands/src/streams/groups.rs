@@ -18,9 +18,10 @@ const NAME_BYTES_MAX: usize = 64 << 10;
 /// # Errors
 /// When one is too long.
 pub fn check_names(names: &[&[u8]]) -> CommandResult {
-    match names.iter().any(|name| name.len() > NAME_BYTES_MAX) {
-        true => Err(CommandError::too_long("the name of a group or consumer", NAME_BYTES_MAX)),
-        false => Ok(()),
+    if names.iter().any(|name| name.len() > NAME_BYTES_MAX) {
+        Err(CommandError::too_long("the name of a group or consumer", NAME_BYTES_MAX))
+    } else {
+        Ok(())
     }
 }
 

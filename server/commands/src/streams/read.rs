@@ -66,13 +66,17 @@ impl<'a> Request<'a> {
     fn parse(arguments: Arguments<'a>, of_group: bool) -> CommandResult<Self> {
         let (mut count, mut block_ms, mut reader, mut is_acknowledged) = (None, None, None, false);
         let mut min_idle_ms = None;
-        let check_of_group = |option: &str| match of_group {
-            true => Ok(()),
-            false => Err(CommandError::Text(
+        let check_of_group =
+            |option: &str| {
+                if of_group {
+                    Ok(())
+                } else {
+                    Err(CommandError::Text(
                 format!("ERR The {option} option is only supported by XREADGROUP. You called XREAD instead.")
                     .into(),
-            )),
-        };
+            ))
+                }
+            };
         let mut options = OptionReader::after(arguments, 1);
         while options.next_word().is_some() {
             let left = options.remaining();
@@ -352,9 +356,10 @@ fn read_new(
     }
     if let Some(upto) = upto {
         let (key, group, consumer) = names();
-        data.mutate(&match request.is_acknowledged {
-            true => Mutation::GroupSet { key, group, last_id: upto, entries_read },
-            false => Mutation::Deliver { key, group, consumer, at_ms, upto, entries_read },
+        data.mutate(&if request.is_acknowledged {
+            Mutation::GroupSet { key, group, last_id: upto, entries_read }
+        } else {
+            Mutation::Deliver { key, group, consumer, at_ms, upto, entries_read }
         })?;
     }
     if gets_pending {

@@ -44,11 +44,14 @@ fn text(text: &'static str) -> CommandError {
 
 impl Request {
     fn parse(mode: &[u8], mut args: &[&[u8]]) -> CommandResult<Self> {
-        let mut deliveries = match () {
-            () if is(mode, "SILENT") => Deliveries::OneLess,
-            () if is(mode, "FAIL") => Deliveries::Same,
-            () if is(mode, "FATAL") => Deliveries::Set(DELIVERIES_MAX),
-            () => return Err(text("ERR mode must be SILENT, FAIL, or FATAL")),
+        let mut deliveries = if is(mode, "SILENT") {
+            Deliveries::OneLess
+        } else if is(mode, "FAIL") {
+            Deliveries::Same
+        } else if is(mode, "FATAL") {
+            Deliveries::Set(DELIVERIES_MAX)
+        } else {
+            return Err(text("ERR mode must be SILENT, FAIL, or FATAL"));
         };
         let (mut ids, mut forces) = (None, false);
         loop {

@@ -171,10 +171,12 @@ impl<'a> IncrexArguments<'a> {
         limits: &Limits<N>,
     ) -> CommandResult<Option<(N, N)>> {
         let (sum, fits) = current.plus(increment);
-        let (result, is_within) = match () {
-            () if sum.is_below(limits.lowest) => (limits.lowest, false),
-            () if limits.highest.is_below(sum) => (limits.highest, false),
-            () => (sum, fits),
+        let (result, is_within) = if sum.is_below(limits.lowest) {
+            (limits.lowest, false)
+        } else if limits.highest.is_below(sum) {
+            (limits.highest, false)
+        } else {
+            (sum, fits)
         };
         if !is_within && !self.saturates {
             return Ok(None);

@@ -78,12 +78,16 @@ impl<'a> ValueCondition<'a> {
     /// Parses the condition keyword `word`, and takes its operand from `rest`. `None` when `word` is not a
     /// condition, or nothing follows.
     pub fn read(word: &[u8], rest: &mut impl Iterator<Item = &'a [u8]>) -> Option<Self> {
-        let kind = match () {
-            () if is(word, "ifeq") => Self::Equal,
-            () if is(word, "ifne") => Self::NotEqual,
-            () if is(word, "ifdeq") => Self::DigestEqual,
-            () if is(word, "ifdne") => Self::DigestNotEqual,
-            () => return None,
+        let kind = if is(word, "ifeq") {
+            Self::Equal
+        } else if is(word, "ifne") {
+            Self::NotEqual
+        } else if is(word, "ifdeq") {
+            Self::DigestEqual
+        } else if is(word, "ifdne") {
+            Self::DigestNotEqual
+        } else {
+            return None;
         };
         rest.next().map(kind)
     }

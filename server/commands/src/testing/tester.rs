@@ -185,9 +185,10 @@ impl CommandTester {
             Handler::Patterns(_) => sort::may_read_other_keys(&arguments),
             handler => matches!(handler, Handler::AllSlots(_)),
         };
-        let mut data = match locks_more {
-            true => self.slots.lock_for_script(&ids, self.now_ms, &self.log, &mut self.scratch),
-            false => self.slots.lock(&ids, self.now_ms, &self.log, &mut self.scratch),
+        let mut data = if locks_more {
+            self.slots.lock_for_script(&ids, self.now_ms, &self.log, &mut self.scratch)
+        } else {
+            self.slots.lock(&ids, self.now_ms, &self.log, &mut self.scratch)
         };
         data.select(self.database);
         let reply = ReplyWriter::new(output, self.protocol);

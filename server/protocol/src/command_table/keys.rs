@@ -51,10 +51,12 @@ fn migrated(arguments: Arguments<'_>) -> Option<IndexRange> {
 
 /// How many credential arguments (user name, password) follow MIGRATE's `option`.
 pub fn migrate_password_args(option: &[u8]) -> usize {
-    match () {
-        () if option.eq_ignore_ascii_case(b"AUTH") => 1,
-        () if option.eq_ignore_ascii_case(b"AUTH2") => 2,
-        () => 0,
+    if option.eq_ignore_ascii_case(b"AUTH") {
+        1
+    } else if option.eq_ignore_ascii_case(b"AUTH2") {
+        2
+    } else {
+        0
     }
 }
 

@@ -124,9 +124,10 @@ fn load(
         CommandResult::Ok(row)
     };
     for document in matches.take(wanted) {
-        rows.push(match needs_key {
-            true => moment.read(data, document, |value| row_of(document, Some(value)))??,
-            false => row_of(document, None)?,
+        rows.push(if needs_key {
+            moment.read(data, document, |value| row_of(document, Some(value)))??
+        } else {
+            row_of(document, None)?
         });
     }
     Ok((total, rows))

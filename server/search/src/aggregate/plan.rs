@@ -140,9 +140,10 @@ impl<'a> Plan<'a> {
         }
         self.columns.push(name.to_vec());
         self.width = self.width.max(self.columns.len());
-        match self.width > PROPERTIES_MAX {
-            true => Err(refused(format_args!("a row has at most {PROPERTIES_MAX} fields"))),
-            false => Ok(self.columns.len() - 1),
+        if self.width > PROPERTIES_MAX {
+            Err(refused(format_args!("a row has at most {PROPERTIES_MAX} fields")))
+        } else {
+            Ok(self.columns.len() - 1)
         }
     }
 

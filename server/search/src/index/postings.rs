@@ -151,9 +151,12 @@ pub(super) fn cost_of(bitmap: &RoaringBitmap) -> usize {
 impl Postings {
     /// Adds or removes the values of one document.
     pub fn change(&mut self, field: &Field, number: u32, value: &Value, adds: bool) {
-        let mut of_number = |value: f64| match adds {
-            true => self.numbers.insert((ordered(value), number)),
-            false => self.numbers.remove(&(ordered(value), number)),
+        let mut of_number = |value: f64| {
+            if adds {
+                self.numbers.insert((ordered(value), number))
+            } else {
+                self.numbers.remove(&(ordered(value), number))
+            }
         };
         let changed = match value {
             Value::Missing if !field.has(Flag::IndexMissing) => 0,

@@ -168,9 +168,10 @@ impl<'a> Parser<'_, 'a> {
 
     fn count(&mut self, bytes: usize) -> CommandResult {
         self.bytes += bytes;
-        match self.bytes > BYTES_MAX {
-            true => Err(refused(format_args!("a query takes at most {BYTES_MAX} bytes with its parameters"))),
-            false => Ok(()),
+        if self.bytes > BYTES_MAX {
+            Err(refused(format_args!("a query takes at most {BYTES_MAX} bytes with its parameters")))
+        } else {
+            Ok(())
         }
     }
 
@@ -208,9 +209,10 @@ impl<'a> Parser<'_, 'a> {
     }
 
     fn expression(&mut self) -> Parsed {
-        match self.settings.is_dialect_2 {
-            true => self.union(|parser| parser.intersection(Self::signed)),
-            false => self.intersection(|parser| parser.union(Self::signed)),
+        if self.settings.is_dialect_2 {
+            self.union(|parser| parser.intersection(Self::signed))
+        } else {
+            self.intersection(|parser| parser.union(Self::signed))
         }
     }
 
@@ -236,15 +238,17 @@ impl<'a> Parser<'_, 'a> {
     /// Every nesting passes through here.
     fn signed(&mut self) -> Parsed {
         self.depth += 1;
-        let parsed = match () {
-            () if self.depth > DEPTH_MAX => return Err(self.syntax("the query is nested too deep")),
-            () if !self.has_more() => return Err(self.syntax("a condition is missing")),
-            () if self.tokens.takes("-") => self.signed()?.map(|inner| Condition::Not(inner.into())),
-            () if self.tokens.takes("~") => self.signed()?.map(|inner| Condition::Optional(inner.into())),
-            () => {
-                let (known, atom) = (self.distances.len(), self.atom()?);
-                self.with_attributes(atom, known)?
-            }
+        let parsed = if self.depth > DEPTH_MAX {
+            return Err(self.syntax("the query is nested too deep"));
+        } else if !self.has_more() {
+            return Err(self.syntax("a condition is missing"));
+        } else if self.tokens.takes("-") {
+            self.signed()?.map(|inner| Condition::Not(inner.into()))
+        } else if self.tokens.takes("~") {
+            self.signed()?.map(|inner| Condition::Optional(inner.into()))
+        } else {
+            let (known, atom) = (self.distances.len(), self.atom()?);
+            self.with_attributes(atom, known)?
         };
         self.depth -= 1;
         Ok(parsed)
@@ -316,12 +320,13 @@ impl<'a> Parser<'_, 'a> {
 
     fn demand(&self, field: usize, flag: Flag, name: &str) -> CommandResult {
         let field = &self.schema.fields[field];
-        match field.has(flag) {
-            true => Ok(()),
-            false => Err(refused(format_args!(
+        if field.has(flag) {
+            Ok(())
+        } else {
+            Err(refused(format_args!(
                 "Use `{name}` in field creation to run this kind of query on '{}'",
                 field.name
-            ))),
+            )))
         }
     }
 
@@ -360,17 +365,17 @@ impl<'a> Parser<'_, 'a> {
         let after = distance == 0 && self.tokens.takes_at_once("*");
         (0..distance).try_for_each(|_| self.expect("%"))?;
         let text = String::from_utf8_lossy(&word).into_owned();
-        Ok(match () {
+        Ok(if distance > 0 && text.len() > 256 {
             // Comparing two words takes the product of their lengths, under the index's lock.
-            () if distance > 0 && text.len() > 256 => {
-                return Err(self.syntax("a word between % has at most 256 bytes"));
-            }
-            () if distance > 0 => self.text(Words::One(Pattern::Fuzzy(text, distance))),
-            () if !before && !after && self.schema.stopwords.has(&text) => None,
-            () if before || after || self.settings.is_verbatim => {
-                self.text(Words::One(with_stars(word, before, after)))
-            }
-            () => self.text(Words::Stemmed { stem: stem(&text).into(), word: text }),
+            return Err(self.syntax("a word between % has at most 256 bytes"));
+        } else if distance > 0 {
+            self.text(Words::One(Pattern::Fuzzy(text, distance)))
+        } else if !before && !after && self.schema.stopwords.has(&text) {
+            None
+        } else if before || after || self.settings.is_verbatim {
+            self.text(Words::One(with_stars(word, before, after)))
+        } else {
+            self.text(Words::Stemmed { stem: stem(&text).into(), word: text })
         })
     }
 

@@ -27,9 +27,10 @@ fn refused(text: impl Into<String>) -> CommandError {
 /// Finds the master whose id a client has sent.
 fn known_master(view: &View, word: &[u8]) -> CommandResult<NodeId> {
     let node = known_node(view, word)?;
-    match view.node(node).is_some_and(|node| node.replica_of.is_none()) {
-        true => Ok(node),
-        false => Err(refused("ERR Target node is not a master")),
+    if view.node(node).is_some_and(|node| node.replica_of.is_none()) {
+        Ok(node)
+    } else {
+        Err(refused("ERR Target node is not a master"))
     }
 }
 
@@ -247,9 +248,10 @@ pub fn cancel_slot_migrations(context: &mut NodeContext<'_, '_, '_>, handle: Han
         ended.retain(|one| one.stage == MigrationStage::Success);
         let moved = ended.iter().flat_map(|one| &one.slots).map(ToString::to_string);
         let moved: Vec<String> = moved.collect();
-        match moved.is_empty() {
-            true => Ok(()),
-            false => Err(format!("ERR it was too late to cancel: slots {} have moved", moved.join(" "))),
+        if moved.is_empty() {
+            Ok(())
+        } else {
+            Err(format!("ERR it was too late to cancel: slots {} have moved", moved.join(" ")))
         }
     });
     Ok(answered(context, answer))

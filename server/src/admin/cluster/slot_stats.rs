@@ -42,12 +42,11 @@ pub fn slot_stats(context: &mut NodeContext<'_, '_, '_>, view: &View) -> Command
     };
     let stats_of = |slot| {
         let size = context.call.data.size_of(slot);
-        let [nanoseconds, input, output] = match names.len() > 1 {
-            true => {
-                let cost = costs.of(slot);
-                [cost.nanoseconds.get(), cost.input_bytes.get(), cost.output_bytes.get()]
-            }
-            false => [0; 3],
+        let [nanoseconds, input, output] = if names.len() > 1 {
+            let cost = costs.of(slot);
+            [cost.nanoseconds.get(), cost.input_bytes.get(), cost.output_bytes.get()]
+        } else {
+            [0; 3]
         };
         (slot, [size.keys, size.memory_bytes, nanoseconds / 1000, input, output])
     };
@@ -55,9 +54,10 @@ pub fn slot_stats(context: &mut NodeContext<'_, '_, '_>, view: &View) -> Command
     let mut rows: Vec<_> = slots.map(stats_of).collect();
     if let Some(Order { metric, limit, is_ascending }) = order {
         // The sort is stable: on a tie the lowest slot comes first.
-        match is_ascending {
-            true => rows.sort_by_key(|(_, stats)| stats[metric]),
-            false => rows.sort_by_key(|(_, stats)| Reverse(stats[metric])),
+        if is_ascending {
+            rows.sort_by_key(|(_, stats)| stats[metric])
+        } else {
+            rows.sort_by_key(|(_, stats)| Reverse(stats[metric]))
         }
         rows.truncate(limit);
     }

@@ -261,14 +261,13 @@ impl Connection {
         let most = if session.login.is_authenticated { usize::MAX } else { READ_BYTES };
         poll_fn(|context| {
             let mut shared = worker.input.borrow_mut();
-            let buffer = match unread.is_empty() {
-                true => {
-                    if shared.capacity() < SHARED_BYTES {
-                        shared.reserve(SHARED_BYTES);
-                    }
-                    &mut *shared
+            let buffer = if unread.is_empty() {
+                if shared.capacity() < SHARED_BYTES {
+                    shared.reserve(SHARED_BYTES);
                 }
-                false => unread.with_room(READ_BYTES),
+                &mut *shared
+            } else {
+                unread.with_room(READ_BYTES)
             };
             if let Poll::Ready(read) = pin!(input.read_buf(&mut buffer.limit(most))).poll(context) {
                 return Poll::Ready(read.map(Event::Read));

@@ -220,9 +220,8 @@ fn random_command(rng: &mut Rng, scores: i32) -> String {
         0 => String::new(),
         chosen => format!(" {}", options[chosen - 1]),
     };
-    let limit = |rng: &mut Rng| match rng.bool() {
-        true => format!(" LIMIT {} {}", rng.i32(-1..9), rng.i32(-1..9)),
-        false => String::new(),
+    let limit = |rng: &mut Rng| {
+        if rng.bool() { format!(" LIMIT {} {}", rng.i32(-1..9), rng.i32(-1..9)) } else { String::new() }
     };
     let r = rng;
     match r.u8(..if scores == 1 { 26 } else { 21 }) {

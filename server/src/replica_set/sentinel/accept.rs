@@ -124,9 +124,10 @@ async fn accept(port: Rc<Port>, listener: Bound, tls: Option<Tls>) {
 
 fn admit(port: &Rc<Port>, stream: TcpStream, address: SocketAddr, tls: Option<&Tls>) -> io::Result<()> {
     let (node, config) = (&port.node, port.node.config.snapshot());
-    let refusal = match platform::leaves_room_for(&stream, OWN_FILES) {
-        true => worker::protected_mode_refusal(node, address),
-        false => Some(worker::TOO_MANY),
+    let refusal = if platform::leaves_room_for(&stream, OWN_FILES) {
+        worker::protected_mode_refusal(node, address)
+    } else {
+        Some(worker::TOO_MANY)
     };
     if let Some(text) = refusal {
         node.stats.rejected_connections.add(1);

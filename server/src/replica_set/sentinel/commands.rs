@@ -77,9 +77,10 @@ fn refused(text: impl Into<String>) -> CommandError {
 }
 
 fn check_length(name: &[u8]) -> CommandResult {
-    match name.len() <= NAME_BYTES_MAX {
-        true => Ok(()),
-        false => Err(refused(format!("ERR a name on sentinel-port has at most {NAME_BYTES_MAX} bytes"))),
+    if name.len() <= NAME_BYTES_MAX {
+        Ok(())
+    } else {
+        Err(refused(format!("ERR a name on sentinel-port has at most {NAME_BYTES_MAX} bytes")))
     }
 }
 
@@ -91,9 +92,10 @@ impl Client {
         topology: watch::Receiver<Arc<Topology>>,
         session: Session,
     ) -> Self {
-        let proof = match session.login.is_authenticated && !session.login.user.is_open() {
-            true => Proof::Certificate,
-            false => Proof::Password(Arc::default()),
+        let proof = if session.login.is_authenticated && !session.login.user.is_open() {
+            Proof::Certificate
+        } else {
+            Proof::Password(Arc::default())
         };
         Self {
             node,

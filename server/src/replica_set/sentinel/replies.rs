@@ -68,11 +68,10 @@ impl<'t> Replies<'t> {
     pub fn quorum(&self, reply: &mut ReplyWriter<'_>) {
         let (usable, needed) = (self.topology.usable_voters, self.topology.quorum());
         let text = format!("{usable} usable Sentinels. An election needs {needed} voters");
-        match usable >= needed {
-            true => reply.simple(&format!("OK {text}")),
-            false => {
-                reply.error(&format!("NOQUORUM {text}: `holdfast status` shows which voters do not answer"))
-            }
+        if usable >= needed {
+            reply.simple(&format!("OK {text}"))
+        } else {
+            reply.error(&format!("NOQUORUM {text}: `holdfast status` shows which voters do not answer"))
         }
     }
 

@@ -114,9 +114,10 @@ impl Checks {
     /// `is_awaited` is set, a short pause that grows up to `period_ms`.
     pub(super) fn note_absent(&mut self, absent: Vec<ShardId>, is_awaited: bool, period_ms: u64) -> u64 {
         self.verdict.absent = absent;
-        self.absent_pause_ms = match is_awaited {
-            true => (self.absent_pause_ms + self.absent_pause_ms / 4).max(RETRY_MS).min(period_ms),
-            false => 0,
+        self.absent_pause_ms = if is_awaited {
+            (self.absent_pause_ms + self.absent_pause_ms / 4).max(RETRY_MS).min(period_ms)
+        } else {
+            0
         };
         if is_awaited { self.absent_pause_ms } else { period_ms }
     }

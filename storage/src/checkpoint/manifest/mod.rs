@@ -531,10 +531,11 @@ fn tally_of(rows: &ImageRows) -> ImageTally {
 /// Describes how these rows fall short of the tally in the directory's header; `None` when they reach it.
 fn shortfall(dir: &DataDir, rows: &ImageRows) -> Option<String> {
     let (found, noted, path) = (tally_of(rows), dir.identity().images, dir.images());
-    (!found.reaches(noted)).then(|| match found.slots < noted.slots {
-        true => format!("{} of {} slots have an image in {}", found.slots, noted.slots, path.display()),
-        false => format!("the newest images of some slots are missing from {}, which contains only older images of those slots", path.display()),
-    })
+    (!found.reaches(noted)).then(|| if found.slots < noted.slots {
+format!("{} of {} slots have an image in {}", found.slots, noted.slots, path.display())
+} else {
+format!("the newest images of some slots are missing from {}, which contains only older images of those slots", path.display())
+})
 }
 
 /// Checks the `known` rows of the small state against the directory's header and the image files (`found`:
@@ -588,9 +589,10 @@ fn rebuild_if_stale(
 /// The error for missing images: with no image file left (`found`: number → length), the directory itself may
 /// be missing.
 fn lost(directory: &Path, found: &BTreeMap<u64, u64>, what: String) -> ManifestError {
-    match found.is_empty() {
-        true => ManifestError::AllImagesLost { path: directory.to_owned() },
-        false => ManifestError::ImagesLost { what },
+    if found.is_empty() {
+        ManifestError::AllImagesLost { path: directory.to_owned() }
+    } else {
+        ManifestError::ImagesLost { what }
     }
 }
 

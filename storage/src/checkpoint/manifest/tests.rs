@@ -184,9 +184,10 @@ fn a_lost_file_is_noticed_when_the_state_is_older_or_missing() {
         let manifest = save_state(manifest, &older);
         store(&manifest, &[2], 6);
         drop(manifest);
-        match is_missing {
-            true => fs::remove_dir_all(dir.state()).unwrap(),
-            false => put_back_state(&dir, &older),
+        if is_missing {
+            fs::remove_dir_all(dir.state()).unwrap()
+        } else {
+            put_back_state(&dir, &older)
         }
         fs::remove_file(image_files::path_of(&dir.images(), 2)).unwrap();
         for open_anyway in [Manifest::open_despite_losses, Manifest::open_unusable] {

@@ -162,9 +162,10 @@ fn a_start_that_fails_on_a_full_disk_takes_no_space() {
     let newest = *beginnings(whole.path()).last().unwrap();
     for (covered, is_replaced) in [(lsns[4], false), (newest, true)] {
         let copy = copy_of(whole.path());
-        match is_replaced {
-            true => change(&copy.path().join(file_name(newest)), |bytes| bytes[20] ^= 1),
-            false => flip(copy.path(), lsns[1]),
+        if is_replaced {
+            change(&copy.path().join(file_name(newest)), |bytes| bytes[20] ^= 1)
+        } else {
+            flip(copy.path(), lsns[1])
         }
         faults::fail(copy.path(), Operation::Write, libc::ENOSPC);
         assert!(matches!(open_covered(copy.path(), covered), Err(OpenError::Io { .. })));

@@ -16,9 +16,10 @@ impl Slots {
     /// Whether [`Self::lock`], or [`Self::lock_for_script`], would get all these slots without waiting, as of
     /// now.
     pub fn are_unlocked(&self, ids: &[SlotId], for_script: bool) -> bool {
-        let is_multi_slot_lock_free = match for_script {
-            true => self.multi_slot_lock.try_write().is_some(),
-            false => ids.len() < 2 || self.multi_slot_lock.try_read().is_some(),
+        let is_multi_slot_lock_free = if for_script {
+            self.multi_slot_lock.try_write().is_some()
+        } else {
+            ids.len() < 2 || self.multi_slot_lock.try_read().is_some()
         };
         is_multi_slot_lock_free
             && (ids.is_empty() || self.stripes.are_open())

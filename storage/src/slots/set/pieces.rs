@@ -218,9 +218,10 @@ impl LockedSlots<'_> {
     }
 
     fn add_part(&mut self, key: &[u8], part: &[u8]) -> Result<(), PieceFault> {
-        let mutation = match self.keyspace(key).contains(key, 0) {
-            true => Mutation::RestoreMore { key: key.into(), value: part.into() },
-            false => Mutation::Restore { key: key.into(), value: part.into(), expiry: Expiry::Clear },
+        let mutation = if self.keyspace(key).contains(key, 0) {
+            Mutation::RestoreMore { key: key.into(), value: part.into() }
+        } else {
+            Mutation::Restore { key: key.into(), value: part.into(), expiry: Expiry::Clear }
         };
         // The score -0 marks the key of a partitioned sorted set, which no client may forge.
         if !value_format::has_negative_zero(part)

@@ -294,9 +294,10 @@ impl LockedSlots<'_> {
         let Some(hash) = in_flight::hash_of_list(&self.held[position].slot, key) else { return Ok(()) };
         let own = hash.iter().filter(|(field, _)| field.first() == Some(&database.0));
         let fields: SmallList<Bin<'_>> = own.map(|(field, _)| field.to_vec().into()).collect();
-        self.change_in_flight(&match fields.len() == hash.len() {
-            true => Mutation::Delete { key: key.into(), reason: DeleteReason::Command },
-            false => Mutation::HashDelete { key: key.into(), fields },
+        self.change_in_flight(&if fields.len() == hash.len() {
+            Mutation::Delete { key: key.into(), reason: DeleteReason::Command }
+        } else {
+            Mutation::HashDelete { key: key.into(), fields }
         })
     }
 

@@ -254,9 +254,10 @@ fn a_group_longer_than_a_message_is_applied_when_all_pieces_have_arrived() {
         let (mut at, mut within, mut pieces) = (replica.log().end().lsn, false, 0);
         while at < end && !(stop_within && pieces == 3) {
             let mut bytes = Vec::new();
-            let next = match within {
-                true => master.log().read_records(at, RECORD_SIZE, &mut bytes).unwrap(),
-                false => master.log().read_chunk(at, RECORD_SIZE, &mut bytes).unwrap(),
+            let next = if within {
+                master.log().read_records(at, RECORD_SIZE, &mut bytes).unwrap()
+            } else {
+                master.log().read_chunk(at, RECORD_SIZE, &mut bytes).unwrap()
             };
             assert!(bytes.len() <= GROUP_SIZE.max(2 * RECORD_SIZE) + RECORD_HEADER_SIZE);
             let before = replica.log().end().lsn;

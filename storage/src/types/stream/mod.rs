@@ -147,15 +147,22 @@ impl Stream {
         let Counters { last_id, added, max_deleted } = self.counters;
         let first = self.first_entry_id();
         let has_no_holes = max_deleted == StreamId::MIN || max_deleted < first;
-        match () {
-            () if added == 0 => Some(0),
-            () if self.is_empty() && id <= last_id => Some(added),
-            () if id != StreamId::MIN && id < max_deleted => None,
-            () if id == last_id => Some(added),
-            () if id > last_id => None,
-            () if has_no_holes && id < first => Some(added.saturating_sub(self.len() as u64)),
-            () if has_no_holes && id == first => Some(added.saturating_sub(self.len() as u64) + 1),
-            () => None,
+        if added == 0 {
+            Some(0)
+        } else if self.is_empty() && id <= last_id {
+            Some(added)
+        } else if id != StreamId::MIN && id < max_deleted {
+            None
+        } else if id == last_id {
+            Some(added)
+        } else if id > last_id {
+            None
+        } else if has_no_holes && id < first {
+            Some(added.saturating_sub(self.len() as u64))
+        } else if has_no_holes && id == first {
+            Some(added.saturating_sub(self.len() as u64) + 1)
+        } else {
+            None
         }
     }
 

@@ -41,12 +41,13 @@ impl Writes {
 }
 
 fn synced(server: &Server) -> Result<Synced> {
-    Ok(match server.kind.is_holdfast() {
-        true => Synced {
+    Ok(if server.kind.is_holdfast() {
+        Synced {
             syncs: Some(server.number("log", "log_fsyncs")?),
             bytes: server.number("log", "log_written_lsn")?,
-        },
-        false => Synced { syncs: None, bytes: server.number("persistence", "aof_current_size")? },
+        }
+    } else {
+        Synced { syncs: None, bytes: server.number("persistence", "aof_current_size")? }
     })
 }
 

@@ -193,9 +193,12 @@ fn literal(bytes: &[u8]) -> String {
 
 /// A command as people type it.
 pub fn shown(args: &[Vec<u8>]) -> String {
-    let word = |word: &Vec<u8>| match word.is_empty() || word.iter().any(|byte| !byte.is_ascii_graphic()) {
-        true => format!("\"{}\"", word.escape_ascii()),
-        false => String::from_utf8_lossy(word).into_owned(),
+    let word = |word: &Vec<u8>| {
+        if word.is_empty() || word.iter().any(|byte| !byte.is_ascii_graphic()) {
+            format!("\"{}\"", word.escape_ascii())
+        } else {
+            String::from_utf8_lossy(word).into_owned()
+        }
     };
     args.iter().map(word).collect::<Vec<_>>().join(" ")
 }

@@ -213,10 +213,8 @@ impl RecordedClient {
         let counter = self.key('c', era, counter);
         let appended = self.rng.u32(..APPENDED);
         let appended = self.key('a', era, appended);
-        let what = match self.only_reads {
-            true => [0, 0, 0, 12, 15, 19][self.rng.usize(..6)],
-            false => self.rng.u32(..20),
-        };
+        let what =
+            if self.only_reads { [0, 0, 0, 12, 15, 19][self.rng.usize(..6)] } else { self.rng.u32(..20) };
         match what {
             0..=5 => _ = self.record(&register, Call::Get),
             6..=8 => _ = self.record(&register, Call::Set(text)),

@@ -240,9 +240,10 @@ pub fn plan(
     let mut planned: Vec<Planned> = Vec::new();
     for _ in 0..rng.usize(1..=2) {
         let drawn = turn.take().unwrap_or_else(|| rng.u64(..));
-        let kind = match layout.is_replica_set() {
-            true => KINDS_OF_REPLICA_SET[drawn as usize % KINDS_OF_REPLICA_SET.len()],
-            false => drawn % KINDS,
+        let kind = if layout.is_replica_set() {
+            KINDS_OF_REPLICA_SET[drawn as usize % KINDS_OF_REPLICA_SET.len()]
+        } else {
+            drawn % KINDS
         };
         let fault = pick(rng, kind, layout, shards);
         if planned.iter().any(|other| !may_overlap(&other.fault, &fault, layout)) {

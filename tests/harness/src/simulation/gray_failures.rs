@@ -119,9 +119,10 @@ impl Simulation {
     pub fn check_served(&mut self) -> Result<(), String> {
         let part_of = |key: &str| u32::from(SlotId::from_key(key.as_bytes()).number()) * PARTS / 16_384;
         let key_in = |part| (0..).map(|number| format!("half{number}")).find(|key| part_of(key) == part);
-        match self.write_all((0..PARTS).filter_map(key_in), ANSWERED_WITHIN) {
-            true => Ok(()),
-            false => Err(format!("{}: not all slots are served during a gray failure", Finding::WritesHang)),
+        if self.write_all((0..PARTS).filter_map(key_in), ANSWERED_WITHIN) {
+            Ok(())
+        } else {
+            Err(format!("{}: not all slots are served during a gray failure", Finding::WritesHang))
         }
     }
 

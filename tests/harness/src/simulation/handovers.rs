@@ -105,9 +105,10 @@ impl Simulation {
         let (waited, Operation { client, key, call, invoked, .. }) = (waited(longest), longest);
         let text = format!("{waited} ms from {invoked} ms on, client {client}, {key}: {call}");
         note(format_args!("CHECK the longest wait was {text}"));
-        match waited <= limit {
-            true => Ok(()),
-            false => Err(format!("{}, longer than {limit} ms: {text}", Finding::LongWait)),
+        if waited <= limit {
+            Ok(())
+        } else {
+            Err(format!("{}, longer than {limit} ms: {text}", Finding::LongWait))
         }
     }
 }

@@ -122,12 +122,11 @@ impl Simulation {
 
     /// Restarts the nodes that died.
     pub fn end_operator_error(&mut self, operator_error: &OperatorError) {
-        match operator_error.without_power {
-            true => {
-                let nodes = self.layout.on(self.layout.machine(operator_error.down));
-                nodes.into_iter().for_each(|node| self.restart(node));
-            }
-            false => self.restart(operator_error.down),
+        if operator_error.without_power {
+            let nodes = self.layout.on(self.layout.machine(operator_error.down));
+            nodes.into_iter().for_each(|node| self.restart(node));
+        } else {
+            self.restart(operator_error.down)
         }
     }
 

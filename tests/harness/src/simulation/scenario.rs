@@ -54,9 +54,10 @@ impl Simulation {
         let mut rng = fastrand::Rng::with_seed(seed ^ 0x5eed);
         let layout = layout.unwrap_or_else(|| Layout::pick(&mut rng));
         let for_all = options(&mut rng);
-        let options: Vec<Vec<String>> = match rng.bool() {
-            true => (0..layout.nodes()).map(|_| options(&mut rng)).collect(),
-            false => vec![for_all; layout.nodes()],
+        let options: Vec<Vec<String>> = if rng.bool() {
+            (0..layout.nodes()).map(|_| options(&mut rng)).collect()
+        } else {
+            vec![for_all; layout.nodes()]
         };
         let simulation = Self::new(seed, layout, &options);
         for node in &simulation.nodes {

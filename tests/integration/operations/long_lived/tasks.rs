@@ -63,12 +63,10 @@ fn as_application(pair: &Pair, line: &str) {
 
 fn store_setting(pair: &mut Pair) {
     let (name, value) = any_setting(pair);
-    match pair.source.is_sharded || pair.rng.bool() {
-        true => {
-            _ = pair
-                .run(&printed("settings", "config set").replace("maxmemory 6gb", &format!("{name} {value}")))
-        }
-        false => as_application(pair, &format!("config set {name} {value}")),
+    if pair.source.is_sharded || pair.rng.bool() {
+        _ = pair.run(&printed("settings", "config set").replace("maxmemory 6gb", &format!("{name} {value}")))
+    } else {
+        as_application(pair, &format!("config set {name} {value}"))
     }
     note_stored(pair, name, Some(value));
 }
@@ -144,14 +142,13 @@ fn password_by_files(pair: &mut Pair) {
 fn password_by_command(pair: &mut Pair) {
     let (_, new) = next_password(pair, "default");
     let line = format!("CONFIG SET requirepass {new}");
-    match pair.source.is_sharded || pair.rng.bool() {
-        true => {
-            pair.source.ports().iter().for_each(|port| _ = ask(*port, &line).unwrap());
-            pair.source.lines.insert("requirepass", new);
-            // The other files are edited only before their next planned restart.
-            pair.source.write_file(0, "");
-        }
-        false => as_application(pair, &line),
+    if pair.source.is_sharded || pair.rng.bool() {
+        pair.source.ports().iter().for_each(|port| _ = ask(*port, &line).unwrap());
+        pair.source.lines.insert("requirepass", new);
+        // The other files are edited only before their next planned restart.
+        pair.source.write_file(0, "");
+    } else {
+        as_application(pair, &line)
     }
 }
 
@@ -284,9 +281,10 @@ fn lose_region(pair: &mut Pair) {
         recover(pair, &pair.standby, master);
     }
     for index in pair.standby.all() {
-        match has_one_survivor && index != master {
-            true => replace_disk(&mut pair.standby, index),
-            false => pair.standby.nodes[index].start(),
+        if has_one_survivor && index != master {
+            replace_disk(&mut pair.standby, index)
+        } else {
+            pair.standby.nodes[index].start()
         }
     }
     pair.wait_for_problem(&pair.standby.tls(master), "was promoted");

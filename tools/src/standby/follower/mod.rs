@@ -423,9 +423,10 @@ impl Follower {
         let is_arriving = state.arriving.contains_key(&shard);
         if !writer.is_migration() {
             // Only the owner's clients change keys.
-            let is_followed = match is_arriving {
-                true => changes_keys(body) && self.arrive(slot, shard),
-                false => origin.is_some_and(|origin| origin.link == Link::Follows),
+            let is_followed = if is_arriving {
+                changes_keys(body) && self.arrive(slot, shard)
+            } else {
+                origin.is_some_and(|origin| origin.link == Link::Follows)
             };
             if is_followed {
                 Step::Apply.push(&mut self.steps, slot, &[body]);
@@ -563,9 +564,10 @@ impl Follower {
         }
         if let Some(origin) = origin {
             Step::Flush.push(&mut self.steps, slot, &[]);
-            match is_whole {
-                true => self.steps.extend_from_slice(&part.steps),
-                false => Step::Unstage.push(&mut self.steps, slot, &[&shard.0]),
+            if is_whole {
+                self.steps.extend_from_slice(&part.steps)
+            } else {
+                Step::Unstage.push(&mut self.steps, slot, &[&shard.0])
             }
             self.set_origin(slot, origin);
             self.progress.shards.entry(shard).or_default().is_mixed = true;

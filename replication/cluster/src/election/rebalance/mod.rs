@@ -82,9 +82,10 @@ impl Rebalance {
 
     fn note_outcome(&mut self, registry: &Registry, now_ms: u64) {
         let Some(Move { shard, to }) = self.begun.take() else { return };
-        match registry.shards.get(&shard).is_some_and(|shard_config| shard_config.master == to) {
-            true => self.brought = Some((to, now_ms)),
-            false => self.note_failure(),
+        if registry.shards.get(&shard).is_some_and(|shard_config| shard_config.master == to) {
+            self.brought = Some((to, now_ms))
+        } else {
+            self.note_failure()
         }
     }
 

@@ -432,11 +432,14 @@ async fn accept_untimed<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         return Err(HelloError::Secret { claimed, has_none: !hello.has_secret });
     };
     let level = hello.newest_level.min(FormatLevel::newest().0).max(me.level_for(kind));
-    let taken = match () {
-        () if level < hello.level => Err(HelloError::Version { level: hello.level, claimed }),
-        () if level > hello.newest_level => Err(HelloError::Version { level: hello.newest_level, claimed }),
-        () if claimed == me.node => Ok(()),
-        () => check_start(me, claimed, &hello.start, from),
+    let taken = if level < hello.level {
+        Err(HelloError::Version { level: hello.level, claimed })
+    } else if level > hello.newest_level {
+        Err(HelloError::Version { level: hello.newest_level, claimed })
+    } else if claimed == me.node {
+        Ok(())
+    } else {
+        check_start(me, claimed, &hello.start, from)
     };
     let verdict = match &taken {
         Err(HelloError::NotTheNode { verdict, .. }) => verdict.clone(),

@@ -44,9 +44,10 @@ struct Stranger {
 
 async fn stranger(socket: DuplexStream, dials: bool) -> Stranger {
     let (socket, certificates) = (split(socket), Certificates::default());
-    let (reader, writer) = match dials {
-        true => tls::dial(socket, &certificates).await.unwrap(),
-        false => tls::accept(socket, &certificates).await.unwrap(),
+    let (reader, writer) = if dials {
+        tls::dial(socket, &certificates).await.unwrap()
+    } else {
+        tls::accept(socket, &certificates).await.unwrap()
     };
     Stranger {
         binding: reader.channel_binding().unwrap(),

@@ -76,11 +76,10 @@ impl Events {
             }
             let asked = now();
             let takes_over = caller.rng.u8(..5) == 0;
-            let args: &[&str] = match takes_over {
-                true => &["XAUTOCLAIM", STREAM, "g", &name, "200", "0", "COUNT", "3"],
-                false => {
-                    &["XREADGROUP", "GROUP", "g", &name, "COUNT", "2", "BLOCK", "300", "STREAMS", STREAM, ">"]
-                }
+            let args: &[&str] = if takes_over {
+                &["XAUTOCLAIM", STREAM, "g", &name, "200", "0", "COUNT", "3"]
+            } else {
+                &["XREADGROUP", "GROUP", "g", &name, "COUNT", "2", "BLOCK", "300", "STREAMS", STREAM, ">"]
             };
             let got = match caller.send(&tag, args).await {
                 Sent::Reply(Reply::Null) => Vec::new(),
@@ -99,9 +98,10 @@ impl Events {
             progress.count_answer();
             for (_, event) in &got {
                 let mut deliveries = self.deliveries.borrow_mut();
-                match takes_over {
-                    true => deliveries.reassigned(*event, consumer, asked),
-                    false => deliveries.handed_out(*event, consumer),
+                if takes_over {
+                    deliveries.reassigned(*event, consumer, asked)
+                } else {
+                    deliveries.handed_out(*event, consumer)
                 }
             }
             for (id, event) in got {

@@ -33,10 +33,8 @@ impl KeyMessages {
             sleep(Duration::from_millis(caller.rng.u64(..60))).await;
             number += 1;
             let key = format!("{PREFIX}{number}");
-            let args: &[&str] = match caller.rng.bool() {
-                true => &["SET", &key, "x"],
-                false => &["EVAL", SCRIPT, "1", &key],
-            };
+            let args: &[&str] =
+                if caller.rng.bool() { &["SET", &key, "x"] } else { &["EVAL", SCRIPT, "1", &key] };
             match caller.send(&tag, args).await {
                 Sent::Reply(Reply::Error(text)) => progress.unexpected("writer", &text),
                 Sent::Reply(_) => progress.count_answer(),

@@ -135,9 +135,10 @@ impl PartitionedSet {
                 6 => client.take_job().await,
                 _ => client.read().await,
             };
-            match is_done {
-                true => client.progress.count_answer(),
-                false => sleep(Duration::from_millis(client.caller.rng.u64(20..200))).await,
+            if is_done {
+                client.progress.count_answer()
+            } else {
+                sleep(Duration::from_millis(client.caller.rng.u64(20..200))).await
             }
         }
         client.progress.end_client();

@@ -348,12 +348,13 @@ impl Pair<'_> {
         let is_clock = self.sim.rng.bool();
         let set = |sim: &mut Simulation, is_on: bool| {
             for node in nodes_of(standby) {
-                match is_clock {
-                    true => sim.world.jump(node, if is_on { 4_000_000 } else { -4_000_000 }),
-                    false => sim.set_disk_faults(
+                if is_clock {
+                    sim.world.jump(node, if is_on { 4_000_000 } else { -4_000_000 })
+                } else {
+                    sim.set_disk_faults(
                         node,
                         is_on.then(|| Faults { write_error: Some(libc::ENOSPC), ..Faults::default() }),
-                    ),
+                    )
                 }
             }
         };
@@ -368,12 +369,13 @@ impl Pair<'_> {
         }
         self.sim.coverage.add("unfit", 1);
         let causes = if is_clock { &["clock"][..] } else { &["disk", "holdfast status says why"] };
-        match status["trouble"].as_str().is_some_and(|it| causes.iter().any(|cause| it.contains(cause))) {
-            true => Ok(()),
-            false => Err(format!(
+        if status["trouble"].as_str().is_some_and(|it| causes.iter().any(|cause| it.contains(cause))) {
+            Ok(())
+        } else {
+            Err(format!(
                 "{}: its clock is ahead: {is_clock}, or else its disk is full: {status}",
                 Finding::FalseOk
-            )),
+            ))
         }
     }
 }

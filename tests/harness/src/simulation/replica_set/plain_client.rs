@@ -224,9 +224,10 @@ impl PlainClient {
     pub(super) async fn check_session(&mut self) -> Result<(), Closed> {
         let info = self.call(&["CLIENT", "INFO"]).await?.flat();
         let wanted = [format!(" name={} ", self.name), format!(" db={} ", self.database)];
-        match wanted.iter().all(|field| info.contains(field)) {
-            true => Ok(()),
-            false => Err(self.find(Finding::Session, format!("{info:?} lacks one of {wanted:?}"))),
+        if wanted.iter().all(|field| info.contains(field)) {
+            Ok(())
+        } else {
+            Err(self.find(Finding::Session, format!("{info:?} lacks one of {wanted:?}")))
         }
     }
 }

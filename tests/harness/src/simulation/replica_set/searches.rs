@@ -108,9 +108,10 @@ fn next_step(rng: &mut Rng, number: u64, mut documents: Documents) -> Step {
             }
             (Some(document), 2) => {
                 document.is_sold ^= true;
-                match document.is_sold {
-                    true => format!(r#"JSON.ARRAPPEND {key} $.notes "sold""#),
-                    false => format!("JSON.ARRPOP {key} $.notes"),
+                if document.is_sold {
+                    format!(r#"JSON.ARRAPPEND {key} $.notes "sold""#)
+                } else {
+                    format!("JSON.ARRPOP {key} $.notes")
                 }
             }
             (Some(document), _) => {
