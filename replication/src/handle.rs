@@ -264,7 +264,8 @@ impl Handle {
     /// it for that member.
     pub async fn dial_relative(&self, address: SocketAddr) -> Option<BusConnection> {
         let mut stranger = self.cluster.me.identity();
-        (stranger.node, stranger.starts) = (NodeId([0xff; 20]), Default::default());
+        stranger.node = NodeId([0xff; 20]);
+        stranger.starts = Default::default();
         Some(connect(&stranger, address, FrameKind::Relatives, None).await.ok()?.0)
     }
 

@@ -44,7 +44,8 @@ impl LogSpan {
 
 /// The LSN up to which the two logs hold the same bytes; `None` if they have no epoch in common.
 pub fn common_point(one: &LogSpan, other: &LogSpan) -> Option<Lsn> {
-    let (one, other) = (epochs(one), epochs(other));
+    let one = epochs(one);
+    let other = epochs(other);
     one.iter().rev().find_map(|mine| {
         let theirs = other.iter().find(|theirs| theirs.epoch == mine.epoch)?;
         (theirs.start == mine.start).then(|| mine.end.min(theirs.end))

@@ -88,7 +88,8 @@ impl PubSub {
         if !self.status.has_other_nodes() {
             return;
         }
-        let (bytes, queued) = (published.bytes(), self.queued_bytes.load(Ordering::Relaxed));
+        let bytes = published.bytes();
+        let queued = self.queued_bytes.load(Ordering::Relaxed);
         if queued == 0 || queued + bytes <= QUEUED_BYTES_MAX {
             self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
             self.queue.send(published).ok();

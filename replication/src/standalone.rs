@@ -42,7 +42,8 @@ impl Standalone {
     /// # Errors
     /// When the directory's metadata cannot be read.
     pub fn last_registry(store: &Store) -> Result<Registry, String> {
-        let (folder, boot) = (store.directory().metadata(), store.directory().boot());
+        let folder = store.directory().metadata();
+        let boot = store.directory().boot();
         // Opening would make a new log, and hide the loss of the old one from the next start.
         if reader::open_segments(&folder).map_err(|error| error.to_string())?.segments.is_empty() {
             return Err(format!("{} is empty", folder.display()));

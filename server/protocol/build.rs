@@ -193,7 +193,8 @@ fn key_spec(KeySpec { flags, begin_search, find_keys }: &KeySpec, place: &str) -
 /// The first key, the last key and the step between keys, and whether the command may have more keys than
 /// these.
 fn key_range(specs: &[KeySpec]) -> ([i32; 3], bool) {
-    let (mut range, mut lacks_keys) = ([0; 3], false);
+    let mut range = [0; 3];
+    let mut lacks_keys = false;
     for spec in specs {
         let [first, last, _] = range;
         match (&spec.begin_search, &spec.find_keys) {

@@ -64,8 +64,10 @@ pub fn archive(arguments: &ArchiveArguments) -> Result<()> {
 fn wait(master: &mut NodeClient) -> Result<()> {
     let mut was_well = Instant::now();
     loop {
-        let (now, address) = (Position::ask(master, "POSITION")?, &master.address);
-        let (is_repairing, leads) = (now.number("repairing") == 1, now.number("leads") == 1);
+        let now = Position::ask(master, "POSITION")?;
+        let address = &master.address;
+        let is_repairing = now.number("repairing") == 1;
+        let leads = now.number("leads") == 1;
         if !is_repairing && leads && now.text("state") == "ok" {
             now.text("repaired").lines().for_each(|line| print_line(format!("{address}: {line}")));
             let since = utc(now.number("restorable_from_ms"));

@@ -221,7 +221,8 @@ impl ArchiveOptions {
     /// # Errors
     /// When neither the options nor the node name an archive, or it cannot be read, or is empty.
     pub fn open(&self) -> Result<Archive> {
-        let (login, mut address) = (self.login(), self.node.address());
+        let login = self.login();
+        let mut address = self.node.address();
         let ask = |(host, port): (String, u16)| {
             Position::ask(&mut NodeClient::connect(&host, port, login)?, "POSITION")
         };
@@ -248,7 +249,8 @@ impl ArchiveOptions {
             }
         };
         if asked.is_some() {
-            let (mut reached, mut troubles) = (Vec::new(), Vec::new());
+            let mut reached = Vec::new();
+            let mut troubles = Vec::new();
             for (host, port) in masters(&address, login)?.0 {
                 match NodeClient::connect(&host, port, login) {
                     Ok(master) => reached.push(master),
@@ -293,7 +295,8 @@ impl Archive {
         self.prefer(|catalog| Some(catalog.cluster) == running);
         ensure!(self.catalogs.len() == 1, "{}", self.several());
         if let Some(heads) = self.catalogs[0].fork() {
-            let (shard, advice) = (short(heads[0].shard), fork_advice(&heads));
+            let shard = short(heads[0].shard);
+            let advice = fork_advice(&heads);
             bail!("the shard {shard} has more than one branch. {advice}\n\n{}", self.contents());
         }
         Ok(self.catalogs.remove(0))
@@ -424,7 +427,8 @@ fn contents(catalog: &Catalog) -> String {
 /// Checks that the newest moment and each backup can be restored, with their users. A listing does not show
 /// what is gone as a whole, such as a shard. Planning a restore does.
 pub(crate) fn check_restorable(catalog: &Catalog) -> Result<()> {
-    let (mut moments, mut newest_ms) = (Vec::from_iter(catalog.is_continuous().then_some(Moment::Newest)), 0);
+    let mut moments = Vec::from_iter(catalog.is_continuous().then_some(Moment::Newest));
+    let mut newest_ms = 0;
     for name in &catalog.restore_points {
         let point = catalog.restore_point(name)?;
         if let Some(backup) = &point.backup {

@@ -74,7 +74,8 @@ pub fn backup(arguments: &BackupArguments) -> Result<()> {
 /// As [`backup`], and when the cluster has no archive or the name is taken.
 pub fn kept_restore_point(arguments: &RestorePointArguments) -> Result<()> {
     let (masters, first, objects) = prepare(arguments)?;
-    let (cluster, days) = (first.text("cluster").parse()?, arguments.keep.filter(|days| *days > 0));
+    let cluster = first.text("cluster").parse()?;
+    let days = arguments.keep.filter(|days| *days > 0);
     let name = make(masters, &arguments.node.login, objects, cluster, &|_| arguments.name.clone(), days)?;
     let kept = days.map_or("for ever".to_owned(), |days| format!("for {}", counted(days.into(), "day")));
     print_line(format!(
@@ -133,11 +134,9 @@ fn make(
     let restore_point = done.context("no backup was made; run this command again")?;
     let name = name(&restore_point);
     store(&backup.objects, cluster, &name, &restore_point)?;
-    let (shards, bytes, seconds) = (
-        counted(restore_point.shards.len() as u64, "shard"),
-        human_bytes(backup.bar.position()),
-        began.elapsed().as_secs_f64(),
-    );
+    let shards = counted(restore_point.shards.len() as u64, "shard");
+    let bytes = human_bytes(backup.bar.position());
+    let seconds = began.elapsed().as_secs_f64();
     print_line(format!("{shards} as of {}: {bytes} in {seconds:.1} s", utc(restore_point.at_ms)));
     Ok(name)
 }
@@ -147,7 +146,8 @@ impl Backup {
     /// its shard, and the number of its timeline.
     fn receive(&self, master: &mut NodeClient) -> Result<Option<(ShardBytes, u64)>> {
         master.set_answer_timeout(TIMEOUT)?;
-        let (mut shard, mut end) = (None, Lsn::ZERO);
+        let mut shard = None;
+        let mut end = Lsn::ZERO;
         while !self.has_failed.load(SeqCst) {
             if let Some((restore_point, marked)) = self.restore_point.get() {
                 let place = restore_point

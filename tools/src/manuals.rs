@@ -11,7 +11,8 @@ use clap_complete::Shell;
 /// # Errors
 /// When a file cannot be written.
 pub fn write(mut command: Command, folder: &Path) -> Result<()> {
-    let (pages, completions) = (folder.join("man"), folder.join("completions"));
+    let pages = folder.join("man");
+    let completions = folder.join("completions");
     let mut write = || {
         std::fs::create_dir_all(&pages)?;
         std::fs::create_dir_all(&completions)?;

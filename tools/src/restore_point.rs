@@ -44,7 +44,8 @@ pub struct RestorePointArguments {
 
 /// Connects to all masters with slots.
 pub(crate) fn connect_to_masters(node: &NamedNode) -> Result<Vec<NodeClient>> {
-    let (login, node) = (&node.login, node.data_address()?);
+    let login = &node.login;
+    let node = node.data_address()?;
     let all = masters(&node, login)?.0;
     ensure!(!all.is_empty(), "{node} knows no master with slots");
     all.iter().map(|(host, port)| NodeClient::connect(host, *port, login)).collect()
@@ -62,7 +63,8 @@ pub(crate) fn prepare(
     );
     let mut masters = connect_to_masters(&arguments.node)?;
     let first = Position::ask(&mut masters[0], "POSITION")?;
-    let (own_url, cluster) = (first.text("url"), first.text("cluster").parse()?);
+    let own_url = first.text("url");
+    let cluster = first.text("cluster").parse()?;
     ensure!(
         !own_url.is_empty(),
         "{} has no archive. To save the current data without an archive, use `holdfast backup URL`",
@@ -83,8 +85,10 @@ pub(crate) fn prepare(
 /// # Errors
 /// When a master does not answer or has no archive, or the name is taken. There is no restore point then.
 pub fn restore_point(arguments: &RestorePointArguments) -> Result<()> {
-    let (name, (mut masters, first, objects)) = (&arguments.name, prepare(arguments)?);
-    let (own_url, cluster) = (first.text("url"), first.text("cluster").parse()?);
+    let name = &arguments.name;
+    let (mut masters, first, objects) = prepare(arguments)?;
+    let own_url = first.text("url");
+    let cluster = first.text("cluster").parse()?;
     let (restore_point, waited) = present_moment(&mut masters)?;
     if let Some(trouble) = bring_up_to_date(&mut masters, own_url).first() {
         bail!("no restore point was made, because the archive does not contain the newest writes: {trouble}");
@@ -122,7 +126,8 @@ pub(crate) fn present_moment(masters: &mut [NodeClient]) -> Result<(RestorePoint
         );
     }
     for _ in 0..TRIES {
-        let (began, ms) = (Instant::now(), PAUSE.as_millis().to_string());
+        let began = Instant::now();
+        let ms = PAUSE.as_millis().to_string();
         let mut paused = 0;
         let pausing = masters.iter_mut().try_for_each(|master| {
             master.call::<()>(&["CLIENT", "PAUSE", &ms, "WRITE"]).map(|()| paused += 1)
@@ -133,7 +138,8 @@ pub(crate) fn present_moment(masters: &mut [NodeClient]) -> Result<(RestorePoint
         let is_in_time = began.elapsed() < PAUSE * 4 / 5;
         let ended: Vec<Result<()>> =
             masters[..paused].iter_mut().map(|master| master.call(&["CLIENT", "UNPAUSE"])).collect();
-        let (positions, waited) = (positions?, began.elapsed());
+        let positions = positions?;
+        let waited = began.elapsed();
         ended.into_iter().collect::<Result<()>>()?;
         let shards: BTreeSet<&str> = positions.iter().map(|position| position.text("shard")).collect();
         let is_same = |position: &Position| {

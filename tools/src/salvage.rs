@@ -70,7 +70,8 @@ pub fn salvage(arguments: &SalvageArguments, out: &mut dyn Write) -> Result<()> 
         return repair_from_member(dir, other, out);
     }
     let known = others(dir, out)?;
-    let (has_metadata, others) = (known.is_some(), known.unwrap_or_default());
+    let has_metadata = known.is_some();
+    let others = known.unwrap_or_default();
     if DataDir::open_read_only(dir)?.identity().outdated {
         return accept_outdated(dir, &others, arguments.accept_loss, out);
     }
@@ -195,8 +196,10 @@ fn accept_outdated(dir: &Path, others: &[OtherMember], accept_loss: bool, out: &
 
 /// Repairs the log with the records that the other member's log has at the same LSNs.
 fn repair_from_member(dir: &Path, other: &Path, out: &mut dyn Write) -> Result<()> {
-    let (own, its) = (DataDir::open_read_only(dir)?, DataDir::open_read_only(other)?);
-    let (shard, others_shard) = (own.identity().shard, its.identity().shard);
+    let own = DataDir::open_read_only(dir)?;
+    let its = DataDir::open_read_only(other)?;
+    let shard = own.identity().shard;
+    let others_shard = its.identity().shard;
     ensure!(
         shard == others_shard,
         "{} belongs to shard {others_shard}, and {} to shard {shard}: their logs have nothing in common",

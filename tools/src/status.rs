@@ -155,7 +155,8 @@ fn is_settling(cluster: &ClusterState) -> bool {
 }
 
 fn show(arguments: &StatusArguments) -> Result<ExitCode> {
-    let (NamedNode { host, port, login, .. }, began) = (&arguments.node, Instant::now());
+    let NamedNode { host, port, login, .. } = &arguments.node;
+    let began = Instant::now();
     let mut cluster = ask(host, *port, login)?;
     while is_settling(&cluster) && began.elapsed() < SETTLING_MAX {
         std::thread::sleep(SETTLING_MAX / 15);
@@ -317,7 +318,8 @@ fn stats(nodes: &[Node]) -> impl Iterator<Item = (&Node, &NodeStats)> {
 /// Each member's version, if they differ, if an upgrade is not finished, or if `wide`.
 fn versions(cluster: &ClusterState, wide: bool) -> String {
     // An empty node keeps the first level until it is in a cluster.
-    let (nodes, is_formed) = (&cluster.nodes, cluster.slots_assigned > 0 || cluster.nodes.len() > 1);
+    let nodes = &cluster.nodes;
+    let is_formed = cluster.slots_assigned > 0 || cluster.nodes.len() > 1;
     let (mut programs, mut is_unfinished) = (BTreeMap::<_, Vec<&str>>::new(), false);
     for (node, NodeStats { safety: own, .. }) in stats(nodes) {
         programs.entry((own.newest_format_level, &own.version)).or_default().push(&node.address);
@@ -369,7 +371,8 @@ fn memory_warning(nodes: &[Node]) -> Option<String> {
 /// The node whose disk has the least room.
 fn disk(nodes: &[Node]) -> Option<String> {
     let room = |(node, stats): (&Node, &NodeStats)| {
-        let (free, needed) = (stats.disk_free_bytes?, stats.checkpoint_needs_bytes?);
+        let free = stats.disk_free_bytes?;
+        let needed = stats.checkpoint_needs_bytes?;
         Some((i128::from(free) - i128::from(needed), free, needed, node.address.clone()))
     };
     let (_, free, needed, address) = stats(nodes).filter_map(room).min()?;

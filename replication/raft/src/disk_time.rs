@@ -38,7 +38,8 @@ impl DiskTime {
     pub fn end_write(&self, was_synced: bool) {
         let (mut times, now_ms) = (self.0.lock(), platform::now_ms());
         if let Some(since_ms) = times.writing_since_ms.take().filter(|_| was_synced) {
-            (times.last_took_ms, times.last_ended_ms) = (now_ms.saturating_sub(since_ms), now_ms);
+            times.last_took_ms = now_ms.saturating_sub(since_ms);
+            times.last_ended_ms = now_ms;
         }
     }
 

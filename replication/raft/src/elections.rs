@@ -94,7 +94,8 @@ impl LeaderWatch {
     pub fn note_ended(&self, member: u64) {
         let mut last = self.last.lock();
         if last.id == Some(member) && !last.has_ended {
-            (last.has_ended, last.ended_ms) = (true, platform::now_ms());
+            last.has_ended = true;
+            last.ended_ms = platform::now_ms();
         }
     }
 
@@ -245,7 +246,8 @@ pub async fn take_over(
     leader_watch: LeaderWatch,
     clients: MemberClients,
 ) {
-    let (metrics, settings) = (raft.metrics(), clients.settings);
+    let metrics = raft.metrics();
+    let settings = clients.settings;
     // On a slow disk an election would stop the group for seconds.
     let is_wanted = || {
         leader_watch.wants_lead.load(Ordering::Relaxed)
@@ -263,7 +265,8 @@ pub async fn take_over(
         let Some(leader) = leader.and_then(|id| before.membership_config.membership().get_node(&id)) else {
             continue;
         };
-        let (last, within) = (store.last_log_id(), Duration::from_millis(settings.timeout_ms()));
+        let last = store.last_log_id();
+        let within = Duration::from_millis(settings.timeout_ms());
         let answer = clients.client_for(leader).ask(Question::MayTakeOver(last), within).await;
         let is_unchanged = metrics.borrow().vote == before.vote && store.last_log_id() == last;
         if !matches!(answer, Ok(Answer::MayStand(true))) || !is_unchanged || !is_wanted() {
@@ -300,8 +303,8 @@ fn is_due(leader_watch: &LeaderWatch, metrics: &Metrics, settings: Settings) -> 
 
 /// How long this node waits for the voters that are to stand for election before it, ms.
 fn until_turn_ms(leader_watch: &LeaderWatch, metrics: &Metrics, settings: Settings) -> u64 {
-    let (voters, ended_leader) =
-        (metrics.membership_config.membership().voter_ids(), leader_watch.ended_leader());
+    let voters = metrics.membership_config.membership().voter_ids();
+    let ended_leader = leader_watch.ended_leader();
     let earlier = voters.filter(|id| Some(*id) != ended_leader && *id < metrics.id).count() as u64;
     earlier * if ended_leader.is_some() { TURN_MS } else { settings.turn_ms() }
 }

@@ -110,7 +110,8 @@ fn next_step(
 /// When the log cannot be written.
 pub async fn take_back_own_removal(store: &mut LogStore, me: u64) -> Result<(), StorageError<u64>> {
     let in_snapshot = store.snapshot().and_then(|snapshot| snapshot.meta.last_log_id);
-    let (committed, entries) = (store.read_committed().await?.max(in_snapshot), store.entries());
+    let committed = store.read_committed().await?.max(in_snapshot);
+    let entries = store.entries();
     let own = entries.iter().rev().take_while(|entry| entry.log_id.leader_id.node_id == me);
     // One change of the membership is under way at a time, so all before the last one are committed.
     let last_change =

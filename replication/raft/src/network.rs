@@ -129,7 +129,9 @@ impl RaftNetwork<TypeConfig> for MemberClient {
         request: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RPCError<u64, RaftMember, RaftError<u64>>> {
-        let (leader, before, committed) = (request.vote, request.prev_log_id, request.leader_commit);
+        let leader = request.vote;
+        let before = request.prev_log_id;
+        let committed = request.leader_commit;
         let last = request.entries.last().map(|entry| entry.log_id);
         let within = Duration::from_millis(self.common.settings.append_ms(&self.common.disk));
         match self.ask(Question::Append(request), within).await {
@@ -158,7 +160,8 @@ impl RaftNetwork<TypeConfig> for MemberClient {
         _: RPCOption,
     ) -> Result<InstallSnapshotResponse<u64>, RPCError<u64, RaftMember, RaftError<u64, InstallSnapshotError>>>
     {
-        let (leader, upto) = (request.vote, request.meta.last_log_id.filter(|_| request.done));
+        let leader = request.vote;
+        let upto = request.meta.last_log_id.filter(|_| request.done);
         match self.ask(Question::Snapshot(request), Duration::from_millis(LONG_REQUEST_MS)).await {
             Ok(Answer::Snapshot(response)) => {
                 if response.vote <= leader {

@@ -50,13 +50,15 @@ struct Sources {
 impl Sources {
     /// Whether the decisions from registry sync are published instead of Raft's.
     fn uses_sync(&self, me: NodeId) -> bool {
-        let (raft, synced) = (&self.raft.state.registry, &self.synced.state.registry);
+        let raft = &self.raft.state.registry;
+        let synced = &self.synced.state.registry;
         synced.version > raft.version || (synced.version == raft.version && !synced.is_in_group(me))
     }
 
     fn newest(&self, me: NodeId) -> Decided {
         let mut newest = if self.uses_sync(me) { self.synced.clone() } else { self.raft.clone() };
-        (newest.state.has_stopped, newest.state.has_lost_fork) = (self.has_stopped, self.has_lost_fork);
+        newest.state.has_stopped = self.has_stopped;
+        newest.state.has_lost_fork = self.has_lost_fork;
         newest
     }
 }
@@ -92,7 +94,8 @@ impl Publisher {
     pub fn set_registry(&self, registry: &Arc<Registry>, entry: Option<LogId<u64>>) {
         self.change(|sources| {
             if entry.map(|entry| entry.index) >= sources.skips_until {
-                (sources.raft.state.registry, sources.raft.entry) = (registry.clone(), entry);
+                sources.raft.state.registry = registry.clone();
+                sources.raft.entry = entry;
                 sources.skips_until = None;
             }
         });

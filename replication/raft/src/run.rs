@@ -288,7 +288,9 @@ impl Run {
         if !before.state.is_leader() {
             return WriteOutcome::NotLeader;
         }
-        let (leader, clock_ms, change) = (self.stamp, platform::wall_clock_ms(), Box::new(change.0));
+        let leader = self.stamp;
+        let clock_ms = platform::wall_clock_ms();
+        let change = Box::new(change.0);
         let stamped = Change::Stamped { leader, clock_ms, change };
         match self.raft.client_write(LoggedChange(stamped.clone())).await {
             Ok(done) => {

@@ -70,7 +70,8 @@ fn with_present_shard_configs(change: Change, registry: &Registry) -> Change {
             let present = |shard: ShardId, seen: Expected| {
                 registry.shards.get(&shard).map_or(seen, ShardConfig::expected)
             };
-            let (source, target) = (present(from, source), present(to, target));
+            let source = present(from, source);
+            let target = present(to, target);
             Change::MoveSlots { slots, from, source, to, target }
         }
         change => change,

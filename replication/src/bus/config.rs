@@ -168,7 +168,8 @@ pub fn check_own_part(registry: &Registry, me: NodeId, address: &NodeAddress) ->
         _ => StartError::WitnessWithData,
     })?;
     if registry.nodes.contains_key(&me) && registry.set_name() != address.set_name() {
-        let (before, now) = (directive(registry.set_name()), directive(address.set_name()));
+        let before = directive(registry.set_name());
+        let now = directive(address.set_name());
         tracing::warn!(
             "changing this node's setting from {before} to {now}: the change is allowed because this node knows no other member"
         );

@@ -79,8 +79,9 @@ impl Services {
 
     /// Moves one slot or queues its migration. Forwards the request if another master owns the slot.
     pub fn queue_slot(&self, request: SlotRequest, answer: Answer) {
-        let (context, queue, line) =
-            (self.migration_context.clone(), self.queue.clone(), self.owner_line.clone());
+        let context = self.migration_context.clone();
+        let queue = self.queue.clone();
+        let line = self.owner_line.clone();
         let is_mine = self.is_master_of(request.slot);
         let serving = async move {
             let outcome =
@@ -97,7 +98,8 @@ impl Services {
     }
 
     fn is_master_of(&self, slot: SlotId) -> bool {
-        let (registry, me) = (self.migration_context.registry(), self.migration_context.me.identity().node);
+        let registry = self.migration_context.registry();
+        let me = self.migration_context.me.identity().node;
         let own = registry.shard_of(me).filter(|(_, shard_config)| shard_config.master == me);
         own.is_some_and(|(shard, _)| registry.slots.owner(slot) == Some(shard))
     }

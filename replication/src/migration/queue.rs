@@ -78,7 +78,8 @@ impl QueueKeeper {
     pub async fn serve(&self, request: SlotRequest) -> Result<Outcome, RequestFailure> {
         let slot = request.slot;
         let locked = self.lock().await?;
-        let (mastership, registry) = (locked.mastership, self.context.registry());
+        let mastership = locked.mastership;
+        let registry = self.context.registry();
         let mut admitted = Ok(Admission::MoveFirst);
         self.queue().send_if_modified(|queue| {
             admitted = queue.admit(&registry, mastership.shard, request);
@@ -146,16 +147,19 @@ impl QueueKeeper {
 
     /// Runs the queued migrations whenever this node leads a shard, until the driver has stopped.
     pub async fn run(self: Arc<Self>) {
-        let (mut mastership, mut queue) = (self.context.mastership.clone(), self.queue().subscribe());
+        let mut mastership = self.context.mastership.clone();
+        let mut queue = self.queue().subscribe();
         // A migration keeps its name when it is tried again, so that it is listed once.
-        let (mut name, mut retry_ms) = (None, RETRY_MS_MIN);
+        let mut name = None;
+        let mut retry_ms = RETRY_MS_MIN;
         while mastership.has_changed().is_ok() {
             mastership.mark_unchanged();
             queue.mark_unchanged();
             match self.step(&mut name).await {
                 Ok(true) => (name, retry_ms) = (None, RETRY_MS_MIN),
                 Ok(false) => {
-                    (name, retry_ms) = (None, RETRY_MS_MIN);
+                    name = None;
+                    retry_ms = RETRY_MS_MIN;
                     tokio::select! {
                         biased;
                         _ = mastership.changed() => {}
@@ -213,7 +217,8 @@ impl QueueKeeper {
 
     /// Waits briefly while requests keep arriving: one migration costs as much as queuing dozens of slots.
     async fn gather(&self) {
-        let (mut queue, began_ms) = (self.queue().subscribe(), platform::now_ms());
+        let mut queue = self.queue().subscribe();
+        let began_ms = platform::now_ms();
         while queue.borrow_and_update().is_gathering()
             && platform::now_ms().saturating_sub(began_ms) < GATHERING_MS_MAX
         {

@@ -64,7 +64,8 @@ pub fn answer(
     let from = match wanted {
         Wanted::Records(from) => from,
         Wanted::Image(slot) => {
-            let (chunks, epoch) = (store.past_image(slot, same)?, mine.span.end.epoch.0);
+            let chunks = store.past_image(slot, same)?;
+            let epoch = mine.span.end.epoch.0;
             if log.positions().history_version() != history_version {
                 return Err(AnswerError::Truncated);
             }

@@ -93,7 +93,9 @@ pub fn open_store(
     certificates: &Certificates,
     set_status: SetStatus<'_>,
 ) -> Result<(Arc<Store>, Restart), StoreError> {
-    let (mut last, mut repaired, mut replaced) = (None, Vec::new(), None);
+    let mut last = None;
+    let mut repaired = Vec::new();
+    let mut replaced = None;
     loop {
         let error = match open_without_repair(root, config) {
             Ok((store, restart)) => {
@@ -205,7 +207,8 @@ fn replace_images(store: &Store, shard: &KnownShard) -> Result<(), String> {
         return Err(format!("more than {REPLACED_IMAGES_MAX} slot images are damaged"));
     }
     let runtime = platform::runtime().map_err(|error| error.to_string())?;
-    let (description, mut refusals) = (LogDescription::of(store), Vec::new());
+    let description = LogDescription::of(store);
+    let mut refusals = Vec::new();
     let mut damaged = damaged.into_iter().peekable();
     for OtherMember { node, bus } in &shard.others {
         let replace_rest = async {
@@ -237,7 +240,8 @@ fn repair_with_members(
     let runtime = platform::runtime().map_err(|error| error.to_string())?;
     let mut members = MemberRecordSource { runtime, shard, connection: None, same_up_to: None };
     let began_ms = platform::now_ms();
-    let (mut last_logged, mut abandoned_from) = (None, None);
+    let mut last_logged = None;
+    let mut abandoned_from = None;
     loop {
         match repair_log(root, extent, &mut members) {
             Ok(repaired) if repaired.places.is_empty() && abandoned_from.is_none() => {
@@ -319,7 +323,8 @@ impl RecordSource for MemberRecordSource<'_> {
         {
             return Ok(records);
         }
-        (self.connection, self.same_up_to) = (None, None);
+        self.connection = None;
+        self.same_up_to = None;
         let mut refusals = Vec::new();
         for OtherMember { node, bus } in &self.shard.others {
             let request = async {

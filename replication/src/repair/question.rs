@@ -40,8 +40,10 @@ impl LogDescription {
     pub fn ask_for(&self, wanted: Wanted) -> Message<'static> {
         let LogSpan { history, first_lsn, end } = &self.span;
         let history = history.iter().map(|(epoch, lsn)| (epoch.0, lsn.0)).collect();
-        let (shard, first_lsn, end_epoch, end_lsn) =
-            (self.shard.0.to_vec(), first_lsn.0, end.epoch.0, end.lsn.0);
+        let shard = self.shard.0.to_vec();
+        let first_lsn = first_lsn.0;
+        let end_epoch = end.epoch.0;
+        let end_lsn = end.lsn.0;
         match wanted {
             Wanted::Records(Lsn(from)) => {
                 Message::AskLog { shard, history, first_lsn, end_epoch, end_lsn, from }

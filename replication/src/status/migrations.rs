@@ -88,8 +88,10 @@ impl Migration {
         to: NodeId,
     ) -> Self {
         let now_ms = platform::wall_clock_ms();
-        let (created_at_ms, updated_at_ms) = (now_ms, now_ms);
-        let (stage, last_error) = (MigrationStage::Waiting, String::new());
+        let created_at_ms = now_ms;
+        let updated_at_ms = now_ms;
+        let stage = MigrationStage::Waiting;
+        let last_error = String::new();
         Self { name, is_source, slots, from, to, created_at_ms, updated_at_ms, stage, last_error }
     }
 }
@@ -130,7 +132,8 @@ impl MigrationList {
         for waiting in
             migrations.iter_mut().filter(|one| !one.is_source && one.stage == MigrationStage::Waiting)
         {
-            (waiting.stage, waiting.updated_at_ms) = (MigrationStage::Cancelled, platform::wall_clock_ms());
+            waiting.stage = MigrationStage::Cancelled;
+            waiting.updated_at_ms = platform::wall_clock_ms();
         }
     }
 
@@ -153,7 +156,8 @@ impl MigrationList {
         if let Some(known) = migrations.iter_mut().rev().find(|known| known.name == name)
             && !known.stage.is_over()
         {
-            (known.stage, known.updated_at_ms) = (stage, platform::wall_clock_ms());
+            known.stage = stage;
+            known.updated_at_ms = platform::wall_clock_ms();
             last_error.clone_into(&mut known.last_error);
         }
     }

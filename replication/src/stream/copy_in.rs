@@ -86,7 +86,8 @@ impl CopyIn {
 
     /// Bytes of images received, and an estimate of the missing bytes that assumes slots of equal size.
     pub fn received_and_missing_bytes(&self) -> (u64, u64) {
-        let (received, missing) = (u64::from(self.next_slot) + 1, u64::from(SLOT_COUNT - self.next_slot));
+        let received = u64::from(self.next_slot) + 1;
+        let missing = u64::from(SLOT_COUNT - self.next_slot);
         (self.received_bytes, self.received_bytes / received * missing)
     }
 

@@ -157,7 +157,8 @@ impl ShardMember {
         let fence = self.fence();
         let log = self.store.log();
         let down_since_ms = self.stream_down_since_ms.load(Ordering::Relaxed);
-        let (mut applied_lsn, durable_lsn) = (self.store.applied_lsn(), log.positions().durable_lsn());
+        let mut applied_lsn = self.store.applied_lsn();
+        let durable_lsn = log.positions().durable_lsn();
         if self.store.directory().acks_wait_for_sync() {
             // In a handover this position acknowledges the held writes.
             applied_lsn = applied_lsn.min(durable_lsn);

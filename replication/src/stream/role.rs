@@ -240,7 +240,8 @@ impl RoleKeeper {
                 Ok(())
             }
             RoleAction::Reset { node, shard, done } => {
-                (self.pending_role, self.is_resetting) = (None, false);
+                self.pending_role = None;
+                self.is_resetting = false;
                 self.leave_role().await;
                 // Abort a checkpoint that waits for the former shard's members; it would block the reset.
                 self.context.member.store.log().positions().drop_waiting_replies();

@@ -124,7 +124,8 @@ impl Sender {
         let written = Arc::new(Notify::new());
         let wake = written.clone();
         member.store.log().positions().subscribe_written(move || wake.notify_waiters());
-        let (logged_refusals, unreadable) = (Mutex::default(), Mutex::default());
+        let logged_refusals = Mutex::default();
+        let unreadable = Mutex::default();
         Arc::new(Self {
             member,
             replicas,
@@ -202,7 +203,8 @@ impl Sender {
             .filter(|_| !self.member.store.directory().identity().outdated)
             .ok_or(SendError::NotMaster)?;
         if mastership.epoch < Epoch(fence) {
-            let (mine, theirs) = (mastership.epoch, fence);
+            let mine = mastership.epoch;
+            let theirs = fence;
             return Err(SendError::Refused(format!(
                 "this node is the master of epoch {mine}, but the replica knows epoch {theirs}"
             )));
@@ -220,7 +222,8 @@ impl Sender {
         self.logged_refusals.lock().remove(&peer);
         let _streaming = StreamingGuard::begin(self.member.store.log());
         let _offered = self.replicas.sockets.offer(reader.stream().socket());
-        let (sending, receiving) = (stream.clone(), stream.clone());
+        let sending = stream.clone();
+        let receiving = stream.clone();
         let result = tokio::select! {
             result = platform::shared(async move { sending.send_data(from, &mut writer).await }) => result,
             result = platform::shared(async move { receiving.receive(connection, &mut reader).await }) => result,
@@ -274,7 +277,8 @@ impl Sender {
     /// Repairs the unreadable log at `at`. If that fails, replicas that need this part get a full copy.
     async fn repair(&self, at: Lsn, fault: ReadError) -> Result<(), SendError> {
         tracing::warn!(%fault, lsn = at.0, "the log cannot be read for a replica; its segment is verified and repaired first");
-        let (store, byte_source) = (self.member.store.clone(), self.byte_source.clone());
+        let store = self.member.store.clone();
+        let byte_source = self.byte_source.clone();
         let repaired =
             platform::spawn_blocking(move || store.repair_at(at, &mut byte_source.blocking())).await;
         match repaired.map_err(|error| error.to_string()).flatten() {
@@ -367,7 +371,8 @@ impl Stream {
         copy: Option<CopyProgress>,
         writer: &mut Writer,
     ) -> Result<(u64, StartPoint), SendError> {
-        let (peer, epoch) = (self.peer, self.mastership.epoch);
+        let peer = self.peer;
+        let epoch = self.mastership.epoch;
         let mine = LogSpan::of(self.log());
         if let Some(copy) = copy
             && copy.epoch == epoch.0
@@ -454,7 +459,8 @@ impl Stream {
         let heartbeat_ms = self.sender.node_timeout_ms / 5;
         let mut repaired = None;
         let mut cursor = Cursor::new(at);
-        let (mut sync_requests, mut sync_at) = (self.sender.replicas.sync_requests(), None);
+        let mut sync_requests = self.sender.replicas.sync_requests();
+        let mut sync_at = None;
         let mut is_first_chunk = true;
         loop {
             if sync_at.is_none() && sync_requests.has_changed().unwrap_or(false) {
@@ -469,7 +475,8 @@ impl Stream {
             let more = self.sender.written.notified();
             tokio::pin!(more);
             more.as_mut().enable();
-            let (at, written) = (cursor.lsn(), self.log().positions().written_lsn());
+            let at = cursor.lsn();
+            let written = self.log().positions().written_lsn();
             if at < written {
                 // A worker sends one chunk: the other workers could keep it here for ever.
                 if !std::mem::take(&mut is_first_chunk) || written.since(at) > WORKER_BYTES_MAX {
@@ -490,7 +497,8 @@ impl Stream {
                     self.sender.replicas.on_send_piece(self.peer, at..cursor.lsn());
                 }
                 let committed_lsn = self.sender.replicas.on_send(self.peer, cursor.lsn()).0;
-                let (epoch, bytes) = (self.mastership.epoch.0, Cow::Borrowed(cursor.records().bytes));
+                let epoch = self.mastership.epoch.0;
+                let bytes = Cow::Borrowed(cursor.records().bytes);
                 self.send(writer, &Message::Chunk { epoch, at: at.0, committed_lsn, bytes }).await?;
                 // The replica may have another `appendfsync`, and let each write wait for its next sync.
                 if self.sender.replicas.commit_waits_for_disks() {
@@ -512,7 +520,8 @@ impl Stream {
         if written.since(cursor.lsn()) <= NEAR_BYTES {
             return Ok(cursor.read(self.log(), written, CHUNK_BYTES).map(drop)?);
         }
-        let (log, mut moved) = (self.sender.member.store.log().clone(), std::mem::take(cursor));
+        let log = self.sender.member.store.log().clone();
+        let mut moved = std::mem::take(cursor);
         let work = move || (moved.read(&log, written, CHUNK_BYTES).map(drop), moved);
         let read;
         (read, *cursor) =
@@ -525,7 +534,8 @@ impl Stream {
     async fn send_images(&self, first_slot: u16, writer: &mut Writer) -> Result<(), SendError> {
         let epoch = self.mastership.epoch.0;
         let mut builder = ImageBuilder::new(Compression::Lz4);
-        let (store, slots) = (self.sender.member.store.clone(), SlotId::all().skip(usize::from(first_slot)));
+        let store = self.sender.member.store.clone();
+        let slots = SlotId::all().skip(usize::from(first_slot));
         let found = platform::spawn_blocking(move || store.slots().with_records(slots)).await;
         for slot in found.map_err(|error| SendError::Image(error.to_string()))? {
             let store = self.sender.member.store.clone();

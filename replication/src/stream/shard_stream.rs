@@ -63,7 +63,8 @@ impl ShardStream {
         let StreamConfig { me, book, status, timeout_ms, disk_timeout_ms, data_port } = config;
         let member = ShardMember::new(store.clone(), platform::now_ms(), disk_timeout_ms);
         let replicas = Replicas::new(store.clone(), status.clone(), book.clone());
-        let (watched, waking) = (replicas.clone(), member.clone());
+        let watched = replicas.clone();
+        let waking = member.clone();
         platform::spawn(async move { watched.watch_pace(&waking.changed).await });
         let sync_mark = SyncMark::new(store.clone(), replicas.clone());
         let byte_source = LogByteSource::new(me.clone(), book.clone(), store);

@@ -49,7 +49,8 @@ impl SyncMark {
         {
             return;
         }
-        let (store, replicas) = (self.store.clone(), self.replicas.clone());
+        let store = self.store.clone();
+        let replicas = self.replicas.clone();
         self.changing = Some(platform::spawn(async move {
             platform::wait_for_simulated_disk(store.log()).await;
             let changed = platform::spawn_blocking(move || change(&store, &replicas, is_wanted)).await;

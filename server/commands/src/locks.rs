@@ -87,7 +87,8 @@ fn end_ms(data: &LockedSlots<'_>, args: [&[u8]; 2], command: &'static str) -> Co
 /// client that has lost the reply can send the command again.
 pub fn lock(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (name, owner) = (arguments[1], arguments[2]);
+    let name = arguments[1];
+    let owner = arguments[2];
     if owner.len() > OWNER_BYTES_MAX {
         return Err(CommandError::too_long("the name of a lock's owner", OWNER_BYTES_MAX));
     }

@@ -194,7 +194,8 @@ impl Gathered {
             data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command })?;
         }
         for piece in releasing(self.pieces) {
-            let (key, elements) = (key.into(), elements_of(&piece));
+            let key = key.into();
+            let elements = elements_of(&piece);
             data.mutate(&match self.collection {
                 Collection::List => {
                     Mutation::ListPush { key, end: ListEnd::Right, values: elements.map(Bin::from).collect() }

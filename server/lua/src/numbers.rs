@@ -19,7 +19,8 @@ pub fn write_general(number: f64, digits: usize, out: &mut Vec<u8>) {
     if number.is_sign_negative() {
         out.push(b'-');
     }
-    let (number, mut buffer) = (number.abs(), itoa::Buffer::new());
+    let number = number.abs();
+    let mut buffer = itoa::Buffer::new();
     if number as u64 as f64 == number && (number as u64) < 10u64.pow(digits as u32) {
         return out.extend_from_slice(buffer.format(number as u64).as_bytes());
     }

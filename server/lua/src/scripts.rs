@@ -261,7 +261,8 @@ impl RunningScript {
     /// script that has received this error counts as unfinished.
     pub fn must_end(&self) -> Option<String> {
         if self.is_late() && !self.begins_again() {
-            let (TimeLimit { ms, ms_max, setting }, all_ms) = (self.limit(), self.limit_ms());
+            let TimeLimit { ms, ms_max, setting } = self.limit();
+            let all_ms = self.limit_ms();
             let limit = match all_ms - ms {
                 0 => format!("{setting} ({ms} ms)"),
                 _ if all_ms == ms_max => format!("script-time-max ({ms_max} ms)"),
@@ -297,7 +298,8 @@ impl RunningScript {
         if ran_ms <= LONG_MS {
             return false;
         }
-        let (from_ms, limit_ms) = (self.count_as_long_running(), self.limit_ms());
+        let from_ms = self.count_as_long_running();
+        let limit_ms = self.limit_ms();
         limit_ms > 0 && ran_ms > limit_ms && self.thread.processor_ms().saturating_sub(from_ms) > limit_ms
     }
 
@@ -531,8 +533,8 @@ impl Scripts {
         const MORE_MS: u64 = 30_000;
         let is_stuck = |running: &Arc<RunningScript>| {
             let Some(from_ms) = running.counted_from_ms.get() else { return false };
-            let (used_ms, limit_ms) =
-                (processor_ms(running.thread).saturating_sub(*from_ms), running.limit_ms());
+            let used_ms = processor_ms(running.thread).saturating_sub(*from_ms);
+            let limit_ms = running.limit_ms();
             if running.is_in_command.load(Ordering::Relaxed) {
                 running.seen_in_command_ms.store(used_ms, Ordering::Relaxed);
             }

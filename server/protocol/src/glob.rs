@@ -12,7 +12,8 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
         // As in Redis, only an empty pattern and a single `*` match an empty text.
         return pattern.is_empty() || pattern == b"*";
     }
-    let (mut at, mut position) = (0, 0);
+    let mut at = 0;
+    let mut position = 0;
     let mut retry: Option<(usize, usize)> = None;
     while position < text.len() {
         if pattern.get(at) == Some(&b'*') {

@@ -24,7 +24,8 @@ fn differences(status: &str) -> Vec<(&str, &str)> {
 }
 
 fn entry(spec: &CommandSpec, differences: &[(&str, &str)]) -> String {
-    let (name, about) = (spec.name.replace('|', " ").to_uppercase(), spec.documentation);
+    let name = spec.name.replace('|', " ").to_uppercase();
+    let about = spec.documentation;
     let words =
         |text: &str| format!(" {} ", text.replace(|it: char| !it.is_alphanumeric() && it != '-', " "));
     let concerns = |&&(place, row): &&(&str, &str)| match place {

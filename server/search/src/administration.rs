@@ -38,7 +38,8 @@ fn check_size(definitions: &Definitions, arguments: &[&[u8]]) -> CommandResult {
 /// FT.CREATE index [options] SCHEMA field type [options] …
 pub fn create(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     context.check_database().and_then(|()| context.check_on())?;
-    let (arguments, definitions) = (context.call.arguments, Definitions::hold(context.call.data));
+    let arguments = context.call.arguments;
+    let definitions = Definitions::hold(context.call.data);
     let name = utf8(arguments[1])?;
     if [Part::Indexes, Part::Aliases].iter().any(|part| definitions.get(*part, name).is_some()) {
         return Err(refused_in_known_words("Index already exists"));
@@ -52,7 +53,8 @@ pub fn create(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     let schema = Schema::parse(name, &arguments[2..])?;
     context.check_access(&schema, false)?;
     if context.free_bytes < u64::MAX {
-        let (needed, free) = (estimated_bytes(context.call, &schema), context.free_bytes);
+        let needed = estimated_bytes(context.call, &schema);
+        let free = context.free_bytes;
         if needed > free {
             let text =
                 format!("OOM the index would take about {needed} bytes, and {free} are left of 'maxmemory'");
@@ -73,7 +75,9 @@ fn estimated_bytes(DataContext { data, rng, .. }: &mut DataContext<'_, '_>, sche
     const SAMPLES: u64 = 256;
     /// Some keys have megabytes of text.
     const SAMPLED_BYTES_MAX: usize = 16 << 20;
-    let (mut sample, keys, mut drawn) = (Index::default(), data.key_count(), 0);
+    let mut sample = Index::default();
+    let keys = data.key_count();
+    let mut drawn = 0;
     // The number of keys drawn, and the memory of their terms, at two earlier times.
     let mut term_bytes = [(0, 0); 2];
     while drawn < SAMPLES
@@ -94,10 +98,11 @@ fn estimated_bytes(DataContext { data, rng, .. }: &mut DataContext<'_, '_>, sche
         });
     }
     // Many terms repeat, so their memory grows by a power of the number of keys (Heaps' law).
-    let ([documents, terms], [(earlier, earlier_terms), _]) =
-        (sample.memory_parts().map(|it| it as f64), term_bytes);
+    let [documents, terms] = sample.memory_parts().map(|it| it as f64);
+    let [(earlier, earlier_terms), _] = term_bytes;
     let power = (terms / earlier_terms.max(1) as f64).log(drawn as f64 / earlier.max(1) as f64);
-    let (factor, entries) = (keys as f64 / drawn.max(1) as f64, 4.0 * sample.terms_and_entries().1 as f64);
+    let factor = keys as f64 / drawn.max(1) as f64;
+    let entries = 4.0 * sample.terms_and_entries().1 as f64;
     (documents * factor + (terms * factor.powf(power.min(1.0))).max(entries * factor)) as u64
 }
 
@@ -162,7 +167,8 @@ pub fn aliasupdate(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
 
 fn put_alias(context: &mut SearchContext<'_, '_, '_>, may_exist: bool) -> CommandResult {
     let arguments = context.call.arguments;
-    let ((definitions, name), alias) = (find(context, arguments[2])?, utf8(arguments[1])?);
+    let (definitions, name) = find(context, arguments[2])?;
+    let alias = utf8(arguments[1])?;
     if definitions.get(Part::Indexes, alias).is_some() {
         return Err(refused("the alias is the name of an index"));
     }

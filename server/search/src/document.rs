@@ -93,14 +93,16 @@ impl Document {
         expiry_ms: Option<u64>,
     ) -> Option<Result<Self, String>> {
         let mut reader = Reader { schema, sort_keys: Vec::new(), words: 0, bytes: 0 };
-        let (mut end_ms, mut field_ends_ms, mut budget) =
-            (expiry_ms.unwrap_or(u64::MAX), Vec::new(), Budget::default());
+        let mut end_ms = expiry_ms.unwrap_or(u64::MAX);
+        let mut field_ends_ms = Vec::new();
+        let mut budget = Budget::default();
         match (value, schema.is_of_json) {
             (ValueRef::Hash(hash), false) => end_ms = end_ms.min(hash.end_ms().unwrap_or(u64::MAX)),
             (ValueRef::Json(json), true) => budget.grant(json.root()),
             _ => return None,
         }
-        let (mut values, mut is_too_large) = (Vec::with_capacity(schema.fields.len()), false);
+        let mut values = Vec::with_capacity(schema.fields.len());
+        let mut is_too_large = false;
         let mut start_ms = 0;
         for (number, field) in schema.fields.iter().enumerate() {
             let read = match (value, &field.path) {
@@ -128,7 +130,8 @@ impl Document {
                 }
                 Err(Flaw::Invalid(why)) => return Some(Err(format!("in the field '{}', {why}", field.name))),
                 Err(Flaw::TooLarge) => {
-                    (values, is_too_large) = (schema.fields.iter().map(|_| Value::Missing).collect(), true);
+                    values = schema.fields.iter().map(|_| Value::Missing).collect();
+                    is_too_large = true;
                     break;
                 }
             }

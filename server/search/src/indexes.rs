@@ -100,12 +100,16 @@ impl Entry {
     }
 
     fn begin_anew(&mut self, stage: Stage, generations: &mut u64) {
-        let (bytes, index) = (self.index.memory_bytes(), std::mem::take(&mut self.index));
+        let bytes = self.index.memory_bytes();
+        let index = std::mem::take(&mut self.index);
         free_later(index, bytes);
         *generations += 1;
         // The log may have been cut off before the old LSN. All slots are read again.
         self.lsn = Lsn::ZERO;
-        (self.stage, self.generation, self.failures, self.last_failure) = (stage, *generations, 0, None);
+        self.stage = stage;
+        self.generation = *generations;
+        self.failures = 0;
+        self.last_failure = None;
     }
 
     /// A key that it cannot take.
@@ -226,8 +230,11 @@ impl Indexes {
                 }
                 Some(Ok(schema)) => {
                     *generations += 1;
-                    let (schema, index, generation) = (Arc::new(schema), Index::default(), *generations);
-                    let (stage, lsn) = (Stage::FIRST, Lsn::ZERO);
+                    let schema = Arc::new(schema);
+                    let index = Index::default();
+                    let generation = *generations;
+                    let stage = Stage::FIRST;
+                    let lsn = Lsn::ZERO;
                     entries.insert(
                         name.into(),
                         Entry { schema, index, stage, generation, lsn, failures: 0, last_failure: None },
@@ -257,7 +264,9 @@ impl Indexes {
             None => state.entries.values().find(is_due),
         };
         entry.map(|entry| {
-            let (schema, generation, from) = (entry.schema.clone(), entry.generation, entry.stage);
+            let schema = entry.schema.clone();
+            let generation = entry.generation;
+            let from = entry.stage;
             let next = if let Stage::TooLarge(_) = from { Stage::FIRST } else { from };
             Walk { schema, generation, from, next, lsn: Lsn::ZERO, is_uncommitted: false }
         })
@@ -348,7 +357,8 @@ struct Walk {
 impl Walk {
     /// Reads some keys of a slot. Returns their number, and those that concern the index.
     fn read(&mut self, slot: &Slot, id: SlotId, cursor: u64) -> (usize, Found) {
-        let (mut keys, mut found) = (0, Vec::new());
+        let mut keys = 0;
+        let mut found = Vec::new();
         let cursor = slot.keyspace(DatabaseId::ZERO).scan(cursor, KEYS_PER_VISIT, |key, value, expiry_ms| {
             keys += 1;
             let read = self.schema.covers(key).then(|| Document::read(&self.schema, key, value, expiry_ms));
@@ -376,8 +386,8 @@ impl Indexer for Indexes {
         let keys = changes.iter().filter(|_| !is_replaced).flat_map(|changed| {
             changed.keys.iter().map(|(order, key)| (*order, &**key, changed.slot.keyspace(DatabaseId::ZERO)))
         });
-        let (mut keys, mut seen) =
-            (smallvec::SmallVec::<[_; 2]>::from_iter(keys), foldhash::HashSet::default());
+        let mut keys = smallvec::SmallVec::<[_; 2]>::from_iter(keys);
+        let mut seen = foldhash::HashSet::default();
         if keys.len() > 1 {
             // Their order numbers the documents.
             keys.sort_unstable_by_key(|(order, ..)| *order);

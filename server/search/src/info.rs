@@ -74,7 +74,8 @@ fn describe_field(field: &Field) -> Item {
         }
         Kind::Text { weight } => pairs.push(("WEIGHT", Item::Number(*weight))),
         Kind::Vector(space) => {
-            let ([encoding, metric], dimensions) = (space.names().map(text), Item::Count(space.dimensions));
+            let [encoding, metric] = space.names().map(text);
+            let dimensions = Item::Count(space.dimensions);
             pairs.extend([
                 ("algorithm", text(space.algorithm)),
                 ("data_type", encoding),
@@ -92,11 +93,12 @@ fn describe_field(field: &Field) -> Item {
 /// node-redis reads the first 25 items by their position. So the sizes of structures that only the search
 /// module has are there, too, as zeros.
 fn describe(schema: &Schema, entry: &Entry, cursors: usize, now_ms: u64) -> Item {
-    let (index, zero) = (&entry.index, || Item::Count(0));
+    let index = &entry.index;
+    let zero = || Item::Count(0);
     let expired =
         index.table.documents(index.due(now_ms).into_iter()).filter(|(_, it)| !it.is_live(now_ms)).count();
-    let (documents, (terms, entries)) =
-        (index.statistics().documents as usize - expired, index.terms_and_entries());
+    let documents = index.statistics().documents as usize - expired;
+    let (terms, entries) = index.terms_and_entries();
     let [document_bytes, posting_bytes] = index.memory_parts();
     let ratio = |one: usize, other: usize| Item::Number(one as f64 / other.max(1) as f64);
     let (failed_key, failure) =

@@ -113,7 +113,9 @@ impl SearchContext<'_, '_, '_> {
         wanted: usize,
         mut work: impl FnMut(&Moment<'_>, &mut DataContext<'_, '_>) -> Result<R, Stop>,
     ) -> CommandResult<R> {
-        let (start, mut now_ms, limit) = (self.call.reply.position(), self.call.data.now_ms(), self.limit);
+        let start = self.call.reply.position();
+        let mut now_ms = self.call.data.now_ms();
+        let limit = self.limit;
         // The time stands still in a transaction or script, and for a command that writes.
         let is_frozen = self.origin.is_some() || self.call.data.holds_any();
         // The generation of the index, its matches at the last moment, and what has changed since.
@@ -129,7 +131,8 @@ impl SearchContext<'_, '_, '_> {
                 self.with_index(schema, |Entry { index, generation, .. }| {
                     (index.watch(), *generation, index.memory_bytes(), index.statistics().documents == 0)
                 })?;
-            let (indexes, budget) = (self.indexes, Work::new(limit, bytes));
+            let indexes = self.indexes;
+            let budget = Work::new(limit, bytes);
             let access = |read: &mut dyn FnMut(&Index)| {
                 let state = indexes.state.read();
                 state

@@ -95,8 +95,8 @@ impl Property {
             (Self::Path(path), Some(ValueRef::Json(json))) => {
                 let mut budget = Budget::default();
                 budget.grant(json.root());
-                let (before, values) =
-                    (budget.steps_left(), path.values(json.root(), &mut budget).map_err(refused)?);
+                let before = budget.steps_left();
+                let values = path.values(json.root(), &mut budget).map_err(refused)?;
                 moment.evaluator.work.spend(before - budget.steps_left());
                 moment.evaluator.work.check()?;
                 values.first().copied().map(Cell::of_json)

@@ -86,7 +86,9 @@ impl Kind {
 impl Schema {
     /// Reads the arguments of FT.CREATE after the name.
     pub fn parse(name: &str, arguments: &[&[u8]]) -> CommandResult<Self> {
-        let (name, stopwords, mut options) = (name.to_owned(), Stopwords::default(), Options(arguments));
+        let name = name.to_owned();
+        let stopwords = Stopwords::default();
+        let mut options = Options(arguments);
         let mut schema =
             Self { name, is_of_json: false, prefixes: Vec::new(), score: 1.0, stopwords, fields: Vec::new() };
         let texts = |list: Options<'_>| {

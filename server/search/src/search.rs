@@ -53,8 +53,12 @@ pub fn search(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
 
 impl<'a> Request<'a> {
     fn parse(text: &'a [u8], mut options: Options<'a>, schema: &'a Schema) -> CommandResult<Self> {
-        let (mut settings, mut page, mut sorted_by, mut returned) = (Settings::default(), 0..10, None, None);
-        let (mut has_scores, mut has_contents) = (false, true);
+        let mut settings = Settings::default();
+        let mut page = 0..10;
+        let mut sorted_by = None;
+        let mut returned = None;
+        let mut has_scores = false;
+        let mut has_contents = true;
         while let Some(word) = options.next() {
             match &word.to_ascii_uppercase()[..] {
                 b"NOCONTENT" => has_contents = false,
@@ -90,7 +94,8 @@ impl<'a> Request<'a> {
             None if query.nearest.is_none() && query.condition.has_text() => Some((Property::Score, true)),
             None => None,
         };
-        let (is_whole, mut names) = (returned.is_none(), Vec::new());
+        let is_whole = returned.is_none();
+        let mut names = Vec::new();
         match &mut returned {
             Some(list) => {
                 while let Some(name) = list.next() {
@@ -138,7 +143,9 @@ impl<'a> Request<'a> {
             return Ok((total, matches.take(self.page.end).skip(self.page.start).collect()));
         };
         work.afford(total, if property.needs_key() { KEY_STEPS } else { DOCUMENT_STEPS })?;
-        let (mut sorted, mut bytes, mut checked_bytes) = (Vec::new(), 0, 0);
+        let mut sorted = Vec::new();
+        let mut bytes = 0;
+        let mut checked_bytes = 0;
         for document in matches {
             let cell = property.read(moment, data, document)?;
             bytes += cell.bytes() + 2 * size_of::<(Cell, usize)>();
@@ -185,7 +192,8 @@ impl<'a> Request<'a> {
         document: &Document,
         value: ValueRef<'_>,
     ) -> CommandResult {
-        let (start, mut pairs) = (reply.begin_aggregate(), 0);
+        let start = reply.begin_aggregate();
+        let mut pairs = 0;
         for (name, property) in &self.named {
             let cell = property.cell(moment, document, Some(value))?;
             if !cell.is_missing() {

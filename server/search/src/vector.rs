@@ -81,8 +81,10 @@ impl Space {
     /// Reads what follows VECTOR in FT.CREATE.
     pub fn parse(options: &mut Options<'_>) -> CommandResult<Self> {
         let (algorithm, ()) = choose(&ALGORITHMS, options, "VECTOR")?;
-        let (mut list, mut encoding, mut metric, mut dimensions) =
-            (options.list(algorithm)?, None, None, None);
+        let mut list = options.list(algorithm)?;
+        let mut encoding = None;
+        let mut metric = None;
+        let mut dimensions = None;
         let mut hints = [16, 200];
         while let Some(word) = list.next() {
             match &word.to_ascii_uppercase()[..] {
@@ -244,8 +246,8 @@ fn sum_of<T: Component>(one: &[T], other: &[T], term: impl Fn(T, T) -> T) -> f64
     with_wide_vectors(
         #[inline(always)]
         || {
-            let ((ones, one_rest), (others, other_rest)) =
-                (one.as_chunks::<LANES>(), other.as_chunks::<LANES>());
+            let (ones, one_rest) = one.as_chunks::<LANES>();
+            let (others, other_rest) = other.as_chunks::<LANES>();
             let mut sums = [T::default(); LANES];
             for (one, other) in ones.iter().zip(others) {
                 for lane in 0..LANES {

@@ -117,7 +117,8 @@ impl Analysed {
     fn marked(&self, mark: char, text: &str) -> impl Iterator<Item = usize> {
         let mut needle = smallvec::SmallVec::<[u8; 32]>::from_slice(&[mark as u8]);
         needle.extend_from_slice(text.as_bytes());
-        let (bytes, mut end) = (self.0.as_bytes(), 0);
+        let bytes = self.0.as_bytes();
+        let mut end = 0;
         std::iter::from_fn(move || {
             loop {
                 end += memchr::memmem::find(&bytes[end..], &needle)? + needle.len();

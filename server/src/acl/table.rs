@@ -112,7 +112,8 @@ impl Sources {
 
     /// The rules of a user from the files, without retired passwords, and with a password if it needs one.
     fn without_retired(&self, name: &str, text: String) -> String {
-        let (own, passwords) = (passwords_in(&text), self.passwords.as_ref().filter(|_| !self.prefers_files));
+        let own = passwords_in(&text);
+        let passwords = self.passwords.as_ref().filter(|_| !self.prefers_files);
         match passwords.map(|all| all.in_effect(name, &own)) {
             Some(other) if other != own => with_passwords(&text, &other),
             _ => text,
@@ -155,7 +156,8 @@ impl Sources {
         let mut users =
             StoredUsers { passwords: self.passwords.take().unwrap_or_default(), ..Default::default() };
         if let Some(stored) = &self.stored {
-            (users.version, users.rules) = (1, stored.clone());
+            users.version = 1;
+            users.rules = stored.clone();
             users.adopt_stored();
         }
         let mut next = users.clone();
@@ -219,7 +221,8 @@ impl Users {
         let snapshot = config.snapshot();
         let mut files = lines::read_configured(&snapshot, config.user_lines())?;
         lines::remove_plain_default(&mut files, &snapshot.requirepass);
-        let (prefers_files, requirepass) = (snapshot.users_from_file, snapshot.requirepass.clone());
+        let prefers_files = snapshot.users_from_file;
+        let requirepass = snapshot.requirepass.clone();
         let sources = Mutex::new(Sources {
             files: Arc::new(files),
             stored: None,
@@ -284,7 +287,8 @@ impl Users {
                 "the users in this node's files differ from the stored users, which apply. ACL SAVE updates aclfile, and ACL LOAD stores its users. Without aclfile, CONFIG REWRITE updates the configuration"
             );
         }
-        (sources.stored, sources.stored_since) = (Some(stored.clone()), self.version() + 1);
+        sources.stored = Some(stored.clone());
+        sources.stored_since = self.version() + 1;
         self.rebuild(&mut sources);
     }
 
@@ -322,7 +326,8 @@ impl Users {
     /// Makes this the table of a lone node that has saved this record of its passwords.
     pub fn go_alone(&self, saved: Arc<Passwords>) {
         let mut sources = self.sources.lock();
-        (sources.passwords, sources.is_alone) = (Some(saved), true);
+        sources.passwords = Some(saved);
+        sources.is_alone = true;
         self.rebuild(&mut sources);
     }
 
@@ -516,9 +521,11 @@ impl Users {
         let of_files =
             sources.files.iter().map(|(name, text)| (name.clone(), sources.in_effect(name, text.clone())));
         let rules = sources.stored().cloned().unwrap_or_else(|| Arc::new(of_files.collect()));
-        let (before, mut texts) = (self.table(), UserRules::clone(&rules));
+        let before = self.table();
+        let mut texts = UserRules::clone(&rules);
         texts.entry(DEFAULT.to_owned()).or_insert_with(|| sources.in_effect(DEFAULT, plain));
-        let (version, mut changed) = (before.version + 1, Vec::new());
+        let version = before.version + 1;
+        let mut changed = Vec::new();
         let mut entry = |name: &String, text: String| {
             let known = before.users.get(name);
             let since = known.map_or(version, |known| known.since);

@@ -268,7 +268,8 @@ fn checked_hash(hash: &[u8]) -> Result<String, RuleError> {
 
 /// The rules, with each selector joined into one. A selector may span several arguments.
 fn with_joined_selectors(words: &[&[u8]]) -> Result<Vec<Vec<u8>>, RulesError> {
-    let (mut rules, mut rest) = (Vec::new(), words);
+    let mut rules = Vec::new();
+    let mut rest = words;
     while let [first, ..] = rest {
         let last =
             if first.starts_with(b"(") { rest.iter().position(|word| word.ends_with(b")")) } else { Some(0) };

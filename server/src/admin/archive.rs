@@ -39,11 +39,14 @@ pub fn archive(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 
 /// The end of the log, and the archive's progress.
 fn position(context: &mut NodeContext<'_, '_, '_>) {
-    let (node, log) = (context.node, context.node.store.log());
+    let node = context.node;
+    let log = context.node.store.log();
     // Read the log's end before the role: if the node is master afterwards, that position belongs to its
     // shard's log.
-    let (end, now_ms) = (log.end().lsn, platform::wall_clock_ms());
-    let (role, config) = (upload::role(&**node), node.config.snapshot());
+    let end = log.end().lsn;
+    let now_ms = platform::wall_clock_ms();
+    let role = upload::role(&**node);
+    let config = node.config.snapshot();
     let report = node.archive.report(&config);
     let health = report.health(&node.store, &config);
     let is_repairing = report.verdict.is_repairing || report.repair < node.archive.repairs.load(Relaxed);
@@ -111,7 +114,8 @@ fn backup(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 fn raise_tokens(context: &mut NodeContext<'_, '_, '_>, given: i64) -> CommandResult {
     /// Upper bound for `given`, which leaves tokens room to grow without overflow.
     const GIVEN_MAX: i64 = 1 << 62;
-    let (node, mut scratch) = (context.node, Node::scratch());
+    let node = context.node;
+    let mut scratch = Node::scratch();
     if !(0..=GIVEN_MAX).contains(&given) {
         return Err(CommandError::Text("ERR the fencing token is out of range".into()));
     }

@@ -189,7 +189,8 @@ fn disconnect(
         write(&mut context.call.reply);
         return if has_caller { Next::Close } else { Next::Reply };
     }
-    let (node, reply) = (context.node.clone(), encoded(context.session.protocol, write));
+    let node = context.node.clone();
+    let reply = encoded(context.session.protocol, write);
     Next::ReplyLater(Box::pin(async move {
         let until_ms = platform::monotonic_ms() + GONE_MS_MAX;
         for client in clients {

@@ -128,7 +128,8 @@ fn condition<'a>(option: &str, value: &'a [u8], node: &Node) -> CommandResult<Co
             Box::new(move |client, _| has_all(client.capabilities()))
         }
         "DB" => {
-            let (number, last) = (number(value, option)?, i64::from(node.databases.count) - 1);
+            let number = number(value, option)?;
+            let last = i64::from(node.databases.count) - 1;
             if !(0..=last).contains(&number) {
                 return Err(error(&format!("{option} number should be between 0 and {last}")));
             }

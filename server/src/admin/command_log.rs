@@ -12,7 +12,8 @@ use crate::client::command_log::{CommandLog, CommandLogs};
 /// SLOWLOG GET|LEN|RESET|HELP
 pub fn slowlog(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let arguments = context.call.arguments;
-    let (log, reply) = (&context.node.command_logs.slow, &mut context.call.reply);
+    let log = &context.node.command_logs.slow;
+    let reply = &mut context.call.reply;
     match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[2..]) {
         (b"get", []) => write_newest(reply, log, 10),
         (b"get", [count]) => write_newest(reply, log, count_of(count)?),
@@ -30,7 +31,8 @@ pub fn slowlog(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 /// COMMANDLOG GET count type, COMMANDLOG LEN|RESET type, COMMANDLOG HELP
 pub fn commandlog(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let arguments = context.call.arguments;
-    let (logs, reply) = (&context.node.command_logs, &mut context.call.reply);
+    let logs = &context.node.command_logs;
+    let reply = &mut context.call.reply;
     match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[2..]) {
         (b"get", [count, kind]) => {
             let count = count_of(count)?;

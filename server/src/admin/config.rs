@@ -69,7 +69,8 @@ pub fn config(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 
 /// HF.CONFIG
 pub fn stored(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
-    let (arguments, node) = (context.call.arguments, context.node);
+    let arguments = context.call.arguments;
+    let node = context.node;
     let storable = |name: &&[u8]| match directive_of(name) {
         Some(directive) if directive.can_be_stored() => Ok(directive.name),
         Some(directive) => Err(not_for_all(directive)),
@@ -102,7 +103,8 @@ fn list(node: &Node, reply: &mut ReplyWriter<'_>) {
     let shown = || DIRECTIVES.iter().filter(|it| (it.status, it.secrecy) == (Status::Used, Secrecy::Public));
     reply.array(shown().count());
     for Directive { name, .. } in shown() {
-        let (value, configured) = (node.config.value(name), node.config.configured_value(name));
+        let value = node.config.value(name);
+        let configured = node.config.configured_value(name);
         let origin = if value.as_ref() == stored.get(*name) {
             "stored"
         } else if value != node.config.value_at_start(name) {
@@ -158,7 +160,8 @@ fn ok_when(
 
 /// Sets directives on this node. With `is_for_all` they are stored for all members.
 fn change(context: &mut NodeContext<'_, '_, '_>, args: &[&[u8]], is_for_all: bool) -> CommandResult<Next> {
-    let (node, caller) = (context.node, caller(context.node, context.session));
+    let node = context.node;
+    let caller = caller(context.node, context.session);
     let (pairs, []) = args.as_chunks::<2>() else { return Err(CommandError::Syntax) };
     let pairs: Vec<Pair<'_>> = pairs.iter().map(|&[name, value]| (name, value)).collect();
     // A password set only on the master would leave the replicas open, and be lost in a failover.
@@ -230,7 +233,8 @@ fn change(context: &mut NodeContext<'_, '_, '_>, args: &[&[u8]], is_for_all: boo
 /// # Errors
 /// For a change that a restart or a failover would take back, against what its sender can expect.
 fn stored_names(node: &Node, pairs: &[Pair<'_>], is_for_all: bool) -> CommandResult<Vec<&'static str>> {
-    let (mut names, stored) = (Vec::new(), node.stored_settings());
+    let mut names = Vec::new();
+    let stored = node.stored_settings();
     // A longer list has a duplicate, and is refused.
     for (name, value) in pairs.iter().take(DIRECTIVES.len()) {
         let is_plain = |it: &&Directive| {

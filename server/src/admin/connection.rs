@@ -69,7 +69,8 @@ impl<'a> Hello<'a> {
             };
         }
         let mut rest = arguments.get(2..).unwrap_or_default();
-        let (mut login, mut name) = (None, None);
+        let mut login = None;
+        let mut name = None;
         while let [option, ..] = rest {
             rest = match rest {
                 [_, user, password, rest @ ..] if option.eq_ignore_ascii_case(b"auth") => {
@@ -114,7 +115,8 @@ pub fn hello(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     }
     context.session.set_protocol(protocol);
     context.call.reply.set_protocol(protocol);
-    let (node, info) = (context.node, &context.session.info);
+    let node = context.node;
+    let info = &context.session.info;
     let reply = &mut context.call.reply;
     reply.map(7);
     reply.bulk(b"server");
@@ -148,7 +150,8 @@ pub fn check_name(name: &[u8]) -> CommandResult {
 /// RESET: ends transactions, subscriptions, MONITOR and tracking, and restores the connection's initial
 /// state.
 pub fn reset(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
-    let (node, session) = (context.node, &mut *context.session);
+    let node = context.node;
+    let session = &mut *context.session;
     session.unwatch_all(node.store.slots());
     session.unsubscribe_all(&node.channels);
     node.monitors.remove(&session.info);

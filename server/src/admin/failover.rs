@@ -55,14 +55,16 @@ pub fn failover(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             }
         }));
     };
-    let (protocol, mut args) = (context.session.protocol, &context.call.arguments[1..]);
+    let protocol = context.session.protocol;
+    let mut args = &context.call.arguments[1..];
     if matches!(args, [word] if is(word, "ABORT")) {
         return Ok(Next::ok_later(
             protocol,
             async move { handover::abort(&cluster, None).await.map_err(failed) },
         ));
     }
-    let (mut target, mut timeout_ms) = (None, None);
+    let mut target = None;
+    let mut timeout_ms = None;
     while !args.is_empty() {
         args = match args {
             [word, ms, rest @ ..] if is(word, "TIMEOUT") && timeout_ms.is_none() => {

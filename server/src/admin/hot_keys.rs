@@ -17,7 +17,9 @@ use crate::stats::hot_keys::{Clocks, Options, Search};
 
 /// HOTKEYS START|STOP|GET|RESET|HELP
 pub fn hotkeys(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
-    let (arguments, node, now_ms) = (context.call.arguments, context.node, platform::monotonic_ms());
+    let arguments = context.call.arguments;
+    let node = context.node;
+    let now_ms = platform::monotonic_ms();
     let reply = &mut context.call.reply;
     node.hot_keys.with(now_ms, |search| {
         match (arguments[1].to_ascii_lowercase().as_slice(), search) {
@@ -70,7 +72,8 @@ fn options_of(node: &Node, arguments: Arguments<'_>) -> CommandResult<Options> {
         2 => Err(CommandError::Text(format!("ERR METRICS {metric} defined more than once!").into())),
         count => Ok(count == 1),
     };
-    let (by_time, by_bytes) = (has("CPU")?, has("NET")?);
+    let by_time = has("CPU")?;
+    let by_bytes = has("NET")?;
     if !by_time && !by_bytes {
         return Err(refused("ERR METRICS no valid metrics passed. Supported: CPU|NET"));
     }
@@ -106,7 +109,8 @@ fn slots_of(node: &Node, args: &mut OptionReader<'_>) -> CommandResult<Vec<SlotI
     if args.remaining() < count {
         return Err(refused("ERR not enough slot numbers provided"));
     }
-    let (view, mut slots) = (cluster.view(), BTreeSet::new());
+    let view = cluster.view();
+    let mut slots = BTreeSet::new();
     for _ in 0..count {
         let slot = slot_number(args.value()?)?;
         if !is_of_own_shard(&view, slot) {

@@ -73,10 +73,11 @@ pub fn info(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 }
 
 fn describe(node: &Node, wanted: &[String]) -> String {
-    let (slots, now_ms) = (node.store.slots(), platform::wall_clock_ms());
+    let slots = node.store.slots();
+    let now_ms = platform::wall_clock_ms();
     let estimate = |number| slots.estimate_expiries(DatabaseId(number as u8), now_ms);
-    let (survey, expiries) =
-        (|| slots.survey_watchers(), || (0..node.databases.count).map(estimate).collect());
+    let survey = || slots.survey_watchers();
+    let expiries = || (0..node.databases.count).map(estimate).collect();
     describe_with(
         node,
         wanted,
@@ -205,8 +206,10 @@ fn memory(node: &Node, text: &mut String) {
     let memory = MemoryStats::of(node);
     let config = node.config.snapshot();
     let (pending, freed) = holdfast_storage::deferred_free_counts();
-    let (libraries, limit) = (node.libraries.now(), platform::memory_limit_bytes());
-    let (machine, lua) = (platform::total_memory_bytes(), holdfast_lua::memory::total_bytes() as u64);
+    let libraries = node.libraries.now();
+    let limit = platform::memory_limit_bytes();
+    let machine = platform::total_memory_bytes();
+    let lua = holdfast_lua::memory::total_bytes() as u64;
     fields!(text,
         "used_memory": memory.used,
         "used_memory_human": human(memory.used),
@@ -345,7 +348,8 @@ fn persistence(node: &Node, text: &mut String) {
 
 fn archive(node: &Node, text: &mut String) {
     let config = node.config.snapshot();
-    let (report, log) = (node.archive.report(&config), node.store.log());
+    let report = node.archive.report(&config);
+    let log = node.store.log();
     let (lacks_from, backlog_max) = node.store.kept_for_archive();
     let backlog = lacks_from
         .map_or(0, |from| log.positions().written_lsn().0.saturating_sub(from.max(log.first_lsn()).0));
@@ -371,7 +375,9 @@ fn archive(node: &Node, text: &mut String) {
 
 fn log(node: &Node, text: &mut String) {
     let log = node.store.log();
-    let (positions, stats, health) = (log.positions(), log.stats(), log.health());
+    let positions = log.positions();
+    let stats = log.stats();
+    let health = log.health();
     let view = node.cluster.as_ref().map(|cluster| cluster.view());
     let own_report = view.and_then(|view| view.node(view.routes.me)?.liveness.positions);
     let is_outdated = own_report.is_some_and(|report| report.outdated);
@@ -411,7 +417,8 @@ fn log(node: &Node, text: &mut String) {
 fn safety(node: &Node, text: &mut String) {
     search::info_problems(node, text);
     clock(node, text);
-    let (passwords, related) = (node.users.file_passwords(), node.relatives.met());
+    let passwords = node.users.file_passwords();
+    let related = node.relatives.met();
     fields!(text,
         "settings_stored": node.stored_directives().join(" "),
         "settings_edited_in_vain": node.settings_edited_in_vain().join(" "),
@@ -467,8 +474,8 @@ fn clock(node: &Node, text: &mut String) {
     let ahead_ms = platform::machine_clock_ahead_ms().unwrap_or(0);
     fields!(text, "clock_ahead_ms": ahead_ms,);
     if ahead_ms.unsigned_abs() >= cluster_time::OFF_MS {
-        let (seconds, side) =
-            (ahead_ms.abs() as f64 / 1000.0, if ahead_ms > 0 { "ahead of" } else { "behind" });
+        let seconds = ahead_ms.abs() as f64 / 1000.0;
+        let side = if ahead_ms > 0 { "ahead of" } else { "behind" };
         let what = format!(
             "this machine's clock is {seconds:.1} s {side} the cluster's time, so the node ignores that clock"
         );
@@ -486,7 +493,8 @@ fn stats(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
     let stats = &node.stats;
     let tracking = node.tracking.sizes();
     let catch_ups = node.replication().map(|peers| peers.catch_ups()).unwrap_or_default();
-    let (slots, rates) = (node.store.slots(), &stats.rates);
+    let slots = node.store.slots();
+    let rates = &stats.rates;
     let kbps = |rate: &Rate| format!("{:.2}", rate.per_second() as f64 / 1024.0);
     let sum = |of: fn(&ExpiryEstimate) -> u64| survey.expiries.iter().map(of).sum::<u64>();
     let expired_percent = 100.0 * sum(|found| found.expired) as f64 / sum(|found| found.keys).max(1) as f64;
@@ -582,7 +590,8 @@ fn cpu(node: &Node, text: &mut String) {
 fn commandstats(node: &Node, text: &mut String) {
     for row in RowNumber::all() {
         let stats = node.stats.command(row);
-        let (calls, microseconds) = (stats.calls(), stats.nanoseconds.get() / 1000);
+        let calls = stats.calls();
+        let microseconds = stats.nanoseconds.get() / 1000;
         if calls > 0 || stats.rejected.get() > 0 || stats.failed.get() > 0 {
             line(
                 text,

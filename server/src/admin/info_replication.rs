@@ -73,12 +73,16 @@ pub fn write(node: &Node, mut field: impl FnMut(&str, Arguments<'_>)) {
             ),
         );
     }
-    let (psync_replicas, now_ms) = (node.psync_replicas.connected(), platform::monotonic_ms());
+    let psync_replicas = node.psync_replicas.connected();
+    let now_ms = platform::monotonic_ms();
     for (index, PsyncReplica { address, place, is_online, heard_ms, .. }) in
         psync_replicas.into_iter().enumerate()
     {
-        let (ip, port, lag) = (address.ip(), address.port(), now_ms.saturating_sub(heard_ms) / 1000);
-        let (state, offset) = (if is_online { "online" } else { "copy" }, place.lsn);
+        let ip = address.ip();
+        let port = address.port();
+        let lag = now_ms.saturating_sub(heard_ms) / 1000;
+        let state = if is_online { "online" } else { "copy" };
+        let offset = place.lsn;
         field(
             &format!("psync_replica{index}"),
             format_args!("ip={ip},port={port},state={state},offset={offset},lag={lag}"),

@@ -61,8 +61,10 @@ impl Excess {
 impl MemoryStats {
     /// Measures the node's memory.
     pub fn of(node: &Node) -> Self {
-        let (slots, clients) = (node.store.slots(), client_memory::of_all(&node.clients));
-        let (startup, dataset) = (slots.own_bytes(), slots.memory_bytes());
+        let slots = node.store.slots();
+        let clients = client_memory::of_all(&node.clients);
+        let startup = slots.own_bytes();
+        let dataset = slots.memory_bytes();
         let used = startup + clients + dataset + node.index_bytes();
         let links = node.cluster.iter().flat_map(|cluster| cluster.links());
         let resident = platform::resident_memory();
@@ -114,7 +116,8 @@ impl MemoryStats {
 
 /// MEMORY STATS|PURGE|MALLOC-STATS|DOCTOR|HELP
 pub fn memory(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
-    let (arguments, reply) = (context.call.arguments, &mut context.call.reply);
+    let arguments = context.call.arguments;
+    let reply = &mut context.call.reply;
     match arguments[1].to_ascii_lowercase().as_slice() {
         b"stats" => write_stats(reply, context.node),
         b"purge" => {
@@ -130,7 +133,8 @@ pub fn memory(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 }
 
 fn write_stats(reply: &mut ReplyWriter<'_>, node: &Node) {
-    let (memory, slots) = (MemoryStats::of(node), node.store.slots());
+    let memory = MemoryStats::of(node);
+    let slots = node.store.slots();
     let mut databases = Vec::new();
     let mut keys = 0;
     for (database, number) in slots.survey_databases().into_iter().zip(0..=u8::MAX) {

@@ -10,7 +10,8 @@ use crate::platform;
 
 /// ROLE
 pub fn role(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
-    let (node, reply) = (context.node, &mut context.call.reply);
+    let node = context.node;
+    let reply = &mut context.call.reply;
     let master = node.registered_master();
     match node.replication().and_then(|peers| peers.master_link()) {
         Some(link) => {

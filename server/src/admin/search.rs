@@ -15,7 +15,8 @@ use crate::platform;
 
 /// MODULE LIST, HELP
 pub fn module(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
-    let (arguments, reply) = (context.call.arguments, &mut context.call.reply);
+    let arguments = context.call.arguments;
+    let reply = &mut context.call.reply;
     match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[2..]) {
         (b"list", []) => write_modules(context.node, reply),
         (b"help", []) => help::reply(reply, arguments),

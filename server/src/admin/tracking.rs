@@ -15,8 +15,12 @@ fn text(text: &'static str) -> CommandError {
 pub fn tracking(context: &mut NodeContext<'_, '_, '_>) -> CommandResult {
     let NodeContext { call, node, session, .. } = context;
     let arguments = call.arguments;
-    let (mut redirect, mut prefixes) = (None, Vec::new());
-    let (mut broadcasts, mut opts_in, mut opts_out, mut no_loop) = (false, false, false, false);
+    let mut redirect = None;
+    let mut prefixes = Vec::new();
+    let mut broadcasts = false;
+    let mut opts_in = false;
+    let mut opts_out = false;
+    let mut no_loop = false;
     let mut options = OptionReader::after(arguments, 3);
     while options.next_word().is_some() {
         if options.is("REDIRECT") && options.remaining() > 0 {
@@ -118,7 +122,8 @@ fn check_overlaps(known: &[Box<[u8]>], new: &[Box<[u8]>]) -> CommandResult {
         None => (second.0, "an existing", first.0),
         Some(_) => (first.0, "another provided", second.0),
     };
-    let (prefix, other) = (String::from_utf8_lossy(prefix), String::from_utf8_lossy(other));
+    let prefix = String::from_utf8_lossy(prefix);
+    let other = String::from_utf8_lossy(other);
     let text = format!(
         "ERR Prefix '{prefix}' overlaps with {what} prefix '{other}'. Prefixes for a single client must not overlap."
     );
@@ -128,7 +133,8 @@ fn check_overlaps(known: &[Box<[u8]>], new: &[Box<[u8]>]) -> CommandResult {
 /// CLIENT CACHING YES|NO: whether the keys that the next request reads are tracked
 pub fn caching(context: &mut NodeContext<'_, '_, '_>, wanted: &[u8]) -> CommandResult {
     let session = &mut *context.session;
-    let (says_yes, says_no) = (is(wanted, "YES"), is(wanted, "NO"));
+    let says_yes = is(wanted, "YES");
+    let says_no = is(wanted, "NO");
     match session.tracking_mode {
         Some(TrackingMode::OptIn) if says_yes => {}
         Some(TrackingMode::OptOut) if says_no => {}

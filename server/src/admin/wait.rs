@@ -25,7 +25,8 @@ pub fn wait(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             "ERR WAIT cannot be used with replica instances. Send it to the master.".into(),
         ));
     }
-    let (node, protocol) = (context.node.clone(), context.session.protocol);
+    let node = context.node.clone();
+    let protocol = context.session.protocol;
     let lsn = node.store.log().end().lsn;
     if context.in_transaction {
         context.call.reply.integer(node.replicas_at(lsn, Acknowledged::Applied) as i64);
@@ -58,7 +59,8 @@ pub fn waitaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     if context.node.is_replica() {
         return Err(CommandError::Text("ERR WAITAOF cannot be used with replica instances.".into()));
     }
-    let (node, protocol) = (context.node.clone(), context.session.protocol);
+    let node = context.node.clone();
+    let protocol = context.session.protocol;
     let lsn = node.store.log().end().lsn;
     let counts = move |node: &Node| {
         let is_durable = node.store.log().positions().durable_lsn() >= lsn;

@@ -18,11 +18,14 @@ pub struct ArchivedSetup(Option<(u64, Arc<Config>, Arc<Setup>)>);
 impl ArchivedSetup {
     /// The node's current setup. It is rebuilt only after a change.
     pub fn current(&mut self, node: &dyn Host) -> Arc<Setup> {
-        let (users, config) = (node.users().table(), node.config().snapshot().clone());
+        let users = node.users().table();
+        let config = node.config().snapshot().clone();
         self.0.take_if(|(version, of, _)| *version != users.version || !Arc::ptr_eq(of, &config));
         let (.., setup) = self.0.get_or_insert_with(|| {
-            let (lines, databases) = (node.config().public_lines(), node.database_count());
-            let (record, rules) = (node.users().record(), users.rules.get(DEFAULT));
+            let lines = node.config().public_lines();
+            let databases = node.database_count();
+            let record = node.users().record();
+            let rules = users.rules.get(DEFAULT);
             let mut configured = rules.map(|rules| passwords_in(rules)).unwrap_or_default();
             configured
                 .retain(|password| record.configured.get(DEFAULT).is_some_and(|it| it.contains(password)));

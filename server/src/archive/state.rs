@@ -138,7 +138,8 @@ impl Report {
         let Verdict { rivals, absent, other_key, damage, .. } = &self.verdict;
         match health {
             Health::Forked => {
-                let (own, others) = (self.progress.timeline.unwrap_or_default().number, rivals.iter());
+                let own = self.progress.timeline.unwrap_or_default().number;
+                let others = rivals.iter();
                 let others: Vec<String> = others.map(u64::to_string).collect();
                 format!("this node writes the timeline {own}, and another log is in {}", others.join(" and "))
             }

@@ -35,7 +35,8 @@ const BACKUP_TIMEOUT_MS: u64 = 120_000;
 
 /// This node's role for the archive.
 pub fn role(node: &dyn Host) -> Role {
-    let (store, shard) = (node.store(), node.store().shard_id());
+    let store = node.store();
+    let shard = node.store().shard_id();
     let leads = !node.is_replica() && store.slots().are_open_to_commands() && store.is_complete();
     let Some(cluster) = node.cluster() else {
         return Role {
@@ -115,7 +116,9 @@ fn erase_if_due(node: &dyn Host, config: &Config, last: &mut Option<(JoinHandle<
 /// Once a second: starts the upload thread if an archive is configured, retains or releases log for it, and
 /// logs changes of its health. A hanging storage blocks none of this.
 pub async fn look_after(node: Arc<dyn Host>) {
-    let (mut said, mut was_on, mut erased) = ((Health::Ok, Health::Ok), false, None);
+    let mut said = (Health::Ok, Health::Ok);
+    let mut was_on = false;
+    let mut erased = None;
     let began_ms = platform::monotonic_ms();
     loop {
         let config = node.config().snapshot().clone();
@@ -141,7 +144,8 @@ pub async fn look_after(node: Arc<dyn Host>) {
         }
         let report = node.archive().report(&config);
         let health = report.health(node.store(), &config);
-        let (behind_s, error) = (report.behind_ms() / 1000, report.trouble(health));
+        let behind_s = report.behind_ms() / 1000;
+        let error = report.trouble(health);
         // Log `Unshared` only if seen twice in a row: a new cluster's masters do not all begin at once.
         let is_settled = std::mem::replace(&mut said.1, health) == health || health != Health::Unshared;
         let health = if is_settled { health } else { said.0 };
@@ -188,7 +192,8 @@ fn rest(ms: u64) {
 /// The upload thread. It picks up changes made with CONFIG SET.
 fn upload(node: &dyn Host) {
     threads::lower_priority();
-    let (mut report, mut archive) = (Report::default(), None::<Archive>);
+    let mut report = Report::default();
+    let mut archive = None::<Archive>;
     let mut key_file = String::new();
     let mut repair = 0;
     loop {
@@ -205,7 +210,9 @@ fn upload(node: &dyn Host) {
         let asked = node.archive().repairs.load(Relaxed);
         if let Some(archive) = archive.as_mut().filter(|_| asked > repair) {
             archive.uploader.repair();
-            (repair, report.repair, report.verdict.is_repairing) = (asked, asked, true);
+            repair = asked;
+            report.repair = asked;
+            report.verdict.is_repairing = true;
         }
         // Publish the report before the step, which may hang.
         node.archive().set_report(report.clone());
@@ -264,7 +271,8 @@ impl Archive {
 /// Before a master stops: gives the archive a moment to get the end of the log.
 pub async fn upload_the_rest(node: &dyn Host) {
     const TIMEOUT_MS: u64 = 2000;
-    let (config, asked_ms) = (node.config().snapshot().clone(), platform::wall_clock_ms());
+    let config = node.config().snapshot().clone();
+    let asked_ms = platform::wall_clock_ms();
     node.archive().is_asked.store(true, Relaxed);
     for _ in 0..TIMEOUT_MS / PERIOD_MS {
         let Report { progress, error, .. } = node.archive().report(&config);
@@ -328,7 +336,8 @@ pub fn begin_backup(node: Arc<dyn Host>) -> Result<mpsc::Receiver<BackupObject>,
         free => *free = Some(node.store().log().first_lsn()),
     }
     node.archive().keep_log(node.store(), &node.config().snapshot());
-    let ((sender, receiver), sending) = (mpsc::channel(1), node.clone());
+    let (sender, receiver) = mpsc::channel(1);
+    let sending = node.clone();
     let work = move || {
         let client = Arc::new(ToClient(sender));
         if let Err(error) = back_up(&*sending, &client) {
@@ -346,17 +355,18 @@ pub fn begin_backup(node: Arc<dyn Host>) -> Result<mpsc::Receiver<BackupObject>,
 
 fn back_up(node: &dyn Host, client: &Arc<ToClient>) -> Result<()> {
     threads::lower_priority();
-    let (mut uploader, mut first) = (Uploader::new(client.clone()), None);
-    let (settings, mut taken_ms) = (
-        Settings { delay_ms: 1000, index_bytes: u64::MAX, is_backup: true, keep_ms: None, reading: 0 },
-        platform::monotonic_ms(),
-    );
+    let mut uploader = Uploader::new(client.clone());
+    let mut first = None;
+    let settings =
+        Settings { delay_ms: 1000, index_bytes: u64::MAX, is_backup: true, keep_ms: None, reading: 0 };
+    let mut taken_ms = platform::monotonic_ms();
     let mut setup = ArchivedSetup::default();
     while !client.0.is_closed() {
         uploader.setup = Some(setup.current(node));
         let uploaded = uploader.progress.uploaded_objects;
         let has_more = uploader.step(node.store(), &|| role(node), settings)?;
-        let (timeline, archived) = (uploader.progress.timeline, uploader.progress.archived);
+        let timeline = uploader.progress.timeline;
+        let archived = uploader.progress.archived;
         if timeline.is_none() || *first.get_or_insert(timeline) != timeline {
             return Err(ArchiveError::Node(
                 "this node is not a master with slots now, or has released log that the backup lacks".into(),

@@ -72,7 +72,8 @@ impl QueueEntry {
         if self.node.users.version() == self.login.version {
             return false;
         }
-        let (table, args) = (self.node.users.table(), self.args());
+        let table = self.node.users.table();
+        let args = self.args();
         let subject = Subject { id: self.id, spec: self.id.spec(), args: &args, database };
         table
             .same_as_in(self.login.version, &self.login.user.name)
@@ -109,7 +110,9 @@ impl QueuedClient for QueueEntry {
             return Serving::Gone;
         }
         let expired = self.delete_expired_destination(data);
-        let (began_ns, args, mut bytes) = (platform::monotonic_ns(), self.args(), Vec::new());
+        let began_ns = platform::monotonic_ns();
+        let args = self.args();
+        let mut bytes = Vec::new();
         let mut reply = ReplyWriter::new(&mut bytes, self.protocol);
         data.begin(&args);
         let config = self.node.config.snapshot();
@@ -207,7 +210,8 @@ impl BlockedRequest {
             Some(position) => position,
             None => last_position(node, session, (command.timeout_ms)(args)?.unwrap_or(0)),
         };
-        let (protocol, mut bytes) = (session.protocol, Vec::new());
+        let protocol = session.protocol;
+        let mut bytes = Vec::new();
         // As in Redis, this is the reply after every timeout, even if the command has another one for a
         // missing element.
         ReplyWriter::new(&mut bytes, protocol).null_array();
@@ -229,7 +233,9 @@ impl BlockedRequest {
         let again_at_ms = ready_at_ms.map(|at_ms| {
             platform::monotonic_ms() + at_ms.saturating_sub(data.now_ms()).clamp(1, WAIT_MS_MAX)
         });
-        let (node, client, database) = (node.clone(), session.info.clone(), data.database());
+        let node = node.clone();
+        let client = session.info.clone();
+        let database = data.database();
         let popped = (delivery::is_pop(id) && session.reply_mode == ReplyMode::On).then(Popped::default);
         if matches!(id, CommandId::Blpop | CommandId::Brpop | CommandId::Blmpop) {
             *client.awaited_pop.lock() = Some(arguments.clone());

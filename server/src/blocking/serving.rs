@@ -47,7 +47,8 @@ pub fn commit_and_serve(
 }
 
 fn commit(node: &Node, mut data: LockedSlots<'_>, events: Option<&Recorder>) -> Result<Lsn, AppendError> {
-    let (era, lsn) = (data.era(), data.commit_and_hold()?);
+    let era = data.era();
+    let lsn = data.commit_and_hold()?;
     if events.is_some_and(|events| node.publish(ReplyPoint { lsn, era }, &mut events.take())) {
         drop(data);
         node.channels.deliver();
@@ -57,7 +58,9 @@ fn commit(node: &Node, mut data: LockedSlots<'_>, events: Option<&Recorder>) -> 
 
 #[cold]
 fn serve_all(data: &mut LockedSlots<'_>, first: DatabaseKey) -> Box<ServedClients> {
-    let (selected, era, now_ms) = (data.database(), data.era(), data.now_ms());
+    let selected = data.database();
+    let era = data.era();
+    let now_ms = data.now_ms();
     let mut served = Box::new(ServedClients { clients: SmallVec::new(), era, now_ms, left: Vec::new() });
     let mut next = Some(first);
     while let Some(changed) = next {
@@ -73,7 +76,8 @@ fn serve_key(data: &mut LockedSlots<'_>, changed: DatabaseKey, served: &mut Serv
     if !data.may_change() {
         return;
     }
-    let (key, mut place) = (&*changed.key, 0);
+    let key = &*changed.key;
+    let mut place = 0;
     while let Some((number, client)) = data.queued_client(key, place).cloned() {
         let value = data.keyspace(key).peek(key, data.now_ms());
         if value.is_none() && !data.is_deletion_awaited(key) {
@@ -143,7 +147,8 @@ fn slots_of_first(
     now_ms: u64,
     scratch: &mut Scratch,
 ) -> Option<SmallVec<[SlotId; 2]>> {
-    let (key, own) = (&*changed.key, SlotId::from_key(&changed.key));
+    let key = &*changed.key;
+    let own = SlotId::from_key(&changed.key);
     let mut data = node.store.lock(&[own], now_ms, scratch);
     data.select(changed.database);
     let value = Some(data.keyspace(key).peek(key, now_ms)?);

@@ -105,7 +105,8 @@ impl AuditedCommand {
     fn log(&self, message: &str, error: Option<&str>) {
         let cut = |text: &str| text.chars().take(FAILED_CHARS_MAX).collect::<String>();
         let Self { client, user, name, command, .. } = self;
-        let (command, error) = (if error.is_some() { cut(command) } else { command.clone() }, error.map(cut));
+        let command = if error.is_some() { cut(command) } else { command.clone() };
+        let error = error.map(cut);
         tracing::info!(target: AUDIT, %client, %user, name, command, error, "{message}");
     }
 }
@@ -188,7 +189,8 @@ impl RefusalLog {
     pub fn add(&self, client: SocketAddr, user: &str, why: &str, now_ms: u64) {
         let mut period = self.period.lock();
         let present = period.get_or_insert(Period { began_ms: now_ms, count: 0, last_client: client });
-        (present.count, present.last_client) = (present.count + 1, client);
+        present.count = present.count + 1;
+        present.last_client = client;
         let has_line = present.count <= REFUSAL_LINES_MAX;
         drop(period);
         if has_line {

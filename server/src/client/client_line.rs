@@ -19,9 +19,11 @@ pub struct CallingClient {
 /// Formats one client as a line of CLIENT LIST. The fields are in Redis's order; the newer `watch` and
 /// `capa` come last.
 pub fn describe(client: &ClientInfo, now_ms: u64, caller: &CallingClient) -> String {
-    let (mut command, mut request_bytes) = (client.last_command(), client.query_buffer_bytes.load(Relaxed));
+    let mut command = client.last_command();
+    let mut request_bytes = client.query_buffer_bytes.load(Relaxed);
     if client.id == caller.id {
-        (command, request_bytes) = (caller.command, caller.request_bytes);
+        command = caller.command;
+        request_bytes = caller.request_bytes;
     }
     let mut line = String::new();
     let seconds_since = |then_ms: u64| now_ms.saturating_sub(then_ms) / 1000;

@@ -70,7 +70,9 @@ impl Mailbox {
         out: &mut Vec<u8>,
     ) -> Option<ReplyPoint> {
         let mut waiting = self.messages.lock();
-        let (mut taken, mut left, mut common) = (0, Vec::new(), None);
+        let mut taken = 0;
+        let mut left = Vec::new();
+        let mut common = None;
         while taken < bytes_max
             && let Some(messages) = waiting.pop_front()
         {

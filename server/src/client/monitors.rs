@@ -48,7 +48,8 @@ impl Monitors {
     /// `hard_bytes` unread is disconnected (0: no limit).
     pub fn show(&self, request: Arguments<'_>, session: &Session, by_script: bool, hard_bytes: usize) {
         let now_us = platform::wall_clock_us();
-        let (database, hidden) = (session.database().0, secrets::password_positions(request));
+        let database = session.database().0;
+        let hidden = secrets::password_positions(request);
         let mut line = format!("+{}.{:06} [{database} ", now_us / 1_000_000, now_us % 1_000_000);
         // Writing to a string cannot fail.
         let _ = if by_script { write!(line, "lua]") } else { write!(line, "{}]", session.info.address) };

@@ -212,7 +212,9 @@ impl Channels {
 
 /// Whether two messages that follow each other have the same receivers, and are small.
 fn may_go_together(one: &Publication, next: &Publication) -> bool {
-    let (skip_same, one, next) = (one.skipped_client == next.skipped_client, &one.published, &next.published);
+    let skip_same = one.skipped_client == next.skipped_client;
+    let one = &one.published;
+    let next = &next.published;
     skip_same
         && one.channel == next.channel
         && one.is_sharded == next.is_sharded

@@ -67,8 +67,8 @@ impl Resets {
                 self.returned.extract_if((mark, 0)..=(mark, u64::MAX), |_, _| true).next()
                 && data.has_only_popped_since(&moment)
             {
-                let (id, counts) =
-                    ((ticket.issuer, ticket.number + index as u64), blocked_ns.is_none_or(|ns| ns > count.1));
+                let id = (ticket.issuer, ticket.number + index as u64);
+                let counts = blocked_ns.is_none_or(|ns| ns > count.1);
                 insert_bounded(&mut self.in_flight, id, (count, counts));
             }
         }
@@ -97,7 +97,8 @@ impl Resets {
 
     /// Notes that all of a ticket's elements have just returned to their list.
     pub fn on_return(&mut self, data: &mut LockedSlots<'_>, ticket: &Ticket) {
-        let (key, moment) = (&*ticket.key, data.list_moment(&ticket.key));
+        let key = &*ticket.key;
+        let moment = data.list_moment(&ticket.key);
         let Some(ValueRef::List(list)) = data.keyspace(key).peek(key, 0) else { return };
         let note = |(id, element): (ElementId, _)| {
             if let Some((count, _)) = self.in_flight.remove(&id) {

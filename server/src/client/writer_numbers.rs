@@ -44,7 +44,8 @@ impl WriterNumbers {
             user: client.user.get().to_string(),
             name,
         };
-        let (key, now_ms) = (writer.note_key(), data.now_ms());
+        let key = writer.note_key();
+        let now_ms = data.now_ms();
         data.note_writer(&key);
         let index = self.index_for(key, now_ms);
         *grant = Grant {

@@ -109,7 +109,9 @@ pub fn core_settings(config: &Config) -> Settings {
 
 /// The secrets with which cluster nodes prove to each other that they belong together.
 pub fn bus_secrets(config: &SharedConfig, users: &Arc<Users>) -> Secrets {
-    let (snapshot, config, users) = (config.snapshot().clone(), config.shared(), users.clone());
+    let snapshot = config.snapshot().clone();
+    let config = config.shared();
+    let users = users.clone();
     let join_password: JoinPassword = Arc::new(move || join_password(&config.load(), &users));
     let is_or_was_without =
         snapshot.cluster_secret.is_empty() || snapshot.cluster_secret_previous == NO_SECRET;

@@ -116,7 +116,8 @@ fn beginning(view: &View, target: Option<&(String, u16)>) -> Result<Change, Hand
     }
     let positions = |id: NodeId| {
         let node = answering(id).filter(is_meant)?;
-        let (mut at, is_overdue) = (node.liveness.positions?, node.liveness.is_overdue(view.taken_ms));
+        let mut at = node.liveness.positions?;
+        let is_overdue = node.liveness.is_overdue(view.taken_ms);
         at.stalls |= is_overdue;
         // Writes would be held for seconds, for a replica that is known not to keep up.
         (shard_config.counts_as_in_sync(id) || !is_overdue).then_some(at)
@@ -164,7 +165,8 @@ async fn begin(cluster: &Handle, target: Option<&(String, u16)>) -> Result<(Epoc
             _ => Err(HandoverError::Undecided),
         }
     };
-    let (mut changes, view) = (cluster.view_changes(), cluster.view());
+    let mut changes = cluster.view_changes();
+    let view = cluster.view();
     let refusal = match propose(&view).await {
         Err(refusal @ HandoverError::NotMade(_)) => refusal,
         outcome => return outcome,

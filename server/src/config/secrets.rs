@@ -48,7 +48,8 @@ pub fn password_positions(arguments: Arguments<'_>) -> Vec<usize> {
         }
         found
     } else if is(0, "migrate") {
-        let (mut index, mut found) = (6, Vec::new());
+        let mut index = 6;
+        let mut found = Vec::new();
         while index < arguments.len() && !is(index, "keys") {
             let words = migrate_password_args(arguments[index]);
             found.extend((index + 1..=index + words).filter(|&index| index < arguments.len()));
@@ -77,7 +78,8 @@ pub fn password_positions(arguments: Arguments<'_>) -> Vec<usize> {
 /// value, and when a password contains a space.
 fn in_config_set(arguments: Arguments<'_>) -> Vec<usize> {
     let text = |index: usize| String::from_utf8_lossy(arguments[index]);
-    let (mut found, mut follows_secret) = (Vec::new(), false);
+    let mut found = Vec::new();
+    let mut follows_secret = false;
     for index in 2..arguments.len() {
         let word = text(index);
         let is_hidden = if index.is_multiple_of(2) {

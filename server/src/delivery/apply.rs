@@ -45,7 +45,8 @@ fn change_slot(
         return;
     }
     let events = Recorder::new(&node.config.snapshot());
-    let (store, now_ms) = (&node.store, platform::wall_clock_ms());
+    let store = &node.store;
+    let now_ms = platform::wall_clock_ms();
     let Some(mut data) = store.slots().lock_unless(&[slot], false, now_ms, store.log(), scratch, gives_up)
     else {
         return;
@@ -78,7 +79,8 @@ fn undo(node: &Node, data: &mut LockedSlots<'_>, pop: &Pop) -> Result<usize, Ref
 
 /// Undoes a pop on a worker's thread. `false`: nothing has changed, and the elements are still the client's.
 pub fn undo_now(node: &Node, pop: &Pop) -> bool {
-    let (slot, mut count) = (SlotId::from_key(pop.key()), 0);
+    let slot = SlotId::from_key(pop.key());
+    let mut count = 0;
     change_slot(node, slot, &mut Scratch::default(), &|| node.scripts.has_long_running(), |data| {
         // After a refusal nothing has changed, which is what the caller is told.
         count = undo(node, data, pop).unwrap_or(0);

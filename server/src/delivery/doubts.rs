@@ -30,7 +30,8 @@ impl Confirmations {
     /// By the settings of `node`, and by what it knows of the other members.
     pub fn of(node: &Node) -> Self {
         let config = node.config.snapshot();
-        let (after_ms, by_close) = (config.at_least_once_confirm_time, node.deliveries.does_close_confirm());
+        let after_ms = config.at_least_once_confirm_time;
+        let by_close = node.deliveries.does_close_confirm();
         let Some(cluster) = node.cluster.as_ref().filter(|_| config.is_replica_set()) else {
             return Self { after_ms, by_close };
         };

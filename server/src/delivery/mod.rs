@@ -46,10 +46,13 @@ const STOP_MS_MAX: u64 = 1000;
 
 /// Runs as long as the node does, on a thread that may wait for slots.
 pub async fn run(node: Arc<Node>) {
-    let (mut outboxes, mut sweeper, mut scratch) =
-        (Outboxes::default(), Sweeper::default(), Scratch::default());
+    let mut outboxes = Outboxes::default();
+    let mut sweeper = Sweeper::default();
+    let mut scratch = Scratch::default();
     let mut roles = node.replication().map(holdfast_replication::Handle::role_changes);
-    let (mut renewed_ms, mut known_version, turn) = (0, 0, node.turns.register());
+    let mut renewed_ms = 0;
+    let mut known_version = 0;
+    let turn = node.turns.register();
     loop {
         let now_ms = platform::monotonic_ms();
         let version = node.cluster.as_ref().map_or(0, |cluster| cluster.view().registry.version);
@@ -100,7 +103,8 @@ fn sort_pending(
 ) -> BTreeMap<SlotId, SlotWork> {
     let now_ms = platform::monotonic_ms();
     let mut pending = node.deliveries.pending.lock();
-    let (pops, mut notices) = (std::mem::take(&mut pending.pops), std::mem::take(&mut pending.notices));
+    let pops = std::mem::take(&mut pending.pops);
+    let mut notices = std::mem::take(&mut pending.notices);
     let due = pending.received.extract_if(.., |_, (since_ms, _)| all || now_ms >= *since_ms + PERIOD_MS);
     notices.extend(due.flat_map(|(_, (_, tickets))| tickets).map(|ticket| (Fate::Received, ticket)));
     drop(pending);

@@ -79,7 +79,8 @@ async fn send_to(node: Arc<Node>, master: NodeId, mut batches: UnboundedReceiver
         let sent = platform::within_ms(timeout_ms, send(&node, master, connection.take(), &batch)).await;
         match sent.unwrap_or_else(|| Err(format!("no answer within {timeout_ms} ms").into())) {
             Ok(used) => {
-                (connection, is_failing) = (Some(used), false);
+                connection = Some(used);
+                is_failing = false;
                 node.deliveries.under_way.fetch_sub(1, SeqCst);
             }
             Err(error) => {

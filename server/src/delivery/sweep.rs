@@ -85,7 +85,8 @@ impl Sweeper {
         let view = node.cluster.as_ref().map(|cluster| cluster.view());
         let is_own =
             |slot: &_| view.as_ref().is_none_or(|view| matches!(view.routes.owner(*slot), Owner::Me(_)));
-        let (seen_before, timeout_s) = (std::mem::take(&mut self.seen), timeout_s(node));
+        let seen_before = std::mem::take(&mut self.seen);
+        let timeout_s = timeout_s(node);
         self.swept_version = Some(self.version);
         for slot in slots_in_flight(&node.store).filter(is_own) {
             let mut returning = node.store.slots().with(slot, |slot| in_flight::tickets(slot));

@@ -36,7 +36,8 @@ pub fn of_node(node: &Node, nodes: &[Node]) -> Vec<(String, String)> {
     let mut found = stats.safety.problems.clone();
     let master =
         nodes.iter().find(|it| Some(&it.id) == node.master.as_ref()).and_then(|it| it.stats.as_ref());
-    let (own, theirs) = (&stats.safety, master.map(|it| &it.safety.settings));
+    let own = &stats.safety;
+    let theirs = master.map(|it| &it.safety.settings);
     for (name, value) in &own.settings {
         if let Some(other) = theirs.and_then(|all| all.get(name)).filter(|it| *it != value) {
             let command = if name.starts_with("tls-") {
@@ -103,7 +104,8 @@ pub fn related(nodes: &[Node]) -> Vec<Problem> {
         kinds.insert("successor", [own.recovered_at.as_str()].into());
     }
     let problem = |(kind, addresses): (&str, BTreeSet<&str>)| {
-        let (at, both) = (Vec::from_iter(addresses).join(" "), "TWO CLUSTERS MAY TAKE WRITES");
+        let at = Vec::from_iter(addresses).join(" ");
+        let both = "TWO CLUSTERS MAY TAKE WRITES";
         let choose =
             "stop the nodes of the one that applications must not use; after a drill, the recovered copy";
         let (what, remedy) = match kind {

@@ -151,7 +151,8 @@ fn service_port(node: &Node) -> Found {
 /// A replica copies all databases, but as master it lets clients select only as many as it is configured for.
 fn databases(node: &Node, nodes: &[Node]) -> Found {
     let count = |node: &Node| node.stats.as_ref().filter(|_| !node.is_witness)?.databases;
-    let (own, most) = (count(node)?, nodes.iter().filter_map(count).max()?);
+    let own = count(node)?;
+    let most = nodes.iter().filter_map(count).max()?;
     let directive = if node.is_of_replica_set { "databases" } else { "cluster-databases" };
     (own < most).then(|| {
         (
@@ -177,7 +178,8 @@ fn write_ack(node: &Node, nodes: &[Node]) -> Found {
 fn memory(node: &Node) -> Found {
     let stats = node.stats.as_ref()?;
     let percent = stats.memory_percent()?;
-    let (used, max) = (human_bytes(stats.used_memory), human_bytes(stats.maxmemory));
+    let used = human_bytes(stats.used_memory);
+    let max = human_bytes(stats.maxmemory);
     let what = match percent {
         _ if stats.evicts_keys || percent < MEMORY_PERCENT_MAX => return None,
         100.. => format!("memory is full ({used} of {max}): writes are refused"),
@@ -193,7 +195,8 @@ fn memory(node: &Node) -> Found {
 
 fn disk(node: &Node) -> Found {
     let stats = node.stats.as_ref()?;
-    let (free, needed) = (stats.disk_free_bytes?, stats.checkpoint_needs_bytes?);
+    let free = stats.disk_free_bytes?;
+    let needed = stats.checkpoint_needs_bytes?;
     // A node that takes no writes for this reason says so in its state.
     (free < needed && !matches!(node.state, NodeState::TakesNoWrites(_))).then(|| {
         let what = format!(
@@ -266,7 +269,8 @@ fn archive(node: &Node, nodes: &[Node]) -> Found {
             "give all nodes the same archive".to_owned(),
         ));
     }
-    let (used, max) = (human_bytes(own.backlog_bytes), human_bytes(own.backlog_max_bytes));
+    let used = human_bytes(own.backlog_bytes);
+    let max = human_bytes(own.backlog_max_bytes);
     let why = if own.error.is_empty() { String::new() } else { format!(" ({})", own.error) };
     let what = match own.state.as_str() {
         "behind" if node.master.is_some() => format!("it does not reach the archive{why}"),
@@ -332,7 +336,8 @@ fn archive_settings(node: &Node, nodes: &[Node]) -> Found {
             format!("archive-backlog {}", own.backlog_setting),
         ])
     };
-    let (own, all) = (settings(node)?, nodes.iter().filter_map(settings).collect::<Vec<_>>());
+    let own = settings(node)?;
+    let all = nodes.iter().filter_map(settings).collect::<Vec<_>>();
     let usual = all.iter().max_by_key(|one| all.iter().filter(|other| other == one).count())?;
     let (own, usual) = own.iter().zip(usual).find(|(own, usual)| own != usual)?;
     Some((

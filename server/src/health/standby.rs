@@ -35,7 +35,8 @@ pub fn backlog(node: &Node) -> Option<(String, String)> {
     let own = of(node).filter(|own| !own.slowest.is_empty())?;
     let is_full =
         own.backlog_bytes.saturating_mul(100) > own.backlog_max_bytes.saturating_mul(BACKLOG_PERCENT_MAX);
-    let (used, max) = (human_bytes(own.backlog_bytes), human_bytes(own.backlog_max_bytes));
+    let used = human_bytes(own.backlog_bytes);
+    let max = human_bytes(own.backlog_max_bytes);
     let what = match own.backlog_max_bytes {
         _ if !is_full && own.silent_s <= SILENT_S_MAX => return None,
         0 => "its standby needs a new copy: the log that it lacks is not kept".to_owned(),
@@ -59,7 +60,9 @@ pub fn unfenced(node: &Node) -> Option<(String, String)> {
 /// Why a source's master takes no writes, and what to do.
 pub fn closed(node: &Node) -> Option<(String, String)> {
     let own = &node.stats.as_ref()?.standby;
-    let (state, peer, address) = (&node.state, &own.peer, &node.address);
+    let state = &node.state;
+    let peer = &own.peer;
+    let address = &node.address;
     if own.role == "switching" {
         let remedy = format!(
             "nothing, if it ends in a moment; else {LOOK}. If {peer} is lost: holdfast standby promote --to {address}"

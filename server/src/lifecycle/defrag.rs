@@ -44,7 +44,8 @@ impl Defrag {
             while platform::monotonic_us() < deadline_us {
                 let Some(moved) = pass.step(node.store.slots()) else {
                     heap::purge();
-                    (self.pass, self.least_waste) = (None, waste_and_used(node).0);
+                    self.pass = None;
+                    self.least_waste = waste_and_used(node).0;
                     break;
                 };
                 node.stats.defrag_moves.add(moved as u64);
@@ -59,10 +60,12 @@ impl Defrag {
 
     /// Whether it is time for a look, and the data have changed since the last one.
     fn has_changes(&mut self, node: &Node) -> bool {
-        let (now_ms, lsn) = (platform::monotonic_ms(), node.store.log().positions().written_lsn());
+        let now_ms = platform::monotonic_ms();
+        let lsn = node.store.log().positions().written_lsn();
         let is_due = now_ms >= self.looked_ms + LOOK_MS && lsn != self.looked_lsn;
         if is_due {
-            (self.looked_ms, self.looked_lsn) = (now_ms, lsn);
+            self.looked_ms = now_ms;
+            self.looked_lsn = lsn;
         }
         is_due
     }

@@ -69,7 +69,8 @@ async fn until_replaced(cluster: &Handle, refusal: &mut Option<String>) -> Resul
     if successor_is_there(cluster).is_none() {
         return Err("this master has no replica that may take over".into());
     }
-    let (mut ask_ms, mut present_ms) = (now_ms(), now_ms());
+    let mut ask_ms = now_ms();
+    let mut present_ms = now_ms();
     while !cluster.is_replica() {
         if successor_is_there(cluster) == Some(true) {
             present_ms = now_ms();
@@ -94,7 +95,8 @@ async fn redirect_clients(node: &Node, mut redirected: u64) {
         platform::sleep_ms(CHECK_PERIOD_MS).await;
         let now_redirected = node.stats.redirections.get();
         if now_redirected != redirected {
-            (redirected, quiet_since_ms) = (now_redirected, now_ms());
+            redirected = now_redirected;
+            quiet_since_ms = now_ms();
         }
     }
 }

@@ -48,7 +48,8 @@ pub async fn expire_keys(node: Arc<Node>) {
     let mut last = SlotId::default();
     let mut rest_ms = EXPIRY_PERIOD_MS;
     let turn = node.turns.register();
-    let (mut followed, mut defrag) = (FollowedUsers::default(), Defrag::default());
+    let mut followed = FollowedUsers::default();
+    let mut defrag = Defrag::default();
     loop {
         platform::sleep_ms(std::mem::replace(&mut rest_ms, EXPIRY_PERIOD_MS)).await;
         followed.follow(&node).await;
@@ -82,7 +83,8 @@ fn expire_for_a_while(node: &Node, turn: &TurnState, scratch: &mut Scratch, slot
     turn.begin();
     let slots = if node.active_expiry() { slots } else { &[] };
     let has_time = || platform::monotonic_us() <= deadline_us && !turn.is_outdated();
-    let (events, mut last) = (Recorder::new(&node.config.snapshot()), SlotId::default());
+    let events = Recorder::new(&node.config.snapshot());
+    let mut last = SlotId::default();
     for &id in slots {
         last = id;
         while expired::delete_batch(node, id, scratch, events.as_ref()) == Batch::More && has_time() {}
@@ -100,7 +102,8 @@ fn expire_for_a_while(node: &Node, turn: &TurnState, scratch: &mut Scratch, slot
 
 /// Once a second: measures memory and rates, closes idle clients, and starts a checkpoint when one is due.
 pub async fn once_a_second(node: Arc<Node>) {
-    let (mut sampled_ms, mut was_busy) = (platform::monotonic_ms(), false);
+    let mut sampled_ms = platform::monotonic_ms();
+    let mut was_busy = false;
     loop {
         platform::sleep_ms(1000).await;
         assert!(
@@ -149,10 +152,12 @@ pub async fn once_a_second(node: Arc<Node>) {
 /// taking writes.
 pub async fn watch_files(node: Arc<Node>) {
     const THOROUGH_EVERY: u64 = 10;
-    let (mut before, mut repeats) = (None, 0);
+    let mut before = None;
+    let mut repeats = 0;
     for second in 1_u64.. {
         platform::sleep_ms(1000).await;
-        let (store, metadata) = (node.store.clone(), node.cluster.as_ref().map(|it| it.metadata_log()));
+        let store = node.store.clone();
+        let metadata = node.cluster.as_ref().map(|it| it.metadata_log());
         let is_thorough = before.is_some() || second.is_multiple_of(THOROUGH_EVERY);
         let looked = platform::spawn_blocking(move || {
             let found = store.missing_file(metadata.as_deref(), is_thorough)?;
@@ -187,7 +192,8 @@ pub async fn watch_files(node: Arc<Node>) {
 
 /// Measures memory and rates, `elapsed_ms` after the last time.
 fn sample(node: &Node, elapsed_ms: u64) {
-    let (stats, rates) = (&node.stats, &node.stats.rates);
+    let stats = &node.stats;
+    let rates = &node.stats.rates;
     node.sample_memory();
     stats.sample_over_memory(node.is_over_memory(&node.config.snapshot()), elapsed_ms);
     rates.commands.sample(stats.commands.get(), elapsed_ms);
@@ -210,7 +216,8 @@ fn keep_to_maxmemory(node: &Node) {
     const BUDGET_MS: u64 = 10;
     let config = node.config.snapshot();
     let began_ms = platform::monotonic_ms();
-    let (mut scratch, mut rng) = (Scratch::default(), platform::rng());
+    let mut scratch = Scratch::default();
+    let mut rng = platform::rng();
     while node.is_over_memory(&config)
         && !node.is_replica()
         && !node.store.log().positions().lacks_replicas()
@@ -241,7 +248,8 @@ pub async fn scrub(node: Arc<Node>) {
         let scrubbed = node.clone();
         // One step reads only 100 ms worth of bytes, so that a change of the rate takes effect soon.
         let step = move || {
-            let (store, max_bytes) = (&scrubbed.store, (rate / 10).max(1));
+            let store = &scrubbed.store;
+            let max_bytes = (rate / 10).max(1);
             match scrubbed.replication() {
                 Some(peers) => peers.with_byte_source(|from| store.scrub(max_bytes, from)),
                 None => store.scrub(max_bytes, &mut no_source),

@@ -18,7 +18,8 @@ const AWAITED_MS_MAX: u64 = 1000;
 
 /// Runs as long as the node does.
 pub async fn watch(node: Arc<Node>, workers: Arc<Workers>) {
-    let (mut unapplied, mut applying) = (None, None);
+    let mut unapplied = None;
+    let mut applying = None;
     // When the announced script began, and the tasks that announce it.
     let mut announced = None;
     loop {
@@ -45,7 +46,8 @@ pub async fn watch(node: Arc<Node>, workers: Arc<Workers>) {
 }
 
 fn announce(node: &Arc<Node>) -> JoinSet<()> {
-    let (mut tasks, number) = (JoinSet::new(), platform::rng().u64(..));
+    let mut tasks = JoinSet::new();
+    let number = platform::rng().u64(..);
     if let Some(set) = node.replica_set().filter(|_| !node.is_replica()) {
         for member in set.view().nodes.iter().filter(|member| !member.myself) {
             platform::spawn_in(&mut tasks, announce_long_script(node.clone(), member.record.id, number));

@@ -79,7 +79,8 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
     let parts = BusParts::new(Users::from_files(&config)?, &store);
     let (workers, queues) = Workers::new(1);
     let accepted = queues.into_iter().next().expect("there is one worker");
-    let (mut cluster, mut standalone) = (None, None);
+    let mut cluster = None;
+    let mut standalone = None;
     if snapshot.cluster_enabled {
         let bus = start::bus_config(&config, &parts.users, Default::default())?;
         let callbacks = start::server_callbacks(&parts, &config, workers.clone(), Arc::default());
@@ -128,15 +129,17 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
 
 /// Does the work of the archive thread. Short intervals and small sizes make its events frequent.
 async fn archive(node: Arc<Node>, objects: Arc<dyn Objects>) {
-    let (mut uploader, mut report) =
-        (Uploader::new(objects), Report { has_begun: true, ..Report::default() });
+    let mut uploader = Uploader::new(objects);
+    let mut report = Report { has_begun: true, ..Report::default() };
     let settings =
         Settings { delay_ms: 300, index_bytes: 4 << 20, is_backup: false, keep_ms: None, reading: 1 };
     let mut config = (**node.config.snapshot()).clone();
-    (config.archive, config.archive_delay) = ("simulated".to_owned(), 1);
+    config.archive = "simulated".to_owned();
+    config.archive_delay = 1;
     loop {
         node.store.set_needed_by_archive(Some(uploader.progress.archived.unwrap_or_default()), u64::MAX);
-        let (id, role) = (node.store.node_id(), || upload::role(&*node));
+        let id = node.store.node_id();
+        let role = || upload::role(&*node);
         if REPAIRS.with_borrow_mut(|asked| asked.remove(&id)) {
             uploader.repair();
         }

@@ -201,7 +201,8 @@ fn check(config: &Config, lacks_port: bool) -> Result<(), String> {
 fn share_scan_order(config: &Config) {
     const ROUNDS: NonZeroU32 = NonZeroU32::new(20_000).expect("not 0");
     if !config.cluster_secret.is_empty() {
-        let (secret, mut seed) = (config.cluster_secret.as_bytes(), [[0; 8]; 2]);
+        let secret = config.cluster_secret.as_bytes();
+        let mut seed = [[0; 8]; 2];
         pbkdf2::derive(
             pbkdf2::PBKDF2_HMAC_SHA256,
             ROUNDS,
@@ -217,7 +218,8 @@ fn share_scan_order(config: &Config) {
 fn watch(config: &Config) -> Result<Arc<Endpoints>, String> {
     let endpoints = Arc::new(Endpoints::default());
     if config.metrics_port != 0 {
-        let (port, shown) = (config.metrics_port, endpoints.clone());
+        let port = config.metrics_port;
+        let shown = endpoints.clone();
         let listeners = listener::bind(&config.metrics_bind, port, BUS_BACKLOG, "metrics-port")?;
         let hosts = metrics::KnownHosts::of(config);
         threads::spawn("metrics", move || block_on(metrics::serve(listeners, hosts, shown)))
@@ -289,7 +291,8 @@ fn open_store(
     secrets: &Secrets,
     certificates: &Certificates,
 ) -> Result<(Arc<Store>, Restart), StoreError> {
-    let (root, store_config) = (Path::new(&config.dir), store_config(config));
+    let root = Path::new(&config.dir);
+    let store_config = store_config(config);
     if !config.cluster_enabled {
         return Store::open(root, store_config);
     }
@@ -364,7 +367,8 @@ fn serve(
         let place = Place::of(kind, snapshot);
         place.open().map(|bound| (place, bound))
     };
-    let (own_ports, sentinel_port) = ([open(Kind::Plain)?, open(Kind::Tls)?], open(Kind::Sentinel)?);
+    let own_ports = [open(Kind::Plain)?, open(Kind::Tls)?];
+    let sentinel_port = open(Kind::Sentinel)?;
     let service_port = open(Kind::Service)?;
     // A trial bind: the port opens only once it has a target, but the start should fail now if it is in use.
     service_port.0.bind()?;
@@ -372,7 +376,8 @@ fn serve(
     let parts = BusParts::new(users, &store);
     let settings = if snapshot.cluster_enabled { None } else { without_cluster::load(&parts.users, &store)? };
     let (senders, receivers) = Workers::new(workers);
-    let (mut cluster, mut standalone) = (None, None);
+    let mut cluster = None;
+    let mut standalone = None;
     if snapshot.cluster_enabled {
         let bus = bus_config(&config, &parts.users, certificates)?;
         let callbacks = server_callbacks(&parts, &config, senders.clone(), shown.clone());
@@ -408,11 +413,13 @@ fn serve(
     threads::spawn("expiry", work).map_err(|error| format!("cannot start the expiry thread: {error}"))?;
     if snapshot.sentinel_port != 0 {
         // A thread of its own, so that unauthenticated Sentinel clients cannot delay data clients.
-        let (node, tls) = (node.clone(), tls.clone());
+        let node = node.clone();
+        let tls = tls.clone();
         threads::spawn("sentinel", move || block_on(sentinel::serve(node, sentinel_port, tls)))
             .map_err(|error| format!("cannot start the thread of sentinel-port: {error}"))?;
     }
-    let (endpoints, heartbeat) = (node.clone(), watchdog.watch_thread("main"));
+    let endpoints = node.clone();
+    let heartbeat = watchdog.watch_thread("main");
     let work = move || block_on(watchdog.feed_watchdog(endpoints));
     threads::spawn("watchdog", work)
         .map_err(|error| format!("cannot start the watchdog's thread: {error}"))?;
@@ -428,13 +435,16 @@ fn serve(
         tokio::spawn(housekeeping::watch_files(node.clone()));
         tokio::spawn(tls.clone().follow_files(node.clone()));
         for port in own_ports {
-            let (node, tls, workers) = (node.clone(), tls.clone(), senders.clone());
+            let node = node.clone();
+            let tls = tls.clone();
+            let workers = senders.clone();
             tokio::spawn(async move {
                 let accept = |bound, tls| listener::accept_on_all(&node, bound, tls, &workers);
                 ports::keep_open(&node, port, &tls, accept).await;
             });
         }
-        let (member, workers) = (node.clone(), senders.clone());
+        let member = node.clone();
+        let workers = senders.clone();
         tokio::spawn(async move {
             let accept = |_, tls| listener::accept_on_service_port(member.clone(), tls, workers.clone());
             ports::keep_open(&member, service_port, &tls, accept).await;
@@ -467,7 +477,8 @@ pub(crate) fn bus_config(
     users: &Arc<Users>,
     certificates: Certificates,
 ) -> Result<BusConfig, String> {
-    let (secrets, config) = (bus_settings::bus_secrets(config, users), &*config.snapshot().clone());
+    let secrets = bus_settings::bus_secrets(config, users);
+    let config = &*config.snapshot().clone();
     let is_open = users.table().default_user().is_open();
     let bus_port = config.bus_port()?;
     Ok(BusConfig {
@@ -494,7 +505,9 @@ pub(crate) fn server_callbacks(
     endpoints: Arc<Endpoints>,
 ) -> ServerCallbacks {
     let give_to_worker = listener::accept_nodes(workers);
-    let (channels, users, config) = (parts.channels.clone(), parts.users.clone(), config.shared());
+    let channels = parts.channels.clone();
+    let users = parts.users.clone();
+    let config = config.shared();
     let relatives = parts.relatives.clone();
     ServerCallbacks {
         hold_writes: hold_writes(&parts.pause),

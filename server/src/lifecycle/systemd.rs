@@ -113,7 +113,8 @@ impl WatchedThread {
             self.heartbeat.thread.get().map_or(0.0, |&thread| platform::thread_cpu_seconds(thread));
         let has_worked = cpu_seconds > self.cpu_seconds;
         if has_worked {
-            (self.cpu_seconds, self.worked_ms) = (cpu_seconds, now_ms);
+            self.cpu_seconds = cpu_seconds;
+            self.worked_ms = now_ms;
         }
         has_worked
     }
@@ -175,7 +176,8 @@ impl Watchdog {
             thread: Arc::default(),
             beat: self.interval.map(|interval| interval / BEATS_PER_INTERVAL),
         };
-        let (name, endpoints) = (name.to_owned(), heartbeat.clone());
+        let name = name.to_owned();
+        let endpoints = heartbeat.clone();
         self.threads.push(WatchedThread { name, heartbeat: endpoints, cpu_seconds: 0.0, worked_ms: now_ms });
         heartbeat
     }
@@ -184,7 +186,8 @@ impl Watchdog {
     /// needs a thread of its own: any other may have to wait for a slot that a long command has locked.
     pub async fn feed_watchdog(mut self, node: Arc<Node>) {
         let Some(interval) = self.interval else { return };
-        let (mut last, mut used_seconds) = (Finding::Well, 0.0);
+        let mut last = Finding::Well;
+        let mut used_seconds = 0.0;
         loop {
             // A replica applies long records on a thread that is not watched. An idle node uses much less
             // time.

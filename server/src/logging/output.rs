@@ -48,7 +48,8 @@ impl Output {
     /// # Errors
     /// When the system cannot start another thread.
     pub fn start(sink: Box<dyn Write + Send>) -> io::Result<Self> {
-        let ((queue, lines), backlog) = (sync_channel(QUEUED_LINES_MAX), Arc::<Backlog>::default());
+        let (queue, lines) = sync_channel(QUEUED_LINES_MAX);
+        let backlog = Arc::<Backlog>::default();
         let output = Self { queue, backlog: backlog.clone(), is_needed: false };
         threads::spawn("logging", move || write_lines(&lines, sink, &backlog)).map(|_| output)
     }

@@ -135,7 +135,8 @@ fn of_lone_node(node: &Node, own: Fields) -> Option<String> {
 
 fn json(cluster: ClusterState, copies: String, seen_by: String, events: Vec<ShownEvent>) -> Option<String> {
     let (verdict, headline) = summary::headline(&cluster);
-    let (version, archive) = (env!("CARGO_PKG_VERSION"), summary::archive(&cluster.nodes));
+    let version = env!("CARGO_PKG_VERSION");
+    let archive = summary::archive(&cluster.nodes);
     let standby = crate::health::standby::summary(&cluster.nodes);
     serde_json::to_string(&State {
         version,

@@ -38,7 +38,8 @@ pub struct KnownHosts(Vec<String>);
 impl KnownHosts {
     /// `metrics-hosts`, and the names that this node is known to have.
     pub fn of(config: &Config) -> Self {
-        let (machine, announced) = (platform::machine_name(), &config.cluster_announce_hostname);
+        let machine = platform::machine_name();
+        let announced = &config.cluster_announce_hostname;
         let own = ["localhost", &machine, announced, &config.cluster_announce_ip];
         let names = own.into_iter().chain(config.metrics_hosts.iter().map(String::as_str));
         Self(names.filter_map(host_of).collect())

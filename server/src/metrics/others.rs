@@ -40,7 +40,8 @@ impl Others {
         let mut silent: BTreeSet<NodeId> =
             cluster.view().nodes.iter().filter(|node| !node.myself).map(|node| node.record.id).collect();
         for &id in &silent {
-            let (cluster, kept) = (cluster.clone(), kept.remove(&id));
+            let cluster = cluster.clone();
+            let kept = kept.remove(&id);
             let asking = async move {
                 // Try the kept connection first. It is dead if the other node has restarted.
                 if let Some(connection) = kept
@@ -52,7 +53,8 @@ impl Others {
             };
             asked.spawn_local(platform::within_ms(ANSWER_MS_MAX, asking));
         }
-        let (mut answers, mut connections) = (BTreeMap::new(), BTreeMap::new());
+        let mut answers = BTreeMap::new();
+        let mut connections = BTreeMap::new();
         for (id, (fields, connection)) in asked.join_all().await.into_iter().flatten().flatten() {
             silent.remove(&id);
             answers.insert(id, fields);

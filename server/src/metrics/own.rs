@@ -38,10 +38,12 @@ impl Own {
             at_ms => at_ms.checked_sub(platform::monotonic_ms())?,
         };
         let reading = async {
-            let (turn, hangs_at_ms) = (self.turn.clone().lock_owned().await, self.hangs_at_ms.clone());
+            let turn = self.turn.clone().lock_owned().await;
+            let hangs_at_ms = self.hangs_at_ms.clone();
             hangs_at_ms.store(platform::monotonic_ms() + HANG_MS, Ordering::Relaxed);
             let work = move || {
-                let (_turn, result) = (turn, read());
+                let _turn = turn;
+                let result = read();
                 hangs_at_ms.store(0, Ordering::Relaxed);
                 result
             };

@@ -117,7 +117,9 @@ pub async fn accept_on_service_port(node: Arc<Node>, tls: Option<Tls>, workers: 
                 tracing::info!(port = config.service_port, tls = tls.is_some(), "service-port is open");
                 let mut accepting = JoinSet::new();
                 for bound in all {
-                    let (node, tls, workers) = (node.clone(), tls.clone(), workers.clone());
+                    let node = node.clone();
+                    let tls = tls.clone();
+                    let workers = workers.clone();
                     platform::spawn_in(&mut accepting, async move {
                         if let Err(error) = accept_as(&node, bound, tls.as_ref(), &workers, true).await {
                             tracing::error!(%error, "no more connections are accepted on service-port");
@@ -162,7 +164,8 @@ async fn accept_as(
         let has_room = platform::leaves_room_for(&stream, OWN_FILES);
         match ConnectedClient::admit(node, address, has_room) {
             Ok(()) => {
-                let (local, now_ms) = (stream.local_addr().unwrap_or(local), platform::wall_clock_ms());
+                let local = stream.local_addr().unwrap_or(local);
+                let now_ms = platform::wall_clock_ms();
                 let info = if is_service_port {
                     node.clients.connect_to_service(None, address, local, now_ms)
                 } else {

@@ -286,7 +286,8 @@ impl Settings {
         let config = builder.with_client_cert_verifier(verifier).with_single_cert(certificates, key);
         let mut config = config.map_err(|error| format!("tls-cert-file and tls-key-file: {error}"))?;
         // Disable TLS session resumption: it would admit a client whose certificate has expired since.
-        (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
         Ok(Arc::new(config))
     }
 }

@@ -419,8 +419,8 @@ impl Node {
     /// number are the epoch. The lowest bit distinguishes such a number from the numbers of the new master's
     /// other clients.
     pub fn next_queue_number(&self, client: &ClientInfo) -> u64 {
-        let (epoch, count) =
-            (self.store.log().epoch().number(), self.queue_numbers.fetch_add(1, Ordering::Relaxed));
+        let epoch = self.store.log().epoch().number();
+        let count = self.queue_numbers.fetch_add(1, Ordering::Relaxed);
         (epoch.0 << 44) | ((count << 1) % (1 << 44)) | u64::from(client.is_of_service_port)
     }
 

@@ -168,7 +168,8 @@ fn refuse(
     denial: Denial,
     place: Place,
 ) -> CommandError {
-    let (user, stats) = (&session.login.user.name, &node.stats);
+    let user = &session.login.user.name;
+    let stats = &node.stats;
     let explained = explain(user, subject, denial);
     let (reason, counter, why) = match denial {
         Denial::Command(_) | Denial::Rule(_) => ("command", &stats.denied_commands, explained.as_str()),
@@ -217,14 +218,16 @@ fn note(node: &Node, session: &Session, refused: Refused, command: &'static str)
 /// # Errors
 /// When there is no such user, it is off, or the password is wrong. The client then keeps its previous login.
 pub fn log_in(node: &Node, session: &mut Session, name: Option<&[u8]>, password: &[u8]) -> CommandResult {
-    let (is_sure, table) = (node.is_sure_of_users(), node.users.table());
+    let is_sure = node.is_sure_of_users();
+    let table = node.users.table();
     if name.is_none() && table.default_user().needs_no_password() {
         return Err(CommandError::Text(
             "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?".into(),
         ));
     }
     // Always hash the password, so that timing does not reveal which users exist.
-    let (name, hash) = (name.unwrap_or(DEFAULT.as_bytes()), hash_of(password));
+    let name = name.unwrap_or(DEFAULT.as_bytes());
+    let hash = hash_of(password);
     let Some(user) = table.get(name).filter(|user| user.accepts(&hash)) else {
         node.stats.wrong_passwords.add(1);
         refuse_login(node, session, name, "auth", b"AUTH");
@@ -237,7 +240,8 @@ pub fn log_in(node: &Node, session: &mut Session, name: Option<&[u8]>, password:
 /// Logs a client in as the first enabled user among `names`, which come from its verified certificate. If
 /// there is no such user, the client's login is unchanged.
 pub fn log_in_by_certificate(node: &Node, session: &mut Session, names: &[String]) {
-    let (is_sure, table) = (node.is_sure_of_users(), node.users.table());
+    let is_sure = node.is_sure_of_users();
+    let table = node.users.table();
     if let Some(user) = names.iter().find_map(|name| table.get(name.as_bytes()).filter(|user| user.is_on())) {
         session.log_in(&table, user, (!is_sure).then_some(Proof::Certificate));
     } else {

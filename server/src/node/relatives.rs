@@ -80,7 +80,8 @@ fn is_alive(view: &View, member: &NodeId) -> bool {
 
 /// Exchanges introductions. Returns the other node's if it is of a related cluster.
 pub async fn meet(node: &Node, mut connection: BusConnection) -> Option<Introduction> {
-    let (view, config) = (node.cluster.as_ref()?.view(), node.config.snapshot().clone());
+    let view = node.cluster.as_ref()?.view();
+    let config = node.config.snapshot().clone();
     let registry = Some(&view.registry).filter(|it| it.is_founded())?;
     let own = Introduction {
         cluster: registry.cluster,
@@ -100,7 +101,8 @@ pub async fn meet(node: &Node, mut connection: BusConnection) -> Option<Introduc
     platform::within_ms(ANSWER_MS, connection.writer.send(&body::encode(&own).ok()?)).await?.ok()?;
     let other: Introduction = body::decode(&next_body(&mut connection.reader, ANSWER_MS).await.ok()?).ok()?;
     let met = &mut node.relatives.state.lock().met;
-    let (before, relation) = (met.remove(&other.address), relation(&own, &other)?);
+    let before = met.remove(&other.address);
+    let relation = relation(&own, &other)?;
     if before.is_none_or(|it| it.0 != relation) {
         tracing::warn!(
             address = other.address,
@@ -119,7 +121,8 @@ fn addresses(
     known: &BTreeSet<SocketAddr>,
 ) -> Vec<(SocketAddr, Option<NodeId>)> {
     let view = cluster.view();
-    let (registry, me) = (&view.registry, view.routes.me);
+    let registry = &view.registry;
+    let me = view.routes.me;
     let mut all = BTreeMap::from_iter(known.iter().map(|address| (*address, None)));
     let votes = registry.voters.contains(&me);
     let lost =
@@ -155,8 +158,10 @@ async fn ask(node: Arc<Node>, address: SocketAddr, member: Option<NodeId>) -> Op
 /// Looks for relatives for as long as the node runs. It sends nothing while all members answer.
 pub async fn watch(node: Arc<Node>) {
     let Some(cluster) = &node.cluster else { return };
-    let (mut views, began_ms) = (cluster.view_changes(), platform::monotonic_ms());
-    let (mut known, mut asked) = (BTreeSet::new(), 0);
+    let mut views = cluster.view_changes();
+    let began_ms = platform::monotonic_ms();
+    let mut known = BTreeSet::new();
+    let mut asked = 0;
     loop {
         let view = cluster.view();
         if let Some(from) = view.registry.fenced_by().cloned()

@@ -103,10 +103,13 @@ impl Node {
         if done != Err(RunAgain::SearchTooLong.into()) {
             return done;
         }
-        let ((sender, found), (is_running, running)) = (oneshot::channel(), watch::channel(()));
-        let (node, protocol) = (self.clone(), call.reply.protocol());
+        let (sender, found) = oneshot::channel();
+        let (is_running, running) = watch::channel(());
+        let node = self.clone();
+        let protocol = call.reply.protocol();
         let arguments = Vec::from_iter(call.arguments.iter().map(|word| word.to_vec()));
-        let (is_cancelled, mut request) = (Arc::new(AtomicBool::new(false)), Vec::new());
+        let is_cancelled = Arc::new(AtomicBool::new(false));
+        let mut request = Vec::new();
         write_request(&mut request, call.arguments);
         let search = LongSearch {
             history,
@@ -118,7 +121,8 @@ impl Node {
         };
         session.long_search = Some(Box::new(search));
         platform::spawn(async move {
-            let (_permit, own) = (node.search_threads.acquire().await, node.clone());
+            let _permit = node.search_threads.acquire().await;
+            let own = node.clone();
             let search = move || own.search_at_length(&arguments, protocol, run, &is_cancelled);
             if !sender.is_closed()
                 && let Ok(found) = platform::spawn_blocking(search).await
@@ -138,7 +142,9 @@ impl Node {
         is_cancelled: &AtomicBool,
     ) -> Found {
         let began_ns = platform::monotonic_ns();
-        let (mut scratch, mut bytes, prefixes) = (Scratch::default(), Vec::new(), RefCell::new(Vec::new()));
+        let mut scratch = Scratch::default();
+        let mut bytes = Vec::new();
+        let prefixes = RefCell::new(Vec::new());
         // Others then wait as for a long script, without blocking their threads.
         let long_work = OnceCell::new();
         let before_excluding = || _ = long_work.get_or_init(|| self.scripts.begin_long_work());
@@ -203,7 +209,8 @@ impl Node {
             0 => u64::MAX,
             most => most.saturating_sub(self.all_memory_bytes()),
         };
-        let (indexes, room_bytes) = (&*self.indexes, self.room_for_indexes());
+        let indexes = &*self.indexes;
+        let room_bytes = self.room_for_indexes();
         run(&mut SearchContext { call, indexes, room_bytes, free_bytes, origin, limit, check_prefix })
     }
 
@@ -212,7 +219,8 @@ impl Node {
         /// The clock is read after so many keys. A simulation's clock stands still, so it does only that
         /// many.
         const KEYS_AT_ONCE: usize = 1024;
-        let (now_ms, deadline_us) = (platform::wall_clock_ms(), platform::monotonic_us() + budget_us);
+        let now_ms = platform::wall_clock_ms();
+        let deadline_us = platform::monotonic_us() + budget_us;
         self.indexes.drop_idle_cursors(now_ms);
         let room_bytes = self.room_for_indexes();
         let is_due = || self.store.is_complete() && self.indexes.has_unbuilt(room_bytes);

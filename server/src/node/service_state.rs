@@ -161,7 +161,8 @@ impl Departures {
     pub fn record(&self, epoch: Epoch, id: u64) {
         let (newest, ids) = &mut *self.0.lock();
         if epoch > *newest {
-            (*newest, *ids) = (epoch, BTreeSet::new());
+            *newest = epoch;
+            *ids = BTreeSet::new();
         }
         ids.extend((epoch == *newest).then_some(id));
     }

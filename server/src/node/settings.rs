@@ -87,7 +87,8 @@ impl Node {
     /// In a replica set: this member's own address, for a tool that has come through a `service-port`. The
     /// host is empty until the member has met another one.
     pub fn member_address(&self) -> Option<String> {
-        let (view, config) = (self.replica_set()?.view(), self.config.snapshot());
+        let view = self.replica_set()?.view();
+        let config = self.config.snapshot();
         let own = &view.node(view.routes.me)?.record.address;
         let has_tls = config.tls_port != 0;
         // Certificates are issued for names.

@@ -184,7 +184,8 @@ impl Node {
         // Without replicas it would refuse every write.
         Arc::make_mut(&mut entries).remove("min-replicas-to-write");
         let mut state = self.shared_settings.lock();
-        (state.of_cluster, state.is_attached) = (Some(entries), true);
+        state.of_cluster = Some(entries);
+        state.is_attached = true;
         drop(state);
         self.follow_shared_settings();
     }
@@ -220,7 +221,8 @@ impl Node {
 
     /// The edit that stores these values.
     pub fn edit_for(&self, values: impl IntoIterator<Item = (&'static str, String)>) -> Edit {
-        let (mut stored, mut edit) = (self.stored_settings(), Edit::new());
+        let mut stored = self.stored_settings();
+        let mut edit = Edit::new();
         for (name, value) in values {
             let configured = self.config.configured_value(name).filter(|it| *it != value);
             edit.extend(configured.as_ref().and_then(|it| with_mark(&stored, OVERRIDDEN, name, it)));
@@ -287,7 +289,8 @@ impl Node {
 
     /// Compares this node's file with the stored settings, once after a start or a join.
     async fn compare_file(&self) -> CommandResult {
-        let (stored, mut edit) = (self.stored_settings(), Edit::new());
+        let stored = self.stored_settings();
+        let mut edit = Edit::new();
         if let Some(cluster) = &self.cluster {
             let registry = cluster.view().registry.clone();
             // A replica set that has grown from a lone node has the id of that node's shard.
@@ -371,7 +374,8 @@ pub async fn follow(node: Arc<Node>) {
     };
     // Apart from that, because a proposal may wait for seconds.
     let reporting = async {
-        let (mut views, mut compared_in) = (cluster.view_changes(), None);
+        let mut views = cluster.view_changes();
+        let mut compared_in = None;
         loop {
             let id = cluster.view().registry.cluster;
             if node.has_caught_up(cluster) {

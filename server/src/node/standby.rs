@@ -69,7 +69,8 @@ impl Node {
 
     /// Writes the fields of INFO about standbys, with one call of `field` for each.
     pub fn describe_standby(&self, field: &mut impl FnMut(&str, Arguments<'_>)) {
-        let (Notes { role, progress, needs, .. }, now_ms) = (self.standby_notes(), platform::wall_clock_ms());
+        let Notes { role, progress, needs, .. } = self.standby_notes();
+        let now_ms = platform::wall_clock_ms();
         if !role.standing.takes_writes() {
             let name = match role.standing.phase {
                 Phase::Open => "switching",

@@ -106,9 +106,12 @@ async fn use_level(node: &Node, level: FormatLevel) -> Result<(), String> {
 /// Keeps a member at its cluster's format level. A cluster that forms around this node gets the newest.
 pub async fn follow(node: Arc<Node>) {
     let Some(cluster) = &node.cluster else { return };
-    let (mut views, mut unformed, mut has_failed) = (cluster.view_changes(), None, false);
+    let mut views = cluster.view_changes();
+    let mut unformed = None;
+    let mut has_failed = false;
     loop {
-        let (registry, slots) = (cluster.view().registry.clone(), node.store.slots());
+        let registry = cluster.view().registry.clone();
+        let slots = node.store.slots();
         if registry.is_founded() && registry.format_level != slots.format_level() {
             if let Err(error) = use_level(&node, registry.format_level).await {
                 if !std::mem::replace(&mut has_failed, true) {

@@ -87,7 +87,8 @@ async fn in_registry<T>(
     cluster: &Handle,
     edited: impl Fn(Option<&UserRules>) -> CommandResult<(UserRules, T)>,
 ) -> CommandResult<Changed<T>> {
-    let (failed, began_ms) = (|text: String| CommandError::Text(text.into()), platform::monotonic_ms());
+    let failed = |text: String| CommandError::Text(text.into());
+    let began_ms = platform::monotonic_ms();
     loop {
         let stored = cluster.view().registry.users.clone();
         let (rules, value) = edited((stored.version > 0).then_some(&*stored.rules))?;
@@ -137,7 +138,8 @@ fn append<T>(
         LogHealth::Good => {}
         health => return Err(CommandError::misconf(&health)),
     }
-    let (slot, mut scratch) = (SlotId::default(), Scratch::default());
+    let slot = SlotId::default();
+    let mut scratch = Scratch::default();
     let mut held = node.store.lock(&[slot], platform::wall_clock_ms(), &mut scratch);
     if !held.may_change() {
         return Ok(None);
@@ -171,7 +173,8 @@ impl Node {
     /// now. The node must have caught up with its cluster.
     pub(super) async fn report_logins(&self, cluster: &Handle) -> bool {
         let view = cluster.view();
-        let (node, registry) = (view.routes.me, &view.registry);
+        let node = view.routes.me;
+        let registry = &view.registry;
         match self.users.logins_to_report(registry) {
             Some(logins) if registry.users.passwords.of_member(node) != &logins => {
                 cluster.propose(Change::ReportLogins { node, logins }).await.is_ok()
@@ -249,7 +252,8 @@ impl FollowedUsers {
     /// Picks up changes of the users, and wakes idle clients to recheck theirs. A lone node reloads the users
     /// from its log.
     pub async fn follow(&mut self, node: &Node) {
-        let (slots, users) = (node.store.slots(), &node.users);
+        let slots = node.store.slots();
+        let users = &node.users;
         let of_log = slots.system_version();
         // The log of a member's directory may have the users from before its cluster.
         let is_alone = node.cluster.is_none() && !node.is_replica() && !node.is_attached();

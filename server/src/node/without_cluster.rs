@@ -31,8 +31,8 @@ const DETACHING: &str = "detaching";
 /// Why a lone node's record cannot be read, or the registry that an interrupted REPLICAOF NO ONE needs.
 pub fn load(users: &Users, store: &Store) -> Result<Option<Arc<Entries>>, String> {
     let saved = || password_file::load(store.directory().root());
-    let (is_of_a_member, mark) =
-        (Standalone::is_of_a_member(store), store.directory().root().join(DETACHING));
+    let is_of_a_member = Standalone::is_of_a_member(store);
+    let mark = store.directory().root().join(DETACHING);
     if !is_of_a_member && !files::exists(&mark).map_err(|error| format!("{}: {error}", mark.display()))? {
         users.go_alone(saved()?);
         return Ok(None);
@@ -68,8 +68,10 @@ pub async fn detach(node: Arc<Node>, standalone: Arc<Standalone>) -> Result<(), 
     if !node.is_replica() {
         return finish_detaching(&node).await;
     }
-    let (record, store) = (node.users.record_to_go_alone(), node.store.clone());
-    let (saved, has_registry) = (record.clone(), node.is_attached());
+    let record = node.users.record_to_go_alone();
+    let store = node.store.clone();
+    let saved = record.clone();
+    let has_registry = node.is_attached();
     let detached = platform::spawn_blocking(move || {
         password_file::save(store.directory().root(), saved)?;
         if has_registry {

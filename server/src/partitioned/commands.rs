@@ -58,7 +58,8 @@ pub fn command(
     let args: Vec<Vec<u8>> = arguments.iter().map(|word| word.to_vec()).collect();
     // The reply waits for this LSN, because the reply reveals that the key had this directory.
     let point = data.reply_point();
-    let (masters, protocol) = (Caller::new(node.clone(), coordinator.clone()), session.protocol);
+    let masters = Caller::new(node.clone(), coordinator.clone());
+    let protocol = session.protocol;
     let turn = (kind == Kind::Pop).then(|| coordinator.turn_to_pop(directory.id));
     let mut rng = Rng::with_seed(rng.u64(..));
     Ok(Next::AnswerLater(Box::pin(async move {
@@ -237,7 +238,8 @@ async fn by_member<M: Masters>(
         let part = set.directory.part_of(args[args.len() - 1]);
         parts.entry(part).or_insert_with(|| owned(&options)).extend(owned(args));
     }
-    let (name, may_repeat) = (id.spec().name, !id.spec().has(Flag::Write));
+    let name = id.spec().name;
+    let may_repeat = !id.spec().has(Flag::Write);
     let asks = parts.iter().map(|(part, args)| set.ask(*part, &[name], args, may_repeat));
     let answers = set.masters.ask_all(asks.collect()).await?;
     match &answers[..] {
@@ -284,7 +286,8 @@ async fn rank<M: Masters>(
     reverse: bool,
     protocol: Protocol,
 ) -> CommandResult<Vec<u8>> {
-    let (member, with_score) = (args[2], args.len() > 3);
+    let member = args[2];
+    let with_score = args.len() > 3;
     let ask = set.ask(set.directory.part_of(member), &["ZSCORE"], &[member.to_vec()], true);
     let text = match set.masters.ask_one(ask).await? {
         Answer::Bulk(text) => text,
@@ -340,7 +343,8 @@ async fn range_of_ranks<M: Masters>(
         (Ok(start), Err(_)) if stop == -1 => (start, u64::MAX),
         (Err(_), Err(_)) => {
             // Both indexes count from the end of the set, so it is read from there.
-            let (first, end) = (stop.unsigned_abs() - 1, start.unsigned_abs());
+            let first = stop.unsigned_abs() - 1;
+            let end = start.unsigned_abs();
             let mut found = set.select(Span::all(!down), first, end.saturating_sub(first)).await?;
             found.reverse();
             return Ok(found);
@@ -367,7 +371,8 @@ async fn remove_ranks<M: Masters>(
     if ranks.is_empty() {
         return nothing();
     }
-    let (mut low, mut high) = (Place::First.to_word(), Place::Last.to_word());
+    let mut low = Place::First.to_word();
+    let mut high = Place::Last.to_word();
     if ranks.start > 0 {
         let first = set.select(Span::all(false), ranks.start as u64, 1).await?;
         let Some(first) = first.first() else { return nothing() };
@@ -434,7 +439,9 @@ async fn take_first<M: Masters>(
         set.ask(*part, &["HF.PART", "TAKE"], &args.collect::<Vec<_>>(), false)
     };
     let answers = set.masters.ask(parts.iter().map(take).collect()).await;
-    let (mut taken, mut failed, is_empty) = (Vec::new(), None, parts.is_empty());
+    let mut taken = Vec::new();
+    let mut failed = None;
+    let is_empty = parts.is_empty();
     for (entries, answer) in parts.into_values().zip(answers) {
         match answer {
             Ok(Answer::Array(samples)) => {
@@ -461,7 +468,8 @@ async fn random<M: Masters>(
     rng: &mut Rng,
 ) -> CommandResult<Vec<u8>> {
     let sample = options.first().map(|count| sample_size(count)).transpose()?;
-    let (with_scores, lengths) = (options.len() > 1, lengths(set).await?);
+    let with_scores = options.len() > 1;
+    let lengths = lengths(set).await?;
     let length = lengths.iter().sum::<u64>() as usize;
     let wanted = sample.map_or(1, |sample| sample.count);
     let found = match sample {
@@ -495,7 +503,8 @@ async fn members_at<M: Masters>(
 ) -> CommandResult<Vec<Entry>> {
     let mut parts: BTreeMap<usize, Vec<Vec<u8>>> = BTreeMap::new();
     for place in places {
-        let (mut part, mut rank) = (0, place as u64);
+        let mut part = 0;
+        let mut rank = place as u64;
         while rank >= lengths[part] {
             rank -= lengths[part];
             part += 1;

@@ -78,7 +78,8 @@ impl<'a> Curve<'a> {
             return (most as f64, 0.0, 0.0);
         }
         let least = next.checked_sub(1).map_or(self.outside, |before| self.samples[before].1 + 1).min(most);
-        let (least, most) = (least as f64, most as f64);
+        let least = least as f64;
+        let most = most as f64;
         // Beyond the first or last sample, extrapolate from the two nearest samples.
         let nearest = next.clamp(1, self.samples.len().max(2) - 1);
         if let Some([(one, before), (other, after)]) = self.samples.get(nearest - 1..=nearest)
@@ -100,10 +101,14 @@ impl<'a> Curve<'a> {
 
 /// Estimates the number of members of the whole set before this place.
 fn locate<'a>(curves: &[Curve<'_>], place: Scored<'a>, down: bool, by_score: bool) -> Beginning<'a> {
-    let (mut expected, mut variance, mut unknown) = (0.0, 0.0, 0.0);
+    let mut expected = 0.0;
+    let mut variance = 0.0;
+    let mut unknown = 0.0;
     for curve in curves {
         let found = curve.locate(place, down, by_score);
-        (expected, variance, unknown) = (expected + found.0, variance + found.1, unknown + found.2);
+        expected = expected + found.0;
+        variance = variance + found.1;
+        unknown = unknown + found.2;
     }
     Beginning { place, expected, margin: unknown + DEVIATIONS * f64::sqrt(variance) }
 }
@@ -123,8 +128,8 @@ pub fn last_beginning<'a>(
     let is_early = |found: &Beginning<'_>| found.expected + found.margin <= position as f64;
     let next = samples.partition_point(|sample| is_early(&locate(curves, *sample, down, by_score)));
     let mut best = locate(curves, samples[next.checked_sub(1)?], down, by_score);
-    let (mut near, mut far) =
-        (best.place.score, samples.get(next).map_or(best.place.score, |next| next.score));
+    let mut near = best.place.score;
+    let mut far = samples.get(next).map_or(best.place.score, |next| next.score);
     for _ in 0..HALVINGS {
         let score = (near + far) / 2.0;
         if score == near || !score.is_finite() {
@@ -132,7 +137,8 @@ pub fn last_beginning<'a>(
         }
         let found = locate(curves, Scored { member: b"", score }, down, by_score);
         if is_early(&found) {
-            (near, best) = (score, found);
+            near = score;
+            best = found;
         } else {
             far = score;
         }

@@ -104,7 +104,8 @@ impl<'s> Sections<'s> {
         down: bool,
     ) -> CommandResult<Self> {
         let place = |word| Place::from_word(word).ok_or(CommandError::Syntax);
-        let (low, high) = (place(low)?, place(high)?);
+        let low = place(low)?;
+        let high = place(high)?;
         let mut sections = Vec::with_capacity(keys.len());
         for key in keys {
             if let Some(set) = data.sorted_set(key)? {
@@ -141,7 +142,8 @@ impl<'s> Sections<'s> {
     /// A list of the first `limit` members, in the order of reading. It ends earlier when it becomes too
     /// long.
     fn first(&self, limit: usize) -> Vec<u8> {
-        let (mut list, mut left) = (Vec::new(), limit.min(READ_TOGETHER_MAX));
+        let mut list = Vec::new();
+        let mut left = limit.min(READ_TOGETHER_MAX);
         let show = |member: Scored<'_>| {
             member.write(&mut list);
             left = left.saturating_sub(1);

@@ -74,7 +74,8 @@ pub fn create(
     if data.get(&key).is_some() {
         return Err(refused("BUSYKEY Target key name already exists."));
     }
-    let (database, id) = (data.database(), SetId(rng.u128(..)));
+    let database = data.database();
+    let id = SetId(rng.u128(..));
     let masters = Caller::new(node.clone(), coordinator.clone());
     Ok(Next::ok_later(session.protocol, async move {
         match name {
@@ -146,7 +147,8 @@ pub(super) async fn name_set(
     key: &[u8],
     directory: Directory,
 ) -> CommandResult {
-    let (database, member) = (database.0.to_string(), directory.to_member());
+    let database = database.0.to_string();
+    let member = directory.to_member();
     let args = [b"HF.PART", &b"CREATE"[..], key, database.as_bytes(), &member];
     masters.ask_one(Ask::creating(SlotId::from_key(key), &args)).await.map(|_| ())
 }
@@ -185,7 +187,8 @@ pub(super) async fn close_parts(
 
 /// Deletes the parts of sets that have ended. Runs for as long as the node.
 pub async fn delete_ended_sets(node: Arc<Node>, coordinator: Rc<Coordinator>) {
-    let (mut names, mut pause_ms) = (Names::default(), SEARCH_MS);
+    let mut names = Names::default();
+    let mut pause_ms = SEARCH_MS;
     loop {
         platform::sleep_ms(pause_ms).await;
         let began_ms = platform::monotonic_ms();
@@ -222,7 +225,8 @@ pub(super) async fn delete_if_ended(
         Answer::Array(answers) => answers,
         answer => vec![answer],
     };
-    let (mut deleted, mut closed) = (Vec::new(), Ok(()));
+    let mut deleted = Vec::new();
+    let mut closed = Ok(());
     for ((set, set_key), answer) in sets.iter().zip(&set_keys).zip(answers) {
         if answer == Answer::Integer(1) {
             closed = close_parts(masters, *set, 0..set.parts).await;
@@ -245,7 +249,9 @@ type Names = BTreeMap<SetId, (DatabaseId, Box<[u8]>)>;
 /// The sets that no key names any more, grouped by the slot in which they were created. Searches only this
 /// master's slots.
 async fn ended_sets(node: &Node, names: &mut Names) -> Vec<(SlotId, Vec<Directory>)> {
-    let (slots, mut ended, mut searched) = (node.store.slots(), Vec::new(), 0);
+    let slots = node.store.slots();
+    let mut ended = Vec::new();
+    let mut searched = 0;
     if slots.counts_of(DatabaseId::PARTS).0 == 0 || node.is_replica() || slots.refuses_writes() {
         return ended;
     }

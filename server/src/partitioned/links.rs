@@ -109,7 +109,8 @@ impl Link {
     /// Sends `count` encoded requests.
     pub fn send(&self, bytes: Vec<u8>, count: usize) -> Answers {
         let (answers, answered) = oneshot::channel();
-        let (waiting, length) = (self.waiting_bytes.get(), bytes.len());
+        let waiting = self.waiting_bytes.get();
+        let length = bytes.len();
         if waiting == 0 || waiting + length <= WAITING_BYTES_MAX {
             self.waiting_bytes.set(waiting + length);
             let waiter =
@@ -189,7 +190,8 @@ async fn send(
         // became ready meanwhile. An idle worker returns at once. The busier it is, the more requests share a
         // frame.
         tokio::task::yield_now().await;
-        let (mut frame, mut waiters) = (Vec::new(), Vec::new());
+        let mut frame = Vec::new();
+        let mut waiters = Vec::new();
         let mut next = Some(first);
         while let Some(Batch { bytes, count, waiter }) = next {
             // Nothing is sent for a client that has disconnected.
@@ -223,7 +225,8 @@ async fn receive_until_silent(
     unanswered: &Unanswered,
     silence_ms: impl Fn() -> u64,
 ) -> Option<End> {
-    let (mut received_bytes, mut heard_ms) = (reader.received_bytes(), platform::monotonic_ms());
+    let mut received_bytes = reader.received_bytes();
+    let mut heard_ms = platform::monotonic_ms();
     loop {
         let limit_ms = silence_ms();
         let check_ms = (limit_ms / 10).min(CHECK_MS_MAX);
@@ -253,7 +256,8 @@ async fn receive(reader: &mut FrameReader<impl AsyncRead + Unpin>, unanswered: &
             }
         };
         let Some(waiters) = unanswered.borrow_mut().pop_front() else { return End::GivenUp };
-        let (mut unread, mut is_readable) = (&frame[..], true);
+        let mut unread = &frame[..];
+        let mut is_readable = true;
         for (count, waiter) in waiters {
             // After an unreadable answer, the rest are `Unknown`, not `Unsent`: all requests of the frame
             // have run.

@@ -77,7 +77,8 @@ pub fn hook_into(node: &Arc<Node>, scratch: &mut RunScratch) {
 }
 
 fn connect(node: &Arc<Node>, scratch: &mut RunScratch) -> Rc<Coordinator> {
-    let (coordinator, parts) = (Rc::<Coordinator>::default(), PartServer::new(node.clone()));
+    let coordinator = Rc::<Coordinator>::default();
+    let parts = PartServer::new(node.clone());
     coordinator.set_own_parts(parts.clone());
     scratch.set_partitioned(Rc::new(ForClients { coordinator: coordinator.clone(), parts }));
     coordinator

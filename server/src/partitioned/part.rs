@@ -72,7 +72,8 @@ fn part(context: &mut DataContext<'_, '_>) -> CommandResult {
     let key = arguments[2];
     match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[3..]) {
         (b"range", &[low, high, direction, skip, limit]) => {
-            let (skip, limit) = (count(skip)?, count(limit)?);
+            let skip = count(skip)?;
+            let limit = count(limit)?;
             range(
                 data.sorted_set(key)?,
                 reply,
@@ -87,7 +88,8 @@ fn part(context: &mut DataContext<'_, '_>) -> CommandResult {
         (b"nth", ranks) => nth(data.sorted_set(key)?, reply, ranks),
         (b"take", members) => take(data, reply, key, members),
         (b"remove", &[low, high]) => {
-            let (low, high) = (place(low)?, place(high)?);
+            let low = place(low)?;
+            let high = place(high)?;
             let ranks = data.sorted_set(key)?.map_or(0..0, |set| low.rank(set)..high.rank(set));
             let ranks = ranks.start..ranks.end.max(ranks.start);
             remove_ranks(data, key, ranks.clone())?;
@@ -204,7 +206,8 @@ fn create(
     member: &[u8],
     databases: Databases,
 ) -> CommandResult {
-    let (database, slot) = (databases.parse_id(database)?, SlotId::from_key(key));
+    let database = databases.parse_id(database)?;
+    let slot = SlotId::from_key(key);
     let directory = Directory::for_member(member).ok_or(CommandError::Syntax)?;
     data.select(database);
     if data.keyspace(key).is_expired(key, data.now_ms()) {
@@ -212,7 +215,8 @@ fn create(
             .inspect_err(|_| data.select(DatabaseId::PARTS))?;
     }
     let value = data.peek(key);
-    let (is_free, is_done) = (value.is_none(), Directory::from_value(value) == Some(directory));
+    let is_free = value.is_none();
+    let is_done = Directory::from_value(value) == Some(directory);
     if !is_done && !directory.is_alias {
         // The `set:` key may exist already, after a restore or when the request is repeated.
         data.select(DatabaseId::PARTS);
@@ -236,7 +240,8 @@ fn create(
     }
     data.select(DatabaseId::PARTS);
     if is_free && !directory.is_alias {
-        let (key, value) = (directory.id.set_key(slot), directory.parts as i64);
+        let key = directory.id.set_key(slot);
+        let value = directory.parts as i64;
         data.mutate(&Mutation::SetInteger { key: key.into(), value })?;
     }
     if is_free || is_done {

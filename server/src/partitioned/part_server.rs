@@ -88,7 +88,8 @@ impl PartServer {
         });
         let mut scratch = RunScratch::new(&node);
         scratch.set_partitioned(Rc::new(ForNodes));
-        let (scratch, asker) = (RefCell::new(scratch), node.clients.unlisted());
+        let scratch = RefCell::new(scratch);
+        let asker = node.clients.unlisted();
         Rc::new(Self { node, scratch, asker, log_moved })
     }
 
@@ -152,7 +153,8 @@ impl PartServer {
         let mut session = Session::new(self.asker.clone(), Login::for_node());
         session.select(DatabaseId::PARTS);
         let era = self.node.store.log().positions().era();
-        let (mut output, mut at) = (Output::default(), 0);
+        let mut output = Output::default();
+        let mut at = 0;
         self.run_for_a_while(&mut session, requests, &mut at, &mut output)?;
         while at < requests.len() {
             // The worker's clients go first.
@@ -175,7 +177,8 @@ impl PartServer {
         let mut scratch = self.scratch.borrow_mut();
         scratch.begin_turn();
         let turn_state = scratch.turn_state.clone();
-        let (mut parser, limits) = (RequestParser::default(), scratch.request_limits(session));
+        let mut parser = RequestParser::default();
+        let limits = scratch.request_limits(session);
         while *at < requests.len() && !scratch.is_long() {
             let request = parser.next(requests, at, &limits).ok().flatten()?;
             let start = output.bytes.len();
@@ -244,7 +247,8 @@ impl OwnParts for Rc<PartServer> {
             if !this.is_acknowledged(&replies, timeout_ms(&this.node)).await {
                 return Err(Lost::Unknown);
             }
-            let (mut answers, mut unread) = (Vec::new(), &replies.bytes[..]);
+            let mut answers = Vec::new();
+            let mut unread = &replies.bytes[..];
             while !unread.is_empty() {
                 answers.push(Answer::read(&mut unread).ok_or(Lost::Unknown)?);
             }

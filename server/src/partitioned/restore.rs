@@ -113,7 +113,8 @@ pub fn command(
     check_length(context.arguments)?;
     check_support(node)?;
     let DataContext { arguments, data, .. } = context;
-    let (key, database) = (arguments[1].to_vec(), data.database());
+    let key = arguments[1].to_vec();
+    let database = data.database();
     let step = Step::parse(&arguments[2..], Directory::from_value(data.peek(&key)))?;
     let masters = Caller::new(node.clone(), coordinator.clone());
     Ok(Next::ok_later(session.protocol, async move { step.run(&masters, database, &key).await }))

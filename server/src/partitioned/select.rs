@@ -293,7 +293,8 @@ impl<M: Masters> PartitionedSet<'_, M> {
     /// Reads from the start of the span. About `expected` members exist there, and at most `count` are
     /// wanted.
     async fn read(&self, start: &Start, expected: u64, count: u64) -> CommandResult<Step> {
-        let (span, parts) = (&start.span, self.directory.parts);
+        let span = &start.span;
+        let parts = self.directory.parts;
         let wanted = (start.skip_max + start.reserve + expected) as usize;
         let mut is_long = wanted > READ_TOGETHER_MAX;
         if !is_long {

@@ -62,8 +62,9 @@ fn date_and_time(text: &str) -> Option<u64> {
         None => (text, None),
     };
     let mut parts = date.splitn(3, '-');
-    let (year, month, day) =
-        (number(parts.next()?, 4)?, number(parts.next()?, 2)?, number(parts.next()?, 2)?);
+    let year = number(parts.next()?, 4)?;
+    let month = number(parts.next()?, 2)?;
+    let day = number(parts.next()?, 2)?;
     let date = NaiveDate::from_ymd_opt(year as i32, month as u32, day as u32)?;
     let midnight_ms = u64::try_from(date.and_hms_opt(0, 0, 0)?.and_utc().timestamp_millis()).ok()?;
     let Some(time) = time else { return Some(midnight_ms) };
@@ -84,7 +85,8 @@ fn without_zone(time: &str) -> Option<(&str, i64)> {
     }
     let Some(at) = time.find(['+', '-']) else { return Some((time, 0)) };
     let (hours, minutes) = time[at + 1..].split_once(':')?;
-    let (hours, minutes) = (number(hours, 2)?, number(minutes, 2)?);
+    let hours = number(hours, 2)?;
+    let minutes = number(minutes, 2)?;
     if hours > 23 || minutes > 59 {
         return None;
     }
@@ -95,7 +97,8 @@ fn without_zone(time: &str) -> Option<(&str, i64)> {
 /// Milliseconds since midnight, from `22:00`, `22:00:05` or `22:00:05.25`.
 fn in_day_ms(time: &str) -> Option<u64> {
     let mut parts = time.splitn(3, ':');
-    let (hours, minutes) = (number(parts.next()?, 2)?, number(parts.next()?, 2)?);
+    let hours = number(parts.next()?, 2)?;
+    let minutes = number(parts.next()?, 2)?;
     let (seconds, fraction) = match parts.next() {
         Some(seconds) => seconds.split_once('.').unwrap_or((seconds, "0")),
         None => ("00", "0"),

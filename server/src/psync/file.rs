@@ -79,9 +79,11 @@ pub fn make_file(
             RdbFormat::Valkey => Dialect::Valkey,
         },
     );
-    let (mut commands, mut completing) = (new_file()?, Commands::up_to(BYTES_MAX));
+    let mut commands = new_file()?;
+    let mut completing = Commands::up_to(BYTES_MAX);
     let mut snapshot = store.snapshot()?;
-    let (point, mut returning) = (snapshot.point, std::mem::take(&mut snapshot.returning));
+    let point = snapshot.point;
+    let mut returning = std::mem::take(&mut snapshot.returning);
     // A replica's lists must be the master's. It gets an element in flight if that returns.
     returning.retain(|_, _| wishes.is_file_only && !wishes.is_functions_only);
     let mut has_documents = false;

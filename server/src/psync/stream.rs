@@ -78,7 +78,8 @@ impl PsyncStream {
         let is_usable = |place: &Place| place.offset <= offset && place.is_in_stream(id, &log);
         let known = node.psync_replicas().places(id, node.store()).into_iter().filter(is_usable).max();
         let place = known.filter(|_| node.store().is_complete()).ok_or(ELSEWHERE)?;
-        let (mut stream, end) = (Self { node, id: id.to_owned(), place }, log.positions().written_lsn());
+        let mut stream = Self { node, id: id.to_owned(), place };
+        let end = log.positions().written_lsn();
         while stream.place.offset < offset {
             if stream.read(end, offset)?.is_empty() {
                 return Err(ELSEWHERE);
@@ -106,14 +107,16 @@ impl PsyncStream {
     /// # Errors
     /// When the log cannot be read, or the very next group ends the stream.
     pub fn read(&mut self, up_to: Lsn, offset: u64) -> Result<Vec<u8>, End> {
-        let (mut cursor, mut out) = (Cursor::in_pieces(self.place.lsn), Vec::new());
+        let mut cursor = Cursor::in_pieces(self.place.lsn);
+        let mut out = Vec::new();
         let bytes_max = group_bytes_max(self.node.config().snapshot().maxmemory);
         cursor.read_groups(self.node.store().log(), up_to, READ_BYTES, bytes_max)?;
         if cursor.is_in_group() && cursor.records().bytes.len() >= bytes_max {
             return Err(TOO_LONG);
         }
         for group in cursor.records().groups() {
-            let (Records { first_lsn, bytes }, before) = (group, out.len());
+            let Records { first_lsn, bytes } = group;
+            let before = out.len();
             if self.place.offset >= offset || before >= 4 * READ_BYTES {
                 break;
             }
@@ -137,7 +140,9 @@ impl PsyncStream {
     /// On a master: logs that the psync replica has reached this place, for the other members of the shard.
     /// Without the note the psync replica may, at worst, need a new file after a failover.
     pub fn write_note(&self, place: Place) {
-        let (node, slot, now_ms) = (&self.node, SlotId::default(), platform::wall_clock_ms());
+        let node = &self.node;
+        let slot = SlotId::default();
+        let now_ms = platform::wall_clock_ms();
         // Write no note unless writes are accepted: during a handover the log must not grow.
         if !node.accepts_writes() || node.store().log().health() != LogHealth::Good {
             return;

@@ -75,12 +75,15 @@ pub fn make_room(
 
 /// The first half of [`make_room`], which runs under every eviction policy.
 pub(super) fn delete_expired(node: &Node, config: &Config, new_bytes: usize, scratch: &mut Scratch) -> Room {
-    let (slots, now_ms) = (node.store.slots(), platform::wall_clock_ms());
+    let slots = node.store.slots();
+    let now_ms = platform::wall_clock_ms();
     if !node.may_expire() || node.pause.wait_if_held(true, now_ms).is_some() {
         return Room::Full;
     }
-    let (events, bytes_before) = (Recorder::new(config), slots.memory_bytes());
-    let (mut batches, mut room) = (0, Room::Full);
+    let events = Recorder::new(config);
+    let bytes_before = slots.memory_bytes();
+    let mut batches = 0;
+    let mut room = Room::Full;
     let evicts = config.maxmemory_policy != MaxmemoryPolicy::Noeviction;
     'slots: for id in slots.due_slots(now_ms) {
         let mut batch = Batch::More;

@@ -71,7 +71,8 @@ pub fn delete_batch(node: &Node, id: SlotId, scratch: &mut Scratch, events: Opti
 
 /// Deletes one batch of the expired keys and fields that a held slot has in the selected database.
 fn delete_due(node: &Node, data: &mut LockedSlots<'_>, id: SlotId) -> Result<(), Refusal> {
-    let (mut keys, mut fields) = (Vec::with_capacity(KEY_BATCH), Vec::new());
+    let mut keys = Vec::with_capacity(KEY_BATCH);
+    let mut fields = Vec::new();
     data.take_expired(id, KEY_BATCH, &mut keys);
     for key in &keys {
         data.mutate(&Mutation::Delete { key: (&**key).into(), reason: DeleteReason::Expired })?;

@@ -183,7 +183,8 @@ impl Bench {
             client.call(&format!("{} other{number}", ["WATCH", "SUBSCRIBE"][number % 2]));
             client
         };
-        let (client, _others) = (node.client(), (0..unrelated / 10).map(other).collect());
+        let client = node.client();
+        let _others = (0..unrelated / 10).map(other).collect();
         Self { node, client, _others, unrelated, samples: BTreeSet::new() }
     }
 
@@ -345,7 +346,8 @@ impl Case {
             let mut required = arguments.iter().filter(|argument| !argument.flags.contains(&"optional"));
             required.any(|argument| argument.flags.contains(&"multiple") || can_repeat(argument.arguments))
         }
-        let (spec, has_keys) = (self.spec, !self.spec.key_specs.is_empty());
+        let spec = self.spec;
+        let has_keys = !self.spec.key_specs.is_empty();
         let fits_mode = match self.mode {
             Mode::Alone => self.dimension != Dimension::Group,
             Mode::Transaction => !spec.has(Flag::NoMulti) && !spec.has(Flag::NotQueued),
@@ -400,7 +402,8 @@ fn no_command_costs_more_at_ten_times_the_size_than_its_row_declares() {
     let is_left_out = |spec: &CommandSpec| {
         spec.has(Flag::Admin) || LEFT_OUT.iter().any(|(name, _)| spec.name.starts_with(name))
     };
-    let (mut checked, mut faults) = (0, Vec::new());
+    let mut checked = 0;
+    let mut faults = Vec::new();
     for spec in rows.filter(|spec| !is_left_out(spec)) {
         for dimension in [Dimension::Value, Dimension::Request, Dimension::Group, Dimension::Node] {
             let cases = [Mode::Alone, Mode::Transaction, Mode::Script]

@@ -79,13 +79,15 @@ pub fn run_request(
     output: &mut Output,
     scratch: &mut RunScratch,
 ) -> Outcome {
-    let (start, mut started_ns, selected) =
-        (output.bytes.len(), scratch.turn.clock.now_ns, session.database());
+    let start = output.bytes.len();
+    let mut started_ns = scratch.turn.clock.now_ns;
+    let selected = session.database();
     let protocol = session.protocol;
     if session.reply_mode == ReplyMode::SkipNext {
         session.reply_mode = ReplyMode::Skip;
     }
-    (scratch.turn.is_called, scratch.turn.shown_lsn) = (false, Lsn::ZERO);
+    scratch.turn.is_called = false;
+    scratch.turn.shown_lsn = Lsn::ZERO;
     let mut found = None;
     let result =
         scratch.last_name.resolve(args).map_err(Stop::from).and_then(|(id, spec)| {
@@ -191,9 +193,10 @@ fn reply_after_other_turns(
         );
     }
     if let Outcome::Later(later) = outcome {
-        (later.is_held, later.is_last) = (is_held, is_last);
-        let (reply, node) =
-            (std::mem::replace(&mut later.reply, Box::pin(std::future::pending())), node.clone());
+        later.is_held = is_held;
+        later.is_last = is_last;
+        let reply = std::mem::replace(&mut later.reply, Box::pin(std::future::pending()));
+        let node = node.clone();
         later.reply = Box::pin(async move {
             let answer = reply.await;
             node.turns.outlast().await;

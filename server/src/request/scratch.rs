@@ -156,7 +156,8 @@ impl TurnClock {
         const ATTEMPTS: usize = 3;
         const PREEMPTED_NS: u64 = 100_000;
         for _ in 0..ATTEMPTS {
-            let (before_ns, wall_us) = (self.now_ns, platform::wall_clock_us());
+            let before_ns = self.now_ns;
+            let wall_us = platform::wall_clock_us();
             self.wall_read_ns = self.read();
             self.wall_ahead_ns = (wall_us as i64).saturating_mul(1000) - self.now_ns as i64;
             if self.now_ns - before_ns < PREEMPTED_NS {

@@ -128,7 +128,8 @@ fn watch(
     let routed = check_route(node, session, &call, &mut scratch.ids, scratch.routes.as_ref())?;
     let request = Request { call, queued: &[], needs: Needs::for_watch(routed) };
     run_under_locks(node, session, request, output, scratch, |session, Request { call, .. }, context, _| {
-        let (data, watching) = (&mut *context.data, &mut session.watching);
+        let data = &mut *context.data;
+        let watching = &mut session.watching;
         // Refusals are ignored here: WATCH only reads, and an expired key or field that is still stored
         // can only make EXEC fail.
         let _ = call.expire_keys(node, data);
@@ -252,13 +253,15 @@ fn run_each<'c>(
     // Limit the time on a replica: while the transaction holds the slots, the replica can neither apply its
     // master's changes nor become master.
     let timeout_ns = if node.is_replica() { config.replica_lag_max * 1_000_000 / 4 } else { u64::MAX };
-    let (began_ns, mut after_all) = (turn.clock.now_ns, Next::Reply);
+    let began_ns = turn.clock.now_ns;
+    let mut after_all = Next::Reply;
     let selected = session.database();
     session.frozen_time_us = None;
     context.reply.array(calls.len());
     for call in calls {
-        let (started_ns, start, looked_up) =
-            (turn.clock.now_ns, context.reply.position(), context.data.lookups());
+        let started_ns = turn.clock.now_ns;
+        let start = context.reply.position();
+        let looked_up = context.data.lookups();
         turn.tally.switch_to(call, node, session, context.data.now_ms());
         let may_run = match started_ns.saturating_sub(began_ns) > timeout_ns {
             true => Err(CommandError::OwnLimit(

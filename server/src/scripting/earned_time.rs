@@ -53,7 +53,8 @@ impl Seen {
             self.bitmap = vec![0; BITMAP_BYTES];
             std::mem::take(&mut self.exact).into_iter().for_each(|known| _ = self.insert(known));
         }
-        let (byte, bit) = (&mut self.bitmap[(hash >> 3) as usize % BITMAP_BYTES], 1 << (hash % 8));
+        let byte = &mut self.bitmap[(hash >> 3) as usize % BITMAP_BYTES];
+        let bit = 1 << (hash % 8);
         std::mem::replace(byte, *byte | bit) & bit == 0
     }
 }
@@ -140,7 +141,8 @@ impl EarnedTime {
 impl Ledger {
     fn pay(&mut self, call: &Call<'_>, data: &LockedSlots<'_>, reply: &[u8], slots: &Slots) {
         let Self { seen, large, sizes, began_us, surveyed, earned } = self;
-        let (writes, mut known) = (call.spec.has(Flag::Write), None);
+        let writes = call.spec.has(Flag::Write);
+        let mut known = None;
         let mut touched = |seen: &mut Seen| {
             *known.get_or_insert_with(|| {
                 let walked = units_of_walk(platform::monotonic_us().saturating_sub(*began_us));
@@ -154,7 +156,8 @@ impl Ledger {
         };
         if call.surveys_keys() {
             let paid = touched(seen).min(slots.key_count().saturating_sub(*surveyed));
-            (*surveyed, *earned) = (*surveyed + paid, *earned + paid);
+            *surveyed = *surveyed + paid;
+            *earned = *earned + paid;
         }
         for (key, &before) in call.keys().zip(&*sizes) {
             let after = if writes { units_of_key(data, key) } else { before };

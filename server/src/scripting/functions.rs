@@ -49,7 +49,8 @@ pub fn refresh(node: &Node) {
     if node.libraries.now().version == version {
         return;
     }
-    let (mut libraries, mut lsn) = (BTreeMap::new(), Lsn::ZERO);
+    let mut libraries = BTreeMap::new();
+    let mut lsn = Lsn::ZERO;
     for slot in SlotId::all() {
         slots.with(slot, |held| {
             lsn = lsn.max(held.newest_lsn());
@@ -158,9 +159,11 @@ pub fn manage_for_source(node: &Node, context: &mut DataContext<'_, '_>) -> Comm
     let start = context.reply.position();
     loop {
         refresh(node);
-        let (loaded, mut scratch) = (node.libraries.now(), Scratch::default());
+        let loaded = node.libraries.now();
+        let mut scratch = Scratch::default();
         let Some(changes) = plan(node, &loaded, context)? else { return Ok(()) };
-        let (slots, log) = (node.store.slots(), node.store.log());
+        let slots = node.store.slots();
+        let log = node.store.log();
         let mut held = slots.lock_for_script(&[], platform::wall_clock_ms(), log, &mut scratch);
         match changes.apply(node, &mut held) {
             Err(_) if !held.may_change() => return Err(CommandError::ReadOnly),
@@ -319,7 +322,8 @@ impl<'l> Changes<'l> {
                 data.mutate_in(slot, &Mutation::Delete { key: name.as_bytes().into(), reason })?;
             }
             for (name, library) in &self.new {
-                let (key, value) = (name.as_bytes().into(), library.to_bytes().into());
+                let key = name.as_bytes().into();
+                let value = library.to_bytes().into();
                 data.mutate_in(library.slot, &Mutation::SetString { key, value, expiry: Expiry::Clear })?;
             }
             Ok(())
@@ -343,7 +347,8 @@ fn library_slot(node: &Node) -> SlotId {
 }
 
 fn list(reply: &mut ReplyWriter<'_>, arguments: &[&[u8]], loaded: &LibrarySet) -> CommandResult {
-    let (mut with_code, mut pattern) = (false, None);
+    let mut with_code = false;
+    let mut pattern = None;
     let mut options = OptionReader::after(arguments, 2);
     while let Some(option) = options.next_word() {
         if options.is("WITHCODE") && !with_code {
@@ -359,7 +364,8 @@ fn list(reply: &mut ReplyWriter<'_>, arguments: &[&[u8]], loaded: &LibrarySet) -
         let name = name.to_ascii_lowercase();
         pattern.is_none_or(|pattern| glob::matches(&pattern.to_ascii_lowercase(), name.as_bytes()))
     };
-    let (start, mut shown) = (reply.begin_aggregate(), 0);
+    let start = reply.begin_aggregate();
+    let mut shown = 0;
     for (name, library) in loaded.libraries.iter().filter(|(name, _)| fits(name)) {
         reply.map(if with_code { 4 } else { 3 });
         reply.bulk(b"library_name");

@@ -47,7 +47,8 @@ pub fn look_at_sockets(node: &Node) {
 }
 
 fn is_allowed(node: &Node, client: &ClientInfo, target: KillTarget) -> bool {
-    let (words, users) = (target.words(), node.users.table());
+    let words = target.words();
+    let users = node.users.table();
     let (Ok((id, spec)), Some(user)) = (resolve(&words), users.get(client.user.get().as_bytes())) else {
         return false;
     };

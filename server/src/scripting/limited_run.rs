@@ -39,7 +39,8 @@ pub fn run_limited(
     let read_only = read_only || flags.is_some_and(|flags| flags.no_writes);
     let kind = request.map_or(CodeKind::Script, CodeKind::function);
     let running = node.scripts.begin_with_limits(time_limits(node, &config), kind, Some(session.info.id));
-    let (selected, readonly) = (session.database(), session.readonly);
+    let selected = session.database();
+    let readonly = session.readonly;
     session.counted_error = None;
     let may = Permissions {
         change: !read_only,

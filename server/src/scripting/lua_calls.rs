@@ -252,7 +252,8 @@ fn call_with_args(state: *mut lua_State, calls: &mut RedisCalls<'_, '_, '_>) -> 
         /// Where the text of a number is in `numbers`.
         Number(Range<usize>),
     }
-    let (mut bytes, mut numbers) = (0, SmallVec::<[u8; 32]>::new());
+    let mut bytes = 0;
+    let mut numbers = SmallVec::<[u8; 32]>::new();
     let mut args = SmallVec::<[Word<'_>; 8]>::new();
     // SAFETY: none of the functions called on the state raises an error. The arguments stay on the stack
     // until this function's caller returns to Lua.
@@ -329,7 +330,8 @@ unsafe fn push_reply(state: *mut lua_State, reply: &mut EncodedReply<'_>) {
         reply.0 = unsafe { &mut *CALLS.get() }.next_piece();
     }
     let line = reply.line();
-    let (kind, line) = (line[0], &line[1..]);
+    let kind = line[0];
+    let line = &line[1..];
     let number = || holdfast_storage::number::parse_i64(line).unwrap_or(-1);
     // SAFETY: room on the stack is made first, and only slices and numbers are alive here.
     unsafe {

@@ -167,10 +167,12 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
     /// wrote itself. `false`: the command was refused or failed, and the output has the text of the error.
     pub fn call(&mut self, args: Arguments<'_>) -> bool {
         // Pieces are left if Lua had no memory for the last reply.
-        (self.is_called, self.pieces) = (false, ReplyPieces::default());
+        self.is_called = false;
+        self.pieces = ReplyPieces::default();
         let running = self.running;
         let Err(error) = running.run_command(|| self.run(args)) else { return true };
-        let (stats, text) = (&self.node.stats, error.to_string());
+        let stats = &self.node.stats;
+        let text = error.to_string();
         if matches!(error, CommandError::RunAgain(_)) {
             running.begin_again();
             return self.refuse(&text);
@@ -209,10 +211,8 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         }
         let name = args.first().ok_or("ERR Please specify at least one argument for this redis lib call")?;
         let id = CommandId::lookup(name).ok_or("ERR Invalid command passed to redis.acl_check_cmd()")?;
-        let (user, subject) = (
-            &self.session.login.user,
-            Call::new(id, id.spec_for(args), args).subject(self.session.database()),
-        );
+        let user = &self.session.login.user;
+        let subject = Call::new(id, id.spec_for(args), args).subject(self.session.database());
         // Scripts also ask with a command's name alone.
         Ok(if subject.spec.accepts_arity(args.len()) {
             user.check(&subject).is_ok()

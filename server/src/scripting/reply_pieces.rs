@@ -16,7 +16,9 @@ impl ReplyPieces {
     /// Moves an encoded reply into pieces of about `piece_bytes`. No string is divided.
     pub fn of(mut whole: Vec<u8>, piece_bytes: usize) -> Self {
         let mut reply = &mut whole[..];
-        let (mut pieces, bytes, mut end) = (VecDeque::new(), reply.len(), 0);
+        let mut pieces = VecDeque::new();
+        let bytes = reply.len();
+        let mut end = 0;
         while let Some(length) = memchr::memchr(b'\r', &reply[end..]) {
             let string_bytes = match &reply[end..end + length] {
                 [b'$' | b'=', digits @ ..] => parse_i64(digits).and_then(|bytes| usize::try_from(bytes).ok()),
@@ -26,7 +28,8 @@ impl ReplyPieces {
             if end >= piece_bytes || end == reply.len() {
                 pieces.push_back(reply[..end].to_vec());
                 heap::discard(&mut reply[..end]);
-                (reply, end) = (&mut reply[end..], 0);
+                reply = &mut reply[end..];
+                end = 0;
             }
         }
         Self { pieces, bytes }

@@ -99,8 +99,8 @@ pub fn load(
     text: &[u8],
 ) -> CommandResult {
     if hold(node, session, data)? {
-        let (name, stored) =
-            (sha.to_string(), scripts(data.slot(SlotId::default()).keyspace(DatabaseId::SYSTEM)));
+        let name = sha.to_string();
+        let stored = scripts(data.slot(SlotId::default()).keyspace(DatabaseId::SYSTEM));
         let (count, bytes) = stored.map_or((0, 0), |stored| (stored.len(), stored.memory_bytes()));
         if stored.is_some_and(|stored| stored.contains(name.as_bytes())) {
             // The reply still waits for the record that has stored it.
@@ -147,7 +147,8 @@ pub fn list(node: &Node, context: &mut DataContext<'_, '_>, wants_texts: bool) -
 
 /// Makes these the stored scripts, as far as the limits allow. Slot 0 is held.
 pub fn replace(node: &Node, data: &mut LockedSlots<'_>, texts: &[&[u8]]) -> CommandResult {
-    let (mut wanted, mut bytes) = (BTreeMap::new(), 0);
+    let mut wanted = BTreeMap::new();
+    let mut bytes = 0;
     for text in texts.iter().take(COUNT_MAX) {
         bytes += text.len();
         wanted.extend((bytes <= BYTES_MAX).then(|| (Sha::of(text).to_string().into_bytes(), *text)));

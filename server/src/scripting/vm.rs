@@ -102,7 +102,9 @@ impl Vm {
         interrupt::check_scripts(&lua)?;
         let run = KeptFunction::new(&lua, run)?;
         let run_function = KeptFunction::new(&lua, run_function)?;
-        let (scripts, evaluated, libraries) = (HashMap::new(), HashMap::default(), HashMap::new());
+        let scripts = HashMap::new();
+        let evaluated = HashMap::default();
+        let libraries = HashMap::new();
         Ok(Self { lua, run, run_function, load_library, scripts, evaluated, libraries, json_settings })
     }
 
@@ -291,8 +293,10 @@ impl Registered {
                 Self::checked(Some(name), None, ScriptFlags::default(), Some(function.clone()))
             }
             [Value::Table(named)] => {
-                let (mut name, mut description, mut flags, mut function) =
-                    (None, None, ScriptFlags::default(), None);
+                let mut name = None;
+                let mut description = None;
+                let mut flags = ScriptFlags::default();
+                let mut function = None;
                 for pair in named.pairs::<Value, Value>() {
                     let Ok((key, value)) = pair else {
                         return Err("ERR unknown argument given to redis.register_function");
@@ -464,7 +468,8 @@ fn log_line(lua: &Lua, args: MultiValue) -> mlua::Result<String> {
     let mut line = Vec::new();
     for word in args {
         let Some(text) = lua.coerce_string(word)? else { continue };
-        let (space, text) = ((!line.is_empty()).then_some(b' '), text.as_bytes());
+        let space = (!line.is_empty()).then_some(b' ');
+        let text = text.as_bytes();
         line.extend(space.iter().chain(text.iter()).take(LOG_BYTES_MAX - line.len()));
     }
     Ok(String::from_utf8_lossy(&line).into_owned())

@@ -158,7 +158,8 @@ impl Check {
 
     /// Takes the garbled objects out of the timelines, and returns their names.
     fn read_again(&mut self, timelines: &mut [Timeline]) -> Result<BTreeSet<String>> {
-        let (mut garbled, mut fresh) = (BTreeSet::new(), Garbled::new());
+        let mut garbled = BTreeSet::new();
+        let mut fresh = Garbled::new();
         if self.is_repair {
             // Includes garbled objects: the operator may have put valid ones back.
             for timeline in &*timelines {
@@ -201,11 +202,13 @@ impl Check {
             kinds[2].extend(timeline.setups.iter().map(|name| (timeline.id, Item::Setup(*name))));
         }
         let kinds: Vec<Vec<_>> = kinds.into_iter().filter(|items| !items.is_empty()).collect();
-        let (memory, mut read, mut garbled) = (&mut self.memory, BTreeSet::new(), Garbled::new());
+        let memory = &mut self.memory;
+        let mut read = BTreeSet::new();
+        let mut garbled = Garbled::new();
         while memory.requests > 0 && memory.bytes > 0 {
             (memory.turn, memory.requests) = (memory.turn + 1, memory.requests - 1);
-            let (items, round) =
-                (&kinds[memory.turn as usize % kinds.len()], memory.turn as usize / kinds.len());
+            let items = &kinds[memory.turn as usize % kinds.len()];
+            let round = memory.turn as usize / kinds.len();
             let (id, mut item) = items[round % items.len()];
             // Only an older index has the checksums of its images, so check one of those images whenever the
             // index is read.
@@ -240,7 +243,8 @@ impl Check {
             found.holes.extend((at < first).then_some((at, first)));
             at = at.max(end);
         }
-        (found.setup, found.lacks_setup) = (timeline.setups.last().copied(), timeline.lacks_newest_setup());
+        found.setup = timeline.setups.last().copied();
+        found.lacks_setup = timeline.lacks_newest_setup();
         found.lost_images = images.iter().copied().filter(|object| !timeline.has_images(object)).collect();
         let lost = if timeline.all_indexes.contains(name) {
             found.lost_images.first().map(|object| object.name(&self.own))

@@ -75,7 +75,8 @@ pub struct Cut {
 /// # Errors
 /// When a shard that had slots at this moment cannot be restored to it.
 pub fn plan(catalog: &Catalog, moment: &Moment) -> Result<Vec<Cut>, PlanError> {
-    let (mut cuts, shards) = (Vec::new(), catalog.shards());
+    let mut cuts = Vec::new();
+    let shards = catalog.shards();
     let at_ms = match *moment {
         Moment::RestorePoint(ref restore_point) => {
             for &(shard, lsn, epoch) in restore_point
@@ -120,7 +121,8 @@ pub fn plan(catalog: &Catalog, moment: &Moment) -> Result<Vec<Cut>, PlanError> {
         }
         let mut cut = cut_at(catalog, timeline, lsn, at_ms.unwrap_or(first_end_ms))?;
         // Other masters may report that the shard has no slots before its own master does.
-        (cut.at_ms, cut.is_gone) = (cut_ms, gone_ms.is_some_and(|gone_ms| (1..=cut_ms).contains(&gone_ms)));
+        cut.at_ms = cut_ms;
+        cut.is_gone = gone_ms.is_some_and(|gone_ms| (1..=cut_ms).contains(&gone_ms));
         cut.clock_went_back = at_ms.is_some_and(|at_ms| {
             timeline.chunks.iter().any(|chunk| chunk.first > lsn && chunk.name.newest_ms < at_ms)
         });
@@ -197,7 +199,10 @@ fn place_of_time(catalog: &Catalog, timeline: &Timeline, at_ms: u64) -> Result<L
     let from = timeline.indexes.first().map_or(Lsn::ZERO, |index| index.end);
     let chunks = timeline.chunks.iter().filter(|chunk| chunk.end > from);
     // `places`: the LSNs where the log's time passes `at_ms`. `is_later`: the scan is past `at_ms` now.
-    let (mut places, mut is_later, mut before_ms, mut is_near) = (Vec::new(), false, 0, false);
+    let mut places = Vec::new();
+    let mut is_later = false;
+    let mut before_ms = 0;
+    let mut is_near = false;
     // Time of the record at the last entry of `places`. If the clock goes back after that record, its true
     // time is unknown.
     let mut place_ms = 0;
@@ -211,7 +216,9 @@ fn place_of_time(catalog: &Catalog, timeline: &Timeline, at_ms: u64) -> Result<L
             is_later = is_not_before(before_ms) || first_ms > at_ms && is_not_before(place_ms);
         }
         if !is_later && let Some((place, record_ms)) = first_later(catalog, timeline, chunk, at_ms)? {
-            (is_later, is_near, place_ms) = (true, true, record_ms);
+            is_later = true;
+            is_near = true;
+            place_ms = record_ms;
             places.push(place);
         }
         before_ms = newest_ms;

@@ -228,7 +228,8 @@ impl Objects for Storage {
     }
 
     fn list(&self, folder: &str, after: &str) -> Result<Vec<Listed>> {
-        let (folder, mut all) = (Path::from(folder), Vec::new());
+        let folder = Path::from(folder);
+        let mut all = Vec::new();
         let begin = async {
             Ok(match after {
                 "" => self.store.list(Some(&folder)),

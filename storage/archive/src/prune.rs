@@ -32,7 +32,8 @@ pub struct Pruned {
 /// # Errors
 /// When the storage fails, or the timeline's `complete` object is damaged.
 pub fn prune(objects: &dyn Objects, own: TimelineId, now_ms: u64, keep_ms: u64) -> Result<Pruned> {
-    let (mut listing, mut pruned) = (ShardListing::read(objects, own.cluster, own.shard)?, Pruned::default());
+    let mut listing = ShardListing::read(objects, own.cluster, own.shard)?;
+    let mut pruned = Pruned::default();
     prune_listed(objects, own, &mut listing.timelines, now_ms, keep_ms, &mut pruned).map(|()| pruned)
 }
 
@@ -81,7 +82,8 @@ fn prune_shard(
     now_ms: u64,
     pruned: &mut Pruned,
 ) -> Result<()> {
-    let (horizon_ms, mut over) = (pruned.horizon_ms, Vec::new());
+    let horizon_ms = pruned.horizon_ms;
+    let mut over = Vec::new();
     for timeline in &mut *timelines {
         let unneeded =
             if Some(timeline.id) != living && timeline.last_ms().max(timeline.id.number) < horizon_ms {
@@ -156,7 +158,9 @@ fn older_objects(
     let setup = last_before(timeline.setups.iter().map(|setup| setup.at_ms), kept[0].at_ms, now_ms);
     let setup = setup.and_then(|at| timeline.setups.iter().nth(at));
     let from = kept.iter().map(|index| index.from).min().unwrap_or(kept[0].from);
-    let (mut named, mut read, mut began_ms) = (BTreeSet::new(), 0, None);
+    let mut named = BTreeSet::new();
+    let mut read = 0;
+    let mut began_ms = None;
     for &name in kept.iter().filter(|_| !sabotage::is_on(Switch::NeededImagesDeleted)) {
         if read >= INDEXES_READ && name.from > from {
             break;

@@ -74,7 +74,8 @@ struct Traced {
 
 impl Traced {
     fn apply(&mut self, record: &RecordView<'_>, cut: &Cut) -> Result<(), ReplayError> {
-        let (writer, at_ms) = (WriterNumber::of(&record.header), record.header.wall_clock_ms);
+        let writer = WriterNumber::of(&record.header);
+        let at_ms = record.header.wall_clock_ms;
         if writer == WriterNumber::MOVED_AWAY {
             // If the image is newer than this record, it has none of the keys that left.
             let has_keys = record.header.sequence > self.data.sequence()
@@ -86,11 +87,14 @@ impl Traced {
             );
             let keys = has_keys.then(|| Box::new(self.data.take_keys()));
             self.left = keys.map(|keys| (if is_target_restored { keys } else { Box::default() }, at_ms));
-            (self.owned_ms, self.is_proven) = (None, false);
+            self.owned_ms = None;
+            self.is_proven = false;
         } else if writer == WriterNumber::MOVED_HERE
             || !writer.is_migration() && (self.is_proven || changes_keys(record.body))
         {
-            (self.owned_ms, self.is_proven, self.left) = (Some(at_ms), true, None);
+            self.owned_ms = Some(at_ms);
+            self.is_proven = true;
+            self.left = None;
         }
         self.data.replay(record).map(drop)
     }
@@ -116,7 +120,8 @@ impl Traced {
 /// Divides slots into rounds whose data take at most about this much memory. Each round reads the log again.
 pub fn rounds(cuts: &[Cut], slots: &[SlotId], memory_bytes: u64) -> Vec<Vec<SlotId>> {
     let log_bytes: u64 = cuts.iter().map(log_bytes).sum();
-    let (mut rounds, mut taken) = (vec![Vec::new()], 0);
+    let mut rounds = vec![Vec::new()];
+    let mut taken = 0;
     for &slot in slots {
         let imaged: u64 =
             cuts.iter().filter_map(|cut| cut.index.row(slot.number())).map(|row| row.raw_bytes).sum();
@@ -155,7 +160,8 @@ pub fn restore(
     slots: &[SlotId],
     advance: &mut dyn FnMut(u64),
 ) -> Result<Restored> {
-    let (mut restored, mut claims) = (Restored::default(), BTreeMap::new());
+    let mut restored = Restored::default();
+    let mut claims = BTreeMap::new();
     for cut in cuts {
         // Masters that the archive does not know of have begun before now.
         let base = TokenBase::of(cut.newest_epoch).at(holdfast_storage::platform::clock::wall_clock_ms());
@@ -220,7 +226,8 @@ fn find_arrivals(
     sources: &[ShardId],
     found: &mut Vec<SlotId>,
 ) -> Result<()> {
-    let (mut records, mut notes) = (Records::new(objects, cut.timeline, &cut.later_log), Slot::default());
+    let mut records = Records::new(objects, cut.timeline, &cut.later_log);
+    let mut notes = Slot::default();
     while let Some(record) = records.take()? {
         let header = record.header;
         if record.lsn < cut.lsn
@@ -273,7 +280,8 @@ fn replay(
         traced[place].data = data;
         Ok(())
     })?;
-    let (mut records, mut unreported) = (Records::new(objects, cut.timeline, &cut.log), 0);
+    let mut records = Records::new(objects, cut.timeline, &cut.log);
+    let mut unreported = 0;
     while let Some(record) = records.take()? {
         unreported += record.bytes.len() as u64;
         if unreported >= STEP_BYTES {
@@ -320,7 +328,8 @@ fn load_images(
             .map(|(part, ..)| u64::from(part.offset) + u64::from(part.bytes))
             .max()
             .unwrap_or(first);
-        let (objects, name) = (objects.clone(), object.name(&timeline));
+        let objects = objects.clone();
+        let name = object.name(&timeline);
         coming.push(end - first, move || {
             let bytes = objects.read(&name, Some(first..end))?;
             // Each chunk has its own CRC, but another writer's image of the slot would pass that check.
@@ -330,7 +339,9 @@ fn load_images(
             Ok((bytes, name, parts))
         });
     }
-    let (mut decoder, mut data, mut name) = (ImageDecoder::new(), Slot::default(), String::new());
+    let mut decoder = ImageDecoder::new();
+    let mut data = Slot::default();
+    let mut name = String::new();
     while let Some((bytes, object, parts)) = coming.pop()? {
         name = object;
         for &(part, place, sequence) in &parts {
@@ -416,7 +427,8 @@ impl Rehearsal {
         let replayed = replay(objects, &self.cut, slots, Some(&self.newer), advance)?;
         let mut compared = 0;
         load_images(objects, self.cut.timeline, &self.newer, slots, &mut |_| (), &mut |place, image| {
-            let (data, slot) = (&replayed[place].data, slots[place]);
+            let data = &replayed[place].data;
+            let slot = slots[place];
             compared += 1;
             // An older image from another master may be ahead of the newer one, and cannot be compared.
             let is_same = data.sequence() > image.sequence()

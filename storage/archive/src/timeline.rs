@@ -97,7 +97,8 @@ pub(crate) struct ShardListing {
 impl ShardListing {
     /// Reads the shard's `complete` objects among `listed`, and nothing else.
     pub(crate) fn from_completes(objects: &dyn Objects, listed: &[Listed], shard: ShardId) -> Result<Self> {
-        let (mut listing, mut completes) = (Self::default(), BTreeMap::new());
+        let mut listing = Self::default();
+        let mut completes = BTreeMap::new();
         for Listed { name, .. } in listed {
             let Some((id, _)) = names::parse(name).filter(|(id, _)| id.shard == shard) else { continue };
             match if_valid(contents::read(objects, name))? {
@@ -316,7 +317,8 @@ impl Timeline {
     /// # Errors
     /// When a part of it is missing.
     pub fn between(&self, from: Lsn, end: Lsn) -> Result<Vec<Chunk>> {
-        let (mut found, mut at) = (Vec::new(), from);
+        let mut found = Vec::new();
+        let mut at = from;
         let mut rest = self.chunks[self.chunks.partition_point(|chunk| chunk.end <= from)..].iter();
         while at < end {
             let chunk = match rest.next() {

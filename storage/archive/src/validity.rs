@@ -72,7 +72,8 @@ pub(crate) const TWO_LOGS: &str =
     "the object does not match the neighbouring objects: two nodes have uploaded different logs";
 
 fn is_same_log(objects: &dyn Objects, id: TimelineId, one: LogName, other: LogName) -> Result<bool> {
-    let (earlier, later) = (LogChunk::read(objects, &id, &one)?, LogChunk::read(objects, &id, &other)?);
+    let earlier = LogChunk::read(objects, &id, &one)?;
+    let later = LogChunk::read(objects, &id, &other)?;
     Ok(earlier.from(other.first).iter().zip(later.from(other.first)).all(|(one, other)| one == other))
 }
 
@@ -100,7 +101,8 @@ impl Complete {
 impl Timeline {
     /// The pairs of chunks that must agree. They result from a repeated upload, or from two writers.
     pub(crate) fn overlaps(&self) -> Vec<(LogName, LogName)> {
-        let (mut found, mut longest) = (Vec::new(), None::<LogName>);
+        let mut found = Vec::new();
+        let mut longest = None::<LogName>;
         for &name in &self.logs {
             let before = longest.filter(|before| before.epoch == name.epoch);
             found.extend(before.filter(|before| name.first < before.end).map(|before| (before, name)));
@@ -191,7 +193,8 @@ impl Timeline {
             row
         };
         let rows = rows.into_iter().map(renumber).collect();
-        (index.rows, index.objects) = (rows, objects);
+        index.rows = rows;
+        index.objects = objects;
     }
 
     /// As [`Self::spans`], without the moments whose images are missing. It reads indexes, but no images.
@@ -291,9 +294,11 @@ impl Timeline {
                 None => drop(items.insert(Item::Index(name))),
             }
         }
-        let (mut coming, mut garbled) = (ReadAhead::default(), Garbled::new());
+        let mut coming = ReadAhead::default();
+        let mut garbled = Garbled::new();
         for item in items {
-            let (objects, id) = (objects.clone(), self.id);
+            let objects = objects.clone();
+            let id = self.id;
             coming.push(item.bytes(), move || Ok((item.bytes(), item.read(&*objects, id)?)));
         }
         while let Some((bytes, found)) = coming.pop()? {

@@ -28,10 +28,13 @@ pub struct Verified {
 /// # Errors
 /// When the storage fails. Damage is reported in the result, not as an error.
 pub fn verify(catalog: &Catalog, now_ms: u64, advance: &mut dyn FnMut(u64)) -> Result<Verified> {
-    let (objects, mut verified, mut promised_ms) = (&*catalog.objects, Verified::default(), 0);
+    let objects = &*catalog.objects;
+    let mut verified = Verified::default();
+    let mut promised_ms = 0;
     for timeline in catalog.timelines.iter().filter(|timeline| !timeline.is_overruled) {
         let garbled = timeline.read_all(&catalog.objects, advance)?;
-        let (shard, mut valid) = (timeline.id.shard, timeline.clone());
+        let shard = timeline.id.shard;
+        let mut valid = timeline.clone();
         valid.forget_named(garbled.keys());
         verified.garbled.extend(garbled);
         if timeline.id.is_backup {

@@ -171,7 +171,10 @@ fn read_wide(text: &str, start: usize) -> (usize, Option<Json>) {
 /// Divides the container that begins at `start`, if it has more than `bytes_min` bytes. Also returns its end.
 fn read_parts(text: &str, start: usize, bytes_min: usize) -> (usize, Option<Vec<Part>>) {
     let is_object = text[start..].starts_with('{');
-    let (mut parts, mut at, mut run, mut count) = (Vec::new(), start + 1, 0..0, 0);
+    let mut parts = Vec::new();
+    let mut at = start + 1;
+    let mut run = 0..0;
+    let mut count = 0;
     let end_run = |parts: &mut Vec<Part>, run: Range<usize>, count: usize| {
         if count > 0 {
             let json = Json::block(joined(is_object, &[&text[run]]));
@@ -183,13 +186,15 @@ fn read_parts(text: &str, start: usize, bytes_min: usize) -> (usize, Option<Vec<
         let (end, wide) = read_wide(text, value_start);
         if count == 0 || end - run.start > RUN_BYTES {
             end_run(&mut parts, run, count);
-            (run, count) = (at..at, 0);
+            run = at..at;
+            count = 0;
         }
         if end - at > RUN_BYTES {
             let json = wide.unwrap_or_else(|| Json::block(text[value_start..end].to_owned()));
             parts.push(Part { name: Some(name.into()), json, number: 0, first: 0, count: 1 });
         } else {
-            (run.end, count) = (end, count + 1);
+            run.end = end;
+            count = count + 1;
         }
         at = end + usize::from(text[end..].starts_with(','));
     }
@@ -209,7 +214,8 @@ impl Part {
 
     /// Bytes of its items' text with one more comma, and bytes of memory.
     fn sizes(&self) -> [usize; 2] {
-        let (name, json) = (self.name.as_deref().unwrap_or_default(), &self.json);
+        let name = self.name.as_deref().unwrap_or_default();
+        let json = &self.json;
         let text = match self.name {
             None => json.text_bytes() - 1,
             Some(_) => name.len() + usize::from(!name.is_empty()) + json.text_bytes() + 1,
@@ -289,14 +295,16 @@ impl Wide {
             return Ok(());
         };
         steps[0] = inner_step;
-        let (part, own) = (&mut self.parts[position], position..position + 1);
+        let part = &mut self.parts[position];
+        let own = position..position + 1;
         let before = part.sizes();
         match (&part.name, edit) {
             // Dividing the run anew would hash all its names, so that waits until it is short.
             (None, Edit::Remove) if is_last && part.count > 1 && before[0] > RUN_BYTES / 4 => {
                 let Node::Block(run) = Arc::make_mut(&mut part.json.0) else { unreachable!("it is a run") };
                 edit.apply_to(run, steps)?;
-                let (number, after) = (part.number, part.sizes());
+                let number = part.number;
+                let after = part.sizes();
                 part.count -= 1;
                 if let Step::Name(name) = step {
                     let hash = self.hasher.hash_one(name) as u32;
@@ -326,7 +334,8 @@ impl Wide {
                 Node::Wide(_) => unreachable!("a run is a block"),
             },
         }
-        let (after, long_run) = (part.sizes(), part.run().filter(|run| run.len() > BLOCK_BYTES));
+        let after = part.sizes();
+        let long_run = part.run().filter(|run| run.len() > BLOCK_BYTES);
         self.sizes = [0, 1].map(|index| self.sizes[index] + after[index] - before[index]);
         if let Some(run) = long_run.map(str::to_owned) {
             self.replace(own, inner(&run));
@@ -369,7 +378,8 @@ impl Wide {
     fn replace(&mut self, range: Range<usize>, items: &str) {
         let short =
             |part: Option<&'_ Part>| part.and_then(Part::run).is_some_and(|run| run.len() < RUN_BYTES);
-        let (before, after) = (self.parts[..range.start].last(), self.parts.get(range.end));
+        let before = self.parts[..range.start].last();
+        let after = self.parts.get(range.end);
         let [front, back] =
             [before, after].map(|part| part.filter(|_| short(part)).and_then(Part::run).map(inner));
         let text = joined(self.is_object, &[front.unwrap_or_default(), items, back.unwrap_or_default()]);
@@ -402,7 +412,8 @@ impl Wide {
         let mut first = parts[..range.start].last().map_or(0, |last| last.first + last.count);
         parts.splice(range.clone(), new);
         for (position, part) in parts.iter_mut().enumerate().skip(range.start) {
-            (positions[part.number as usize], part.first) = (position as u32, first);
+            positions[part.number as usize] = position as u32;
+            part.first = first;
             first += part.count;
         }
     }

@@ -115,12 +115,15 @@ impl Edit<'_> {
     pub(crate) fn apply_to(&self, text: &mut String, steps: &[Step<'_>]) -> Result<(), Misfit> {
         let mut span = 0..text.len();
         for (number, step) in steps.iter().enumerate() {
-            let (container, is_last) = (&text[span.clone()], number + 1 == steps.len());
-            let (is_empty, offset) = (container.len() == 2, span.start);
+            let container = &text[span.clone()];
+            let is_last = number + 1 == steps.len();
+            let is_empty = container.len() == 2;
+            let offset = span.start;
             match (step.find(container), self, step) {
                 (Some(Item { start, value, .. }), Self::Remove, _) if is_last => {
                     // One comma goes, too: the one before the item, or after the first item.
-                    let (before, after) = (start > 1, start == 1 && value.end + 1 < container.len());
+                    let before = start > 1;
+                    let after = start == 1 && value.end + 1 < container.len();
                     let (from, to) = (start - usize::from(before), value.end + usize::from(after));
                     replace(text, offset + from..offset + to, "");
                     return Ok(());

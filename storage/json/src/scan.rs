@@ -5,7 +5,8 @@ use std::ops::Range;
 
 /// Where the string ends that begins at `start`.
 pub fn string_end(text: &str, start: usize) -> usize {
-    let (bytes, mut at) = (text.as_bytes(), start + 1);
+    let bytes = text.as_bytes();
+    let mut at = start + 1;
     loop {
         at += memchr::memchr2(b'"', b'\\', &bytes[at..]).expect("a string has an end");
         if bytes[at] == b'"' {
@@ -17,7 +18,9 @@ pub fn string_end(text: &str, start: usize) -> usize {
 
 /// Where the value ends that begins at `start`.
 pub fn value_end(text: &str, start: usize) -> usize {
-    let (bytes, mut at, mut depth) = (text.as_bytes(), start, 0);
+    let bytes = text.as_bytes();
+    let mut at = start;
+    let mut depth = 0;
     while let Some(byte) = bytes.get(at) {
         at = match byte {
             b',' | b']' | b'}' if depth == 0 => break,

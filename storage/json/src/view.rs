@@ -147,7 +147,8 @@ impl<'d> JsonRef<'d> {
     /// As [`Self::get`], for many names. Together they take linear time.
     pub fn finder(self) -> impl FnMut(Step<'_>) -> Option<Self> {
         const SCANS_MAX: usize = 8;
-        let (mut scans, mut members) = (0, None);
+        let mut scans = 0;
+        let mut members = None;
         move |step| match (self.0, step) {
             (Form::Text(text), Step::Name(name)) if scans == SCANS_MAX && text.starts_with('{') => {
                 let all =
@@ -172,7 +173,8 @@ impl<'d> JsonRef<'d> {
             Form::Text(text) => (Items::of(text), &[][..]),
             Form::Wide(wide) => (Items::default(), &wide.parts[wide.position_of(index)..]),
         };
-        let (skipped, mut parts) = (index - parts.first().map_or(0, |part| part.first), parts.iter());
+        let skipped = index - parts.first().map_or(0, |part| part.first);
+        let mut parts = parts.iter();
         let named = std::iter::from_fn(move || {
             loop {
                 if let Some(item) = run.next() {
@@ -224,7 +226,8 @@ impl<'d> JsonRef<'d> {
                 self.items().zip(other.items()).all(|((_, one), (_, other))| one.is_same(other))
             }
             (.., Kind::Object) => {
-                let (mut beside, mut find) = (other.items(), other.finder());
+                let mut beside = other.items();
+                let mut find = other.finder();
                 self.items().all(|(step, one)| {
                     // Most objects have their members in the same order.
                     let next = beside.next().filter(|(own, _)| *own == step).map(|(_, value)| value);
@@ -247,7 +250,10 @@ impl fmt::Display for JsonRef<'_> {
 impl Layout<'_> {
     /// Adds the white space to a compact text. `None` if that gives more than `bytes_max` bytes.
     pub fn apply(self, compact: &[u8], bytes_max: usize) -> Option<Vec<u8>> {
-        let (mut out, mut depth, mut is_string, mut is_escaped) = (Vec::new(), 0, false, false);
+        let mut out = Vec::new();
+        let mut depth = 0;
+        let mut is_string = false;
+        let mut is_escaped = false;
         let new_line = |out: &mut Vec<u8>, depth: usize| {
             (out.len() + self.newline.len() + depth * self.indent.len() <= bytes_max).then(|| {
                 out.extend_from_slice(self.newline);

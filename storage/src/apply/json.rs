@@ -12,7 +12,8 @@ use crate::types::entry::HeaderValue;
 
 /// The mutation that makes this change.
 pub(crate) fn mutation_of<'a>(key: &'a [u8], place: &'a Place, edit: &'a Edit<'_>) -> Mutation<'a> {
-    let (key, place) = (key.into(), place.as_str().as_bytes().into());
+    let key = key.into();
+    let place = place.as_str().as_bytes().into();
     let bin = |text: &'a Text| Bin::from(text.as_str().as_bytes());
     match edit {
         Edit::Put(value) => Mutation::JsonPut { key, place, value: bin(value) },

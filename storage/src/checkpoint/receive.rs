@@ -81,7 +81,8 @@ impl ImageReceiver {
         };
         let file = self.file.as_mut().expect("it was created above");
         if let Err(error) = file.append(chunk) {
-            (self.file, self.rows) = (None, Vec::new());
+            self.file = None;
+            self.rows = Vec::new();
             self.decoder.restart();
             return Err(error.into());
         }
@@ -89,7 +90,8 @@ impl ImageReceiver {
             return Ok(None);
         }
         let of = header.stamp.of();
-        let (begin, end) = (self.complete_bytes, file.len());
+        let begin = self.complete_bytes;
+        let end = file.len();
         self.rows.push((of, ImageRow::new(&header.stamp, file.number(), begin, end - begin, header.keys)));
         self.complete_bytes = end;
         self.decoder.restart();

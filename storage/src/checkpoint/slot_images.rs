@@ -133,7 +133,8 @@ fn store_part<E>(
     store: &mut dyn FnMut(&mut ImageBuilder) -> Result<(), E>,
 ) -> Result<(), E> {
     const PIECE_BYTES: usize = 2 << 20;
-    let (mut rest, mut kept) = (&mut part[..], Kept::default());
+    let mut rest = &mut part[..];
+    let mut kept = Kept::default();
     while let Some(piece) = rest.split_off_mut(..PIECE_BYTES) {
         kept.set(rest.len());
         image.extend(piece);

@@ -27,7 +27,8 @@ impl DataDir {
     /// moved there. Nothing is changed then.
     pub fn begin_kept(&self) -> Result<KeptDirectory, DataDirError> {
         let quarantined = self.quarantine_dir();
-        let (probe, moved) = (self.images().join(PROBE), quarantined.join(PROBE));
+        let probe = self.images().join(PROBE);
+        let moved = quarantined.join(PROBE);
         files::create_dir_all(&probe).map_err(io_error("create", &probe))?;
         files::rename(&probe, &moved).map_err(io_error("move", &probe))?;
         files::remove_directory(&moved).map_err(io_error("remove", &moved))?;

@@ -289,9 +289,11 @@ impl DataDir {
         let is_trusted = sabotage::is_on(Switch::IncompleteCopyTrusted);
         self.log_is_complete.store(is_trusted, Ordering::Release);
         self.change(|identity| {
-            (identity.node, identity.shard) = (node, shard);
+            identity.node = node;
+            identity.shard = shard;
             identity.incomplete = true;
-            (identity.outdated, identity.synced) = (false, false);
+            identity.outdated = false;
+            identity.synced = false;
             if !is_trusted {
                 identity.boot = EMPTIED;
             }
@@ -336,7 +338,8 @@ impl DataDir {
             identity.earlier = identity.earlier.with(identity.incarnation).since(recorded);
             identity.incarnation = next;
             identity.outdated = !identity.incomplete;
-            (identity.boot, identity.synced) = (BootId::default(), false);
+            identity.boot = BootId::default();
+            identity.synced = false;
         })
     }
 

@@ -253,7 +253,8 @@ impl Keyspace {
     /// Adds expired fields and their keys to `out`, until there are `limit` fields, or a megabyte of names.
     pub fn collect_expired_fields(&self, now_ms: u64, limit: usize, out: &mut Vec<ExpiredFields>) {
         const NAME_BYTES_MAX: usize = 1 << 20;
-        let (mut left, mut bytes) = (limit, 0);
+        let mut left = limit;
+        let mut bytes = 0;
         let expiries = self.field_expiries().into_iter().flat_map(|expiries| expiries.iter_from(0));
         for (at_ms, hash) in expiries.take_while(|(at_ms, _)| *at_ms <= now_ms) {
             let is_it =
@@ -403,7 +404,8 @@ impl Keyspace {
             }
             return Ok(Some(result));
         };
-        let (before, expiry_before) = (entry.memory_bytes(), entry.next_field_expiry_ms());
+        let before = entry.memory_bytes();
+        let expiry_before = entry.next_field_expiry_ms();
         let (result, is_empty) = change(entry.header_value_mut())?;
         let expiry_after = entry.next_field_expiry_ms();
         self.memory = self.memory + entry.memory_bytes() - before;

@@ -159,7 +159,8 @@ impl Log {
             if writer.active.end_lsn >= end {
                 return (writer, Ok(()));
             }
-            let (before, group) = (std::mem::take(&mut first.before), first.group.clone());
+            let before = std::mem::take(&mut first.before);
+            let group = first.group.clone();
             drop(pending);
             let mut written = self.write_or_put_back(&mut writer, &before);
             if written.is_ok() {
@@ -287,7 +288,8 @@ impl Log {
     /// # Errors
     /// As [`Self::append_from_master`], but a full disk is none.
     pub(crate) fn append_long_from_master(&self, at: Lsn, group: Arc<LongGroup>) -> Result<Lsn, AppendError> {
-        let (end, mut known) = (self.end().lsn, self.epoch());
+        let end = self.end().lsn;
+        let mut known = self.epoch();
         if end != at {
             return Err(AppendError::Gap { end, found: at });
         }

@@ -47,7 +47,8 @@ impl Log {
             return Err(self.refusal());
         }
         let (length, mut pending) = (group.len(), self.pending.lock());
-        let (first, before) = (pending.end(), std::mem::take(&mut pending.bytes));
+        let first = pending.end();
+        let before = std::mem::take(&mut pending.bytes);
         pending.start = first.advance(length);
         pending.changes += group.records.len() as u64;
         pending.long.push_back(PendingGroup { before, group });
@@ -83,8 +84,9 @@ impl Log {
         {
             return (writer, Err(error));
         }
-        let (file, first, offset) =
-            (writer.active.file.clone(), writer.active.end_lsn, writer.active.end_offset());
+        let file = writer.active.file.clone();
+        let first = writer.active.end_lsn;
+        let offset = writer.active.end_offset();
         // The kernel reports a failure to only one sync. So this must not sync records that the log's thread
         // may be syncing, too.
         let may_sync = first == writer.active.first_lsn;
@@ -108,7 +110,8 @@ impl Log {
         mut offset: u64,
         may_sync: bool,
     ) -> io::Result<()> {
-        let (mut piece, mut synced) = (Vec::new(), offset);
+        let mut piece = Vec::new();
+        let mut synced = offset;
         for (index, lsn) in group.places(first) {
             group.read(index, lsn, &mut piece)?;
             if piece.len() < WRITE_BYTES && index + 1 < group.records.len() {

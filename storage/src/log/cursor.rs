@@ -112,7 +112,8 @@ impl Cursor {
 
     /// Returns whether there were more records.
     fn append(&mut self, log: &Log, up_to: Lsn, max_bytes: usize) -> Result<bool, ReadError> {
-        let (start, room) = (self.bytes.len(), up_to.0.saturating_sub(self.lsn.0) as usize);
+        let start = self.bytes.len();
+        let room = up_to.0.saturating_sub(self.lsn.0) as usize;
         // A cursor beyond the end is an error, however little is wanted.
         if room == 0 && self.lsn <= log.positions().written_lsn() {
             return Ok(false);

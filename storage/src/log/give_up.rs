@@ -103,6 +103,7 @@ fn write_segment(found: &FoundLog, first_lsn: Lsn, new: &Path) -> io::Result<Fou
         rescan(&records, end_lsn)?.seal()?;
     }
     file.sync_all()?;
-    let (length, records) = (file.len()?, damaged.records);
+    let length = file.len()?;
+    let records = damaged.records;
     Ok(FoundSegment { path, file, header, watermark: found.watermark, sealed_end, length, end_lsn, records })
 }

@@ -42,7 +42,8 @@ pub(super) const LEFT_TO_THREAD_MAX: u64 = 16 << 20;
 
 /// Starts the log's thread, or its task in a simulated world. It ends when the log is dropped.
 pub(super) fn start(log: &Arc<Log>) -> io::Result<Option<JoinHandle<()>>> {
-    let (commit, log) = (log.commit.clone(), Arc::downgrade(log));
+    let commit = log.commit.clone();
+    let log = Arc::downgrade(log);
     #[cfg(feature = "simulation")]
     if let Some(world) = simulation::world() {
         world.spawn("log-sync", Box::pin(simulated::run(commit, log)));

@@ -124,7 +124,8 @@ impl LongGroup {
         lsn: Lsn,
         out: &'o mut Vec<u8>,
     ) -> io::Result<RecordView<'o>> {
-        let ((header, bytes), start) = (&self.records[index], out.len());
+        let (header, bytes) = &self.records[index];
+        let start = out.len();
         out.resize(start + bytes.len(), 0);
         let record = &mut out[start..];
         self.read_beginning(index, record)?;

@@ -28,11 +28,13 @@ impl Log {
         range: Range<Lsn>,
         visit: &mut dyn FnMut(&RecordView<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let (mut from, mut chunk) = (range.start, Vec::new());
+        let mut from = range.start;
+        let mut chunk = Vec::new();
         while from < range.end {
             let (spans, segment_end) = self.spans_of(is_wanted, from)?;
             for span in spans {
-                let (mut at, end) = (span.start, span.end.min(range.end));
+                let mut at = span.start;
+                let end = span.end.min(range.end);
                 while at < end {
                     chunk.clear();
                     self.read_records(at, end.since(at).min(CHUNK_BYTES) as usize, &mut chunk)?;

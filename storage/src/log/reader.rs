@@ -165,8 +165,8 @@ pub(crate) fn walk_past_damage(
     for (index, segment) in segments.iter_mut().enumerate() {
         let first_lsn = segment.header.first_lsn;
         if first_lsn > end {
-            let (path, what) =
-                (segment.path.clone(), "the records before this segment are missing".to_owned());
+            let path = segment.path.clone();
+            let what = "the records before this segment are missing".to_owned();
             reader.lost(LostPart { path, offset: 0, from_lsn: end, to_lsn: first_lsn, what }, segment, &[]);
         }
         let mut scan =
@@ -176,7 +176,8 @@ pub(crate) fn walk_past_damage(
             let at = scan.lsn();
             let fault = match scan.next()? {
                 Ok(record) => {
-                    let (path, offset) = (&segment.path, segment.offset_of(at));
+                    let path = &segment.path;
+                    let offset = segment.offset_of(at);
                     let refused = |source| OpenError::Visitor { path: path.clone(), offset, source };
                     reader.record(&record).map_err(refused)?;
                     records += 1;
@@ -195,7 +196,8 @@ pub(crate) fn walk_past_damage(
             reader.lost(lost, segment, &beginning);
         }
         end = scan.lsn();
-        (segment.end_lsn, segment.records) = (end, records);
+        segment.end_lsn = end;
+        segment.records = records;
     }
     Ok(end)
 }
@@ -235,7 +237,9 @@ impl RecordVisitor for SequenceCheck {
         if record.header.kind != RecordKind::Mutations {
             return Ok(());
         }
-        let (slot, found, lsn) = (record.header.slot, record.header.sequence, record.lsn);
+        let slot = record.header.slot;
+        let found = record.header.sequence;
+        let lsn = record.lsn;
         match self.newest.insert(slot, found) {
             Some(before) if found != before.next() => Err(Box::new(SequenceGap { slot, before, found, lsn })),
             _ => Ok(()),

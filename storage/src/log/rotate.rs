@@ -73,7 +73,8 @@ impl Log {
             });
         }
         let header = writer.header_of_next();
-        (writer.next_is_requested, writer.preparing_failed) = (false, false);
+        writer.next_is_requested = false;
+        writer.preparing_failed = false;
         match writer.prepared.take_if(|prepared| prepared.suits(&header, size)) {
             Some(prepared) => {
                 assert!(writer.rotation.is_none(), "a segment is prepared when the one before it is durable");
@@ -231,7 +232,8 @@ impl Log {
             }
             let unsuited = writer.prepared.take();
             writer.next_is_requested = true;
-            let (watermark, spare) = (writer.watermark, writer.spares.pop());
+            let watermark = writer.watermark;
+            let spare = writer.spares.pop();
             drop(writer);
             if let Some(unsuited) = unsuited {
                 remove(unsuited);

@@ -59,7 +59,9 @@ impl Log {
     /// released. When the directory cannot be synced; the log has failed then.
     pub fn release_below(&self, horizon: Lsn) -> std::io::Result<usize> {
         let _alone = self.removing.lock();
-        let (mut released, mut spares, mut failure) = (0, Vec::new(), None);
+        let mut released = 0;
+        let mut spares = Vec::new();
+        let mut failure = None;
         while let Some((first, is_spare)) = self.oldest_below(horizon, spares.len()) {
             // The segment leaves the list only after its file has gone. Otherwise a file left behind would
             // have a gap after it at the next start.

@@ -340,7 +340,8 @@ impl ActiveSegment {
     /// more records go into it.
     pub(super) fn take_for_write_out(&mut self) -> Range<u64> {
         const PAGE: u64 = 4096;
-        let (from, to) = (self.writing_out, self.end_offset() / PAGE * PAGE);
+        let from = self.writing_out;
+        let to = self.end_offset() / PAGE * PAGE;
         self.writing_out = to.max(from);
         from..self.writing_out
     }
@@ -369,7 +370,9 @@ impl ActiveSegment {
             return false;
         };
         self.index.truncate(count);
-        (self.end_lsn, self.written_once, self.writing_out) = (lsn, 0, 0);
+        self.end_lsn = lsn;
+        self.written_once = 0;
+        self.writing_out = 0;
         true
     }
 

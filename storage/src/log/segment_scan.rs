@@ -72,7 +72,8 @@ pub(crate) fn ends_in_valid_seal(file: &File, length: u64) -> io::Result<bool> {
         return Ok(false);
     }
     let mut crc = crc32fast::Hasher::new();
-    let (mut at, mut piece) = (index_at, Vec::new());
+    let mut at = index_at;
+    let mut piece = Vec::new();
     while at < footer_at {
         piece.resize(BYTES_AT_ONCE.min(footer_at - at) as usize, 0);
         file.read_exact_at(&mut piece, at)?;
@@ -183,7 +184,8 @@ impl<'s> SegmentScan<'s> {
                 }
                 // No caller may take this for damage, or for the log's end.
                 Err(source @ RecordFault::Unknown { .. }) => {
-                    let (path, offset) = (self.segment.path.clone(), self.segment.offset_of(lsn));
+                    let path = self.segment.path.clone();
+                    let offset = self.segment.offset_of(lsn);
                     return Err(OpenError::NewerRecord { path, offset, lsn, source });
                 }
                 Err(fault) => return Ok(Err(fault)),
@@ -266,7 +268,8 @@ impl<'s> SegmentScan<'s> {
     }
 
     fn find_valid_record(&self, offsets: Range<usize>) -> Option<usize> {
-        let (first_lsn, buffer_at) = (self.segment.header.first_lsn, self.buffer_at);
+        let first_lsn = self.segment.header.first_lsn;
+        let buffer_at = self.buffer_at;
         let lsn_at = |at: usize| first_lsn.advance(buffer_at + at as u64 - SEGMENT_HEADER_SIZE);
         next_valid_record(&self.buffer, offsets, lsn_at)
     }
@@ -300,7 +303,8 @@ impl<'s> SegmentScan<'s> {
             if is_rest {
                 let known_end = (self.written_end > begins_at).then_some(self.written_end);
                 written_end = written_end.max(known_end);
-                (self.buffer_at, self.next) = (written_end.unwrap_or(begins_at), 0);
+                self.buffer_at = written_end.unwrap_or(begins_at);
+                self.next = 0;
                 self.buffer.clear();
                 if written_end.is_none() {
                     return Ok(None);

@@ -164,7 +164,8 @@ impl IncomingSlots {
         slots: &[SlotId],
         is_theirs: &dyn Fn(SlotId) -> bool,
     ) -> Result<Self, MigrationError> {
-        let (decoder, scratch) = (ImageDecoder::new(), Scratch::default());
+        let decoder = ImageDecoder::new();
+        let scratch = Scratch::default();
         let mut arrival = Self { from, newest: BTreeMap::new(), is_kept: false, decoder, scratch };
         for &slot in slots {
             let begun = store.slots().begin_arrival(slot, |held| match held.migration_phase() {
@@ -213,7 +214,8 @@ impl IncomingSlots {
     /// When the chunk is damaged, out of order, or cannot be written.
     pub fn take_image(&mut self, store: &Store, chunk: &[u8]) -> Result<(), MigrationError> {
         let header = crate::checkpoint::image_format::ChunkHeader::decode(chunk)?;
-        let (slot, sequence) = (header.stamp.slot, header.stamp.sequence);
+        let slot = header.stamp.slot;
+        let sequence = header.stamp.sequence;
         if !self.newest.contains_key(&slot) {
             return Err(MigrationError::Unannounced(slot));
         }
@@ -455,7 +457,8 @@ pub fn finish_old_migrations(
     store: &Store,
     owner: &dyn Fn(SlotId) -> SlotOwner,
 ) -> Result<usize, MigrationError> {
-    let (mut scratch, mut emptied) = (Scratch::default(), 0);
+    let mut scratch = Scratch::default();
+    let mut emptied = 0;
     let is_over = |slot: &Slot| {
         slot.migration_phase() == MigrationPhase::None
             && slot.keyspace(DatabaseId::SYSTEM).contains(MOVING, 0)
@@ -466,7 +469,8 @@ pub fn finish_old_migrations(
         }
         change_as(store, id, &mut scratch, |set| {
             set.select(DatabaseId::SYSTEM);
-            let (noted, owner) = (MigrationNote::of(set.notes(id)), owner(id));
+            let noted = MigrationNote::of(set.notes(id));
+            let owner = owner(id);
             let cleanup = cleanup_for(noted, owner);
             if cleanup == MigrationCleanup::Wait || set.migration_phase(id) != MigrationPhase::None {
                 return Ok(WriterNumber::MOVING);
@@ -556,7 +560,8 @@ pub(crate) fn change_as(
 
 /// Applies the body of another shard's record. Its changes of the system's database are that shard's own.
 pub(crate) fn apply_body(set: &mut LockedSlots<'_>, slot: SlotId, body: &[u8]) -> Result<(), MigrationError> {
-    let (mut failed, mut database) = (None, DatabaseId::ZERO);
+    let mut failed = None;
+    let mut database = DatabaseId::ZERO;
     let body =
         set.slot_mut(slot).joiner.join(body).map_err(|source| MigrationError::Body { slot, source })?;
     let read = decode_body(&body, |mutation| match mutation {
@@ -613,7 +618,8 @@ fn load(set: &mut LockedSlots<'_>, slot: SlotId, entry: Entry<'_>) -> Result<(),
 
 /// The mutation that loads an entry of an image.
 pub fn restoring(entry: Entry<'_>) -> Mutation<'_> {
-    let (key, value) = (entry.key.into(), entry.value.into());
+    let key = entry.key.into();
+    let value = entry.value.into();
     if entry.is_more {
         Mutation::RestoreMore { key, value }
     } else {
@@ -626,7 +632,8 @@ pub fn changes_keys(body: &[u8]) -> bool {
     if let Some(fragment) = Fragment::of(body) {
         return fragment.database != DatabaseId::SYSTEM;
     }
-    let (mut database, mut changes) = (DatabaseId::ZERO, false);
+    let mut database = DatabaseId::ZERO;
+    let mut changes = false;
     let read = decode_body(body, |mutation| match mutation {
         Mutation::Database { database: next } => database = next,
         _ => changes |= database != DatabaseId::SYSTEM,

@@ -37,7 +37,8 @@ pub fn check_known(body: &[u8], mut each: impl FnMut(&Mutation<'_>)) -> Result<(
         Some(Fragment { offset: 0, bytes, .. }) => bytes,
         Some(_) => return Ok(()),
     };
-    let (mut index, mut unknown) = (0, None);
+    let mut index = 0;
+    let mut unknown = None;
     let read = decode_body(body, |mutation| {
         if let Mutation::Restore { value, .. } | Mutation::RestoreMore { value, .. } = &mutation
             && value_format::is_newer(value)

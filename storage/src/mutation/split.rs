@@ -198,7 +198,8 @@ pub(crate) fn split_value(
     }
     let mut is_first = true;
     value_format::encode_in_parts(value, part_bytes, &mut |part| {
-        let (key, value) = (key.into(), part.into());
+        let key = key.into();
+        let value = part.into();
         each(&if std::mem::take(&mut is_first) {
             Mutation::Restore { key, value, expiry }
         } else {

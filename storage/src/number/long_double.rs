@@ -116,7 +116,8 @@ impl Add for LongDouble {
         // Shift both mantissas left by 63 bits, to keep the low bits of the smaller number when it is
         // aligned. Bits that are still shifted out only break ties in rounding.
         let shift = (a_exponent - b_exponent).unsigned_abs();
-        let (a, b) = (u128::from(a) << 63, u128::from(b) << 63);
+        let a = u128::from(a) << 63;
+        let b = u128::from(b) << 63;
         let low = b.checked_shr(shift).unwrap_or(0);
         let inexact = low.checked_shl(shift) != Some(b) && b != 0;
         let sum = if self.negative == other.negative { a + low } else { a - low - u128::from(inexact) };
@@ -143,7 +144,8 @@ fn round(number: u128, exponent: i32, inexact: bool) -> Magnitude {
         (kept + u128::from(up), exponent + excess)
     };
     if mantissa >> 64 != 0 {
-        (mantissa, exponent) = (mantissa >> 1, exponent + 1);
+        mantissa = mantissa >> 1;
+        exponent = exponent + 1;
     }
     match u64::try_from(mantissa) {
         Ok(0) => ZERO,
@@ -168,7 +170,9 @@ impl Scanned {
             [] => 0,
             [_, exponent @ ..] => scan_exponent(exponent)?,
         };
-        let (mut digits, mut any, mut point_at) = (Natural::default(), false, None);
+        let mut digits = Natural::default();
+        let mut any = false;
+        let mut point_at = None;
         for (index, &byte) in text[..end].iter().enumerate() {
             if byte == b'.' && point_at.is_none() {
                 point_at = Some(index);
@@ -334,7 +338,8 @@ impl fmt::Display for LongDouble {
         const SCALE: u128 = 10_u128.pow(FRACTION_DIGITS as u32);
         // Below 2^64 × 2^57, so it cannot overflow.
         let scaled = shift_right_rounded(u128::from(mantissa) * SCALE, exponent.unsigned_abs());
-        let (whole, fraction) = (scaled / SCALE, scaled % SCALE);
+        let whole = scaled / SCALE;
+        let fraction = scaled % SCALE;
         let sign = if scaled == 0 { "" } else { sign };
         if fraction == 0 {
             return write!(f, "{sign}{whole}");

@@ -83,7 +83,10 @@ fn parse_hexadecimal(text: &[u8]) -> Option<f64> {
         Some(at) => (&body[..at], std::str::from_utf8(&body[at + 1..]).ok()?.parse::<i32>().ok()?),
         None => (body, 0),
     };
-    let (mut mantissa, mut shift, mut seen_point, mut any) = (0u64, 0i32, false, false);
+    let mut mantissa = 0u64;
+    let mut shift = 0i32;
+    let mut seen_point = false;
+    let mut any = false;
     for &byte in digits {
         if byte == b'.' && !seen_point {
             seen_point = true;
@@ -176,7 +179,8 @@ impl Digits {
         let text = buffer.format_finite(number);
         let mut this = Self { digits: [0; 20], count: 0, exponent: 0 };
         let (mantissa, exponent) = text.split_once('e').unwrap_or((text, "0"));
-        let (mut after_point, mut seen_point) = (0, false);
+        let mut after_point = 0;
+        let mut seen_point = false;
         for byte in mantissa.bytes() {
             match byte {
                 b'.' => seen_point = true,
@@ -202,7 +206,9 @@ impl Digits {
 /// Places the decimal point as `fpconv_dtoa` does: plain notation while that is short enough, scientific
 /// otherwise.
 fn lay_out(negative: bool, Digits { digits, count, exponent }: &Digits) -> NumberText {
-    let (digits, count, exponent) = (&digits[..*count], *count as i32, *exponent);
+    let digits = &digits[..*count];
+    let count = *count as i32;
+    let exponent = *exponent;
     let magnitude = exponent + count - 1;
     let mut text = NumberText::of(if negative { b"-" } else { b"" });
     if exponent >= 0 && magnitude < count + 7 {

@@ -68,14 +68,16 @@ pub struct Allocator;
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        let (size, align) = (layout.size(), layout.align());
+        let size = layout.size();
+        let align = layout.align();
         // SAFETY: any size is allowed, and a layout's alignment is a power of two.
         unsafe { if align <= WORD { mi_malloc(size) } else { mi_malloc_aligned(size, align) } }.cast()
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        let (size, align) = (layout.size(), layout.align());
+        let size = layout.size();
+        let align = layout.align();
         // SAFETY: as in `alloc`.
         unsafe { if align <= WORD { mi_zalloc(size) } else { mi_zalloc_aligned(size, align) } }.cast()
     }

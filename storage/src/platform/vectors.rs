@@ -30,7 +30,8 @@ pub fn sum_of_products(words: &[i16], bytes: &[u8]) -> i32 {
     };
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("avx2") {
-        let ((words, last_words), (bytes, last_bytes)) = (words.as_chunks(), bytes.as_chunks());
+        let (words, last_words) = words.as_chunks();
+        let (bytes, last_bytes) = bytes.as_chunks();
         // SAFETY: the processor has the feature.
         return unsafe { wide_sum_of_products(words, bytes) } + plain(last_words, last_bytes);
     }

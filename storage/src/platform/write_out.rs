@@ -12,8 +12,10 @@ pub fn begin_write_out(file: &std::fs::File, offset: u64, length: u64) -> std::i
     #[cfg(all(target_os = "linux", any(target_arch = "x86_64", target_arch = "aarch64")))]
     {
         use std::os::fd::AsRawFd;
-        let (offset, length) = (offset as libc::off64_t, length as libc::off64_t);
-        let (call, descriptor) = (libc::SYS_sync_file_range, file.as_raw_fd());
+        let offset = offset as libc::off64_t;
+        let length = length as libc::off64_t;
+        let call = libc::SYS_sync_file_range;
+        let descriptor = file.as_raw_fd();
         // SAFETY: the system call takes numbers and a descriptor, which `file` keeps open; it touches no
         // memory of ours. The call is worth it: an fdatasync of a second's log in one piece kept a worker on
         // the same core from running for 4 to 14 ms.

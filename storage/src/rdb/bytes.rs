@@ -129,7 +129,8 @@ impl<'p> Reader<'p> {
     }
 
     fn packed_string(&mut self) -> Option<Vec<u8>> {
-        let (packed_length, length) = (self.length()?, self.length()?);
+        let packed_length = self.length()?;
+        let length = self.length()?;
         let packed = self.take(packed_length)?;
         if length > ELEMENT_BYTES_MAX {
             return None;

@@ -49,7 +49,8 @@ impl FileWriter {
         let (head, Appender { file, end }) = self.parts.finish()?;
         // The checksum covers the head, which is known only now, so the file is read back to compute it.
         file.write_all_at(&head, 0)?;
-        let (mut checksum, mut piece) = (Checksum::default(), vec![0; PIECE_BYTES]);
+        let mut checksum = Checksum::default();
+        let mut piece = vec![0; PIECE_BYTES];
         for at in (0..end).step_by(PIECE_BYTES) {
             let piece = &mut piece[..PIECE_BYTES.min((end - at) as usize)];
             file.read_exact_at(piece, at)?;

@@ -179,7 +179,8 @@ fn hash(kind: u8, reader: &mut Reader<'_>) -> Option<Hash> {
         for _ in 0..reader.number()? {
             let since_first = if kind == HASH { 0 } else { reader.number()? };
             let at_ms = if since_first == 0 { 0 } else { first_ms.checked_add(since_first - 1)? };
-            let (field, value) = (reader.string()?, reader.string()?);
+            let field = reader.string()?;
+            let value = reader.string()?;
             add_field(&mut hash, &field, &value, at_ms)?;
             reader.check_room(hash.memory_bytes())?;
         }
@@ -192,12 +193,14 @@ fn hash(kind: u8, reader: &mut Reader<'_>) -> Option<Hash> {
         CompactReader::listpack(&string)?
     };
     while !fields.is_at_end() {
-        let (field, value) = (fields.take()?, fields.take()?);
+        let field = fields.take()?;
+        let value = fields.take()?;
         let at_ms = match kind {
             EXPIRING_HASH_LISTPACK => u64::try_from(fields.number()?).ok()?,
             _ => 0,
         };
-        let (mut of_field, mut of_value) = (itoa::Buffer::new(), itoa::Buffer::new());
+        let mut of_field = itoa::Buffer::new();
+        let mut of_value = itoa::Buffer::new();
         add_field(&mut hash, field.bytes(&mut of_field), value.bytes(&mut of_value), at_ms)?;
         reader.check_room(hash.memory_bytes())?;
     }
@@ -207,7 +210,8 @@ fn hash(kind: u8, reader: &mut Reader<'_>) -> Option<Hash> {
 fn valkeys_hash(reader: &mut Reader<'_>) -> Option<Hash> {
     let mut hash = Hash::default();
     for _ in 0..reader.number()? {
-        let (field, value) = (reader.string()?, reader.string()?);
+        let field = reader.string()?;
+        let value = reader.string()?;
         let at_ms = match i64::from_le_bytes(reader.word()?) {
             -1 => 0,
             at_ms => u64::try_from(at_ms).ok()?.max(1),

@@ -28,7 +28,8 @@ pub fn end_before(directory: &Path, owner: ShardId, from: Lsn) -> Result<Lsn, Re
     let segments = open_damaged_segments(directory, owner)?;
     let mut found = segments.iter().map(|segment| &segment.found);
     let Some(found) = found.rfind(|found| found.header.first_lsn <= from) else { return Ok(from) };
-    let (mut scan, mut group) = (SegmentScan::new(found), None);
+    let mut scan = SegmentScan::new(found);
+    let mut group = None;
     while scan.lsn() < from {
         let at = scan.lsn();
         let next = scan.next().map_err(|error| scan_error(&found.path, error))?;
@@ -60,8 +61,10 @@ pub fn abandon_tail(
     let kept = match segments.iter().rfind(|segment| segment.header.first_lsn <= damaged) {
         None => None,
         Some(found) => {
-            let (path, file) = (found.path.clone(), found.file.clone());
-            let (first_lsn, end_lsn) = (found.header.first_lsn, found.end_lsn);
+            let path = found.path.clone();
+            let file = found.file.clone();
+            let first_lsn = found.header.first_lsn;
+            let end_lsn = found.end_lsn;
             let segment = SealedSegment { path, first_lsn, end_lsn, file };
             Some(KeptCopy::of(directory, &segment).map_err(io_error(&found.path))?.keep())
         }

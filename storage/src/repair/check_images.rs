@@ -34,7 +34,8 @@ pub fn check_image(
     max_bytes: u64,
 ) -> Result<Option<ChunkPlace>, ImageFileError> {
     let check = |file: ImageFile| -> Result<_, ImageFileError> {
-        let (mut next, mut chunk) = (Some(from), Vec::new());
+        let mut next = Some(from);
+        let mut chunk = Vec::new();
         while let Some(place) = next
             && (place == from || place.offset - from.offset < max_bytes)
         {

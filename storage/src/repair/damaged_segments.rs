@@ -74,7 +74,8 @@ pub(super) fn open_damaged_segments(
         let sealed_end = seal
             .filter(|(seal, at)| seal.end_lsn >= first_lsn && offset_of(seal.end_lsn, first_lsn) == *at)
             .map(|(seal, _)| seal.end_lsn);
-        let (file, end_lsn) = (Arc::new(file), first_lsn);
+        let file = Arc::new(file);
+        let end_lsn = first_lsn;
         let found = FoundSegment { path, file, header, watermark, sealed_end, length, end_lsn, records: 0 };
         segments.push(SegmentFile { found, header_fault: fault, block });
     }

@@ -198,7 +198,8 @@ impl Scrub {
         segment: &SealedSegment,
         from: &mut dyn ByteSource,
     ) -> Result<(), String> {
-        let (mut next, mut damage) = (segment.first_lsn, Vec::new());
+        let mut next = segment.first_lsn;
+        let mut damage = Vec::new();
         while next < segment.end_lsn {
             let slice = check_slice(log, segment, next, u64::MAX).map_err(|error| error.to_string())?;
             next = slice.next;
@@ -227,7 +228,8 @@ impl Scrub {
         }
         self.began_at_ms = clock::monotonic_ms();
         self.damaged_files.clear();
-        (self.image_faults, self.unrepaired) = (0, 0);
+        self.image_faults = 0;
+        self.unrepaired = 0;
         self.stats.running = true;
         self.stats.pass_bytes = 0;
     }

@@ -70,8 +70,10 @@ impl SlotCounts {
 
     /// The first slot from the number `from` on whose count is not 0.
     pub fn next_slot(&self, from: u16) -> Option<SlotId> {
-        let (parts, from) = (self.parts.get()?, usize::from(from));
-        let (mut index, mut wanted) = (from / WORD, u64::MAX << (from % WORD));
+        let parts = self.parts.get()?;
+        let from = usize::from(from);
+        let mut index = from / WORD;
+        let mut wanted = u64::MAX << (from % WORD);
         loop {
             match parts.occupied.get(index)?.load(Ordering::Acquire) & wanted {
                 0 => (index, wanted) = (index + 1, u64::MAX),

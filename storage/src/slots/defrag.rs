@@ -25,7 +25,8 @@ impl DefragPass {
         let mut moved = 0;
         if let Some(mut slot) = slots.slots[self.slot.index()].try_lock() {
             let mut from = slot.databases().map(|(database, _)| database).filter(|id| *id >= self.database);
-            let (database, next) = (from.next(), from.next());
+            let database = from.next();
+            let next = from.next();
             drop(from);
             if let Some(database) = database {
                 self.database = database;

@@ -36,7 +36,8 @@ impl Default for NextExpiries {
 impl NextExpiries {
     /// Sets the time of a slot, which the caller has locked.
     pub(super) fn set(&self, id: SlotId, at_ms: Option<u64>) {
-        let (known, at_ms) = (&self.slots[id.index()], at_ms.unwrap_or(NEVER));
+        let known = &self.slots[id.index()];
+        let at_ms = at_ms.unwrap_or(NEVER);
         let before = known.load(Relaxed);
         if at_ms > before {
             known.store(at_ms, Relaxed);
@@ -56,7 +57,8 @@ impl NextExpiries {
             return Vec::new();
         }
         self.earliest.store(NEVER, SeqCst);
-        let (mut due, mut earliest) = (Vec::new(), NEVER);
+        let mut due = Vec::new();
+        let mut earliest = NEVER;
         for (id, at_ms) in SlotId::all().zip(&self.slots) {
             let at_ms = at_ms.load(SeqCst);
             earliest = earliest.min(at_ms);

@@ -67,7 +67,8 @@ impl SlotRecords {
     /// Adds a writer's note to the first record, or as a record before it.
     #[cold]
     pub(crate) fn push_writer(&mut self, key: &[u8], record_size: usize) {
-        let (select, note) = (Mutation::Database { database: DatabaseId::SYSTEM }, writers::note(key));
+        let select = Mutation::Database { database: DatabaseId::SYSTEM };
+        let note = writers::note(key);
         if self.full.is_empty() && self.last.len() + select.bytes_max() + note.bytes_max() <= record_size {
             return self.put(DatabaseId::SYSTEM, &note);
         }

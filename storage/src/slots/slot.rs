@@ -239,7 +239,8 @@ impl Slot {
     /// Counts the slot's keys in `totals`, as they are now. Keys that clients do not see, and those of an
     /// image that is being loaded, do not count.
     pub(super) fn recount_keys(&mut self, id: SlotId, totals: &Totals) {
-        let (are_counted, lsn) = (!self.is_loading && !self.is_hidden(), self.newest_lsn);
+        let are_counted = !self.is_loading && !self.is_hidden();
+        let lsn = self.newest_lsn;
         let counts_of = |it: &Database| if are_counted { KeyCounts::of(&it.keys) } else { KeyCounts::NONE };
         let recount =
             |part: &mut Database| totals.recount(id, part.id, counts_of(part), &mut part.counted, lsn);
@@ -556,7 +557,8 @@ impl Slot {
 
     /// Takes the clients' data out of a standalone slot, outside any `Slots`. [`DatabaseId::SYSTEM`] stays.
     pub fn take_keys(&mut self) -> Self {
-        let (first, others) = (std::mem::take(&mut self.first), std::mem::take(&mut self.others));
+        let first = std::mem::take(&mut self.first);
+        let others = std::mem::take(&mut self.others);
         let mut taken = Self { first, others, ..Self::default() };
         if let Some(system) = taken.others.pop_if(|last| last.id == DatabaseId::SYSTEM) {
             *self.database(DatabaseId::SYSTEM) = system;
@@ -600,7 +602,8 @@ impl Slot {
         }
         // Only commands tell it the LSNs of their changes.
         self.recent_changes = None;
-        let (mut failed, mut database) = (None, DatabaseId::ZERO);
+        let mut failed = None;
+        let mut database = DatabaseId::ZERO;
         let body = self.joiner.join(record.body);
         body.and_then(|body| {
             decode_body(&body, |mutation| {

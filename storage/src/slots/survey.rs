@@ -49,7 +49,8 @@ impl Slots {
         for id in SlotId::all() {
             self.with_if_unlocked(id, |slot| {
                 for (database, _) in slot.databases().filter(|(database, _)| database.is_selectable()) {
-                    let (found, keys) = (&mut found[usize::from(database.0)], slot.visible_keys(database));
+                    let found = &mut found[usize::from(database.0)];
+                    let keys = slot.visible_keys(database);
                     found.table_bytes += keys.table_bytes() as u64;
                     found.expiries_bytes += keys.expiries_bytes() as u64;
                 }
@@ -81,7 +82,10 @@ impl Slots {
     pub fn estimate_expiries(&self, database: DatabaseId, now_ms: u64) -> ExpiryEstimate {
         let counts = &self.counts(database).volatile;
         let keys = counts.total();
-        let (wanted, mut samples, mut live, mut ttl_sum_ms) = (keys.min(SAMPLES), 0, 0, 0);
+        let wanted = keys.min(SAMPLES);
+        let mut samples = 0;
+        let mut live = 0;
+        let mut ttl_sum_ms = 0;
         for (id, rank) in (0..wanted).filter_map(|step| counts.locate((2 * step + 1) * keys / (2 * wanted))) {
             self.with_if_unlocked(id, |slot| {
                 let Some(at_ms) = slot.visible_keys(database).expiry_ms_at(rank) else { return };

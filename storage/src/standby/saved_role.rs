@@ -41,12 +41,15 @@ pub fn save(root: &Path, role: &Role) -> io::Result<()> {
 /// # Errors
 /// As [`load`].
 pub fn put_back(salvage: &Salvage) -> io::Result<()> {
-    let (saved, slots) = (load(salvage.directory().root())?, salvage.slots());
+    let saved = load(salvage.directory().root())?;
+    let slots = salvage.slots();
     let with_keys = Vec::from_iter(SlotId::all().filter(|id| slots.with(*id, |slot| slot.holds_keys())));
     slots.with(SlotId::default(), |slot| {
         let notes = slot.keyspace(DatabaseId::SYSTEM);
-        let (own, states) = (Notes::read(notes), slot_states_in(notes));
-        let (own, states) = (own.map_err(io::Error::other)?.role, states.map_err(io::Error::other)?);
+        let own = Notes::read(notes);
+        let states = slot_states_in(notes);
+        let own = own.map_err(io::Error::other)?.role;
+        let states = states.map_err(io::Error::other)?;
         let is_first_lost = own.peer == Id::default() && !saved.standing.takes_writes();
         let is_older = (saved.standing.term, is_first_lost) > (own.standing.term, false);
         let mut changes = Vec::from_iter(role_notes(&saved).into_iter().filter(|_| is_older));

@@ -37,7 +37,8 @@ pub fn position_at(history: &EpochHistory, lsn: Lsn) -> Position {
 /// Whether the log, or its part that was released, has exactly the records before this position. A position
 /// that is older than all remembered epochs is believed.
 pub fn is_in_history(log: &Log, position: Position) -> bool {
-    let (lsn, history) = (Lsn(position.lsn), log.epoch_history());
+    let lsn = Lsn(position.lsn);
+    let history = log.epoch_history();
     // A salvage forgets all epochs, but it makes the log begin far beyond. It lies before the first epoch.
     let known_from = history.first().map_or(log.first_lsn(), |(_, start)| start.next().min(log.first_lsn()));
     let is_salvaged = lsn > Lsn::ZERO && first_lsn_after(lsn) <= known_from;
@@ -62,7 +63,9 @@ fn common_end(history: &EpochHistory, end: Lsn, positions: &[Position]) -> Lsn {
 /// # Errors
 /// As [`Log::read_chunk`].
 pub fn read(log: &Log, from: Lsn, up_to: Lsn, bytes_max: u64) -> Result<Vec<Chunk>, ReadError> {
-    let (history, mut cursor, mut chunks) = (log.epoch_history(), Cursor::new(from), Vec::new());
+    let history = log.epoch_history();
+    let mut cursor = Cursor::new(from);
+    let mut chunks = Vec::new();
     while cursor.lsn() < from.advance(bytes_max) && !cursor.read(log, up_to, CHUNK_BYTES)?.bytes.is_empty() {
         let mut records = Vec::with_capacity(cursor.records().bytes.len());
         for RecordView { header, body, .. } in cursor.records().iter() {
@@ -95,14 +98,16 @@ pub fn keep_unsent(
 ) -> io::Result<Option<PathBuf>> {
     let log = store.log();
     let from = common_end(&log.epoch_history(), log.end().lsn, positions);
-    let (first_lsn, end) = (from.max(log.first_lsn()), log.positions().written_lsn());
+    let first_lsn = from.max(log.first_lsn());
+    let end = log.positions().written_lsn();
     check_space(store, end.since(first_lsn))?;
     let folder = unused_directory(&store.directory().quarantine_dir(), NAME)?;
     let copy = || {
         let history = log.epoch_history().into_iter().filter(|(_, start)| *start < first_lsn).collect();
         let header = SegmentHeader { shard: log.owner(), first_lsn, history };
         let file = files::create_new(&folder.join(file_name(first_lsn)))?;
-        let (mut cursor, mut reader) = (Cursor::new(first_lsn), ChangeReader::default());
+        let mut cursor = Cursor::new(first_lsn);
+        let mut reader = ChangeReader::default();
         let mut changed = Changed { is_all: from < first_lsn || from == Lsn::ZERO, ..Changed::default() };
         while cursor.lsn() < end {
             let records = cursor.read(log, end, CHUNK_BYTES).map_err(io::Error::other)?;
@@ -181,7 +186,8 @@ impl Changed {
 
     fn add(&mut self, reader: &mut ChangeReader, record: &RecordView<'_>) {
         let Ok(changes) = reader.read(record) else {
-            (self.has_writes, self.is_all) = (true, true);
+            self.has_writes = true;
+            self.is_all = true;
             return;
         };
         for (database, mutation) in &changes.mutations {

@@ -240,7 +240,8 @@ pub fn slots_of(mut steps: &[u8]) -> Result<Vec<SlotId>, UnknownFormat> {
 /// # Errors
 /// [`StepError::Memory`].
 pub fn check_memory(mut steps: &[u8], used: u64, maxmemory: u64) -> Result<(), StepError> {
-    let (mut adds, mut loads_slot) = (false, false);
+    let mut adds = false;
+    let mut loads_slot = false;
     while let Ok((step, _, bytes)) = take_step(&mut steps) {
         adds |= matches!(step, Step::Apply | Step::Stage | Step::Unstage);
         loads_slot |= step == Step::Flush || step == Step::Stage && !bytes.starts_with(&Id::default().0);
@@ -348,7 +349,8 @@ fn unstage(
     comparisons: &mut Option<&mut Comparisons>,
 ) -> Result<(), StepError> {
     let mut steps = Vec::new();
-    let (mut count, mut bytes) = (0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
     if let Some(ValueRef::List(pieces)) = data.notes(SlotId::default()).peek(key, 0) {
         count = pieces.len();
         // A piece begins with its uncompressed length.
@@ -406,7 +408,8 @@ impl MigrationEvent {
         if Fragment::of(body).is_some() {
             return Ok(Self::Other);
         }
-        let (mut event, mut is_system) = (Self::Other, false);
+        let mut event = Self::Other;
+        let mut is_system = false;
         decode_body(body, |mutation| match mutation {
             Mutation::Database { database } => is_system = database == DatabaseId::SYSTEM,
             _ if !is_system => {}

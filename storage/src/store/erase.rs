@@ -62,7 +62,8 @@ impl Store {
         if old_end.is_some() || spares.contains(&true) {
             self.log.remove_recycled();
         }
-        let (manifest, mut outdated) = (self.manifest(), Vec::new());
+        let manifest = self.manifest();
+        let mut outdated = Vec::new();
         for (number, usage) in manifest.usage().map_err(io::Error::other)? {
             if usage.live < usage.length && is_old(&image_files::path_of(manifest.directory(), number))? {
                 outdated.push(number);

@@ -65,7 +65,8 @@ impl Store {
 
     /// The slots whose images are gone, each with the number of its file.
     fn missing_images(&self) -> io::Result<Vec<(SlotId, u64)>> {
-        let (rows, mut ends) = (self.manifest().rows().rows, BTreeMap::new());
+        let rows = self.manifest().rows().rows;
+        let mut ends = BTreeMap::new();
         for row in rows.values() {
             let end = ends.entry(row.file).or_default();
             *end = (row.offset + row.length).max(*end);

@@ -64,8 +64,8 @@ impl NewDirectory {
         expiry_ms: Option<u64>,
     ) -> Result<(), AppendError> {
         self.make_room(slot)?;
-        let (expiry, record_size) =
-            (expiry_ms.map_or(Expiry::Clear, Expiry::At), self.store.log.record_size());
+        let expiry = expiry_ms.map_or(Expiry::Clear, Expiry::At);
+        let record_size = self.store.log.record_size();
         split_value(key, value, expiry, record_size, &mut |mutation| self.push(database, mutation));
         Ok(())
     }
@@ -99,7 +99,9 @@ impl NewDirectory {
         if self.records.is_empty() {
             return Ok(());
         }
-        let (log, slot, mut left) = (&self.store.log, self.open.0, self.records.count());
+        let log = &self.store.log;
+        let slot = self.open.0;
+        let mut left = self.records.count();
         let stamp = Stamp {
             epoch: log.epoch(),
             wall_clock_ms: clock::wall_clock_ms(),

@@ -130,7 +130,8 @@ impl Store {
         }
         let mut log_config = config.log.clone();
         log_config.boot = directory.boot();
-        let (wal, shard) = (directory.wal(), identity.shard);
+        let wal = directory.wal();
+        let shard = identity.shard;
         let (opened, records) = if damaged {
             // The log may be all that is left of a slot whose image is damaged, so no part of the log is
             // discarded.

@@ -29,7 +29,8 @@ impl OpenGroup {
         if log.health() == LogHealth::NoSpace {
             return Err(AppendError::NoSpace);
         }
-        let (mut lsn, mut added) = (self.end, Vec::new());
+        let mut lsn = self.end;
+        let mut added = Vec::new();
         while !bytes.is_empty() {
             let record = decode_record(bytes, lsn).map_err(|fault| AppendError::Damaged { lsn, fault })?;
             added.push((record.header, log.spill(&mut self.group.file, record.bytes)?));

@@ -205,7 +205,8 @@ impl Store {
         mut offset: usize,
         timeout: Duration,
     ) -> Result<usize, ReplayError> {
-        let (mut prefetch, mut prefetched) = (PrefetchBatch::default(), 0);
+        let mut prefetch = PrefetchBatch::default();
+        let mut prefetched = 0;
         while offset < records.len() {
             if offset >= prefetched {
                 prefetched = offset + prefetch.records(&records[offset..], &self.slots);

@@ -47,7 +47,8 @@ impl Store {
     /// When a checkpoint has replaced that state by a newer one, or the slot is too large.
     pub fn past_image(&self, id: SlotId, end: Lsn) -> Result<Vec<Vec<u8>>, ReplaceImageError> {
         let refuse = |why| Err(ReplaceImageError::Unavailable(why));
-        let (positions, slots) = (self.log.positions(), Slots::default());
+        let positions = self.log.positions();
+        let slots = Slots::default();
         // Taken before the image, which therefore covers at least this much.
         let covered = self.manifest().covered_lsn();
         let end = end.min(positions.committed_lsn()).min(positions.written_lsn());
@@ -69,7 +70,8 @@ impl Store {
         let mut image = ImageBuilder::new(Compression::Lz4);
         let images = SlotImages { slots: &slots, shard: self.shard_id(), epoch: &epoch };
         let Ok(()) = images.copy::<std::convert::Infallible>(id, &mut image, &mut |_| Ok(()));
-        let (mut rest, mut chunks) = (image.finish().1, Vec::new());
+        let mut rest = image.finish().1;
+        let mut chunks = Vec::new();
         while !rest.is_empty() {
             let length = ChunkHeader::decode(rest).map_err(CopyError::Header)?.chunk_length();
             let (chunk, after) = rest.split_at(length as usize);
@@ -105,7 +107,8 @@ impl Store {
         }
         // An image must not cover records that a power cut can take away.
         self.log.sync()?;
-        let (mut receiver, mut complete) = (self.image_receiver(), 0);
+        let mut receiver = self.image_receiver();
+        let mut complete = 0;
         for chunk in chunks {
             complete +=
                 usize::from(receiver.push_chunk(chunk, |_, _| ()).map_err(CopyError::from)?.is_some());

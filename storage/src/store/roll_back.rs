@@ -62,7 +62,9 @@ impl Store {
         match slots.iter().find(|(id, slot)| reached[*id] != slot.sequence()) {
             None => Ok(()),
             Some((&id, slot)) => {
-                let (known, found, lsn) = (reached[&id], slot.sequence(), slot.newest_lsn());
+                let known = reached[&id];
+                let found = slot.sequence();
+                let lsn = slot.newest_lsn();
                 Err(ReplayError::Gap { slot: id, known, found, lsn }.into())
             }
         }

@@ -216,7 +216,8 @@ impl Store {
     /// Sets the first LSN that the archive lacks, and the most bytes of log that are kept for the archive.
     pub fn set_needed_by_archive(&self, from: Option<Lsn>, backlog_bytes: u64) {
         let mut needed = self.needed_by_archive.lock();
-        (needed.from, needed.backlog_bytes) = (from, backlog_bytes);
+        needed.from = from;
+        needed.backlog_bytes = backlog_bytes;
     }
 
     /// Sets the first LSN that a standby lacks, and the most bytes of log that are kept for standbys.

@@ -165,7 +165,10 @@ impl WaitingRecords {
     /// Drops all waiting records, because the slots are loaded anew.
     pub(super) fn clear(&mut self) {
         self.batches = VecDeque::new();
-        (self.bytes, self.queued_ms, self.slowest_ms, self.failure) = (0, 0, 0, None);
+        self.bytes = 0;
+        self.queued_ms = 0;
+        self.slowest_ms = 0;
+        self.failure = None;
         self.settle();
     }
 }

@@ -195,7 +195,8 @@ impl Entry {
         last_use: u32,
     ) -> Self {
         let small = |value: &[u8], is_integer| {
-            let (front, word) = (Front::new(key, expires_at_ms, is_integer), ShortBlockWord(last_use.into()));
+            let front = Front::new(key, expires_at_ms, is_integer);
+            let word = ShortBlockWord(last_use.into());
             Self(SmallOrLarge::small(HeapBlock::new((), word, &[front.bytes(), key, value])))
         };
         let is_key_short = key.len() <= INLINE_KEY_MAX;
@@ -236,7 +237,8 @@ impl Entry {
 
     /// The same entry under another key.
     pub(crate) fn renamed(self, key: &[u8]) -> Self {
-        let (expires_at_ms, last_use) = (self.expires_at_ms(), self.last_use());
+        let expires_at_ms = self.expires_at_ms();
+        let last_use = self.last_use();
         if let (Kind::Small(_), ValueRef::String(string)) = (self.0.view(), self.value()) {
             return Self::with_string(key, string, expires_at_ms, last_use);
         }
@@ -307,7 +309,8 @@ impl Entry {
             block: &mut HeapBlock<H, W, TAG>,
             expires_at_ms: Option<u64>,
         ) {
-            let (parts, mut expiry) = (Parts::of(block.bytes()), Front::default());
+            let parts = Parts::of(block.bytes());
+            let mut expiry = Front::default();
             expires_at_ms.inspect(|at_ms| expiry.add_expiry(*at_ms));
             block.splice(parts.expiry_at..parts.key.start, &[expiry.bytes()]);
             let lead = &mut block.bytes_mut()[0];

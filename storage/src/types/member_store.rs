@@ -156,7 +156,8 @@ impl MemberStore {
     /// Moves all members to the lowest places. `renumber` must call its argument once with each member's
     /// number, which that updates.
     pub(crate) fn compact(&mut self, renumber: impl FnOnce(&mut dyn FnMut(&mut u32))) {
-        let (length, mut to) = (self.places.len() - self.free, 0);
+        let length = self.places.len() - self.free;
+        let mut to = 0;
         renumber(&mut |number| {
             if *number as usize >= length {
                 while matches!(self.places[to], Place::Taken { .. }) {

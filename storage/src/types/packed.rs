@@ -63,7 +63,8 @@ pub(crate) struct Length {
 
 impl Length {
     pub(crate) fn of(mut length: usize) -> Self {
-        let (mut bytes, mut used) = ([0; 5], 0);
+        let mut bytes = [0; 5];
+        let mut used = 0;
         while length >= 0x80 {
             bytes[used] = length as u8 | 0x80;
             length >>= 7;
@@ -88,7 +89,8 @@ pub(crate) fn take_length(bytes: &[u8]) -> (usize, usize) {
 
 #[cold]
 fn take_long_length(bytes: &[u8]) -> (usize, usize) {
-    let (mut length, mut shift) = (0, 0);
+    let mut length = 0;
+    let mut shift = 0;
     for (index, &byte) in bytes.iter().enumerate() {
         length |= usize::from(byte & 0x7f) << shift;
         if byte < 0x80 {
@@ -160,7 +162,8 @@ impl<C: Count> HeapBlock<(), C> {
 
     /// A run of these strings.
     pub(crate) fn of<'i>(items: impl IntoIterator<Item = &'i [u8]>) -> Self {
-        let (mut bytes, mut count) = (Vec::new(), 0);
+        let mut bytes = Vec::new();
+        let mut count = 0;
         for item in items {
             put_length(&mut bytes, item.len());
             bytes.extend_from_slice(item);

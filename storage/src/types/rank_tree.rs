@@ -138,7 +138,8 @@ impl<T: Copy> Node<T> {
             Self::Leaf(elements) => return elements.drain(ranks).for_each(each),
             Self::Inner(children) => children,
         };
-        let (mut start, mut untouched) = (0, 0);
+        let mut start = 0;
+        let mut untouched = 0;
         children.retain_mut(|child| {
             let end = start + child.count as usize;
             let own = ranks.start.clamp(start, end) - start..ranks.end.clamp(start, end) - start;
@@ -247,7 +248,8 @@ impl<T: Copy> RankTree<T> {
 
     /// Number of elements for which `before` is true.
     pub fn rank(&self, before: impl Fn(&T) -> bool) -> usize {
-        let (mut node, mut rank) = (&self.root, 0);
+        let mut node = &self.root;
+        let mut rank = 0;
         loop {
             match node {
                 Node::Leaf(elements) => return rank + elements.partition_point(&before),

@@ -75,7 +75,8 @@ impl<'a> Integers<'a> {
 
     /// The index of `wanted`, or `Err` with the index at which it would be inserted.
     fn find(self, wanted: i64) -> Result<usize, usize> {
-        let (mut low, mut high) = (0, self.len());
+        let mut low = 0;
+        let mut high = self.len();
         while low < high {
             let middle = low.midpoint(high);
             match self.get(middle).cmp(&wanted) {

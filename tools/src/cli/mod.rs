@@ -90,7 +90,8 @@ pub fn cli(CliArguments { words, database, raw, no_raw, node, .. }: CliArguments
         prompt(&mut session, is_raw)?;
     } else {
         for line in stdin().lock().split(b'\n') {
-            let (words, asked) = (words_of(&line?)?, session.address());
+            let words = words_of(&line?)?;
+            let asked = session.address();
             if begins_with(&words, &["quit", "exit"]) {
                 break;
             }

@@ -65,7 +65,8 @@ impl Session {
         let name = words[0].to_ascii_lowercase();
         if self.client.is_none() && (self.in_transaction || self.is_watching) {
             if matches!(&*name, b"exec" | b"discard" | b"unwatch") {
-                (self.in_transaction, self.is_watching) = (false, false);
+                self.in_transaction = false;
+                self.is_watching = false;
             }
             bail!(
                 "not sent: the connection was lost after MULTI or WATCH. Send DISCARD, and then start the transaction again"
@@ -92,7 +93,10 @@ impl Session {
             let mut other =
                 self.connect(&host, port).with_context(|| format!("{} redirects", self.node.address()))?;
             if is_moved {
-                (self.node.host, self.node.port, self.client, asked) = (host, port, Some(other), None);
+                self.node.host = host;
+                self.node.port = port;
+                self.client = Some(other);
+                asked = None;
             } else {
                 other.call::<()>(&["ASKING"])?;
                 asked = Some(other);
@@ -133,7 +137,8 @@ impl Session {
             (b"watch", _, true) => self.is_watching = true,
             (b"unwatch", _, true) => self.is_watching = false,
             (b"exec" | b"discard", [], _) if self.in_transaction => {
-                (self.in_transaction, self.is_watching) = (false, false);
+                self.in_transaction = false;
+                self.is_watching = false;
                 for (words, reply) in
                     std::mem::take(&mut self.queued).iter().zip(reply.as_sequence().unwrap_or_default())
                 {
@@ -145,8 +150,8 @@ impl Session {
             }
             (b"select", [database], true) => self.node.database = text(database).parse().ok(),
             (b"auth", [user @ .., password], true) => {
-                (self.node.login.user, self.node.login.password) =
-                    (user.first().map(text), Some(text(password)));
+                self.node.login.user = user.first().map(text);
+                self.node.login.password = Some(text(password));
             }
             (b"hello", options, _) if !matches!(reply, Value::ServerError(_)) => {
                 if let Some(auth) = options.windows(3).find(|it| it[0].eq_ignore_ascii_case(b"auth")) {

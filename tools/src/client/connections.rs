@@ -42,7 +42,8 @@ enum Link {
 
 impl Link {
     fn connect(servers: &Servers, database: i64) -> Result<Self> {
-        let ((address, _), login) = (&servers.masters()?, &servers.login);
+        let (address, _) = &servers.masters()?;
+        let login = &servers.login;
         let (host, port) = writable_node(address, login)?;
         let cannot = || {
             format!(
@@ -112,7 +113,8 @@ impl Connection<'_> {
     /// Runs the commands as one batch. After an outer error, it is unknown whether they have run.
     pub(crate) fn run_once(&mut self, commands: &[Cmd]) -> Result<Answers> {
         let mut link = self.link.take().map_or_else(|| Link::connect(self.servers, self.database), Ok)?;
-        let (bytes, commands) = (commands.iter().map(bytes_of).sum::<usize>(), commands.to_vec());
+        let bytes = commands.iter().map(bytes_of).sum::<usize>();
+        let commands = commands.to_vec();
         let timeout = ANSWER_TIMEOUT + Duration::from_secs((bytes / BYTES_PER_SECOND) as u64);
         // The client library would wait a whole timeout for each command of the batch. So another thread does
         // the waiting, and is abandoned after a timeout.

@@ -90,7 +90,8 @@ impl NamedNode {
 
     fn of(Typed { node, host, port, login }: Typed, variable: Option<String>) -> Result<Self> {
         let at = |host: &str, login| {
-            let (host, port) = (host.trim_matches(['[', ']']).to_owned(), port.unwrap_or(DEFAULT.1));
+            let host = host.trim_matches(['[', ']']).to_owned();
+            let port = port.unwrap_or(DEFAULT.1);
             Self { host, port, login, database: None, is_typed: true }
         };
         // An IPv6 address has more than one colon.

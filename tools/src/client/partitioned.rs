@@ -134,11 +134,13 @@ pub(crate) fn copy_parts(
     pattern: &str,
     replace: bool,
 ) -> Result<Outcome> {
-    let (mut outcome, mut here) = (Outcome::default(), Listed::in_backup(source)?);
+    let mut outcome = Outcome::default();
+    let mut here = Listed::in_backup(source)?;
     if here.parts.is_empty() {
         return Ok(outcome);
     }
-    let (before, mut done) = (Listed::in_target(target)?, Vec::new());
+    let before = Listed::in_target(target)?;
+    let mut done = Vec::new();
     for (database, name, directory) in &before.sets {
         let parts = (0..directory.parts).map(|part| (part, directory.part_key(part)));
         let parts: Vec<(usize, Vec<u8>)> =

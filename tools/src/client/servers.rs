@@ -95,7 +95,8 @@ impl Servers {
         let members = || {
             let run_id = |node: &mut NodeClient| node.fields(&["INFO", "server"]).ok()?.remove("run_id");
             let mut named = this.connect(&this.addresses()[0]).ok()?;
-            let (process, mut own) = (run_id(&mut named)?, named.at_own_port(&this.login).ok()?);
+            let process = run_id(&mut named)?;
+            let mut own = named.at_own_port(&this.login).ok()?;
             // Behind a tunnel to a `service-port`, a member's own address may point to another server.
             let is_member = run_id(&mut own)? == process && own.is_in_cluster_mode().ok()?;
             is_member.then(|| own.cluster_nodes().ok())?
@@ -122,8 +123,8 @@ impl Servers {
 
     /// A connection to one of the Sentinels.
     pub fn connect_to_sentinel(&self, address: &str) -> Result<NodeClient> {
-        let ((host, port), (_, login)) =
-            (parse_address(address)?, self.sentinels.as_ref().context("there are no Sentinels")?);
+        let (host, port) = parse_address(address)?;
+        let (_, login) = self.sentinels.as_ref().context("there are no Sentinels")?;
         NodeClient::connect_within(LOOK_TIMEOUT, &host, port, login)
     }
 
@@ -162,7 +163,8 @@ impl Servers {
     /// not cover all slots.
     pub fn masters(&self) -> Result<(String, Vec<(String, u16)>)> {
         self.ask_any(|address| {
-            let (all, mut node) = (masters(address, &self.login)?, self.connect(address)?);
+            let all = masters(address, &self.login)?;
+            let mut node = self.connect(address)?;
             let members = if all.1 { node.cluster_nodes()? } else { Vec::new() };
             Ok(((address.to_owned(), all.0), members.iter().map(NodeLine::address).collect()))
         })
@@ -171,7 +173,8 @@ impl Servers {
     /// Returns the first answer that any server gives. Along with the answer, `ask` returns the addresses of
     /// all nodes if that server is in a cluster.
     fn ask_any<T>(&self, ask: impl Fn(&str) -> Result<(T, Vec<String>)>) -> Result<T> {
-        let (known, mut first_error) = (self.addresses(), None);
+        let known = self.addresses();
+        let mut first_error = None;
         for address in &known {
             match ask(address) {
                 Ok((answer, others)) => {

@@ -61,7 +61,8 @@ pub fn accept_loss(
         .and_then(|number| number.parse().ok())
         .context("the node did not report the time of its newest write")?;
     let master = nodes.iter().find(|line| Some(&line.id) == own.master.as_ref()).unwrap_or(own);
-    let (address, own_slots) = (&arguments.node, master.slots.join(" "));
+    let address = &arguments.node;
+    let own_slots = master.slots.join(" ");
     match newest_ms {
         0 => writeln!(out, "The log of {address} has no write of slots {own_slots}.")?,
         _ => writeln!(out, "{address} has the writes of slots {own_slots} up to {}.", utc(newest_ms))?,

@@ -180,8 +180,8 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
     let known_id: String = known.call(&["CLUSTER", "MYID"])?;
     let began = Instant::now();
     let has_joined = loop {
-        let (is_listed, knows) =
-            (is_member(&mut known)?, new.cluster_nodes()?.iter().any(|node| node.id == known_id));
+        let is_listed = is_member(&mut known)?;
+        let knows = new.cluster_nodes()?.iter().any(|node| node.id == known_id);
         if is_listed == knows || began.elapsed() > JOIN_TIMEOUT / 3 {
             break is_listed && knows;
         }
@@ -507,7 +507,8 @@ fn print_distribution(
         owners.iter().filter(|owner| **owner == Some(master)).count()
     };
     for (index, master) in masters.iter().enumerate() {
-        let (now, then) = (count(before, index), count(after, index));
+        let now = count(before, index);
+        let then = count(after, index);
         let change = if now == then { String::new() } else { format!(" → {then}") };
         writeln!(out, "{}      {:<21} {now} slots{change}", letter(index), master.address())?;
     }

@@ -88,7 +88,8 @@ fn shortfall(nodes: &[Node], Route { from, to }: Route<'_>) -> Result<Option<Sho
         }
         Ok(members)
     };
-    let (source, target) = (members(from)?, members(to)?);
+    let source = members(from)?;
+    let target = members(to)?;
     let count = |members: &[&Node]| Copies::on(members.iter().map(|node| node.machine.as_str()));
     let has_all_writes = |node: &&Node| node.is_copy || node.id == to.id && node.is_alive;
     let now = count(&source);

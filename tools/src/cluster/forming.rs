@@ -47,7 +47,8 @@ impl NodeToJoin {
         let own = own.with_context(|| format!("{address} is still starting"))?;
         // Without `cluster-zone` a node's machine is its address, which it learns only from other nodes.
         let mut info = client.fields(&["CLUSTER", "INFO"])?;
-        let (zone, obstacle) = (info.remove("cluster_my_zone"), obstacle_of(&own.id, &info));
+        let zone = info.remove("cluster_my_zone");
+        let obstacle = obstacle_of(&own.id, &info);
         client.set_answer_timeout(STEP_TIMEOUT)?;
         let machine = zone.filter(|zone| !zone.is_empty()).unwrap_or(host);
         Ok(Self { client, own, members, machine, replica_set, obstacle })
@@ -141,7 +142,8 @@ fn meet_master(nodes: &mut [NodeToJoin]) -> Result<()> {
     if let Some(apart) =
         others.iter().find(|other| other.members.len() > 1 && !master.knows(other) && !other.knows(master))
     {
-        let (master, apart) = (&master.client.address, &apart.client.address);
+        let master = &master.client.address;
+        let apart = &apart.client.address;
         bail!("{master} and {apart} are in two replica sets: run CLUSTER RESET on {apart}");
     }
     // The node that sends MEET is the one that joins. So the master keeps its registry, and the users in it.
@@ -210,7 +212,8 @@ fn count_known(nodes: &str) -> usize {
 
 /// Collects the cluster's state over the named addresses, because the announced ones may need TLS.
 fn state_of(nodes: &mut [NodeToJoin]) -> Result<ClusterState> {
-    let (mut info, lines) = (nodes[0].client.fields(&["CLUSTER", "INFO"])?, nodes[0].client.cluster_nodes()?);
+    let mut info = nodes[0].client.fields(&["CLUSTER", "INFO"])?;
+    let lines = nodes[0].client.cluster_nodes()?;
     let mut answers: Vec<Fields> = Vec::new();
     for line in &lines {
         let node = nodes.iter_mut().find(|node| node.own.id == line.id).context("another node has joined")?;
@@ -237,7 +240,8 @@ pub(crate) fn voters_known_to_all(infos: &[Fields]) -> Vec<&str> {
 pub(super) fn wait_until_safe(nodes: &mut [NodeToJoin]) -> Result<ClusterState> {
     let voters = (nodes.len().min(VOTERS) - 1) | 1;
     let began = Instant::now();
-    let (mut copied, mut copied_before) = (0, 0);
+    let mut copied = 0;
+    let mut copied_before = 0;
     loop {
         let waited = step(|| {
             let cluster = state_of(nodes)?;

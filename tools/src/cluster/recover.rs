@@ -174,7 +174,8 @@ fn surviving(registry: &Registry, me: NodeId, arguments: &RecoverArguments) -> R
     // This node may share its name with the member that it replaces.
     let is_other = |name: &&String| !is_named(&registry.nodes[&me], name);
     let others = Vec::from_iter(arguments.keep.iter().filter(is_other).cloned());
-    let (keep, lost) = (named(&others)?, named(&arguments.lost)?);
+    let keep = named(&others)?;
+    let lost = named(&arguments.lost)?;
     ensure!(
         !lost.contains(&me),
         "this node cannot be among the lost nodes, because it becomes the first member of the new cluster"
@@ -210,7 +211,8 @@ fn find(registry: &Registry, name: &str) -> Result<NodeId> {
 
 /// Copies `metadata/` to `quarantine/metadata-<n>`, durably.
 fn back_up_metadata(data: &DataDir) -> Result<PathBuf> {
-    let (from, quarantined) = (data.metadata(), data.quarantine_dir());
+    let from = data.metadata();
+    let quarantined = data.quarantine_dir();
     let copy = || {
         let mut numbered = (1u32..).map(|number| quarantined.join(format!("metadata-{number}")));
         let to = numbered

@@ -31,7 +31,8 @@ pub struct RemoveArguments {
 pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
     let RemoveArguments { cluster, node } = arguments;
     let mut known = cluster.connect()?;
-    let (lines, is_replica_set) = (known.cluster_nodes()?, known.replica_set()?.is_some());
+    let lines = known.cluster_nodes()?;
+    let is_replica_set = known.replica_set()?.is_some();
     let leaving = find(&lines, node)?;
     ensure!(
         leaving.slots.is_empty() || !leaving.has("fail"),

@@ -87,7 +87,8 @@ fn time_to_live(source: &mut Source, name: &[u8]) -> Result<Option<u64>> {
 
 /// Reads the key from the source, and sends its chunks.
 fn collect(source: &mut Source, chunks: &mut ChunkedCopy<'_, '_>, name: &[u8], kind: &str) -> Result<()> {
-    let (mut at, mut cursor) = (0, 0u64);
+    let mut at = 0;
+    let mut cursor = 0u64;
     loop {
         let (add, part, is_last) = match kind {
             "string" => {
@@ -176,7 +177,8 @@ impl ChunkedCopy<'_, '_> {
     /// Adds elements with this command.
     fn add(&mut self, add: &str, elements: &[Vec<u8>]) -> Result<()> {
         if let Some(long) = elements.iter().find(|element| element.len() > self.longest) {
-            let (bytes, longest) = (long.len(), self.longest);
+            let bytes = long.len();
+            let longest = self.longest;
             let why = format!(
                 "an element has {bytes} bytes, and the target accepts at most {longest} (proto-max-bulk-len)"
             );
@@ -209,7 +211,8 @@ impl ChunkedCopy<'_, '_> {
 
     /// Sends the newest chunk, if there is one.
     fn send_waiting(&mut self) -> Result<()> {
-        let (is_further, chunk) = (self.has_begun, std::mem::take(&mut self.waiting));
+        let is_further = self.has_begun;
+        let chunk = std::mem::take(&mut self.waiting);
         if chunk.is_empty() {
             return Ok(());
         }

@@ -216,7 +216,8 @@ impl Comparison {
             // A cursor is valid only on the server that returned it.
             if !this.is_through() && this.masters != layout.masters {
                 let parts = this.parts(sides)?;
-                (this.seen, this.total) = (0, parts.iter().map(|(_, keys)| keys).sum());
+                this.seen = 0;
+                this.total = parts.iter().map(|(_, keys)| keys).sum();
                 this.left = parts.into_iter().map(|(part, _)| (part, 0)).collect();
                 this.masters.clone_from(&layout.masters);
             }
@@ -232,7 +233,8 @@ impl Comparison {
             }
             let has_room = this.doubts.iter().map(|doubts| doubts.keys.len()).sum::<usize>() < DOUBTS_MAX;
             let Some(&(part, cursor)) = this.left.front().filter(|_| has_room) else { return Ok(false) };
-            let (cursor, count) = (cursor.to_string(), AT_ONCE.to_string());
+            let cursor = cursor.to_string();
+            let count = AT_ONCE.to_string();
             let scan = vec![b"SCAN", cursor.as_bytes(), b"COUNT", count.as_bytes()];
             let page = ask(&mut sides.sources[part.shard], part.database, &[scan])?.remove(0);
             let (next, keys): (u64, Vec<Vec<u8>>) = redis::from_redis_value(page)?;
@@ -283,7 +285,8 @@ impl Comparison {
             let expiry: &[u8] = if self.is_old { b"PTTL" } else { b"PEXPIRETIME" };
             questions.push((index, [vec![contents, keys[index]], vec![expiry, keys[index]]]));
         }
-        let (mut prints, now_ms) = (vec![(None, None); keys.len()], wall_clock_ms());
+        let mut prints = vec![(None, None); keys.len()];
+        let now_ms = wall_clock_ms();
         let of = |node: &mut NodeClient, master: Option<usize>| -> Result<Vec<(usize, Option<u64>)>> {
             let here = questions.iter().filter(|(index, _)| {
                 master.is_none_or(|master| self.target.layout.owner(keys[*index]) == master)
@@ -326,7 +329,8 @@ impl Comparison {
         // An open connection may lead to a master that has been replaced.
         self.sides = None;
         self.with_sides(layout, |this, sides| {
-            let (parts, mut sample) = (this.parts(sides)?, Vec::new());
+            let parts = this.parts(sides)?;
+            let mut sample = Vec::new();
             for &(part, _) in &parts {
                 let count =
                     SAMPLE_KEYS.div_ceil(parts.iter().filter(|(other, _)| other.shard == part.shard).count());
@@ -367,7 +371,8 @@ impl Comparison {
                 ensure!(Instant::now() < deadline, "the comparison takes longer than --max-pause");
                 let prints = this.prints(sides, part, &keys, large_bytes)?;
                 if let Some(index) = prints.iter().position(|(source, target)| source != target) {
-                    let (key, database) = (keys[index].escape_ascii(), part.database);
+                    let key = keys[index].escape_ascii();
+let database = part.database;
                     bail!("the key \"{key}\" of database {database} differs between the source and the target. Write the key again at the source, so that the import copies the new value");
                 }
                 compared += keys.len() as u64;
@@ -377,7 +382,8 @@ impl Comparison {
             for node in &mut sides.targets {
                 ensure!(libraries(node)? == of_source, "{} has other libraries of functions than the source", node.address);
             }
-            let (source, target) = (counts(&mut sides.sources)?, counts(&mut sides.targets)?);
+            let source = counts(&mut sides.sources)?;
+let target = counts(&mut sides.targets)?;
             let differs = source.keys().chain(target.keys()).find(|database| counts_keys && source.get(database) != target.get(database));
             if let Some(database) = differs {
                 let [source, target] = [&source, &target].map(|side| side.get(database).copied().unwrap_or_default());

@@ -28,7 +28,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
 const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn no_import(target: &Target, state: &State) -> String {
-    let (name, source) = (&target.servers.name, state.get("source"));
+    let name = &target.servers.name;
+    let source = state.get("source");
     match state.get("phase") {
         "switched" => format!("{name} has been switched from {source} already: {}", state.get("summary")),
         "cancelled" => format!("the import from {source} to {name} was cancelled"),
@@ -101,7 +102,9 @@ fn report_switch(target: &Arc<Target>, first: &mut Master) -> Result<()> {
 pub(crate) fn open_without_source(servers: Servers, ask: impl FnOnce(bool) -> Result<()>) -> Result<bool> {
     let target = Target::new(servers)?;
     let states = target.change_all(&["STATE"])?;
-    let (name, source, run) = (&target.servers.name, states[0].get("source"), states[0].get("run"));
+    let name = &target.servers.name;
+    let source = states[0].get("source");
+    let run = states[0].get("run");
     if !states[0].is_closed() {
         return Ok(false);
     }
@@ -109,7 +112,8 @@ pub(crate) fn open_without_source(servers: Servers, ask: impl FnOnce(bool) -> Re
         states.iter().all(|state| state.get("phase") == "importing"),
         "a batch was applied to {name} only in part, so its data does not match {source} at any point in time. To empty the target, run holdfast import --cancel"
     );
-    let (shards, mut is_complete) = (shards_in(&states[0]), true);
+    let shards = shards_in(&states[0]);
+    let mut is_complete = true;
     print_line(format!("{name} is the target of an import from {source}."));
     for shard in 0..shards.max(1) {
         let offsets = states.iter().map(|state| Some(Position::parse(state.at(&shard.to_string()))?.offset));

@@ -112,7 +112,8 @@ impl<'c, 's> Copier<'c, 's> {
             self.counts.kept += (before - names.len()) as u64;
         }
         let mut sizes = self.sizes(&names).into_iter();
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         for name in names {
             let size = sizes.next().unwrap_or(BATCH_BYTES);
             if bytes + size > BATCH_BYTES && !batch.is_empty() {
@@ -143,7 +144,8 @@ impl<'c, 's> Copier<'c, 's> {
             names.iter().flat_map(|name| [command("PTTL", name), command("DUMP", name)]).collect();
         let asked_ms = wall_clock_ms();
         let mut answers = self.source.ask_each(&questions)?.into_iter();
-        let (mut dumped, mut without_payload) = (Vec::new(), Vec::new());
+        let mut dumped = Vec::new();
+        let mut without_payload = Vec::new();
         for name in names {
             let mut next = || answers.next().context("the source left out an answer");
             let ttl_ms: i64 = redis::from_redis_value(next()??).context("PTTL gave no number")?;

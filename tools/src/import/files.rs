@@ -30,7 +30,8 @@ fn files_of(path: &Path) -> Result<Vec<PathBuf>> {
             manifests.len()
         );
     };
-    let (mut files, mut has_base) = (Vec::new(), false);
+    let mut files = Vec::new();
+    let mut has_base = false;
     for line in
         std::fs::read_to_string(manifest)?.lines().filter(|line| !line.is_empty() && !line.starts_with('#'))
     {
@@ -130,7 +131,8 @@ pub(super) fn import(paths: &[&Path], target: &Arc<Target>, tally: &Arc<Tally>) 
         bail!("{error:#}. {outcome}");
     }
     let keys = target.key_count()?;
-    let (keys, changes) = (counted(keys, "key"), counted(tally.changes.load(Relaxed), "command"));
+    let keys = counted(keys, "key");
+    let changes = counted(tally.changes.load(Relaxed), "command");
     let summary = format!("{keys} copied from {source} to {}, {changes} replayed", target.servers.name);
     target.change_all(&["END", &target.run, &summary])?;
     [summary].into_iter().chain(tally.left_out_line()).for_each(print_line);

@@ -138,7 +138,8 @@ impl Follow {
 
     /// Refuses to empty the target for a source that has come back without most of its keys.
     fn check_source_has_data(&self, screen: &Screen) -> Result<()> {
-        let (there, here) = (self.source.key_count(&self.settled_layout(screen))?, self.target.key_count()?);
+        let there = self.source.key_count(&self.settled_layout(screen))?;
+        let here = self.target.key_count()?;
         ensure!(
             here <= 2 * there,
             "the copy would begin again, but the source has only {} keys and the target {}: the source may have lost its data. To keep the target's data, run: holdfast standby promote --to {}",
@@ -256,7 +257,8 @@ impl Follow {
     /// Whether the target has been switched from this source, and has not been emptied since for another
     /// rehearsal. Also finishes any steps that the switching run left undone.
     fn finish_switch(&self) -> Result<bool> {
-        let (target, mut first) = (&self.target, self.target.masters().remove(0));
+        let target = &self.target;
+        let mut first = self.target.masters().remove(0);
         let state = first.change(&["STATE"])?;
         let keys =
             target.layout.masters.iter().map(|address| keyspace(&mut target.servers.connect(address)?));
@@ -347,12 +349,17 @@ impl Follow {
         typed: &mpsc::Receiver<()>,
         screen: &mut Screen,
     ) -> Result<()> {
-        let (source, target, run) = (&*self.source, &self.target, &self.target.run);
+        let source = &*self.source;
+        let target = &self.target;
+        let run = &self.target.run;
         let mut live =
             Live::start(source, self.settled_layout(screen), target, states, &self.tally, &self.spool)?;
         let mut comparison = Comparison::new(self.source.clone(), target.clone(), is_old);
         let mut first = target.masters().remove(0);
-        let (mut has_been_ready, mut attempts, mut said, mut indexes) = (false, 0, None, BTreeSet::new());
+        let mut has_been_ready = false;
+        let mut attempts = 0;
+        let mut said = None;
+        let mut indexes = BTreeSet::new();
         // When the indexes were last made like the source's, and why that has failed.
         let mut prepared: Option<(Instant, Option<String>)> = None;
         loop {
@@ -361,8 +368,8 @@ impl Follow {
             let is_copied = statuses.iter().all(|status| status.applied.is_some());
             let mut trouble =
                 statuses.iter().find_map(|status| status.trouble.clone()).or(target.trouble.lock().clone());
-            let (tick_end, is_close) =
-                (Instant::now() + TICK, live.lag < self.terms.max_pause.min(Duration::from_secs(2)) / 2);
+            let tick_end = Instant::now() + TICK;
+            let is_close = live.lag < self.terms.max_pause.min(Duration::from_secs(2)) / 2;
             while is_copied && is_close && trouble.is_none() && Instant::now() < tick_end {
                 match comparison.step(&live.layout) {
                     Ok(true) => {}
@@ -455,7 +462,8 @@ impl Follow {
         comparison: &Comparison,
         trouble: Option<&str>,
     ) {
-        let (statuses, changes) = (live.statuses(), self.tally.changes.load(Relaxed));
+        let statuses = live.statuses();
+        let changes = self.tally.changes.load(Relaxed);
         let rate = ((changes - std::mem::replace(&mut screen.changes, changes)) as f64
             / screen.shown.elapsed().as_secs_f64()) as u64;
         let behind: Option<u64> =
@@ -465,7 +473,8 @@ impl Follow {
             keys => format!("copied {} keys", grouped(keys)),
         };
         if let Some(bytes) = behind {
-            let (lag, differing) = (live.lag.as_secs_f64(), comparison.differing().count() as u64);
+            let lag = live.lag.as_secs_f64();
+            let differing = comparison.differing().count() as u64;
             line +=
                 &format!("    live {} changes/s    behind {lag:.2} s, {}", grouped(rate), human_bytes(bytes));
             line += &format!("    compared {} %, {} differ", comparison.percent(), grouped(differing));

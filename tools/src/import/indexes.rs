@@ -106,8 +106,8 @@ fn pairs(values: &[Value]) -> impl Iterator<Item = (String, &Value)> {
 
 /// FT.CREATE for the index that this reply of FT.INFO describes.
 fn command(name: &str, info: &[Value]) -> Result<Command> {
-    let (mut command, mut schema) =
-        (vec!["FT.CREATE".to_owned(), name.to_owned()], vec!["SCHEMA".to_owned()]);
+    let mut command = vec!["FT.CREATE".to_owned(), name.to_owned()];
+    let mut schema = vec!["SCHEMA".to_owned()];
     for (part, value) in pairs(info) {
         match (&part[..], value) {
             ("index_options", _) => command.extend(words(value)?),
@@ -146,7 +146,8 @@ fn field(described: &[String]) -> Result<Vec<String>> {
     let [_, source, _, name, _, kind, rest @ ..] = described else {
         bail!("the reply to FT.INFO has an unknown format")
     };
-    let (mut words, mut rest) = (vec![source.clone(), "AS".to_owned(), name.clone(), kind.clone()], rest);
+    let mut words = vec![source.clone(), "AS".to_owned(), name.clone(), kind.clone()];
+    let mut rest = rest;
     if let [word, algorithm, after @ ..] = rest
         && word == "algorithm"
     {

@@ -195,11 +195,9 @@ pub fn import(arguments: &ImportArguments) -> Result<()> {
         return copy_keys(arguments, &source, &to);
     }
     let (target, tally) = for_import(to)?;
-    let (max_pause, hook, keeps_source) = (
-        arguments.max_pause.unwrap_or(Duration::from_secs(1)),
-        arguments.on_switch.clone(),
-        arguments.keep_source,
-    );
+    let max_pause = arguments.max_pause.unwrap_or(Duration::from_secs(1));
+    let hook = arguments.on_switch.clone();
+    let keeps_source = arguments.keep_source;
     let terms = Terms { max_pause, hook, keeps_source, counts_keys: arguments.without.is_empty() };
     let spool = arguments.spool.clone().unwrap_or_else(std::env::temp_dir);
     tempfile::tempfile_in(&spool)
@@ -224,8 +222,10 @@ pub fn import(arguments: &ImportArguments) -> Result<()> {
 /// target lacks a database that the source uses, and when there are keys that cannot be copied. Keys that
 /// were copied before the error stay in the target.
 fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &Servers) -> Result<()> {
-    let (from, to) = (&from_servers.first()?, &to_servers.first()?);
-    let (from_login, to_login) = (&from_servers.login, &to_servers.login);
+    let from = &from_servers.first()?;
+    let to = &to_servers.first()?;
+    let from_login = &from_servers.login;
+    let to_login = &to_servers.login;
     let (sources, is_from_cluster) = masters(from, from_login)?;
     ensure!(!sources.is_empty(), "{from} knows no master with slots: name a member that has data");
     let (_, is_to_cluster) = masters(to, to_login)?;
@@ -235,9 +235,12 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
         from_processes.is_disjoint(&to_processes),
         "{from} and {to} are the same node or cluster: nothing was changed"
     );
-    let (mut counts, mut parts) = (Counts::default(), Outcome::default());
+    let mut counts = Counts::default();
+    let mut parts = Outcome::default();
     let mut target = Target::new(to_servers);
-    let (mut libraries, mut definitions, mut problems) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
+    let mut libraries = BTreeMap::new();
+    let mut definitions = BTreeSet::new();
+    let mut problems = Vec::new();
     for (host, port) in sources {
         let mut node = NodeClient::connect(&host, port, from_login)?;
         let changes_before = writes_of(&mut node);

@@ -148,7 +148,8 @@ impl Replay {
     /// For example when the file has module keys that `--without` does not cover. All of them are counted
     /// before the error is returned.
     pub fn load(&mut self, file: &mut FileReader<impl Read>, is_wanted: impl Fn() -> bool) -> Result<u64> {
-        let (mut selected, mut refused) = (0, BTreeMap::new());
+        let mut selected = 0;
+        let mut refused = BTreeMap::new();
         while let Some(item) = file.next_item()? {
             ensure!(is_wanted(), "the copy was aborted");
             match item {
@@ -193,7 +194,8 @@ impl Replay {
 
     fn load_key(&mut self, Key { database, name, expires_at_ms, value, payload }: &Key) -> Result<()> {
         self.batches.database = *database;
-        let (master, at_ms) = (self.master_of(name)?, expires_at_ms.map(|at_ms| at_ms.to_string()));
+        let master = self.master_of(name)?;
+        let at_ms = expires_at_ms.map(|at_ms| at_ms.to_string());
         match (value.as_ref(), &at_ms) {
             (value, _) if is_large(value, payload.len(), self.batches.target.limits) => {
                 let transfer = self.batches.send_pieces(master, name, value)?;
@@ -219,7 +221,8 @@ impl Replay {
 
     /// A step of one command. If the command sets a large value, that goes in pieces.
     fn step(&mut self, master: usize, id: CommandId, args: &[&[u8]]) -> Result<()> {
-        let (limits, batches) = (self.batches.target.limits, &mut self.batches);
+        let limits = self.batches.target.limits;
+        let batches = &mut self.batches;
         let large = match (id, args) {
             _ if !batches.is_due(master) => None,
             (CommandId::Restore | CommandId::RestoreAsking, [_, _, at_ms, payload, ..]) => {
@@ -250,9 +253,11 @@ impl Replay {
 
     /// Takes the next bytes of a stream or an append-only file.
     pub fn take(&mut self, bytes: &[u8]) -> Result<()> {
-        let (mut unread, mut parser) = (std::mem::take(&mut self.unread), std::mem::take(&mut self.parser));
+        let mut unread = std::mem::take(&mut self.unread);
+        let mut parser = std::mem::take(&mut self.parser);
         unread.extend_from_slice(bytes);
-        let (mut at, mut counted) = (0, 0);
+        let mut at = 0;
+        let mut counted = 0;
         let limits = Limits { bulk_max: isize::MAX as usize, authenticated: true };
         while let Some(request) = parser
             .next(&unread, &mut at, &limits)
@@ -287,7 +292,8 @@ impl Replay {
         self.length += (at - counted) as u64;
         unread.drain(..at);
         unread.shrink_to(2 * unread.len() + BUFFER_BYTES);
-        (self.unread, self.parser) = (unread, parser);
+        self.unread = unread;
+        self.parser = parser;
         Ok(())
     }
 
@@ -340,7 +346,8 @@ impl Replay {
         }) {
             return self.run(&changed.iter().map(Vec::as_slice).collect::<Vec<_>>());
         }
-        let (mut first, mut is_spread) = (None, false);
+        let mut first = None;
+        let mut is_spread = false;
         for key in key_indexes_with_spec(spec, args) {
             let master = self.master_of(args[key])?;
             is_spread |= *first.get_or_insert(master) != master;
@@ -361,8 +368,8 @@ impl Replay {
     }
 
     fn leave_out(&self, args: &[&[u8]]) -> Result<()> {
-        let (name, key) =
-            (String::from_utf8_lossy(args[0]).to_uppercase(), args.get(1).copied().unwrap_or_default());
+        let name = String::from_utf8_lossy(args[0]).to_uppercase();
+        let key = args.get(1).copied().unwrap_or_default();
         ensure!(
             self.tally.may_leave_out(&name),
             "the source has run {name} \"{}\", which holdfast cannot import (--without {name} leaves it out)",

@@ -46,7 +46,8 @@ impl Sentinels {
     /// Sentinels.
     pub fn find(source: &Servers) -> Self {
         let Some((name, mut addresses)) = source.sentinels() else { return Self::default() };
-        let (mut this, mut ids) = (Self { name, ..Self::default() }, BTreeSet::new());
+        let mut this = Self { name, ..Self::default() };
+        let mut ids = BTreeSet::new();
         let mut next = 0;
         while let Some(address) = addresses.get(next).cloned() {
             next += 1;
@@ -85,7 +86,8 @@ impl Sentinels {
     pub fn check(&self, master: &str) -> Result<()> {
         let mut known = 0;
         for Sentinel { client, master: entry } in &self.watching {
-            let (sentinel, named) = (&client.address, address_of(entry).unwrap_or_default());
+            let sentinel = &client.address;
+            let named = address_of(entry).unwrap_or_default();
             ensure!(
                 !field(entry, "flags").contains("failover_in_progress"),
                 "the Sentinel {sentinel} is replacing the master"
@@ -111,7 +113,8 @@ impl Sentinels {
 
     /// Makes the Sentinels forget the master. Returns lines for the operator.
     pub fn release(mut self) -> Result<Vec<String>> {
-        let (name, mut lines) = (&self.name, Vec::new());
+        let name = &self.name;
+        let mut lines = Vec::new();
         // The Sentinels that the operator named go last. After an interruption, the next run finds the rest
         // through them.
         for Sentinel { client, .. } in self.watching.iter_mut().rev() {

@@ -72,7 +72,8 @@ pub(super) fn rename_or_copy(
     args: &[&[u8]],
     may_be_missing: bool,
 ) -> Result<()> {
-    let (source, home) = (batches.target.layout.owner(args[1]), batches.target.layout.owner(args[2]));
+    let source = batches.target.layout.owner(args[1]);
+    let home = batches.target.layout.owner(args[2]);
     if may_be_missing
         && batches.is_due(home)
         && batches.read(source, &[&[b"EXISTS", args[1]]])? == [Value::Int(0)]
@@ -100,7 +101,8 @@ fn move_element(
     takes_left: bool,
     puts_left: bool,
 ) -> Result<()> {
-    let (source, home) = (batches.target.layout.owner(from), batches.target.layout.owner(to));
+    let source = batches.target.layout.owner(from);
+    let home = batches.target.layout.owner(to);
     if batches.is_due(home) {
         let found = batches.read(source, &[&[b"LINDEX", from, if takes_left { b"0" } else { b"-1" }]])?;
         let [Value::BulkString(element)] = &found[..] else {
@@ -128,7 +130,9 @@ fn run_at(batches: &mut Batches, args: &[&[u8]], keys: &[usize], destination: us
         let names = (0u64..).map(|number| format!("holdfast:{}:{number}", target.run).into_bytes());
         let names: Vec<Vec<u8>> =
             names.filter(|name| target.layout.owner(name) == home).take(elsewhere.len()).collect();
-        let (mut changed, mut large, mut small) = (args.to_vec(), Vec::new(), Vec::new());
+        let mut changed = args.to_vec();
+        let mut large = Vec::new();
+        let mut small = Vec::new();
         for (&index, name) in elsewhere.iter().zip(&names) {
             let key = std::mem::replace(&mut changed[index], name);
             let found = batches.read(target.layout.owner(key), &[&[b"DUMP", key], &[b"PEXPIRETIME", key]])?;

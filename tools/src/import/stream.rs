@@ -62,9 +62,12 @@ impl ImportStream {
         let mut status =
             Status { address: address.to_owned(), trouble: Some("connecting".into()), ..Status::default() };
         if let Some(Position { id, offset, .. }) = replay.batches.position.clone() {
-            (status.id, status.received, status.applied) = (id, offset, Some(offset));
+            status.id = id;
+            status.received = offset;
+            status.applied = Some(offset);
         }
-        let (file, stream) = (Spool::new(spool), Spool::new(spool));
+        let file = Spool::new(spool);
+        let stream = Spool::new(spool);
         let this = Arc::new(Self {
             status: Mutex::new(status),
             failure: Mutex::default(),
@@ -73,7 +76,9 @@ impl ImportStream {
             file,
             stream,
         });
-        let (receiving, applying, login) = (this.clone(), this.clone(), login.clone());
+        let receiving = this.clone();
+        let applying = this.clone();
+        let login = login.clone();
         std::thread::spawn(move || receiving.end(receiving.receive(&login)));
         std::thread::spawn(move || applying.end(applying.apply(replay)));
         this
@@ -136,10 +141,12 @@ impl ImportStream {
             }
             Answer::Continue(new_id) => {
                 let mut status = self.status.lock();
-                (status.id, status.trouble) = (new_id.unwrap_or(id), None);
+                status.id = new_id.unwrap_or(id);
+                status.trouble = None;
             }
         }
-        let (mut acknowledged, mut arrived_ms) = (None::<Instant>, 0);
+        let mut acknowledged = None::<Instant>;
+        let mut arrived_ms = 0;
         loop {
             // Acknowledges only data that the target has, because the source's WAIT counts this connection.
             if acknowledged.is_none_or(|then| then.elapsed() >= PAUSE) {
@@ -179,7 +186,9 @@ impl ImportStream {
             replay.batches.position = Some(Position { id, offset: start, step: 0, database });
         }
         replay.batches.database = replay.batches.position.as_ref().map_or(0, |position| position.database);
-        let (mut bytes, mut told, mut timeout) = (vec![0; 256 << 10], None::<Instant>, Duration::ZERO);
+        let mut bytes = vec![0; 256 << 10];
+        let mut told = None::<Instant>;
+        let mut timeout = Duration::ZERO;
         while is_wanted() {
             let length = self.stream.take(&mut bytes, timeout)?.unwrap_or(0);
             let position = replay.batches.position.as_mut().expect("it is within the stream");

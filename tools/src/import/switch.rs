@@ -61,7 +61,8 @@ impl Switch<'_> {
     /// # Errors
     /// When it is unknown whether the target has been opened, or the source could not be opened again.
     pub fn attempt(&self, comparison: &mut Comparison) -> Result<Outcome> {
-        let (layout, run) = (&self.live.layout, &self.target.run);
+        let layout = &self.live.layout;
+        let run = &self.target.run;
         let planned =
             Fence::plan(self.source, layout).and_then(|fence| Ok((fence, comparison.sample(layout)?)));
         let (mut fence, sample) = match planned {
@@ -79,10 +80,8 @@ impl Switch<'_> {
         let prepared = (|| {
             fence.raise(false)?;
             paused = Instant::now();
-            let (deadline, pause_ms) = (
-                paused + self.terms.max_pause,
-                (self.terms.max_pause + PAUSE_MARGIN).as_millis().to_string(),
-            );
+            let deadline = paused + self.terms.max_pause;
+            let pause_ms = (self.terms.max_pause + PAUSE_MARGIN).as_millis().to_string();
             fence
                 .masters
                 .iter_mut()
@@ -177,7 +176,8 @@ impl Switch<'_> {
 
     /// With the fence raised, checks that no server can have accepted writes that the streams miss.
     fn check_masters(&self, fence: &mut Fence) -> Result<()> {
-        let (before, now) = (&self.live.layout, self.source.layout()?);
+        let before = &self.live.layout;
+        let now = self.source.layout()?;
         ensure!(
             now.masters == before.masters && now.owners == before.owners,
             "the source has other masters now"
@@ -231,8 +231,8 @@ pub(super) fn leave_source(
         let (true, [master]) = (terms.keeps_source, masters) else {
             return Ok("the source refuses writes (min-replicas-to-write 100000)".to_owned());
         };
-        let (login, (host, port)) =
-            (&target.servers.login, parse_address(&target.servers.layout()?.masters[0])?);
+        let login = &target.servers.login;
+        let (host, port) = parse_address(&target.servers.layout()?.masters[0])?;
         for (name, value) in [("masteruser", &login.user), ("masterauth", &login.password)] {
             master.call_with::<()>(
                 &["CONFIG", "SET", name],

@@ -117,7 +117,8 @@ impl Target {
 
     /// Closes all masters to writers, or takes over from an earlier process. Returns their states.
     pub fn begin(self: &Arc<Self>, source: &str) -> Result<Vec<State>> {
-        let (mut masters, mut states) = (self.masters(), Vec::<State>::new());
+        let mut masters = self.masters();
+        let mut states = Vec::<State>::new();
         for index in 0..masters.len() {
             match masters[index].change(&["BEGIN", &self.run, source]) {
                 Ok(state) => states.push(state),
@@ -163,7 +164,9 @@ impl Master {
     /// Waits for the answer to the last request, resending it if needed. Nil if no request is pending.
     pub fn answer(&mut self) -> Result<Value> {
         let Some(request) = self.unanswered.take() else { return Ok(Value::Nil) };
-        let (attempts, mut has_failed, target) = (Attempts::begin(), false, self.target.clone());
+        let attempts = Attempts::begin();
+        let mut has_failed = false;
+        let target = self.target.clone();
         let mut timeout = ANSWER_TIMEOUT;
         loop {
             let why = match self.receive(&request, timeout) {
@@ -188,7 +191,8 @@ impl Master {
             if self.client.is_some() && *Failure::of(&why) == Failure::NoAnswer {
                 timeout = timeout.saturating_mul(2);
             }
-            (self.client, has_failed) = (None, true);
+            self.client = None;
+            has_failed = true;
             *self.target.trouble.lock() = Some(format!("{why:#}"));
             attempts.pause(why)?;
         }

@@ -18,7 +18,9 @@ fn set_users(lines: &[String], target: &Servers) -> Result<String> {
     let mut to = target.connect(&target.layout()?.masters[0])?;
     // A change of users waits for unresponsive nodes.
     to.set_answer_timeout(std::time::Duration::from_secs(60))?;
-    let (own, mut copied, mut left) = (target.login.user.as_deref().unwrap_or("default"), 0, String::new());
+    let own = target.login.user.as_deref().unwrap_or("default");
+    let mut copied = 0;
+    let mut left = String::new();
     for line in lines {
         let words: Vec<&str> = line.split(' ').collect();
         let ["user", name, rules @ ..] = &words[..] else { continue };

@@ -20,7 +20,9 @@ pub(super) fn verify(catalog: &Catalog) -> Result<()> {
     bar.finish_and_clear();
     let verified = verified?;
     for (shard, first_ms, last_ms) in &verified.whole {
-        let (shard, first, last) = (short(*shard), utc(*first_ms), utc(*last_ms));
+        let shard = short(*shard);
+        let first = utc(*first_ms);
+        let last = utc(*last_ms);
         print_line(format!(
             "shard {shard}: the objects of every point in time from {first} to {last} are valid"
         ));

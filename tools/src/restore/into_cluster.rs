@@ -248,7 +248,9 @@ pub(super) fn restore(
 
 impl Sender<'_> {
     fn take(&mut self, key: &Key<'_>) -> Result<()> {
-        let (database, name, now_ms) = (i64::from(key.database.0), key.name.to_vec(), wall_clock_ms());
+        let database = i64::from(key.database.0);
+        let name = key.name.to_vec();
+        let now_ms = wall_clock_ms();
         if key.database == DatabaseId::INDEXES {
             self.definitions = Definitions::of_value(Some(key.value)).commands();
         }
@@ -269,7 +271,8 @@ impl Sender<'_> {
             self.expired += 1;
             return Ok(());
         };
-        let (expiry_ms, replaces) = (key.expiry_ms.unwrap_or(0), self.terms.replaces && !key.is_partial);
+        let expiry_ms = key.expiry_ms.unwrap_or(0);
+        let replaces = self.terms.replaces && !key.is_partial;
         let entry = Entry { name, payload: Vec::new(), expiry_ms, is_written_since, replaces };
         if pieces::is_large(key.value, payload.length, self.target.limits) {
             return self.send_in_pieces(database, &entry, key.value);
@@ -344,10 +347,8 @@ impl Sender<'_> {
         if !self.is_due(entry, is_there)? {
             return Ok(());
         }
-        let (target, end) = (
-            self.target.database(database),
-            Piece::End { expiry_ms: entry.expiry_ms, replaces: entry.replaces },
-        );
+        let target = self.target.database(database);
+        let end = Piece::End { expiry_ms: entry.expiry_ms, replaces: entry.replaces };
         let mut refusal = pieces::restore(target, &entry.name, value, end)?;
         // Redis, and a user who may only RESTORE, get the value whole.
         if refusal.as_ref().is_some_and(|answer| matches!(answer.code(), "ERR" | "NOPERM"))
@@ -366,7 +367,8 @@ impl Sender<'_> {
     fn send(&mut self, database: i64) -> Result<()> {
         let (entries, _) = self.batches.remove(&database).unwrap_or_default();
         let exists: Vec<Cmd> = entries.iter().map(|entry| command("EXISTS", &entry.name)).collect();
-        let (mut due, mut commands) = (Vec::new(), Vec::new());
+        let mut due = Vec::new();
+        let mut commands = Vec::new();
         for (entry, there) in entries.into_iter().zip(self.target.database(database).demand(&exists)?) {
             let is_there = there != Value::Int(0);
             if self.is_due(&entry, is_there)? {
@@ -385,7 +387,8 @@ impl Sender<'_> {
 
     /// Gives each partitioned sorted set its key, and then the parts that the target lacks.
     fn send_sets(&mut self, reading: &dyn Source) -> Result<()> {
-        let (mut sets, mut parts) = (std::mem::take(&mut self.sets), BTreeMap::new());
+        let mut sets = std::mem::take(&mut self.sets);
+        let mut parts = BTreeMap::new();
         // Aliases go last, because an alias needs its set.
         sets.sort_by_key(|set| set.directory.is_alias);
         let mut named = Vec::new();
@@ -429,7 +432,9 @@ impl Sender<'_> {
             parts.extend(all.filter(|(key, _)| self.terms.replaces || !open.contains_key(key)));
         }
         let wanted: Vec<_> = parts.values().map(|(set, part)| (set.directory, *part)).collect();
-        let (target, replaces, mut opened) = (&mut self.target, self.terms.replaces, BTreeSet::new());
+        let target = &mut self.target;
+        let replaces = self.terms.replaces;
+        let mut opened = BTreeSet::new();
         reading.read_parts(&wanted, &mut |key| {
             if key.database == DatabaseId::PARTS {
                 opened.insert(key.name.to_vec());

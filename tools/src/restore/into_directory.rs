@@ -80,8 +80,11 @@ pub(super) fn restore(
 
 /// Returns the number of keys, and of the databases that they need.
 fn write(reading: &Reading, root: &Path, raises_tokens: bool, setup: Option<&Setup>) -> Result<(u64, u8)> {
-    let (mut directory, mut keys, mut sets) = (NewDirectory::create(root)?, 0, BTreeSet::new());
-    let (mut locks, mut databases) = (0, 0);
+    let mut directory = NewDirectory::create(root)?;
+    let mut keys = 0;
+    let mut sets = BTreeSet::new();
+    let mut locks = 0;
+    let mut databases = 0;
     let extras = reading.for_each_key(&mut |key| {
         if is_lock(key.value, key.expiry_ms) {
             locks += 1;

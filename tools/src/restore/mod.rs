@@ -280,7 +280,8 @@ fn check_age(reading: &Reading, catalog: &Catalog) -> Result<()> {
     const AGE_MS_MAX: u64 = 3_600_000;
     let shards = catalog.shards();
     for cut in reading.cuts.iter().filter(|cut| shards[&cut.timeline.shard].is_none()) {
-        let (shard, end) = (short(cut.timeline.shard), utc(cut.at_ms));
+        let shard = short(cut.timeline.shard);
+        let end = utc(cut.at_ms);
         let is_recent = wall_clock_ms().saturating_sub(cut.at_ms) < AGE_MS_MAX;
         ensure!(
             is_recent,
@@ -291,7 +292,8 @@ fn check_age(reading: &Reading, catalog: &Catalog) -> Result<()> {
 }
 
 fn verify(reading: &Reading, catalog: &Catalog) -> Result<()> {
-    let (mut keys, mut compared) = (0, 0);
+    let mut keys = 0;
+    let mut compared = 0;
     reading.for_each_key(&mut |key| {
         keys += u64::from(key.database.is_selectable());
         Ok(())

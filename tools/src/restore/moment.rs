@@ -35,7 +35,8 @@ pub(super) fn choose<'a>(archive: &Archive, catalog: &'a Catalog, until: Option<
             utc(now_ms)
         );
     }
-    let (url, contents) = (&archive.url, || contents(archive, catalog));
+    let url = &archive.url;
+    let contents = || contents(archive, catalog);
     let moment = match (until, at_ms) {
         (_, Some(at_ms)) if !catalog.is_continuous() => bail!(
             "{url} does not contain the point in time {}. To restore a backup, give its name\n\n{}",
@@ -111,7 +112,8 @@ fn explain(archive: &Archive, catalog: &Catalog, error: &PlanError) -> anyhow::E
 
 fn describe(archive: &Archive, moment: &Moment, cuts: &[Cut]) -> Vec<String> {
     let times = || cuts.iter().filter(|cut| !cut.is_gone).map(|cut| cut.at_ms);
-    let (first, last) = (utc(times().min().unwrap_or_default()), utc(times().max().unwrap_or_default()));
+    let first = utc(times().min().unwrap_or_default());
+    let last = utc(times().max().unwrap_or_default());
     let (what, caveat) = match moment {
         Moment::RestorePoint(_) => (format!("as of {first}, exactly over all shards"), ""),
         Moment::Time(_) => (

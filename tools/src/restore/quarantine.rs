@@ -253,7 +253,8 @@ impl Quarantine {
                 }
                 _ => continue,
             };
-            let (database, name) = (DatabaseId(key.database.try_into()?), &key.name[..]);
+            let database = DatabaseId(key.database.try_into()?);
+            let name = &key.name[..];
             self.load(database, name, key.value.as_ref(), key.expires_at_ms)?;
             // Reading has turned the score that marks a partitioned set's key into 0.
             if let ValueRef::SortedSet(set) = key.value.as_ref()
@@ -288,7 +289,8 @@ impl Quarantine {
         let from = first_lsn_of(path).unwrap_or_default();
         let (mut changes, mut slots) = (ChangeReader::default(), BTreeMap::<SlotId, Slot>::new());
         let mut known = BTreeMap::<SlotId, BTreeMap<(DatabaseId, Vec<u8>), Known>>::new();
-        let (mut flushed, mut has_beginning) = (BTreeSet::new(), false);
+        let mut flushed = BTreeSet::new();
+        let mut has_beginning = false;
         let mut apply = |record: &RecordView<'_>| -> Result<(), VisitError> {
             has_beginning |= record.lsn == Lsn::ZERO;
             let slot = record.header.slot;
@@ -347,7 +349,8 @@ impl Quarantine {
         if patterns.is_empty() {
             return Ok(());
         }
-        let (mut changes, mut found) = (ChangeReader::default(), Queues::default());
+        let mut changes = ChangeReader::default();
+        let mut found = Queues::default();
         // The queues that have got a whole value, as by RENAME.
         let mut replaced = BTreeSet::new();
         let mut note = |record: &RecordView<'_>| -> Result<(), VisitError> {
@@ -462,8 +465,10 @@ impl Quarantine {
     pub(super) fn write_file(&self, path: &Path) -> Result<()> {
         ensure!(!path.exists(), "{} exists. Nothing was changed", path.display());
         let cannot = || format!("cannot write {}", path.display());
-        let (mut file, mut keys, mut sets, mut locks) =
-            (FileWriter::create(path).with_context(cannot)?, 0, 0, 0);
+        let mut file = FileWriter::create(path).with_context(cannot)?;
+        let mut keys = 0;
+        let mut sets = 0;
+        let mut locks = 0;
         self.libraries.values().try_for_each(|code| file.parts.library(code)).with_context(cannot)?;
         self.for_each_key(&mut |key| {
             if Directory::from_value(Some(key.value)).is_some() {
@@ -490,8 +495,10 @@ impl Quarantine {
 
     /// Fails if a part of the quarantine has not become keys.
     pub(super) fn check_whole(&self) -> Result<()> {
-        let (mut lacking, mut sets, mut has_parts, mut has_sets) =
-            (self.damage.clone(), Vec::new(), false, false);
+        let mut lacking = self.damage.clone();
+        let mut sets = Vec::new();
+        let mut has_parts = false;
+        let mut has_sets = false;
         self.visit(|_, _| true, &mut |key| {
             has_parts |= key.database == DatabaseId::PARTS && self.is_all();
             has_sets |= Directory::from_value(Some(key.value)).is_some();

@@ -88,7 +88,8 @@ impl Queues {
             let verb = if is_dry { "would get" } else { "got" };
             print_line(format!("the queue {} {verb} {}", quoted(name), counted(pushes.len() as u64, "job")));
             if let Some((_, job)) = equal.first() {
-                let (count, job) = (counted(equal.len() as u64, "job"), quoted(&job[..job.len().min(100)]));
+                let count = counted(equal.len() as u64, "job");
+                let job = quoted(&job[..job.len().min(100)]);
                 print_line(format!(
                     "  left out: {count} equal to one that waits there, such as {job}. With --equal-jobs all are added, also those that an earlier run has added"
                 ));

@@ -87,8 +87,8 @@ pub(super) struct Accident<'c> {
 }
 
 fn visit_all(catalog: &Catalog, timeline: TimelineId, chunks: &[Chunk], visit: Visit<'_>) -> Result<()> {
-    let (mut records, mut reader) =
-        (Records::new(&catalog.objects, timeline, chunks), ChangeReader::default());
+    let mut records = Records::new(&catalog.objects, timeline, chunks);
+    let mut reader = ChangeReader::default();
     while let Some(record) = records.take()? {
         visit(&record, &reader.read(&record)?)?;
     }
@@ -103,7 +103,8 @@ impl<'c> Replay<'c> {
 
     /// Visits the records in `lsns`. Reading begins earlier, to pick up the notes that name their writers.
     fn visit(&self, catalog: &Catalog, visit: Visit<'_>) -> Result<()> {
-        let (all, Range { start, end }) = (&self.timeline.chunks, self.lsns.clone());
+        let all = &self.timeline.chunks;
+        let Range { start, end } = self.lsns.clone();
         let before = &all[..all.partition_point(|chunk| chunk.end <= start)];
         let at_ms = before.last().map_or(0, |chunk| chunk.name.newest_ms);
         let noted = before.iter().rev().take_while(|chunk| chunk.name.newest_ms + NOTE_LASTS_MS >= at_ms);
@@ -130,11 +131,13 @@ impl<'c> Replay<'c> {
         }
         let mut data = shard_at(&catalog.objects, &self.cut, &slots)?;
         self.visit(catalog, &mut |record, changes| {
-            let (slot, point) = (record.header.slot, Point::of(self.timeline.id, record));
+            let slot = record.header.slot;
+            let point = Point::of(self.timeline.id, record);
             let Ok(place) = slots.binary_search(&slot) else { return Ok(()) };
             for (database, mutation) in &changes.mutations {
                 let mut keep = |name: &[u8], value: ValueRef<'_>, expiry_ms| {
-                    let (all, name) = (found.entry(slot).or_default(), (*database, name.to_vec()));
+                    let all = found.entry(slot).or_default();
+                    let name = (*database, name.to_vec());
                     if all.get(&name).is_none_or(|known| !known.point.is_after(point)) {
                         let value = value_format::copy(value);
                         all.insert(name, Removed { value, expiry_ms, point, is_written_since: false });
@@ -192,7 +195,8 @@ impl<'c> Accident<'c> {
                 timeline.with_context(|| format!("the archive has no log with the place {place}"))?;
             let mut replay = Replay::new(catalog, timeline, place.lsns.clone())
                 .with_context(|| format!("the archive does not have the keys as they were before {place}"))?;
-            let (mut slots, mut databases) = (BTreeSet::new(), BTreeSet::new());
+            let mut slots = BTreeSet::new();
+            let mut databases = BTreeSet::new();
             replay.visit(catalog, &mut |record, changes| {
                 for (database, mutation) in &changes.mutations {
                     if accident.is_meant(record, changes, *database, mutation) {

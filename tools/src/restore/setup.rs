@@ -113,7 +113,8 @@ impl Users<'_> {
                 absent.join(" ")
             );
         }
-        let (mut restored, mut kept) = (Vec::new(), Vec::new());
+        let mut restored = Vec::new();
+        let mut kept = Vec::new();
         for (name, rules) in old.iter().filter(|(name, rules)| present.get(name) != Some(rules)) {
             if present.contains_key(name) && !self.replaces {
                 kept.push(name.as_str());

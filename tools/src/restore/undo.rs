@@ -57,8 +57,8 @@ pub fn undo(mut arguments: UndoArguments) -> Result<()> {
     let into = &mut arguments.into.take().unwrap_or_else(|| arguments.from.node.address());
     arguments.from.note_target(into)?;
     let UndoArguments { kind, places, writer, from, .. } = &arguments;
-    let (servers, cluster) =
-        (Servers::for_target(into, from.login())?, into_cluster::cluster_at(into, from.login()));
+    let servers = Servers::for_target(into, from.login())?;
+    let cluster = into_cluster::cluster_at(into, from.login());
     let mut archive = from.open()?;
     archive.prefer(|catalog| catalog.timelines.iter().any(|timeline| places[0].is_in(timeline.id)));
     ensure!(archive.catalogs.len() == 1, "{} has no log with the place {}", archive.url, places[0]);

@@ -100,7 +100,8 @@ pub fn spawn<T: 'static>(work: impl FnOnce() -> T + 'static) -> JoinHandle<T> {
 }
 
 pub fn in_parallel<I, T>(items: impl IntoIterator<Item = I>, work: impl Fn(I) -> T) -> Vec<T> {
-    let (mut all, work) = (Vec::from_iter(items.into_iter().map(|item| (Some(item), None))), &work);
+    let mut all = Vec::from_iter(items.into_iter().map(|item| (Some(item), None)));
+    let work = &work;
     jobs::run_scoped(
         all.iter_mut()
             .map(|(item, result)| Box::new(move || *result = item.take().map(work)) as Box<dyn FnOnce()>),

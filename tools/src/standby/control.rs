@@ -48,7 +48,8 @@ fn check_standby(side: &Side) -> Result<()> {
     };
     // The master that was promoted may have given its slots away since.
     let other = side.all().find(|it| it.state.role.is_peer_unfenced).unwrap_or(other);
-    let (name, Role { standing, peer_name: peer, .. }) = (&side.name, &other.state.role);
+    let name = &side.name;
+    let Role { standing, peer_name: peer, .. } = &other.state.role;
     match standing.phase {
         Phase::Fenced => bail!(
             "{name} is fenced, because {peer} was promoted. To make it the standby: {}",
@@ -137,8 +138,10 @@ pub fn open(side: &mut Side, won: &Role) -> Result<()> {
 /// Asks the service for a switch, and waits for its end.
 pub fn switch(mut side: Side, max_pause: Duration) -> Result<()> {
     look_at_all(&mut side).and_then(|()| check_standby(&side))?;
-    let (name, first) = (side.name.clone(), side.masters[0].state.clone());
-    let (source, term) = (&first.role.peer_name, first.role.standing.term);
+    let name = side.name.clone();
+    let first = side.masters[0].state.clone();
+    let source = &first.role.peer_name;
+    let term = first.role.standing.term;
     ensure!(
         first.role.asked.is_none_or(|it| it.until_ms < first.now_ms),
         "another command has asked for a switch"
@@ -154,7 +157,8 @@ pub fn switch(mut side: Side, max_pause: Duration) -> Result<()> {
         sleep(POLL);
         look_at_all(&mut side).context("cannot find out whether the switch was made")?;
         let Master { state, .. } = side.masters[0].clone();
-        let (role, is_silent) = (&state.role, heard.elapsed() > PATIENCE);
+        let role = &state.role;
+        let is_silent = heard.elapsed() > PATIENCE;
         match role.standing.phase {
             Phase::Open if role.standing.switch != role.standing.term => {
                 bail!("{name} was promoted meanwhile")

@@ -104,7 +104,8 @@ impl Lag {
     }
 
     pub fn line(&self, name: &str) -> String {
-        let (source, bytes) = (&self.source, human_bytes(self.behind_bytes));
+        let source = &self.source;
+        let bytes = human_bytes(self.behind_bytes);
         match self.behind_seconds {
             Some(_) if self.is_mixed => format!(
                 "{name} is a standby of {source}. It is being COPIED AGAIN: transactions over several slots may have been applied only in part"

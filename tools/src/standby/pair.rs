@@ -105,11 +105,14 @@ impl Pair {
 
     /// Makes the changes that the rules ask of one cluster.
     pub fn settle(&mut self, side: usize) -> Result<()> {
-        let (own, other, winner) = (&self.sides[side], &self.sides[1 - side], self.winner());
+        let own = &self.sides[side];
+        let other = &self.sides[1 - side];
+        let winner = self.winner();
         let first = other.first().filter(|it| self.is_paired(1 - side, it)).map(Master::standing);
         let has_fenced = self.in_phase(side, Phase::Fenced).next().is_some();
         let change = |(index, master): (usize, &Master)| -> Option<Change> {
-            let (before, role) = (master.standing(), &master.state.role);
+            let before = master.standing();
+            let role = &master.state.role;
             let won = winner.map(|(side, role)| (side, role.standing));
             let standing = rules::next((side, before), won, first)
                 .filter(|_| before.takes_writes() || self.is_paired(side, master))?;
@@ -117,7 +120,8 @@ impl Pair {
             if index >= own.masters.len() && standing.phase == Phase::Fenced && !has_fenced {
                 return None;
             }
-            let (peer, peer_name) = (other.cluster?, other.name.clone());
+            let peer = other.cluster?;
+            let peer_name = other.name.clone();
             let role = Role { standing, peer, peer_name, ..role.clone() };
             let Some((_, won)) = winner.filter(|_| standing.term > before.term) else {
                 return Some((index, role, Vec::new()));
@@ -151,7 +155,8 @@ impl Pair {
         else {
             return Ok(());
         };
-        let (own, Role { standing, peer, peer_name, .. }) = (&self.sides[side], &model.state.role);
+        let own = &self.sides[side];
+        let Role { standing, peer, peer_name, .. } = &model.state.role;
         let standing = Standing { phase: Phase::Fenced, term: standing.term, ..Standing::default() };
         let role = Role { standing, peer: *peer, peer_name: peer_name.clone(), ..Role::default() };
         let is_due = |it: &Master| it.standing().takes_writes() && it.state.role.peer == Id::default();
@@ -186,18 +191,20 @@ impl Pair {
             .ok()
             .filter(|()| other.masters.iter().all(|it| it.standing().phase == Phase::Open))?;
         let own = std::collections::BTreeSet::from_iter(master.state.slots.slots());
-        let (mut steps, mut progress) =
-            (reset(), Progress { addresses: other.addresses(), ..Progress::default() });
+        let mut steps = reset();
+        let mut progress = Progress { addresses: other.addresses(), ..Progress::default() };
         progress.uncopied = own.len() as u16;
         for Master { state, .. } in other.all().filter(|it| it.standing().term == term) {
             let Some(opened) = &state.opened else { continue };
             let origin = Some(Origin { shard: state.shard, image_lsn: 0, token: 0, link: Link::Follows });
-            let (slot_state, mut slots) = (encode(&SlotState { origin, ..SlotState::default() }), 0);
+            let slot_state = encode(&SlotState { origin, ..SlotState::default() });
+            let mut slots = 0;
             for slot in opened.slots.slots().filter(|slot| own.contains(slot)) {
                 Step::SetSlot.push(&mut steps, slot.number(), &[&slot_state]);
                 slots += 1;
             }
-            let (position, moment_ms) = (opened.position, term.min(state.now_ms));
+            let position = opened.position;
+            let moment_ms = term.min(state.now_ms);
             progress.shards.insert(
                 state.shard,
                 ShardProgress { position, moment_ms, complete: position, slots, ..ShardProgress::default() },
@@ -228,7 +235,8 @@ impl Pair {
             let mut from = Vec::from_iter(had);
             from.extend(state.opened.map(|it| it.position).filter(|_| from.is_empty()));
             from.retain(|_| other.has_opened_whole());
-            let (login, role) = (self.sides[side].login.clone(), state.role);
+            let login = self.sides[side].login.clone();
+            let role = state.role;
             let work = move || {
                 let done = connect(&address, &login, CHANGE_TIMEOUT).and_then(|mut client| {
                     // The role that was seen may be from before an earlier attempt had ended.
@@ -259,7 +267,8 @@ impl Pair {
     /// [`Refused`] if it is none of these, or does not fit the source.
     pub fn make_standby(&mut self, copies_again: bool) -> Result<()> {
         let [source, standby] = &self.sides;
-        let (from, to) = (&source.name, &standby.name);
+        let from = &source.name;
+        let to = &standby.name;
         let refuse = |why: String| Err(anyhow!(Refused(format!("{why}. Nothing was changed"))));
         source.check_whole().and(standby.check_whole())?;
         if let Some(closed) = source.masters.iter().find(|it| !it.standing().takes_writes()) {
@@ -308,7 +317,8 @@ impl Pair {
         let before = Vec::from_iter(due().map(|(index, it)| (index, it.state.role.clone(), Vec::new())));
         let change = |(index, role, _): &Change| {
             let standing = Standing { phase: Phase::Following, term, is_switching: false, ..role.standing };
-            let (peer, peer_name) = (source.cluster.unwrap_or_default(), from.clone());
+            let peer = source.cluster.unwrap_or_default();
+            let peer_name = from.clone();
             let users =
                 if self.is_paired(0, &source.masters[0]) { copied_users(source, *index) } else { Vec::new() };
             let users = [users, role.users.clone()].concat();
@@ -388,14 +398,16 @@ impl Pair {
     pub fn has_memory_for_all(&self, side: usize) -> bool {
         let sum =
             |side: &Side, of: fn(&State) -> u64| side.masters.iter().map(|it| of(&it.state)).sum::<u64>();
-        let (own, other) = (&self.sides[side], &self.sides[1 - side]);
+        let own = &self.sides[side];
+        let other = &self.sides[1 - side];
         other.check_whole().is_ok() && sum(other, |it| it.memory_bytes) / 9 * 8 <= sum(own, |it| it.maxmemory)
     }
 
     fn early_clock(&self, side: usize) -> Option<String> {
         let ahead_ms = |own: &Master, other: &Master| {
             // The most that the other clock can have shown when this one was read.
-            let (since, until) = (other.asked.start, own.asked.end);
+            let since = other.asked.start;
+            let until = own.asked.end;
             let other_ms = (other.state.now_ms + (until - since).as_millis() as u64)
                 .saturating_sub((since - until).as_millis() as u64);
             own.state.now_ms.saturating_sub(other_ms)

@@ -67,18 +67,23 @@ impl Reader<'_> {
         mut is_continued: impl FnMut(),
         is_well: impl Fn(),
     ) -> Result<std::convert::Infallible> {
-        let (mut versions, mut wanted, mut copied_at) = ((None, None), Vec::new(), Instant::now());
+        let mut versions = (None, None);
+        let mut wanted = Vec::new();
+        let mut copied_at = Instant::now();
         // The beginning of a group that is longer than a chunk.
         let mut open: Option<Chunk> = None;
         let mut has_copied = false;
         // A service that is restarted often must not always compare the same slots.
-        let (mut next_compared, mut comparison_due) = (self.position.lsn as u16 % SLOT_COUNT, Instant::now());
+        let mut next_compared = self.position.lsn as u16 % SLOT_COUNT;
+        let mut comparison_due = Instant::now();
         loop {
-            let (asked, from) = (Instant::now(), open.as_ref().map_or(*self.position, |open| open.to));
+            let asked = Instant::now();
+            let from = open.as_ref().map_or(*self.position, |open| open.to);
             let (needed, furthest) = self.outlet.positions(self.shard).unwrap_or((from, from));
             let (count, pause) = if self.outlet.is_in_doubt() { URGENT_COMPARISON } else { COMPARISON };
             let digests = (!has_copied && asked >= comparison_due).then_some((next_compared, count));
-            let (standby, needed_lsn) = (self.standby, needed.lsn);
+            let standby = self.standby;
+            let needed_lsn = needed.lsn;
             let read = Read {
                 standby,
                 from,
@@ -143,7 +148,8 @@ impl Reader<'_> {
 
     /// Delivers images of the first of these slots, and returns how many slots were dealt with.
     fn copy(&mut self, slots: &[u16]) -> Result<usize> {
-        let (asked, mut decoder) = (Instant::now(), ImageDecoder::new());
+        let asked = Instant::now();
+        let mut decoder = ImageDecoder::new();
         let mut copied: Copied = ask(&mut self.client, "COPY", &[&encode(&slots)])?;
         loop {
             let mut parts = Vec::new();
@@ -194,7 +200,8 @@ fn decode_image(decoder: &mut ImageDecoder, mut chunks: &[u8], parts: &mut Vec<I
         if header.index == 0 {
             decoder.restart();
         }
-        let (mut body, mut selected) = (BodyBuilder::default(), DatabaseId::ZERO);
+        let mut body = BodyBuilder::default();
+        let mut selected = DatabaseId::ZERO;
         decoder.push_chunk(chunks, |_, entry| {
             let database = entry.database;
             if database != DatabaseId::SYSTEM {

@@ -67,7 +67,8 @@ pub enum Task {
 pub fn follow(sides: [Side; 2], task: Task) -> Result<()> {
     let copies_again = task != Task::Follow;
     let (has_seen_standby, session, tended, lasting, attempts, summary, warning, pause) = Default::default();
-    let (pair, looks) = (Pair::new(sides), [Instant::now(); 2]);
+    let pair = Pair::new(sides);
+    let looks = [Instant::now(); 2];
     let mut service = Service {
         pair,
         copies_again,
@@ -214,10 +215,12 @@ impl Service {
         let winner = self.pair.winner().filter(|(side, _)| *side == 1 || self.has_seen_standby);
         let Some((side, won)) = winner else {
             self.pair.make_standby(self.copies_again)?;
-            (self.copies_again, self.session) = (false, None);
+            self.copies_again = false;
+            self.session = None;
             return Ok(format!("{} is a standby of {} now, and takes no writes", names[1], names[0]));
         };
-        let (from, to) = (&names[1 - side], &names[side]);
+        let from = &names[1 - side];
+        let to = &names[side];
         let is_switched = won.standing.switch == won.standing.term;
         let how = if is_switched { "has taken over" } else { "was promoted" };
         let old = &self.pair.sides[1 - side];
@@ -239,7 +242,8 @@ impl Service {
     }
 
     fn run_session(&mut self, side: usize, names: &[String; 2]) -> Result<String> {
-        let (standby, source) = (&names[side], &names[1 - side]);
+        let standby = &names[side];
+        let source = &names[1 - side];
         self.lasting.take_if(|(.., at)| at.elapsed() >= LASTING_SHOWN);
         let lasting = self.lasting.as_ref().map(|(_, text, _)| text.clone());
         let (_, session) = match &mut self.session {
@@ -289,7 +293,8 @@ impl Service {
         let trouble = match session.tend(own, other, trouble) {
             Ok(trouble) => trouble,
             Err(error) => {
-                let (failure, mut text) = (Failure::of(&error).clone(), format!("{error:#}"));
+                let failure = Failure::of(&error).clone();
+                let mut text = format!("{error:#}");
                 text += if failure.has_code(&["DIFFERS"]) {
                     ". To start over: holdfast standby copy-again"
                 } else {
@@ -343,8 +348,8 @@ impl Service {
         let (Some(asked), Some((_, session))) = (first.state.role.asked, &self.session) else {
             return Ok(());
         };
-        let (is_late, max_pause) =
-            (first.state.now_ms > asked.until_ms, Duration::from_millis(asked.pause_ms));
+        let is_late = first.state.now_ms > asked.until_ms;
+        let max_pause = Duration::from_millis(asked.pause_ms);
         if self.attempts.is_none_or(|(known, ..)| known != asked) {
             (self.attempts, self.pause) = Default::default();
         }
@@ -367,13 +372,16 @@ impl Service {
                     let summary =
                         format!("{}; both have the same number of keys", self.pause.text(max_pause));
                     print_line(format!("switched to {}: {summary}", self.pair.sides[side].name));
-                    (self.summary, self.session, self.looks) = (Some(summary), None, [Instant::now(); 2]);
+                    self.summary = Some(summary);
+                    self.session = None;
+                    self.looks = [Instant::now(); 2];
                     return self.pair.settle(1 - side);
                 }
                 Err(error) => error,
             },
         };
-        (*failed, *due) = (*failed + 1, Instant::now() + ATTEMPT_PAUSE);
+        *failed = *failed + 1;
+        *due = Instant::now() + ATTEMPT_PAUSE;
         let is_last = is_late || *failed >= ATTEMPTS;
         print_line(format!("not switched: {error:#}"));
         // At once, because the source may be frozen.

@@ -176,7 +176,8 @@ impl Session {
         });
         let mut senders = Vec::new();
         for (index, (client, follower)) in attached.into_iter().enumerate() {
-            let ((sender, receiver), shared) = (sync_channel(QUEUE_LENGTH), shared.clone());
+            let (sender, receiver) = sync_channel(QUEUE_LENGTH);
+            let shared = shared.clone();
             senders.push(sender);
             spawn(move || {
                 if let Err(error) = write(client, follower, &receiver, &shared, index) {
@@ -204,7 +205,8 @@ impl Session {
         }
         if !source.masters.is_empty() {
             let mut report = shared.report.lock();
-            (report.addresses, report.shards) = (source.addresses(), Some(source.shards.clone()));
+            report.addresses = source.addresses();
+            report.shards = Some(source.shards.clone());
         }
         let start = Start::default();
         let is_copied = self.progress().iter().all(|progress| progress.uncopied == 0);
@@ -250,8 +252,10 @@ impl Session {
         mut position: Position,
         start: Start,
     ) {
-        let (address, login) = (address.to_owned(), source.login.clone());
-        let (queues, standby) = (self.queues.clone(), self.standby);
+        let address = address.to_owned();
+        let login = source.login.clone();
+        let queues = self.queues.clone();
+        let standby = self.standby;
         let read = move || {
             let troubles = &queues.shared.troubles;
             let Err(error) = connect(&address, &login, SOURCE_TIMEOUT).and_then(|mut client| {
@@ -321,7 +325,10 @@ fn write(
     shared: &Shared,
     index: usize,
 ) -> Result<()> {
-    let (mut number, mut due, mut first, mut round_trip) = (0u64, Instant::now(), None, Duration::MAX);
+    let mut number = 0u64;
+    let mut due = Instant::now();
+    let mut first = None;
+    let mut round_trip = Duration::MAX;
     while !shared.is_over.load(Relaxed) {
         {
             let Report { trouble, addresses, shards, .. } = &*shared.report.lock();
@@ -347,7 +354,8 @@ fn write(
             let mut request = Vec::with_capacity(bytes.len() + 64);
             write_request(&mut request, &[&b"HF.STANDBY"[..], name, number.to_string().as_bytes(), bytes]);
             client.send(&request)?;
-            (number, due) = (number + 1, Instant::now() + HEARTBEAT);
+            number = number + 1;
+            due = Instant::now() + HEARTBEAT;
         }
         let mut differing = Vec::new();
         for batch in &batches {

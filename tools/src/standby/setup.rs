@@ -16,7 +16,8 @@ pub fn copy(source: &Side, standby: &mut Side) -> Result<Option<String>> {
         let to_master = |it: &Master| connect(&it.address, &side.login, CHANGE_TIMEOUT);
         in_parallel(&side.masters, to_master).into_iter().collect::<Result<Vec<_>>>()
     };
-    let (mut from, mut to) = (connect_to(source)?, connect_to(standby)?);
+    let mut from = connect_to(source)?;
+    let mut to = connect_to(standby)?;
     copy_settings(&mut from[0], &mut to[0]).context("settings are not copied")?;
     // Each master has the scripts that were loaded there.
     source.check_whole().and_then(|()| copy_scripts(&mut from, &mut to)).context("scripts are not copied")?;

@@ -100,7 +100,8 @@ impl Side {
             !servers.has_sentinels(),
             "sentinel:// is only for holdfast import: name a member as HOST:PORT"
         );
-        let (seeds, Servers { name, login, .. }) = (servers.addresses(), servers);
+        let seeds = servers.addresses();
+        let Servers { name, login, .. } = servers;
         // A certificate that cannot be read is no reason to wait.
         login.client(&seeds[0])?;
         let links = seeds.iter().map(|seed| (seed.clone(), Mutex::default())).collect();
@@ -189,8 +190,10 @@ impl Side {
 
     /// Asks all nodes for their states.
     pub fn look(&mut self) {
-        let (mut asked, mut answers, mut strangers, mut error) =
-            (BTreeSet::new(), Vec::new(), Vec::new(), None);
+        let mut asked = BTreeSet::new();
+        let mut answers = Vec::new();
+        let mut strangers = Vec::new();
+        let mut error = None;
         loop {
             let mut new = self.addresses();
             new.retain(|address| asked.insert(address.clone()));

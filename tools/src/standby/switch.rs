@@ -88,7 +88,8 @@ pub fn attempt(
     session.if_users_changed(standby, |standby| setup::copy(source, standby).map(drop))?;
 
     let freeze = |(index, master): (usize, &Master)| {
-        let (standing, peer) = (rules::frozen(master.standing(), term)?, standby.cluster?);
+        let standing = rules::frozen(master.standing(), term)?;
+        let peer = standby.cluster?;
         Some((
             index,
             Role { standing, peer, peer_name: standby.name.clone(), ..master.state.role.clone() },
@@ -108,8 +109,8 @@ pub fn attempt(
         ensure!(Instant::now() < deadline, "the standby has not caught up within --max-pause");
         sleep(Duration::from_millis(2));
     }
-    let (theirs, ours) =
-        (total(source.masters.iter().filter_map(|it| it.state.survey)), standby.survey(left())?);
+    let theirs = total(source.masters.iter().filter_map(|it| it.state.survey));
+    let ours = standby.survey(left())?;
     ensure!(
         theirs.keys == ours.keys,
         "the source has {} keys and the standby {}: run holdfast standby copy-again",
@@ -122,8 +123,10 @@ pub fn attempt(
     let first = standby.first().map(Master::standing).and_then(|first| rules::switched(first, term));
     let switched = first.context("the switch was aborted in the meantime")?;
     standby.change_first(|role| {
-        (role.standing, role.tokens, role.asked, role.answer) =
-            (switched, theirs.tokens, None, String::new());
+        role.standing = switched;
+        role.tokens = theirs.tokens;
+        role.asked = None;
+        role.answer = String::new();
     })?;
     pair.settle(side)?;
     pause.end();

@@ -53,7 +53,8 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
     fs::create_dir_all(&arguments.dir)
         .with_context(|| format!("cannot create {}", arguments.dir.display()))?;
     let lock = lock_directory(&arguments.dir)?;
-    let (mut config, earlier) = (config_for(arguments)?, kept_options(&arguments.dir)?);
+    let mut config = config_for(arguments)?;
+    let earlier = kept_options(&arguments.dir)?;
     let (options, kept_names) = merge(&earlier, &arguments.forget, &arguments.options)
         .context("no node was started, and none of the options after -- is kept")?;
     let last =

@@ -131,7 +131,8 @@ pub(super) fn wait_until_serves(
             let mut node = connect(&config.host, port)?;
             let info = node.fields(&["CLUSTER", "INFO"])?;
             let get = |name: &str| info.get(name).map_or("?", String::as_str);
-            let (state, assigned) = (get("cluster_state"), get("cluster_slots_assigned"));
+            let state = get("cluster_state");
+            let assigned = get("cluster_slots_assigned");
             progress.show(&format!("port {port}: cluster_state:{state}, {assigned} of 16384 slots assigned"));
             let replication = node.fields(&["INFO", "replication"])?;
             // For up to a second after a node starts, other nodes still consider it failed.

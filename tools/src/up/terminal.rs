@@ -49,8 +49,8 @@ pub(super) fn print_welcome(
     let painter = Painter::for_stdout();
     let serves = config.replica_set.as_ref().map(|name| format!("replica set {name} serves"));
     print_line(painter.paint(serves.as_deref().unwrap_or("cluster_state:ok"), Colour::Green));
-    let (first, last) =
-        (ports.first().copied().unwrap_or_default(), ports.last().copied().unwrap_or_default());
+    let first = ports.first().copied().unwrap_or_default();
+    let last = ports.last().copied().unwrap_or_default();
     print_line(format!(
         "{} nodes on {}, ports {first}-{last}, data under {}",
         ports.len(),

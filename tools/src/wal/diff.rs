@@ -71,7 +71,8 @@ struct Diff {
 const DELETED: &str = "deleted";
 
 pub(super) fn diff(arguments: &DiffArguments, out: &mut dyn Write) -> Result<()> {
-    let (span, mut diff) = (&arguments.span, Diff::default());
+    let span = &arguments.span;
+    let mut diff = Diff::default();
     let logs = span.open()?;
     let lacking = logs.read(Lsn::ZERO, span.since, span.until, true, &mut |timeline, record, reader| {
         let changes = reader.read(record)?;
@@ -103,7 +104,8 @@ pub(super) fn diff(arguments: &DiffArguments, out: &mut dyn Write) -> Result<()>
 /// The options that point another command to the same archive and cluster. The node that was asked becomes
 /// that command's target only if it belongs to that cluster.
 fn options_for(span: &Span, catalog: &Catalog, is_running: bool) -> String {
-    let (options, mut args) = (&span.options, Vec::new());
+    let options = &span.options;
+    let mut args = Vec::new();
     if let Some(url) = span.url() {
         args.extend([("archive", url), ("cluster", catalog.cluster.to_string()[..8].to_owned())]);
     }
@@ -132,7 +134,8 @@ impl Diff {
         pattern: Option<&str>,
     ) {
         self.removals.add(timeline, record, changes);
-        let (at_ms, writer) = (record.header.wall_clock_ms, &changes.writer);
+        let at_ms = record.header.wall_clock_ms;
+        let writer = &changes.writer;
         for (database, mutation) in
             changes.mutations.iter().filter(|(database, it)| it.is_seen_by_clients(*database))
         {
@@ -204,7 +207,8 @@ impl Diff {
         for (writer, of) in writers.iter().take(ROWS_SHOWN) {
             let places =
                 of.places.iter().map(|(timeline, lsns)| format!(" {}", Place::new(*timeline, lsns.clone())));
-            let (places, word) = (places.collect::<String>(), writer_word(writer.as_deref()));
+            let places = places.collect::<String>();
+            let word = writer_word(writer.as_deref());
             let pattern = pattern.map(|pattern| format!(" {}", shell_word(&format!("--pattern={pattern}"))));
             writeln!(out, "{} deleted by {}", counted(of.deleted, "key"), who(writer.as_deref()))?;
             remedy.print(

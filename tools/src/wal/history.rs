@@ -38,12 +38,16 @@ pub(super) fn who(writer: Option<&Writer>) -> String {
 }
 
 pub(super) fn history(arguments: &HistoryArguments, out: &mut dyn Write) -> Result<()> {
-    let (key, span) = (&key_of(&arguments.key)[..], &arguments.span);
-    let (slot, mut lines, mut count, mut latest) =
-        (SlotId::from_key(key), BTreeMap::new(), 0, BTreeMap::new());
+    let key = &key_of(&arguments.key)[..];
+    let span = &arguments.span;
+    let slot = SlotId::from_key(key);
+    let mut lines = BTreeMap::new();
+    let mut count = 0;
+    let mut latest = BTreeMap::new();
     let lacking =
         span.open()?.read(Lsn::ZERO, span.since, span.until, true, &mut |timeline, record, reader| {
-            let (shard, changes) = (timeline.shard, reader.read(record)?);
+            let shard = timeline.shard;
+            let changes = reader.read(record)?;
             if record.header.slot != slot || !span.has(record) {
                 return Ok(());
             }

@@ -17,7 +17,8 @@ pub(super) fn ls(directory: &Path, past_damage: bool, out: &mut dyn Write) -> Re
         .segments
         .iter()
         .map(|segment| {
-            let (first, end) = (segment.header.first_lsn, segment.end_lsn);
+            let first = segment.header.first_lsn;
+            let end = segment.end_lsn;
             let epoch = found
                 .history
                 .iter()

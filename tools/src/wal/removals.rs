@@ -113,7 +113,8 @@ impl Removals {
     /// Prints one line for each command, merging its parts from all shards. The newest comes first.
     pub(super) fn print(&mut self, remedy: &Remedy, out: &mut dyn Write) -> Result<()> {
         self.all.sort_by_key(|(_, removal)| removal.at_ms);
-        let (mut commands, mut last) = (Vec::<(Command, Vec<&Removal>)>::new(), BTreeMap::new());
+        let mut commands = Vec::<(Command, Vec<&Removal>)>::new();
+        let mut last = BTreeMap::new();
         for (command, removal) in &self.all {
             let is_part = |at: &usize| {
                 let parts = &commands[*at].1;
@@ -205,7 +206,8 @@ pub(super) fn print_deleted_users(
             utc(*at_ms),
             quoted(name.as_bytes())
         )?;
-        let (only, until) = (shell_word(&format!("--only={name}")), utc(at_ms.saturating_sub(1)));
+        let only = shell_word(&format!("--only={name}"));
+        let until = utc(at_ms.saturating_sub(1));
         remedy.print(&format!("restore --users {only} --until {until}"), out)?;
     }
     if deleted.len() > ROWS_SHOWN {

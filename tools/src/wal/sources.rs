@@ -115,7 +115,8 @@ fn logs_at(directory: &Path) -> Result<Vec<PathBuf>> {
 
 impl Logs {
     fn for_archive(archive: Archive) -> Result<Self> {
-        let (running, catalog) = (archive.running, archive.into_one()?);
+        let running = archive.running;
+        let catalog = archive.into_one()?;
         let is_running = running == Some(catalog.cluster);
         Ok(Self::Archive(catalog, is_running))
     }
@@ -199,7 +200,9 @@ fn read_directories(
             epochs: ShardEpochs::read(&logs_of_shards[&shard]),
             ..JoinedLog::default()
         });
-        let (mut is_first, mut first_discarded, mut discarded_count) = (true, None, 0);
+        let mut is_first = true;
+        let mut first_discarded = None;
+        let mut discarded_count = 0;
         let mut each = |record: &RecordView<'_>| -> Result<(), VisitError> {
             progress.iter_mut().for_each(|progress| progress.reached(record.lsn));
             let RecordHeader { epoch, wall_clock_ms, .. } = record.header;
@@ -211,7 +214,8 @@ fn read_directories(
                 return Ok(());
             }
             if std::mem::take(&mut is_first) && wall_clock_ms > since_ms {
-                let (shard, time) = (short(shard), utc(wall_clock_ms));
+                let shard = short(shard);
+                let time = utc(wall_clock_ms);
                 match ends.values().max() {
                     None if record.lsn > from => {
                         lacking.push(format!("the log of the shard {shard} begins at {time}"));
@@ -257,7 +261,8 @@ fn read_archive(
     shows_bar: bool,
     visit: Visit<'_>,
 ) -> Result<Vec<String>> {
-    let (mut wanted, mut lacking) = (Vec::new(), Vec::new());
+    let mut wanted = Vec::new();
+    let mut lacking = Vec::new();
     for (shard, gone_ms) in catalog.shards() {
         let mut known_ms = since_ms;
         for timeline in catalog.of_shard(shard).filter(|timeline| timeline.last_ms() >= since_ms) {
@@ -293,8 +298,9 @@ fn read_archive(
     let bytes = wanted.iter().flat_map(|(_, chunks)| chunks).map(|chunk| chunk.end.since(chunk.first)).sum();
     let bar = if shows_bar { new_bar(bytes) } else { indicatif::ProgressBar::hidden() };
     for (timeline, chunks) in wanted {
-        let (mut records, mut changes, mut unreported) =
-            (Records::new(&catalog.objects, timeline, &chunks), ChangeReader::default(), 0);
+        let mut records = Records::new(&catalog.objects, timeline, &chunks);
+        let mut changes = ChangeReader::default();
+        let mut unreported = 0;
         while let Some(record) = records.take()? {
             unreported += record.bytes.len() as u64;
             if unreported >= 1 << 20 {

@@ -43,7 +43,8 @@ pub(super) fn verify(root: &Path, directory: &Path, out: &mut dyn Write) -> Resu
             ))
         }
     })?;
-    let (identity, rows) = (data.identity(), || images.rows.values());
+    let identity = data.identity();
+    let rows = || images.rows.values();
     ensure!(
         !identity.incomplete,
         "this directory has only a part of its shard's keys, because copying them to this node did not finish"
@@ -68,8 +69,8 @@ pub(super) fn verify(root: &Path, directory: &Path, out: &mut dyn Write) -> Resu
     } else {
         password_file::load(root).map_err(anyhow::Error::msg)?;
     }
-    let (slots, keys) =
-        (counted(rows().len() as u64, "slot"), counted(rows().map(|row| row.keys).sum(), "key"));
+    let slots = counted(rows().len() as u64, "slot");
+    let keys = counted(rows().map(|row| row.keys).sum(), "key");
     Ok(writeln!(out, "the images of {slots} with {keys} are right, and the log continues them")?)
 }
 
@@ -92,7 +93,9 @@ fn verify_images(root: &Path) -> Result<(DataDir, ImageRows)> {
 /// Returns the end of the log.
 fn verify_log(directory: &Path, out: &mut dyn Write) -> Result<Lsn> {
     let mut sequences = SequenceCheck::default();
-    let (mut records, mut mutations, mut changes) = (0u64, 0u64, ChangeReader::default());
+    let mut records = 0u64;
+    let mut mutations = 0u64;
+    let mut changes = ChangeReader::default();
     let mut last_write_ms = None;
     let segments = reader::open_segments(directory).map_err(|error| explain(directory, error))?;
     let mut progress = WalkProgress::through(&segments);
@@ -152,10 +155,9 @@ pub(super) fn verify_archive(archive: &Archive, out: &mut dyn Write) -> Result<(
     {
         timeline.check_end()?;
         let first = timeline.indexes.iter().map(|index| index.from).fold(timeline.first(), Lsn::min);
-        let (mut records, mut sequences) = (
-            Records::new(&catalog.objects, timeline.id, &timeline.between(first, timeline.end())?),
-            SequenceCheck::default(),
-        );
+        let mut records =
+            Records::new(&catalog.objects, timeline.id, &timeline.between(first, timeline.end())?);
+        let mut sequences = SequenceCheck::default();
         while let Some(record) = records.take()? {
             let known = if record.header.kind == RecordKind::Mutations {
                 check_known(record.body, |_| ())

@@ -83,7 +83,8 @@ impl WithheldLeases {
     pub fn note(&mut self, shard: ShardId, epoch: Epoch, voter: NodeId, idle_ms: u64, now_ms: u64) {
         let (of, voters) = self.by_shard.entry(shard).or_default();
         if *of < epoch {
-            (*of, *voters) = (epoch, BTreeMap::new());
+            *of = epoch;
+            *voters = BTreeMap::new();
         }
         if *of == epoch {
             voters.insert(voter, now_ms.saturating_sub(idle_ms));

@@ -355,7 +355,8 @@ impl View {
             }
         }
         stats.my_epoch = registry.shard_of(routes.me).map(|(_, r)| r.epoch).unwrap_or_default();
-        let (registry, routes) = (registry.clone(), routes.clone());
+        let registry = registry.clone();
+        let routes = routes.clone();
         Self { registry, routes, nodes, shards, stats, leader, taken_ms: now_ms }
     }
 

@@ -75,10 +75,12 @@ impl InSyncKeeper {
         if self.generation != generation {
             // Earlier proposals can no longer take effect.
             self.joining.clear();
-            (self.may_be_alone, self.may_be_local) = (false, false);
+            self.may_be_alone = false;
+            self.may_be_local = false;
         }
         self.in_sync.clone_from(in_sync);
-        (self.write_ack, self.generation) = (write_ack, generation);
+        self.write_ack = write_ack;
+        self.generation = generation;
     }
 
     /// Whether elections are sure to promote only members of the set. If not, a failover could lose writes,

@@ -73,7 +73,8 @@ impl Drops {
     pub fn note(&mut self, node: NodeId, now_ms: u64) {
         self.0.retain(|_, (_, last_ms)| now_ms.saturating_sub(*last_ms) < DROPS_MS);
         let (count, last_ms) = self.0.entry(node).or_default();
-        (*count, *last_ms) = (*count + 1, now_ms);
+        *count = *count + 1;
+        *last_ms = now_ms;
     }
 
     /// Computes a replica's state. One that is away for over `away_max_ms` lags even if it owes nothing.

@@ -66,7 +66,8 @@ impl Cluster {
 
     pub(super) fn on_seed(&mut self, now_ms: u64, seed: Target, out: &mut Outputs) {
         if self.seeks_cluster() {
-            let (address, ran_ms) = (self.myself.address.clone(), self.ran_ms(now_ms));
+            let address = self.myself.address.clone();
+            let ran_ms = self.ran_ms(now_ms);
             let enquiry = Enquiry { address, is_open: self.settings.is_open, ran_ms };
             self.send(now_ms, Destination::Address(seed), Body::Enquiry(enquiry), out);
         }

@@ -61,7 +61,9 @@ impl Cluster {
             return out.answer(ticket, Err(AdminError::ResetUnderWay));
         }
         let stage = Stage::Pause { until_ms: now_ms };
-        let (job, removal, is_undecided) = (None, None, false);
+        let job = None;
+        let removal = None;
+        let is_undecided = false;
         self.departures.push(Departure { goal, ticket, since_ms: now_ms, stage, job, removal, is_undecided });
     }
 
@@ -75,7 +77,8 @@ impl Cluster {
     pub(super) fn note_reset_has_left(&mut self) -> bool {
         for departure in &mut self.departures {
             if let Goal::Reset { hard } = departure.goal {
-                (departure.stage, departure.job) = (Stage::StartingAgain, None);
+                departure.stage = Stage::StartingAgain;
+                departure.job = None;
                 return hard;
             }
         }
@@ -261,7 +264,8 @@ impl Cluster {
     /// Goes on when another living member has the data of the node that leaves, or when the data are not
     /// needed.
     fn check_copy(&mut self, now_ms: u64, departure: &mut Departure, out: &mut Outputs) -> Progress {
-        let (registry, leaving) = (self.registry.clone(), departure.leaving(self.me));
+        let registry = self.registry.clone();
+        let leaving = departure.leaving(self.me);
         let shard_config = shard_config_of_copy(&registry, leaving).filter(|_| self.settings.keeps_last_copy);
         let Some(shard_config) = shard_config else { return self.move_vote(now_ms, departure, out) };
         let others = shard_config.in_sync.iter().copied().filter(|other| *other != leaving);
@@ -339,7 +343,8 @@ impl Cluster {
     /// alive. Otherwise moves the vote first, because the remaining nodes could never elect a leader again: a
     /// cluster of two nodes has one voter.
     fn move_vote(&mut self, now_ms: u64, departure: &mut Departure, out: &mut Outputs) -> Progress {
-        let (registry, leaving) = (self.registry.clone(), departure.leaving(self.me));
+        let registry = self.registry.clone();
+        let leaving = departure.leaving(self.me);
         let lives = |node: NodeId| node != leaving && self.table.health(node) == Health::Fine;
         let answers = |node: NodeId| {
             lives(node) && (node == self.me || self.table.get(node).is_some_and(|peer| peer.connected))

@@ -222,7 +222,8 @@ impl Cluster {
 
     /// Whether all replicas are slow or out of sync, and the echoes show that this node's link is the cause.
     pub(super) fn is_own_link_at_fault(&self, now_ms: u64) -> bool {
-        let (delays, echoes) = (&self.diagnosis.delays, &self.diagnosis.echoes);
+        let delays = &self.diagnosis.delays;
+        let echoes = &self.diagnosis.echoes;
         echoes.is_link_broken(now_ms)
             && (delays.all_stalled_ms() > 0 || self.is_alone_beside_healthy_replica())
             || self.are_waits_caused_outside(now_ms, delays.all_waited_ms())

@@ -22,7 +22,8 @@ impl Cluster {
     pub(super) fn keep_in_sync_set(&mut self, now_ms: u64, out: &mut Outputs) {
         let Some((shard, shard_config)) = self.registry.shard_of(self.me) else { return };
         let lacks_lease = now_ms >= self.lease_until_ms(now_ms) && self.registry.serves_slots(self.me);
-        let (state, wait_ms) = (&mut self.in_sync_set, self.settings.last_replica_wait_ms);
+        let state = &mut self.in_sync_set;
+        let wait_ms = self.settings.last_replica_wait_ms;
         let passed_ms = now_ms.saturating_sub(core::mem::replace(&mut state.checked_ms, now_ms));
         if lacks_lease {
             (state.without_lease_ms, state.outage_ms) = (now_ms, wait_ms.min(state.outage_ms + passed_ms));

@@ -242,7 +242,8 @@ impl Cluster {
         if self.settings.compares_logs {
             distrust_older_master(&election, &mut members);
         }
-        let (shard, expected) = (election.shard, election.shard_config.expected());
+        let shard = election.shard;
+        let expected = election.shard_config.expected();
         match election.decide(&rules, &members) {
             Decision::Promote(master) => {
                 self.propose(now_ms, Change::Promote { shard, expected, master }, out);
@@ -282,7 +283,8 @@ impl Cluster {
             let positions = self.my_positions(now_ms);
             return MemberState { node, health: Health::Fine, heard: true, no_failover, positions };
         }
-        let (peer, timeout_ms) = (self.table.get(node), self.node_timeout_ms());
+        let peer = self.table.get(node);
+        let timeout_ms = self.node_timeout_ms();
         // Ignore reports of a start before the recorded one: a power cut may have shortened the log since.
         let recorded = self.registry.nodes.get(&node).map(|record| record.incarnation);
         let header = peer.and_then(|peer| peer.header.as_ref());
@@ -356,7 +358,8 @@ impl Cluster {
             return;
         }
         self.learners_checked_ms = now_ms;
-        let (from, timeout_ms) = (self.registry.learners.clone(), self.node_timeout_ms());
+        let from = self.registry.learners.clone();
+        let timeout_ms = self.node_timeout_ms();
         // A new learner must have answered. A present one stays until it is lost, also while this node has
         // just started.
         let is_present = |id: NodeId| from.as_ref().is_some_and(|learners| learners.contains(&id));
@@ -387,7 +390,8 @@ fn distrust_older_master(election: &Election<'_>, members: &mut [MemberState]) {
         if log_of(member) < newest
             && let Some(positions) = &mut member.positions
         {
-            (positions.trusted, positions.synced) = (false, false);
+            positions.trusted = false;
+            positions.synced = false;
         }
     }
 }

@@ -31,7 +31,8 @@ impl Cluster {
     /// Detects that this node is in no cluster. It waits for the node timeout first, because a node that
     /// joins sees for a moment a registry without itself.
     pub(super) fn watch_membership(&mut self, now_ms: u64, out: &mut Outputs) {
-        let (is_free, timeout_ms) = (!self.is_copy && !self.is_resetting(), self.settings.node_timeout_ms);
+        let is_free = !self.is_copy && !self.is_resetting();
+        let timeout_ms = self.settings.node_timeout_ms;
         let has_no_group = self.has_no_group();
         // The node was killed, or its CLUSTER RESET failed, while its cluster forgot it.
         let is_forgotten = self.registry.is_founded() && !self.registry.nodes.contains_key(&self.me);
@@ -75,7 +76,8 @@ impl Cluster {
         registry: Arc<Registry>,
         out: &mut Outputs,
     ) {
-        (self.membership, self.closed_slots) = (Membership::default(), ClosedSlots::default());
+        self.membership = Membership::default();
+        self.closed_slots = ClosedSlots::default();
         // The keys were quarantined, and a MEET may arrive before the next `Input::HoldsKeys`. Clearing the
         // flag is safe, because a join checks the slots again.
         self.holds_keys = false;
@@ -91,7 +93,8 @@ impl Cluster {
         let given_up = self.auto_join.given_up;
         *self = Self::new(node, self.myself.clone(), self.settings, registry, self.rng.next_u64());
         self.auto_join.given_up = given_up;
-        (self.started_ms, self.starting_since_ms) = (Some(now_ms), Some(now_ms));
+        self.started_ms = Some(now_ms);
+        self.starting_since_ms = Some(now_ms);
         self.report_role(now_ms, out);
         self.refresh_view(now_ms, out);
     }
@@ -99,7 +102,8 @@ impl Cluster {
     /// Handles a failure to found a cluster. [`Cluster::watch_membership`] tries again.
     pub(super) fn on_not_founded(&mut self, why: String, out: &mut Outputs) {
         // The slots stay closed: the cluster may have removed this node.
-        (self.membership.is_founding, self.closed_slots) = (false, ClosedSlots::default());
+        self.membership.is_founding = false;
+        self.closed_slots = ClosedSlots::default();
         self.end_departures(&Err(AdminError::Failed(why)), out);
     }
 }

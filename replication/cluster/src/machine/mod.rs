@@ -243,7 +243,8 @@ impl Cluster {
     pub fn step(&mut self, now_ms: u64, input: Input) -> Outputs {
         let mut out = Outputs { wake_at_ms: now_ms + TICK_MS, ..Outputs::default() };
         if self.started_ms.is_none() {
-            (self.started_ms, self.starting_since_ms) = (Some(now_ms), Some(now_ms));
+            self.started_ms = Some(now_ms);
+            self.starting_since_ms = Some(now_ms);
             self.users_lease = UsersLease::new(&detector(&self.registry, self, now_ms));
         }
         match input {
@@ -303,7 +304,9 @@ impl Cluster {
             Input::OwnRecord(myself) => {
                 if myself.incarnation != self.myself.incarnation {
                     // The state of the previous incarnation does not apply to this one.
-                    (self.recorded_ms, self.unrecorded, self.reported_role) = (None, None, None);
+                    self.recorded_ms = None;
+                    self.unrecorded = None;
+                    self.reported_role = None;
                 }
                 self.myself = myself;
             }
@@ -506,7 +509,8 @@ impl Cluster {
         if zone.0.is_empty() {
             zone.0 = address.ip.clone();
         }
-        let (incarnation, no_failover) = (self.myself.incarnation, self.myself.no_failover);
+        let incarnation = self.myself.incarnation;
+        let no_failover = self.myself.no_failover;
         if record.address == address
             && record.zone == zone
             && record.incarnation == incarnation

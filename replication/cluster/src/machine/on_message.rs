@@ -271,7 +271,8 @@ impl Cluster {
         node.incarnation = self.myself.incarnation;
         node.no_failover = self.myself.no_failover;
         let claims = self.registry.slots.of_shard(shard).collect();
-        let (may_join, is_automatic) = (self.may_join(), self.joining.is_automatic(token));
+        let may_join = self.may_join();
+        let is_automatic = self.joining.is_automatic(token);
         Some(JoinRequest { node, epoch: shard_config.epoch, claims, may_join, token, is_automatic })
     }
 }

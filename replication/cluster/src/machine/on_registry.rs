@@ -37,7 +37,8 @@ impl Cluster {
             self.proposed.clear();
             self.welcoming.clear();
             self.membership.question = None;
-            (self.had_lease, self.starting_since_ms) = (false, Some(now_ms));
+            self.had_lease = false;
+            self.starting_since_ms = Some(now_ms);
             let failed = self.joining.on_new_cluster(self.registry.cluster);
             let refusal = Some(Refusal::NotJoined);
             out.events.extend(failed.map(|target| Event::MeetFailed { target, refusal }));
@@ -117,7 +118,8 @@ impl Cluster {
             let Some(old) = before.shards.get(&shard) else { continue };
             if old.unclean_epoch < shard_config.unclean_epoch {
                 let in_sync = old.in_sync.iter().map(|&node| (node, written(node))).collect();
-                let (epoch, master) = (shard_config.unclean_epoch, shard_config.master);
+                let epoch = shard_config.unclean_epoch;
+                let master = shard_config.master;
                 let kept = written(master);
                 out.events.push(Event::UncleanPromotion { shard, epoch, master, kept, in_sync });
             }
@@ -211,7 +213,9 @@ fn report_differences(before: &Registry, after: &Registry, out: &mut Outputs) {
     for (&shard, shard_config) in &after.shards {
         let Some(old) = before.shards.get(&shard) else { continue };
         if old.master != shard_config.master {
-            let (epoch, master, was) = (shard_config.epoch, shard_config.master, old.master);
+            let epoch = shard_config.epoch;
+            let master = shard_config.master;
+            let was = old.master;
             out.events.push(Event::MasterChanged { shard, epoch, master, was });
         }
         if let Some(Pending::Election { epoch, .. }) = shard_config.pending

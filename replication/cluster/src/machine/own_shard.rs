@@ -24,7 +24,8 @@ impl Cluster {
     /// Whether the view still says rightly which members are overdue. FAILOVER chooses among the replicas by
     /// that, and a replica set confirms no job by time while one is.
     pub(super) fn view_shows_overdue_members(&self, now_ms: u64) -> bool {
-        let (registry, view) = (&self.registry, &self.view);
+        let registry = &self.registry;
+        let view = &self.view;
         let replicas = registry.shard_of(self.me).map(|(_, own)| &own.replicas).filter(|all| all.len() > 1);
         let members = self.myself.address.replica_set.iter().flat_map(|_| registry.nodes.keys());
         replicas.into_iter().flatten().chain(members).filter(|id| **id != self.me).all(|id| {
@@ -240,7 +241,8 @@ impl Cluster {
         positions.can_write &= !self.is_cut_off(now_ms);
         positions.stalls = self.is_poor_master(now_ms);
         if positions.whole && self.is_older_than_remembered() {
-            (positions.whole, positions.outdated) = (false, true);
+            positions.whole = false;
+            positions.outdated = true;
         }
         let master = self.registry.shard_of(self.me).map(|(_, shard_config)| shard_config.master);
         if let Some(peer) = master.and_then(|master| self.table.get(master)) {

@@ -146,7 +146,9 @@ impl KnownStart {
         if !is_recorded {
             self.seen_at = Some(place.clone());
         }
-        (self.heard_ms, self.refused_ms, self.asking) = (now_ms, None, None);
+        self.heard_ms = now_ms;
+        self.refused_ms = None;
+        self.asking = None;
         Verdict::Welcome
     }
 }

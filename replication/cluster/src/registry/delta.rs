@@ -61,7 +61,8 @@ impl RegistryDelta {
         if known.cluster != changed.cluster || known.version != since {
             return None;
         }
-        let (mut nodes, mut shards) = (known.nodes.clone(), known.shards.clone());
+        let mut nodes = known.nodes.clone();
+        let mut shards = known.shards.clone();
         let mut reported = known.durations.reported.clone();
         reported.retain(|node, _| !removed_nodes.contains(node) && !changed.nodes.contains_key(node));
         reported.extend(changed.durations.reported);
@@ -216,7 +217,8 @@ impl RegistryHistory {
 
 /// The keys whose values differ, or that only one of the maps has.
 fn changed_keys<K: Ord + Copy, V: PartialEq>(before: &BTreeMap<K, V>, after: &BTreeMap<K, V>) -> BTreeSet<K> {
-    let (mut old, mut new) = (before.iter().peekable(), after.iter().peekable());
+    let mut old = before.iter().peekable();
+    let mut new = after.iter().peekable();
     let mut changed = BTreeSet::new();
     loop {
         let key = match (old.peek(), new.peek()) {

@@ -40,7 +40,8 @@ impl Registry {
             assert_eq!(*id, node.id);
             assert!(self.shards[&node.shard].has_member(*id), "every node belongs to its shard");
         }
-        let (mut members, mut epochs) = (0, Vec::new());
+        let mut members = 0;
+        let mut epochs = Vec::new();
         for shard in self.shards.values() {
             members += 1 + shard.replicas.len();
             assert!(!shard.replicas.contains(&shard.master), "a master is not its own replica");

@@ -19,7 +19,8 @@ impl Registry {
         if self.is_founded() {
             return Err(Refusal::AlreadyFounded);
         }
-        (self.cluster, self.format_level) = (cluster, FormatLevel::FIRST);
+        self.cluster = cluster;
+        self.format_level = FormatLevel::FIRST;
         self.add_shard(node, Epoch::ZERO);
         self.nodes.insert(node.id, node.clone());
         self.voters.insert(node.id);

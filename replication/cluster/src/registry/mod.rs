@@ -193,7 +193,8 @@ impl Registry {
             Change::Stamped { leader, clock_ms, change } => (&**change, Some((*leader, *clock_ms))),
             change => (change, None),
         };
-        let (epoch, is_lossy) = (self.current_epoch, self.may_lose_writes(change));
+        let epoch = self.current_epoch;
+        let is_lossy = self.may_lose_writes(change);
         let before = cfg!(debug_assertions).then(|| self.counters());
         let outcome = self.try_apply(change).unwrap_or_else(Outcome::Refused);
         if matches!(outcome, Outcome::Done | Outcome::Joined { .. } | Outcome::Epoch(_)) {

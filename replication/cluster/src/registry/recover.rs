@@ -110,7 +110,8 @@ pub fn recover(known: &Registry, me: NodeId, kept: &BTreeSet<NodeId>, cluster: C
         }
         shards.push(RecoveredShard { shard, slots, left, outcome });
     }
-    (registry.current_epoch, registry.token_base.epoch) = (epoch, epoch);
+    registry.current_epoch = epoch;
+    registry.token_base.epoch = epoch;
     if known.learners.is_some() {
         registry.learners = desired_learners(&registry, |_| true);
     }

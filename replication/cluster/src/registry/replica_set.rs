@@ -74,7 +74,8 @@ impl Registry {
     }
 
     fn check_same_set(&self, address: &NodeAddress) -> Result<(), Refusal> {
-        let (of_node, of_members) = (address.set_name(), self.set_name());
+        let of_node = address.set_name();
+        let of_members = self.set_name();
         if of_node == of_members {
             return Ok(());
         }

@@ -82,7 +82,8 @@ impl SlotTable {
 
     /// Replaces only the ranges that overlap or touch `range`, so the cost does not grow with its slots.
     fn assign(&mut self, range: SlotRange, owner: Option<ShardId>) {
-        let (start, end) = (range.first.index(), range.last.index() + 1);
+        let start = range.first.index();
+        let end = range.last.index() + 1;
         let from = self.ranges.partition_point(|(old, _)| old.last.index() + 1 < start);
         let to = self.ranges.partition_point(|(old, _)| old.first.index() <= end);
         let touched = &self.ranges[from..to];

@@ -76,7 +76,8 @@ impl Registry {
         source: ShardState<'_>,
         target: ShardState<'_>,
     ) -> Result<Outcome, Refusal> {
-        let (from, to) = (source.shard, target.shard);
+        let from = source.shard;
+        let to = target.shard;
         for ShardState { shard, expected } in [source, target] {
             if self.shard_config(shard, expected)?.pending.is_some() {
                 return Err(Refusal::ElectionUnderWay(shard));

@@ -59,7 +59,8 @@ impl StoredUsers {
     /// Makes these passwords of the files the valid ones, unless they are retired or stored users override
     /// them. That may change the stored user `default`.
     pub fn adopt_files(&mut self, logins: &Logins) {
-        let (has_stored, stored_default) = (self.version > 0, self.rules.get(DEFAULT).cloned());
+        let has_stored = self.version > 0;
+        let stored_default = self.rules.get(DEFAULT).cloned();
         let passwords = self.change_passwords();
         let before = core::mem::replace(&mut passwords.configured, logins.clone());
         passwords.reports.retain(|_, own| own != logins);

@@ -17,7 +17,8 @@ pub struct Copies {
 impl Copies {
     /// Counts copies. `machines` has the machine of each node that has one.
     pub fn on<'m>(machines: impl IntoIterator<Item = &'m str>) -> Self {
-        let (mut nodes, mut different) = (0, BTreeSet::new());
+        let mut nodes = 0;
+        let mut different = BTreeSet::new();
         for machine in machines {
             nodes += 1;
             different.insert(machine);

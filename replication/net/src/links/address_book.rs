@@ -46,7 +46,8 @@ struct Entry {
 
 impl Entry {
     fn at(addresses: NodeAddresses, is_seen: bool) -> Self {
-        let (data_port, places) = (addresses.data.port(), vec![addresses.bus]);
+        let data_port = addresses.data.port();
+        let places = vec![addresses.bus];
         Self { data_port, places, is_seen, ..Self::default() }
     }
 
@@ -55,11 +56,15 @@ impl Entry {
         if self.recorded == *address {
             return;
         }
-        (self.recorded, self.data_port, self.is_seen) = (address.clone(), address.port, false);
+        self.recorded = address.clone();
+        self.data_port = address.port;
+        self.is_seen = false;
         if let Some(bus) = recorded_bus(address)
             && self.places.first() != Some(&bus)
         {
-            (self.places, self.answers, self.proved_at) = (vec![bus], false, None);
+            self.places = vec![bus];
+            self.answers = false;
+            self.proved_at = None;
         }
     }
 
@@ -125,7 +130,8 @@ impl AddressBook {
         if let Some(entry) = self.0.write().get_mut(&node) {
             entry.places.retain(|known| *known != place);
             entry.places.insert(0, place);
-            (entry.answers, entry.proved_at) = (true, Some(place));
+            entry.answers = true;
+            entry.proved_at = Some(place);
         }
     }
 
@@ -146,7 +152,8 @@ impl AddressBook {
     pub fn moved(&self) -> Vec<Whereabouts> {
         let book = self.0.read();
         let moved = book.iter().filter_map(|(node, entry)| {
-            let (recorded, found) = (recorded_bus(&entry.recorded)?, entry.places.first()?);
+            let recorded = recorded_bus(&entry.recorded)?;
+            let found = entry.places.first()?;
             let has_moved = entry.answers && recorded != *found;
             has_moved.then(|| Whereabouts { node: *node, ip: found.ip().to_string(), bus_port: found.port() })
         });

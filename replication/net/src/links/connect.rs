@@ -111,10 +111,13 @@ fn replace_socket<R, W>(
     replace: fn(OwnedReadHalf, OwnedWriteHalf) -> io::Result<(R, W)>,
 ) -> io::Result<Connection<R, W>> {
     let BusConnection { peer, start, bus_port, membership, common_level, reader, writer } = connection;
-    let ((reader, make_reader), (writer, make_writer)) = (reader.into_parts(), writer.into_parts());
-    let ((reader, decrypting), (writer, encrypting)) = (reader.into_parts(), writer.into_parts());
+    let (reader, make_reader) = reader.into_parts();
+    let (writer, make_writer) = writer.into_parts();
+    let (reader, decrypting) = reader.into_parts();
+    let (writer, encrypting) = writer.into_parts();
     let (reader, writer) = replace(reader, writer)?;
-    let (reader, writer) = (decrypting(reader), encrypting(writer));
+    let reader = decrypting(reader);
+    let writer = encrypting(writer);
     Ok(Connection {
         common_level,
         peer,

@@ -120,7 +120,8 @@ impl GossipSender {
                 Ok((connection, local)) => {
                     pause_ms = BACKOFF_MS;
                     self.common.refusals.lock().forget(self.address.ip(), connection.peer);
-                    let (node, address) = (connection.peer, self.address);
+                    let node = connection.peer;
+                    let address = self.address;
                     if self.node.is_none() {
                         if self.common.events.send(ConnectionEvent::Found { node, address }).await.is_err() {
                             return;

@@ -115,7 +115,8 @@ pub fn share(reader: OwnedReadHalf, writer: OwnedWriteHalf) -> io::Result<(Share
 
 impl AsyncRead for SharedReadHalf {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let (socket, budget) = (&self.0.socket, ready!(coop::poll_proceed(cx)));
+        let socket = &self.0.socket;
+        let budget = ready!(coop::poll_proceed(cx));
         // Before the read, so that input which arrives after it wakes this task.
         *socket.reader.lock() = Some(cx.waker().clone());
         match (&*socket.stream).read(out.initialize_unfilled()) {

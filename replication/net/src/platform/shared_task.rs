@@ -42,7 +42,8 @@ impl Task {
         let Some(mut future) = self.future.try_lock() else { return self.wake_owner() };
         // The task's timers and subtasks must not depend on this thread, which may run a long command next.
         // Nor may its next wake-up, which tokio would defer if this thread's own task has used up its budget.
-        let (waker, _runtime) = (Waker::from(self.clone()), self.runtime.enter());
+        let waker = Waker::from(self.clone());
+        let _runtime = self.runtime.enter();
         IS_GUEST.set(true);
         future.take_if(|future| {
             pin!(tokio::task::unconstrained(future)).poll(&mut Context::from_waker(&waker)).is_ready()

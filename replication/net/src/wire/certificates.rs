@@ -102,7 +102,8 @@ impl TlsSetup {
         key: PrivateKeyDer<'static>,
         authorities: Option<Authorities>,
     ) -> Result<Self, Error> {
-        let (provider, clock) = (Arc::new(provider()), Arc::new(PlatformClock));
+        let provider = Arc::new(provider());
+        let clock = Arc::new(PlatformClock);
         let check =
             Arc::new(PeerCheck { authorities, algorithms: provider.signature_verification_algorithms });
         let mut dialer = ClientConfig::builder_with_details(provider.clone(), clock.clone())
@@ -114,9 +115,11 @@ impl TlsSetup {
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(check.clone())
             .with_single_cert(chain, key)?;
-        (dialer.alpn_protocols, listener.alpn_protocols) = (vec![PROTOCOL.into()], vec![PROTOCOL.into()]);
+        dialer.alpn_protocols = vec![PROTOCOL.into()];
+        listener.alpn_protocols = vec![PROTOCOL.into()];
         // A resumed session would skip the check of the certificate.
-        (dialer.resumption, listener.send_tls13_tickets) = (Resumption::disabled(), 0);
+        dialer.resumption = Resumption::disabled();
+        listener.send_tls13_tickets = 0;
         Ok(Self { dialer: Arc::new(dialer), listener: Arc::new(listener), check })
     }
 
@@ -189,7 +192,8 @@ impl PeerCheck {
             let revocation = RevocationOptionsBuilder::new(lists)
                 .ok()
                 .map(|options| options.with_status_policy(UnknownStatusPolicy::Allow).build());
-            let (algorithms, usage) = (self.algorithms.all, KeyUsage::server_auth());
+            let algorithms = self.algorithms.all;
+            let usage = KeyUsage::server_auth();
             certificate
                 .verify_for_usage(algorithms, &roots.roots, intermediates, time, usage, revocation, None)
                 .map(drop)

@@ -28,7 +28,8 @@ pub(super) fn self_signed() -> Result<(CertificateDer<'static>, PrivateKeyDer<'s
     let key = Ed25519KeyPair::from_pkcs8(&pkcs8).map_err(|error| Error::General(error.to_string()))?;
     let attribute = der(SEQUENCE, &[COMMON_NAME, &der(UTF8_STRING, &[b"holdfast"])]);
     let name = der(SEQUENCE, &[&der(SET, &[&attribute])]);
-    let (begin, end) = (der(UTC_TIME, &[b"700101000000Z"]), der(GENERALIZED_TIME, &[b"99991231235959Z"]));
+    let begin = der(UTC_TIME, &[b"700101000000Z"]);
+    let end = der(GENERALIZED_TIME, &[b"99991231235959Z"]);
     let validity = der(SEQUENCE, &[&begin, &end]);
     let public_key = der(SEQUENCE, &[ED25519, &der(BIT_STRING, &[&[0], key.public_key().as_ref()])]);
     let signed = der(SEQUENCE, &[VERSION_3, SERIAL_NUMBER_1, ED25519, &name, &validity, &name, &public_key]);

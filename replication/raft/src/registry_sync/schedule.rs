@@ -140,7 +140,8 @@ impl SyncSchedule {
             self.ahead.map_or(Err(IDLE_MS), |ahead| is_due(ahead.since_ms + timeout_ms))
         };
         if let Err(ms) = needs_sync {
-            (self.asked, self.sync_source) = (None, None);
+            self.asked = None;
+            self.sync_source = None;
             return Next::Rest { ms };
         }
         let late = self.ahead.filter(|ahead| now_ms >= ahead.since_ms + BEHIND_MS);
@@ -172,7 +173,8 @@ impl SyncSchedule {
         }
         if self.told.version != registry.version {
             // This registry came from Raft or from the disk, so its digest is not known yet.
-            (self.told.version, self.told.digest) = (registry.version, digest(registry));
+            self.told.version = registry.version;
+            self.told.digest = digest(registry);
         }
         self.told.clone()
     }
@@ -194,13 +196,16 @@ impl SyncSchedule {
                 self.times_wrong += 1;
                 return None;
             }
-            (self.told.version, self.told.digest) = (registry.version, wanted);
-            (now.state.registry, now.entry) = (Arc::new(registry), entry);
+            self.told.version = registry.version;
+            self.told.digest = wanted;
+            now.state.registry = Arc::new(registry);
+            now.entry = entry;
         }
         self.sync_source = now.state.registry.is_in_group(node).then_some(node);
         self.avoided = None;
         if leader.is_some() {
-            (self.told.leader, self.told.voting) = (leader, voting.clone());
+            self.told.leader = leader;
+            self.told.voting = voting.clone();
             now.state.leader = leader;
             now.state.voting = Arc::new(voting);
         }
@@ -218,7 +223,9 @@ impl SyncSchedule {
     /// Notes that the asked node is no sync source, because the leader sends the registry to all nodes
     /// through Raft.
     pub fn on_refusal(&mut self, now_ms: u64) {
-        (self.asked, self.sync_source, self.ahead) = (None, None, None);
+        self.asked = None;
+        self.sync_source = None;
+        self.ahead = None;
         self.not_before_ms = now_ms + self.timeout_ms();
     }
 
@@ -228,7 +235,9 @@ impl SyncSchedule {
     }
 
     fn give_up(&mut self, asked: Asked) {
-        (self.asked, self.sync_source, self.avoided) = (None, None, Some(asked.node));
+        self.asked = None;
+        self.sync_source = None;
+        self.avoided = Some(asked.node);
         if self.ahead.is_some_and(|ahead| ahead.node == asked.node) {
             self.ahead = None; // Gossip shows it again, perhaps with another node.
         }

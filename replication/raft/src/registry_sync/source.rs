@@ -42,7 +42,8 @@ impl SyncSource {
 
     fn news(&self, delta: Option<RegistryDelta>, newest: &Decided) -> News {
         let GroupState { leader, voting, .. } = &newest.state;
-        let (entry, voting) = (newest.entry, voting.as_ref().clone());
+        let entry = newest.entry;
+        let voting = voting.as_ref().clone();
         News { delta, digest: self.digest, entry, leader: *leader, voting }
     }
 

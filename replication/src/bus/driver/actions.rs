@@ -77,7 +77,8 @@ impl Driver {
                 self.report(job, async move { Done::Forgotten(group.was_forgotten().await) })
             }
             Work::Probe(node) => {
-                let (me, bus) = (self.me.identity(), self.book.bus_of(node));
+                let me = self.me.identity();
+                let bus = self.book.bus_of(node);
                 let within_ms = self.config.settings.node_timeout_ms.max(PROBE_MS_MIN);
                 self.report(job, async move {
                     let Some(bus) = bus else { return Done::Probed(None) };
@@ -87,7 +88,8 @@ impl Driver {
                 });
             }
             Work::Echo(wanted) => {
-                let (me, bus) = (self.me.identity(), self.book.bus_of(wanted.to));
+                let me = self.me.identity();
+                let bus = self.book.bus_of(wanted.to);
                 let sending = async move {
                     let Some(bus) = bus else { return Done::Echoed(EchoOutcome::Refused) };
                     Done::Echoed(echo::send(&me, bus, wanted).await)
@@ -96,7 +98,8 @@ impl Driver {
                 self.services.thread.enter(|| self.report(job, sending));
             }
             Work::CloseSlots => {
-                let ((done, are_closed), store) = (oneshot::channel(), self.store.clone());
+                let (done, are_closed) = oneshot::channel();
+                let store = self.store.clone();
                 self.pass_on(RoleAction::CloseSlots { done });
                 self.report(job, async move {
                     if are_closed.await.is_err() {

@@ -89,7 +89,8 @@ impl Driver {
     pub(super) async fn announce(&mut self, announced: Announced) {
         let mut myself = self.cluster.myself().clone();
         let known_ip = std::mem::take(&mut myself.address.ip);
-        (myself.address, myself.no_failover) = (announced.address.clone(), announced.no_failover);
+        myself.address = announced.address.clone();
+        myself.no_failover = announced.no_failover;
         if myself.address.ip.is_empty() {
             myself.address.ip = known_ip;
         }

@@ -35,7 +35,8 @@ pub(super) async fn found_with_data(
     store: &Store,
     myself: &OwnRecord,
 ) -> Result<(), StartError> {
-    let (node, takes_slots) = (store.node_id(), takes_slots(store, myself));
+    let node = store.node_id();
+    let takes_slots = takes_slots(store, myself);
     // A lone node's archive uses the shard id as its cluster id. Reusing that id continues the archive.
     let cluster = ClusterId(if takes_slots { store.shard_id().0 } else { random()? });
     found_cluster(group, me, store, myself, cluster).await?;

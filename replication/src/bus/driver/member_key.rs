@@ -37,7 +37,8 @@ pub(super) async fn make_key(
 
 async fn keep(me: &SharedIdentity, store: &Store, membership: Membership) -> Result<(), StartError> {
     let path = store.directory().metadata();
-    let (key, folder) = (membership.key, path.clone());
+    let key = membership.key;
+    let folder = path.clone();
     let written = platform::spawn_blocking(move || MemberKey::write(key, &folder)).await;
     written
         .unwrap_or_else(|error| Err(error.into()))

@@ -273,7 +273,8 @@ impl Driver {
             ConnectionEvent::NotTaken { verdict, start } => self.on_not_taken(start, verdict).await,
             ConnectionEvent::Unreached { address, error } => {
                 let target = Target { ip: address.ip().to_string(), bus_port: address.port() };
-                let (why, is_final) = (error.to_string(), error.is_final());
+                let why = error.to_string();
+                let is_final = error.is_final();
                 self.feed(Input::Unreached { target, why, is_final }).await;
             }
             ConnectionEvent::Connected { kind: FrameKind::Metadata, connection, .. } => {
@@ -408,7 +409,8 @@ impl Driver {
     }
 
     async fn step(&mut self, input: Input, results: &mut VecDeque<Input>) {
-        let (machine_ms, uptime_ms) = (platform::machine_clock_us() / 1000, platform::uptime_us() / 1000);
+        let machine_ms = platform::machine_clock_us() / 1000;
+        let uptime_ms = platform::uptime_us() / 1000;
         self.cluster.set_own_clocks(OwnClocks { machine_ms, uptime_ms });
         let out = self.cluster.step(platform::now_ms(), input);
         let Outputs {

@@ -63,7 +63,8 @@ impl Driver {
         };
         let metadata = store.directory().metadata();
         let identity = Identity::new(store.node_id(), config.secrets.clone());
-        let (bus_port, certificates) = (config.announced.address.bus_port, config.certificates.clone());
+        let bus_port = config.announced.address.bus_port;
+        let certificates = config.certificates.clone();
         let me = SharedIdentity::new(Identity { start, bus_port, certificates, ..identity });
         let book = AddressBook::default();
         let group = open_group(&config, &store, &me, &book, &myself).await?;
@@ -181,9 +182,11 @@ async fn open_group(
     myself: &OwnRecord,
 ) -> Result<MetadataGroup, StartError> {
     let directory = store.directory();
-    let (path, timeout_ms) = (directory.metadata(), config.settings.node_timeout_ms);
+    let path = directory.metadata();
+    let timeout_ms = config.settings.node_timeout_ms;
     // Set the key first, because the group dials other members as soon as it opens.
-    let (secrets, key) = (me.identity().secrets, kept_key(me, store)?);
+    let secrets = me.identity().secrets;
+    let key = kept_key(me, store)?;
     secrets.set_membership(Membership { key, ..Membership::default() });
     let group = MetadataGroup::open(&path, directory.boot(), me.identity(), book.clone(), timeout_ms).await?;
     match group.cluster() {

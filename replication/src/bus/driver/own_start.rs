@@ -42,7 +42,8 @@ impl Driver {
     /// happens when an operator starts the node on an older directory, and then restores the newer one.
     /// `registry` must have recorded this start, so that no other start can acknowledge a write any more.
     fn use_data_if_newest(&mut self, registry: &Registry) {
-        let (me, starts) = (self.me.identity().node, std::mem::take(&mut self.starts_of_data));
+        let me = self.me.identity().node;
+        let starts = std::mem::take(&mut self.starts_of_data);
         let last =
             registry.shard_of(me).and_then(|(_, shard_config)| shard_config.last_acknowledging_start(me));
         if !last.is_some_and(|last| starts.contains(&last)) {
@@ -160,14 +161,16 @@ impl Driver {
         let Some(cluster) = self.group.cluster() else { return Ok(()) };
         // If this process has been master until now, replicas must not cut their logs to fit its own.
         self.stream.actions.send(RoleAction::StepDown).map_err(|_| ended())?;
-        let (shard, epoch) = (self.store.shard_id(), self.stream.member.fence());
+        let shard = self.store.shard_id();
+        let epoch = self.stream.member.fence();
         self.stream.actions.send(RoleAction::Fence { shard, epoch }).map_err(|_| ended())?;
         let store = self.store.clone();
         platform::spawn_blocking(move || begin_start(&store)).await.map_err(std::io::Error::other)??;
         let claim = own_start(&self.store.directory().identity());
         self.me.set_start(claim.clone());
         self.is_start_noted = false;
-        let (incarnation, follows) = (claim.incarnation, claim.follows);
+        let incarnation = claim.incarnation;
+        let follows = claim.follows;
         let myself = OwnRecord { incarnation, follows, ..self.cluster.myself().clone() };
         let registry = self.group_state.borrow().registry.clone();
         let others: Vec<_> =

@@ -240,8 +240,10 @@ impl MigrationContext {
     /// Ends interrupted migrations, and migrations whose records were lost in an unclean failover. Returns
     /// the number of slots that interrupted migrations have left empty.
     fn finish_migrations(&self) -> Result<usize, MigrationError> {
-        let (store, registry) = (&self.member.store, self.registry());
-        let (emptied, shard) = (finish_old_migrations(store, &|slot| self.owner_of(slot))?, store.shard_id());
+        let store = &self.member.store;
+        let registry = self.registry();
+        let emptied = finish_old_migrations(store, &|slot| self.owner_of(slot))?;
+        let shard = store.shard_id();
         let unclean_epoch =
             registry.shards.get(&shard).map_or(Epoch::ZERO, |shard_config| shard_config.unclean_epoch);
         if unclean_epoch > Epoch::ZERO {
@@ -270,7 +272,8 @@ impl MigrationContext {
     /// Ends interrupted migrations, whenever this node begins to lead, a slot's owner changes, or a migration
     /// has ended.
     pub async fn end_interrupted_migrations(self: Arc<Self>) {
-        let (mut mastership, mut group_state) = (self.mastership.clone(), self.group_state.clone());
+        let mut mastership = self.mastership.clone();
+        let mut group_state = self.group_state.clone();
         let mut seen = None;
         let mut is_due = false;
         loop {

@@ -265,7 +265,8 @@ impl MigrationSource {
         let identity = context.me.identity();
         let connected = connect(&identity, address, FrameKind::SlotMigration, Some(to)).await?;
         let BusConnection { reader, writer, .. } = connected.0;
-        let (ranges, to) = (&ranges[..], (to, shard));
+        let ranges = &ranges[..];
+        let to = (to, shard);
         let mut outgoing = OutgoingMigration {
             context,
             mastership,
@@ -321,7 +322,9 @@ impl OutgoingMigration<'_> {
     async fn begin(&self) -> Result<(OutgoingSlots, Lsn), SourceError> {
         let began_ms = platform::now_ms();
         loop {
-            let (store, slots, to) = (self.context.member.store.clone(), self.slots.to_vec(), self.to.1);
+            let store = self.context.member.store.clone();
+            let slots = self.slots.to_vec();
+            let to = self.to.1;
             match platform::spawn_blocking(move || OutgoingSlots::begin(&store, to, slots)).await? {
                 Err(MigrationError::Busy(_)) if platform::now_ms().saturating_sub(began_ms) < TIMEOUT_MS => {
                     platform::sleep_ms(PAUSE_MS).await;
@@ -355,7 +358,8 @@ impl OutgoingMigration<'_> {
         let mut fastest_sync_ms = u64::MAX;
         for closing in 1.. {
             // Everything sent so far must be on the target's disk before this node drops its copy.
-            let (asked, store) = (departure.clone(), self.context.member.store.clone());
+            let asked = departure.clone();
+            let store = self.context.member.store.clone();
             let tokens = by_number(platform::spawn_blocking(move || asked.tokens(&store)).await?);
             fastest_sync_ms =
                 fastest_sync_ms.min(self.send_barrier(|number| Message::Near { number, tokens }).await?);
@@ -370,7 +374,8 @@ impl OutgoingMigration<'_> {
             at = self.catch_up(at, &cancellations).await?;
             let handed_over = if group_decides {
                 self.context.status.migrations.set_stage(name, MigrationStage::HandingOver, "");
-                let (closing_departure, store) = (departure.clone(), self.context.member.store.clone());
+                let closing_departure = departure.clone();
+                let store = self.context.member.store.clone();
                 match platform::spawn_blocking(move || closing_departure.close(&store)).await? {
                     Ok((end, tokens)) => self.hand_over(&mut at, end, tokens, closing, &cancellations).await,
                     Err(error) => Err(error.into()),
@@ -405,7 +410,8 @@ impl OutgoingMigration<'_> {
     /// before the first image then makes all slots consistent.
     async fn send_images(&mut self, cancellations: &watch::Receiver<u64>) -> Result<(), SourceError> {
         let mut builder = ImageBuilder::new(Compression::Lz4);
-        let (store, slots) = (self.context.member.store.clone(), self.slots.to_vec());
+        let store = self.context.member.store.clone();
+        let slots = self.slots.to_vec();
         let to_send = platform::spawn_blocking(move || store.slots().with_records(slots)).await?;
         for slot in to_send {
             self.check_may_continue(cancellations)?;
@@ -552,7 +558,8 @@ impl OutgoingMigration<'_> {
             let mut records = Vec::new();
             for record in cursor.records().iter() {
                 if record.header.kind == RecordKind::Mutations && is_mine[record.header.slot.index()] {
-                    let (slot, sequence) = (record.header.slot.number(), record.header.sequence.0);
+                    let slot = record.header.slot.number();
+                    let sequence = record.header.sequence.0;
                     records.push(Record { slot, sequence, body: Cow::Borrowed(record.body) });
                 }
             }
@@ -610,7 +617,8 @@ async fn end(
     own: ShardId,
     have_moved: bool,
 ) -> Result<(), SourceError> {
-    let (store, group_state) = (context.member.store.clone(), context.group_state.clone());
+    let store = context.member.store.clone();
+    let group_state = context.group_state.clone();
     // Called under the slot's lock. The target's shard has received the keys, so they are deleted here even
     // if the slot has moved on to a third shard since. They are kept only if an operator has unassigned the
     // slot or given it back.

@@ -255,7 +255,8 @@ async fn begin(
 ) -> Result<Result<IncomingSlots, MigrationError>, TargetError> {
     let began_ms = platform::now_ms();
     loop {
-        let (store, ids) = (context.member.store.clone(), ids.to_vec());
+        let store = context.member.store.clone();
+        let ids = ids.to_vec();
         let group_state = context.group_state.clone();
         let work = move || {
             let is_theirs = |slot| group_state.borrow().registry.slots.owner(slot) == Some(from);
@@ -275,8 +276,8 @@ impl IncomingMigration<'_> {
     /// give the slots to this shard.
     async fn run(&mut self, reader: &mut BusReader, writer: &mut BusWriter) -> Result<(), TargetError> {
         writer.send(&Message::Accepted.encode()?).await?;
-        let (mut mastership, mut group_state) =
-            (self.context.mastership.clone(), self.context.group_state.clone());
+        let mut mastership = self.context.mastership.clone();
+        let mut group_state = self.context.group_state.clone();
         let mut cancellations = self.cancellations.clone();
         let mut silence = SilenceLimit::new(self.context.node_timeout_ms * TIMEOUTS_OF_SILENCE);
         let mut said_ms = platform::now_ms();

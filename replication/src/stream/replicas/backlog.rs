@@ -46,7 +46,8 @@ impl Replicas {
         let sync_ms = if waits_for_sync { log.last_sync_ms() } else { 0 };
         // Twice the time of one commit, so that the link and the disk never run idle.
         let target_ms = QUEUE_MS + 2 * (round_trip_ms.unwrap_or(0) + sync_ms);
-        let (committed, written) = (log.positions().committed_lsn(), log.positions().written_lsn());
+        let committed = log.positions().committed_lsn();
+        let written = log.positions().written_lsn();
         state.backlog_limit.observe(platform::now_ms(), committed, written, target_ms);
         self.backlog_bytes_max.store(state.backlog_limit.bytes(), Ordering::Relaxed);
     }

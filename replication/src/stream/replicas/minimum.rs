@@ -71,7 +71,8 @@ impl Replicas {
     /// to them any more, they may then be committed like any write whose client has gone.
     pub(super) fn end_overdue_wait(&self, state: &mut State, now_ms: u64) {
         let log = self.store.log();
-        let (committed, end) = (log.positions().committed_lsn(), log.end().lsn);
+        let committed = log.positions().committed_lsn();
+        let end = log.end().lsn;
         if !state.lacks_good_replicas() || state.released_lsn >= Some(end) || committed >= end {
             state.stuck_at = None;
             return;

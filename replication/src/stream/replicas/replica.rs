@@ -81,7 +81,8 @@ pub(super) struct Replica {
 
 impl Replica {
     pub fn away(now_ms: u64) -> Self {
-        let (stage, progress) = (Stage::Away, ReplicaProgress::default());
+        let stage = Stage::Away;
+        let progress = ReplicaProgress::default();
         Self {
             stage,
             progress,

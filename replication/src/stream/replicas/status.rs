@@ -99,7 +99,8 @@ impl Replicas {
             ReplicationRole::Master(_) => Some(OwnPart::Log),
             ReplicationRole::Undecided | ReplicationRole::Replica => None,
         };
-        let (now_ms, wall_ms) = (platform::now_ms(), platform::wall_clock_ms());
+        let now_ms = platform::now_ms();
+        let wall_ms = platform::wall_clock_ms();
         let end = self.store.log().positions().written_lsn();
         let of = |node: &NodeId| {
             let replica = state.replicas.get(node);

@@ -34,7 +34,8 @@ impl Replicas {
         loop {
             self.writes_wait.notified().await;
             loop {
-                let (before, began_ms) = (waiting_at(), platform::now_ms());
+                let before = waiting_at();
+                let began_ms = platform::now_ms();
                 platform::sleep_ms(STEP_MS).await;
                 let (now, mut state) = (waiting_at(), self.state.lock());
                 if !matches!(state.role, ReplicationRole::Master(_)) {
@@ -57,7 +58,8 @@ impl Replicas {
 
     /// Counts `ms` for all that keep the commit at `committed`.
     fn count_wait(&self, state: &mut State, committed: Lsn, ms: u64) {
-        let (positions, is_durable) = (self.store.log().positions(), self.is_durable());
+        let positions = self.store.log().positions();
+        let is_durable = self.is_durable();
         let is_written = positions.written_lsn() > committed;
         let late = state.replicas.iter().filter(|(node, replica)| {
             is_written && acked_lsn(replica, is_durable) <= committed && state.waits_for(**node, is_durable)
@@ -84,7 +86,8 @@ impl Replicas {
             // A replica holds nothing up while this node's own disk is behind, too.
             lead = lead.min(self.store.log().positions().durable_lsn());
         }
-        let (wait_ms, mut is_held_up) = (state.slow_wait_ms.saturating_add(took_ms), false);
+        let wait_ms = state.slow_wait_ms.saturating_add(took_ms);
+        let mut is_held_up = false;
         if state.write_ack == WriteAck::Local || state.members.len() < 2 {
             lead = Lsn::ZERO;
         }

@@ -99,7 +99,8 @@ fn merge(block: &mut [u8], other: &[u8], rule: impl Fn(u8, u8) -> u8) {
 /// `BITOP AND|OR|XOR|NOT|DIFF|DIFF1|ANDOR|ONE destination key [key …]`
 pub fn bitop(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (operation, destination) = (Operation::parse(arguments[1])?, arguments[2]);
+    let operation = Operation::parse(arguments[1])?;
+    let destination = arguments[2];
     if operation == Operation::Not && arguments.len() != 4 {
         let text = "ERR BITOP NOT must be called with a single source key.";
         return Err(CommandError::Text(text.into()));
@@ -130,7 +131,8 @@ pub fn bitop(context: &mut DataContext<'_, '_>) -> CommandResult {
     if length > 0 {
         data.has_room_for(length + pieces.len() * (destination.len() + 32))?;
         for (offset, piece) in releasing(pieces) {
-            let (key, bytes) = (destination.into(), piece.into());
+            let key = destination.into();
+            let bytes = piece.into();
             data.mutate(&match offset {
                 0 => Mutation::SetString { key, value: bytes, expiry: Expiry::Clear },
                 _ => Mutation::SpliceString { key, offset, bytes },

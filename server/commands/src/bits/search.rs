@@ -36,7 +36,8 @@ impl Unit {
     fn range(self, start: i64, end: i64, length: usize) -> Range<usize> {
         let count = self.count(length);
         let from_start = |index: i64| if index < 0 { (index + count).max(0) } else { index };
-        let (start, end) = (from_start(start), from_start(end).min(count - 1));
+        let start = from_start(start);
+        let end = from_start(end).min(count - 1);
         if start > end {
             return 0..0;
         }
@@ -82,7 +83,8 @@ pub fn bitpos(context: &mut DataContext<'_, '_>) -> CommandResult {
         return Ok(());
     };
     let bytes = string.bytes(&mut buffer);
-    let (range, has_end) = (unit.range(start, end.unwrap_or(-1), bytes.len()), end.is_some());
+    let range = unit.range(start, end.unwrap_or(-1), bytes.len());
+    let has_end = end.is_some();
     let index = match first(bytes, range.clone(), wanted) {
         Some(index) => index as i64,
         // Without an `end` argument, the string is treated as padded with zero bits.

@@ -24,7 +24,8 @@ pub fn setbit(context: &mut DataContext<'_, '_>) -> CommandResult {
         1 => true,
         _ => return Err(CommandError::Text(NO_BIT.into())),
     };
-    let (place, mask) = (offset / 8, mask(offset));
+    let place = offset / 8;
+    let mask = mask(offset);
     let mut buffer = itoa::Buffer::new();
     let string = data.string(key)?.map_or(&[][..], |string| string.bytes(&mut buffer));
     check_growth(data, string.len(), place)?;

@@ -14,7 +14,8 @@ fn refused<T>(text: &'static str) -> CommandResult<T> {
 
 /// Reads a position from its longitude and latitude.
 pub fn position(longitude: &[u8], latitude: &[u8]) -> CommandResult<GeoPosition> {
-    let (longitude, latitude) = (float(longitude)?, float(latitude)?);
+    let longitude = float(longitude)?;
+    let latitude = float(latitude)?;
     if longitude.abs() > LONGITUDE_MAX || latitude.abs() > LATITUDE_MAX {
         let text = format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}");
         return Err(CommandError::Text(text.into()));

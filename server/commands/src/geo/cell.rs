@@ -89,8 +89,8 @@ impl Cell {
     fn within(position: GeoPosition, latitude_max: f64, steps: u32) -> Self {
         let count = f64::from(1 << steps);
         let number = |degrees: f64, max: f64| ((degrees + max) / (max + max) * count) as u32;
-        let (column, row) =
-            (number(position.longitude, LONGITUDE_MAX), number(position.latitude, latitude_max));
+        let column = number(position.longitude, LONGITUDE_MAX);
+        let row = number(position.latitude, latitude_max);
         Self { column, row, steps }
     }
 

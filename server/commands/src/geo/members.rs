@@ -100,7 +100,8 @@ fn with_17_decimals(degrees: f64) -> String {
     const SCALE: u128 = 10u128.pow(17);
     // The magnitude is `mantissa / 2^shift`. With a greater shift it rounds to 0 all the same.
     let bits = degrees.abs().to_bits();
-    let (mantissa, shift) = (bits & ((1 << 52) - 1) | 1 << 52, (1075 - (bits >> 52)).min(120));
+    let mantissa = bits & ((1 << 52) - 1) | 1 << 52;
+    let shift = (1075 - (bits >> 52)).min(120);
     let exact = u128::from(mantissa) * SCALE;
     // Ties go to the even number.
     let rounded = ((exact + (1 << (shift - 1)) - 1 + (exact >> shift & 1)) >> shift) as u64;
@@ -111,7 +112,8 @@ fn with_17_decimals(degrees: f64) -> String {
 /// Writes a distance with four digits after the decimal point, always as a string.
 pub fn reply_distance(reply: &mut ReplyWriter<'_>, distance: f64) {
     let ten_thousandths = (distance * 10_000.0).round_ties_even() as u64;
-    let (whole, rest) = (ten_thousandths / 10_000, ten_thousandths % 10_000);
+    let whole = ten_thousandths / 10_000;
+    let rest = ten_thousandths % 10_000;
     reply.bulk(format!("{whole}.{rest:04}").as_bytes());
 }
 

@@ -30,7 +30,8 @@ impl Polygon {
     /// The position from which distances are measured: the vertices' 3D mean, projected onto the sphere.
     pub fn center(&self) -> GeoPosition {
         let sum = self.vertices.iter().fold([0.0; 3], |[x, y, z], vertex| {
-            let (longitude, latitude) = (vertex.longitude.to_radians(), vertex.latitude.to_radians());
+            let longitude = vertex.longitude.to_radians();
+            let latitude = vertex.latitude.to_radians();
             [x + latitude.cos() * longitude.cos(), y + latitude.cos() * longitude.sin(), z + latitude.sin()]
         });
         let [x, y, z] = sum.map(|sum| sum / self.vertices.len() as f64);
@@ -47,7 +48,8 @@ impl Polygon {
     pub fn contains(&self, position: GeoPosition) -> bool {
         let GeoPosition { longitude, latitude } = position;
         let is_to_the_east = |(from, to): &(&GeoPosition, &GeoPosition)| {
-            let (width, height) = (to.longitude - from.longitude, to.latitude - from.latitude);
+            let width = to.longitude - from.longitude;
+            let height = to.latitude - from.latitude;
             (from.latitude > latitude) != (to.latitude > latitude)
                 && longitude < from.longitude + width * (latitude - from.latitude) / height
         };

@@ -122,7 +122,8 @@ fn select<'s>(
     found: impl Iterator<Item = Found<'s>>,
     query: &GeoQuery<'_>,
 ) -> CommandResult<Vec<Found<'s>>> {
-    let (mut kept, most) = (Vec::new(), query.count.unwrap_or(usize::MAX).saturating_mul(2).max(4096));
+    let mut kept = Vec::new();
+    let most = query.count.unwrap_or(usize::MAX).saturating_mul(2).max(4096);
     for member in found {
         if kept.len() == most {
             kept = in_order(kept, query);

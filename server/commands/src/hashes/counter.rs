@@ -32,7 +32,8 @@ fn store(data: &mut LockedSlots<'_>, key: &[u8], field: &[u8], value: &[u8]) -> 
 /// HINCRBY key field increment
 pub fn hincrby(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (key, field) = (arguments[1], arguments[2]);
+    let key = arguments[1];
+    let field = arguments[2];
     let increment = integer(arguments[3])?;
     let current = match data.hash(key)?.and_then(|hash| hash.get(field)) {
         Some(value) => {
@@ -51,7 +52,8 @@ pub fn hincrby(context: &mut DataContext<'_, '_>) -> CommandResult {
 /// HINCRBYFLOAT key field increment
 pub fn hincrbyfloat(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (key, field) = (arguments[1], arguments[2]);
+    let key = arguments[1];
+    let field = arguments[2];
     let increment = LongDouble::parse(arguments[3]).ok_or(CommandError::NotAFloat)?;
     if !increment.is_finite() {
         return Err(CommandError::Text("ERR value is NaN or Infinity".into()));

@@ -262,7 +262,9 @@ pub fn hsetex(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];
     let (args, pairs) = around_fields(arguments, 2, 2)?;
-    let (mut options, mut only_new, mut only_existing) = (SetOptions::default(), false, false);
+    let mut options = SetOptions::default();
+    let mut only_new = false;
+    let mut only_existing = false;
     let mut args = args.iter().copied();
     while let Some(word) = args.next() {
         if is(word, "FNX") && !only_existing {

@@ -47,7 +47,9 @@ pub fn check_length(field: &[u8], value: &[u8]) -> CommandResult {
 /// HSETNX key field value
 pub fn hsetnx(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (key, field, value) = (arguments[1], arguments[2], arguments[3]);
+    let key = arguments[1];
+    let field = arguments[2];
+    let value = arguments[3];
     check_length(field, value)?;
     let is_new = !data.hash(key)?.is_some_and(|hash| hash.contains(field));
     if is_new {

@@ -38,7 +38,8 @@ fn sigma(mut share: f64) -> f64 {
     if share == 1.0 {
         return f64::INFINITY;
     }
-    let (mut factor, mut sum) = (1.0, share);
+    let mut factor = 1.0;
+    let mut sum = share;
     loop {
         share *= share;
         let before = sum;
@@ -55,7 +56,8 @@ fn tau(mut share: f64) -> f64 {
     if share == 0.0 || share == 1.0 {
         return 0.0;
     }
-    let (mut factor, mut sum) = (1.0, 1.0 - share);
+    let mut factor = 1.0;
+    let mut sum = 1.0 - share;
     loop {
         share = share.sqrt();
         let before = sum;

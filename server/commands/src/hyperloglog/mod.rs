@@ -77,7 +77,8 @@ fn write(
         return Ok(());
     };
     for range in ranges {
-        let (offset, bytes) = (range.start as u64, value[range.clone()].into());
+        let offset = range.start as u64;
+        let bytes = value[range.clone()].into();
         data.mutate(&Mutation::SpliceString { key: key.into(), offset, bytes })?;
     }
     Ok(())
@@ -103,7 +104,8 @@ pub fn pfcount(context: &mut DataContext<'_, '_>) -> CommandResult {
     }
     let count = sketch.count()?;
     if data.may_store_results() {
-        let (offset, bytes) = (COUNT.start as u64, count.to_le_bytes().to_vec().into());
+        let offset = COUNT.start as u64;
+        let bytes = count.to_le_bytes().to_vec().into();
         data.mutate(&Mutation::SpliceString { key: key.into(), offset, bytes })?;
     }
     reply.integer(count as i64);
@@ -154,7 +156,8 @@ pub fn pfmerge(context: &mut DataContext<'_, '_>) -> CommandResult {
 /// PFDEBUG GETREG|DECODE|ENCODING|TODENSE key
 pub fn pfdebug(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (subcommand, key) = (arguments[1], arguments[2]);
+    let subcommand = arguments[1];
+    let key = arguments[2];
     let Some(string) = data.string(key)? else {
         return Err(CommandError::Text("ERR The specified key does not exist".into()));
     };

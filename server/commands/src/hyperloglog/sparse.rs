@@ -83,13 +83,17 @@ pub enum Raised {
 /// Raises register `index` to `rank`, which must not exceed [`RANK_MAX`]. The runs begin at `start`, and
 /// `bytes` may grow to `bytes_max`.
 pub fn raise(bytes: &mut Vec<u8>, start: usize, index: usize, rank: u8, bytes_max: usize) -> Raised {
-    let (mut offset, mut previous, mut first) = (start, start, 0);
+    let mut offset = start;
+    let mut previous = start;
+    let mut first = 0;
     let run = loop {
         let Some(run) = Run::at(bytes, offset) else { return Raised::Corrupted };
         if index < first + run.registers {
             break run;
         }
-        (previous, offset, first) = (offset, offset + run.bytes, first + run.registers);
+        previous = offset;
+        offset = offset + run.bytes;
+        first = first + run.registers;
     };
     if run.rank >= rank {
         return Raised::WasHigher;

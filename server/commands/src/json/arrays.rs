@@ -46,7 +46,9 @@ pub fn arrindex(context: &mut DataContext<'_, '_>) -> CommandResult {
         return Err(CommandError::wrong_arity(arguments));
     }
     let bound = |at: usize| arguments.get(at).map_or(Ok(0), |word| integer(word));
-    let (wanted, start, stop) = (text(arguments[3])?, bound(4)?, bound(5)?);
+    let wanted = text(arguments[3])?;
+    let start = bound(4)?;
+    let stop = bound(5)?;
     let write = |reply: &mut ReplyWriter<'_>, array: JsonRef<'_>| {
         let length = array.count();
         let start = from_head(start, length).clamp(0, length.saturating_sub(1) as i64) as usize;
@@ -105,7 +107,8 @@ pub fn arrpop(context: &mut DataContext<'_, '_>) -> CommandResult {
 
 /// JSON.ARRTRIM key path start stop
 pub fn arrtrim(context: &mut DataContext<'_, '_>) -> CommandResult {
-    let (start, stop) = (integer(context.arguments[3])?, integer(context.arguments[4])?);
+    let start = integer(context.arguments[3])?;
+    let stop = integer(context.arguments[4])?;
     let answers = change_each(context, context.arguments[2], |array| {
         Ok(length_of(array).map(|length| {
             // Unlike LTRIM, a stop before the array keeps its first element.

@@ -133,9 +133,12 @@ pub(super) fn change_each<'a, 't, R>(
     text: &'a [u8],
     mut change: impl FnMut(JsonRef<'_>) -> CommandResult<Option<(R, Vec<Edit<'t>>)>>,
 ) -> CommandResult<Answers<'a, R>> {
-    let (key, path) = (context.arguments[1], path(text)?);
+    let key = context.arguments[1];
+    let path = path(text)?;
     let root = document(context.data, key)?.ok_or_else(no_key)?;
-    let (found, mut each, mut edits) = (matches(&path, root)?, Vec::new(), Vec::new());
+    let found = matches(&path, root)?;
+    let mut each = Vec::new();
+    let mut edits = Vec::new();
     if found.len() > 1 {
         budget_for(root).spend_on(&Vec::from_iter(found.iter().map(|it| it.value))).map_err(refused)?;
     }

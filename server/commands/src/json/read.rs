@@ -85,7 +85,8 @@ impl<'d> Pieces<'d> {
 /// JSON.GET key [INDENT text] [NEWLINE text] [SPACE text] [path …]
 pub fn get(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (mut options, mut layout) = (OptionReader::after(arguments, 2), Layout::default());
+    let mut options = OptionReader::after(arguments, 2);
+    let mut layout = Layout::default();
     let mut paths: Vec<(&[u8], Path)> = Vec::new();
     if arguments[2..].iter().map(|word| word.len() + 1).sum::<usize>() > PATH_BYTES_MAX {
         return Err(refused(format_args!(
@@ -113,9 +114,11 @@ pub fn get(context: &mut DataContext<'_, '_>) -> CommandResult {
         reply.null();
         return Ok(());
     };
-    let (is_object, only_first) = (paths.len() > 1, paths.iter().all(|(_, path)| path.is_legacy));
-    let (mut pieces, mut budget, mut named) =
-        (Pieces::default(), budget_for(root), foldhash::HashSet::default());
+    let is_object = paths.len() > 1;
+    let only_first = paths.iter().all(|(_, path)| path.is_legacy);
+    let mut pieces = Pieces::default();
+    let mut budget = budget_for(root);
+    let mut named = foldhash::HashSet::default();
     pieces.0.extend(paths.is_empty().then_some(Piece::Value(root)));
     for (text, path) in paths.iter().filter(|(text, _)| !is_object || named.insert(*text)) {
         if is_object {
@@ -138,7 +141,9 @@ pub fn get(context: &mut DataContext<'_, '_>) -> CommandResult {
 pub fn mget(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let (text, keys) = arguments[1..].split_last().expect("the arity was checked");
-    let (path, mut budget, mut granted) = (path(text)?, Budget::default(), foldhash::HashSet::default());
+    let path = path(text)?;
+    let mut budget = Budget::default();
+    let mut granted = foldhash::HashSet::default();
     reply.array(keys.len());
     for key in keys {
         let Some(ValueRef::Json(json)) = data.get(key) else {

@@ -66,7 +66,9 @@ pub fn set(context: &mut DataContext<'_, '_>) -> CommandResult {
         [word] if is(word, "XX") => Only::Existing,
         _ => return Err(CommandError::Syntax),
     };
-    let (key, path, value) = (arguments[1], path(arguments[2])?, text(arguments[3])?);
+    let key = arguments[1];
+    let path = path(arguments[2])?;
+    let value = text(arguments[3])?;
     let root = document(data, key)?;
     let changes =
         putting(root, &path, Cow::Borrowed(&value), only, &mut root.map(budget_for).unwrap_or_default())?;
@@ -88,14 +90,17 @@ pub fn mset(context: &mut DataContext<'_, '_>) -> CommandResult {
         return Err(CommandError::wrong_arity(arguments));
     };
     let values: Vec<Text> = triples.iter().map(|[.., value]| text(value)).collect::<Result<_, _>>()?;
-    let (mut budget, request_bytes) = (Budget::default(), arguments.iter().map(|word| word.len()).sum());
+    let mut budget = Budget::default();
+    let request_bytes = arguments.iter().map(|word| word.len()).sum();
     // A later path into the same document sees the earlier changes. They are made in a draft only if it may
     // meet one, because that copies the large containers on their way.
     let (mut drafts, mut bytes) = (HashMap::<&[u8], Json>::default(), 0);
     let (mut all, mut undrafted) =
         (Vec::<(&[u8], Changes<'_>)>::new(), HashMap::<&[u8], Vec<usize>>::default());
     for (&[key, text, _], value) in triples.iter().zip(&values) {
-        let (stored, path, earlier) = (document(data, key)?, path(text)?, undrafted.entry(key).or_default());
+        let stored = document(data, key)?;
+        let path = path(text)?;
+        let earlier = undrafted.entry(key).or_default();
         stored.filter(|_| earlier.is_empty()).inspect(|root| budget.grant(*root));
         let mut put =
             |root: Option<JsonRef<'_>>| putting(root, &path, Cow::Borrowed(value), Only::Any, &mut budget);
@@ -180,7 +185,9 @@ fn add_merge<'d>(
 /// JSON.MERGE key path patch
 pub fn merge(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (key, path, patch) = (arguments[1], path(arguments[2])?, text(arguments[3])?);
+    let key = arguments[1];
+    let path = path(arguments[2])?;
+    let patch = text(arguments[3])?;
     let root = document(data, key)?;
     let mut found = root.map(|root| matches(&path, root)).transpose()?.unwrap_or_default();
     let Some(root) = root.filter(|_| !found.is_empty()) else {
@@ -211,7 +218,8 @@ pub fn merge(context: &mut DataContext<'_, '_>) -> CommandResult {
             "an object cannot be merged here, because the path matches both a value and another value nested in it. Use a more specific path",
         ));
     }
-    let (mut changes, mut budget) = (Changes::of(Some(root)), budget_for(root));
+    let mut changes = Changes::of(Some(root));
+    let mut budget = budget_for(root);
     budget.grant(patch.root());
     for Match { mut steps, value } in outermost(found) {
         budget.spend_on(&[patch.root()]).map_err(refused)?;
@@ -225,7 +233,8 @@ pub fn merge(context: &mut DataContext<'_, '_>) -> CommandResult {
 /// JSON.DEL key \[path\], and JSON.FORGET
 pub fn del(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (key, path) = (arguments[1], path(last_path(arguments)?)?);
+    let key = arguments[1];
+    let path = path(last_path(arguments)?)?;
     let Some(root) = document(data, key)? else {
         reply.count(0);
         return Ok(());
@@ -235,7 +244,8 @@ pub fn del(context: &mut DataContext<'_, '_>) -> CommandResult {
         reply.count(1);
         return Ok(());
     }
-    let (mut changes, found) = (Changes::of(Some(root)), outermost(matches(&path, root)?));
+    let mut changes = Changes::of(Some(root));
+    let found = outermost(matches(&path, root)?);
     reply.count(found.len());
     match densely_matched(root, &found) {
         Some((steps, container)) => {
@@ -289,11 +299,13 @@ fn write_without(value: JsonRef<'_>, removed: &[Match<'_>], depth: usize, out: &
 /// JSON.CLEAR key \[path\]
 pub fn clear(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (key, path) = (arguments[1], path(last_path(arguments)?)?);
+    let key = arguments[1];
+    let path = path(last_path(arguments)?)?;
     let root = document(data, key)?.ok_or_else(no_key)?;
     let [object, array, zero] =
         ["{}", "[]", "0"].map(|empty| Text::parse(empty.as_bytes()).expect("it is JSON"));
-    let (mut changes, mut count) = (Changes::of(Some(root)), 0);
+    let mut changes = Changes::of(Some(root));
+    let mut count = 0;
     for Match { steps, value } in outermost(matches(&path, root)?) {
         let empty = match value.kind() {
             Kind::Object if value.text_bytes() > 2 => &object,

@@ -58,7 +58,8 @@ pub fn swapdb(context: &mut DataContext<'_, '_>) -> CommandResult {
     }
     within_int(arguments[1]).ok_or(text("ERR invalid first DB index"))?;
     within_int(arguments[2]).ok_or(text("ERR invalid second DB index"))?;
-    let (one, other) = (databases.parse_id(arguments[1])?, databases.parse_id(arguments[2])?);
+    let one = databases.parse_id(arguments[1])?;
+    let other = databases.parse_id(arguments[2])?;
     data.swap(one, other)?;
     reply.ok();
     Ok(())
@@ -95,7 +96,8 @@ fn slots_with_keys<'d>(
 /// KEYS pattern
 pub fn keys(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (pattern, now_ms) = (arguments[1], data.now_ms());
+    let pattern = arguments[1];
+    let now_ms = data.now_ms();
     let everything = pattern == b"*";
     let start = reply.begin_aggregate();
     let mut found = 0;

@@ -11,7 +11,8 @@ use crate::results::check_memory;
 /// RENAME key newkey
 pub fn rename(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (from, to) = (arguments[1], arguments[2]);
+    let from = arguments[1];
+    let to = arguments[2];
     if data.get(from).is_none() {
         return Err(CommandError::NoSuchKey);
     }
@@ -25,7 +26,8 @@ pub fn rename(context: &mut DataContext<'_, '_>) -> CommandResult {
 /// RENAMENX key newkey
 pub fn renamenx(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (from, to) = (arguments[1], arguments[2]);
+    let from = arguments[1];
+    let to = arguments[2];
     if data.get(from).is_none() {
         return Err(CommandError::NoSuchKey);
     }
@@ -40,8 +42,10 @@ pub fn renamenx(context: &mut DataContext<'_, '_>) -> CommandResult {
 /// `COPY source destination [DB destination-db] [REPLACE]`
 pub fn copy(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, databases, .. } = context;
-    let (from, to) = (arguments[1], arguments[2]);
-    let (mut replace, here) = (false, data.database());
+    let from = arguments[1];
+    let to = arguments[2];
+    let mut replace = false;
+    let here = data.database();
     let mut there = here;
     let mut options = OptionReader::after(arguments, 3);
     while options.next_word().is_some() {
@@ -80,7 +84,9 @@ pub fn move_key(context: &mut DataContext<'_, '_>) -> CommandResult {
     if databases.in_cluster && databases.count == 1 {
         return Err(CommandError::Text("ERR MOVE is not allowed in cluster mode".into()));
     }
-    let (key, here, there) = (arguments[1], data.database(), databases.parse_id(arguments[2])?);
+    let key = arguments[1];
+    let here = data.database();
+    let there = databases.parse_id(arguments[2])?;
     if here == there {
         return Err(CommandError::SameObject);
     }

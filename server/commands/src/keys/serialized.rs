@@ -59,7 +59,8 @@ fn up_to(number: i64, most: u64, refusal: &'static str) -> CommandResult<u64> {
 /// `RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]`
 pub fn restore(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (key, options) = (arguments[1], RestoreOptions::parse(arguments)?);
+    let key = arguments[1];
+    let options = RestoreOptions::parse(arguments)?;
     let exists = data.get(key).is_some();
     if exists && !options.replaces {
         return Err(CommandError::Text("BUSYKEY Target key name already exists.".into()));

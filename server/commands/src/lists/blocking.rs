@@ -30,7 +30,8 @@ pub static BLMOVE: BlockingCommand = BlockingCommand {
     replies_with_element: true,
     destination: Some(2),
     ..BlockingCommand::new(|data, reply, arguments, _| {
-        let (from, to) = (end_of(arguments[3])?, end_of(arguments[4])?);
+        let from = end_of(arguments[3])?;
+        let to = end_of(arguments[4])?;
         transfer(data, reply, arguments, from, to)
     })
 };

@@ -45,7 +45,10 @@ fn push(context: &mut DataContext<'_, '_>, end: ListEnd, may_create: bool) -> Co
 /// LINSERT key BEFORE|AFTER pivot element
 pub fn linsert(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (key, where_to, pivot, value) = (arguments[1], arguments[2], arguments[3], arguments[4]);
+    let key = arguments[1];
+    let where_to = arguments[2];
+    let pivot = arguments[3];
+    let value = arguments[4];
     let after = if is(where_to, "AFTER") {
         true
     } else if is(where_to, "BEFORE") {
@@ -71,7 +74,9 @@ pub fn linsert(context: &mut DataContext<'_, '_>) -> CommandResult {
 /// LSET key index element
 pub fn lset(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (key, index, value) = (arguments[1], arguments[2], arguments[3]);
+    let key = arguments[1];
+    let index = arguments[2];
+    let value = arguments[3];
     let length = data.list(key)?.ok_or(CommandError::NoSuchKey)?.len();
     let index = index_from_head(integer(index)?, length).ok_or(CommandError::IndexOutOfRange)? as u64;
     data.mutate(&Mutation::ListSet { key: key.into(), index, value: value.into() })?;

@@ -36,7 +36,8 @@ pub fn lindex(context: &mut DataContext<'_, '_>) -> CommandResult {
 /// LRANGE key start stop
 pub fn lrange(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (start, stop) = (integer(arguments[2])?, integer(arguments[3])?);
+    let start = integer(arguments[2])?;
+    let stop = integer(arguments[3])?;
     let Some(list) = data.list(arguments[1])? else {
         reply.array(0);
         return Ok(());
@@ -90,7 +91,8 @@ const RANK_ZERO: &str =
 /// `LPOS key element [RANK rank] [COUNT matches] [MAXLEN length]`
 pub fn lpos(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (key, wanted) = (arguments[1], arguments[2]);
+    let key = arguments[1];
+    let wanted = arguments[2];
     let options = LposOptions::parse(arguments)?;
     let matches = data.list(key)?.map_or(Vec::new(), |list| matches(list, wanted, &options));
     match (options.count, matches.first()) {

@@ -98,7 +98,8 @@ pub fn lmpop(context: &mut DataContext<'_, '_>) -> CommandResult {
 pub fn ltrim(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];
-    let (start, stop) = (integer(arguments[2])?, integer(arguments[3])?);
+    let start = integer(arguments[2])?;
+    let stop = integer(arguments[3])?;
     if let Some(length) = data.list(key)?.map(List::len) {
         let kept = range_from_head(start, stop, length);
         let key = key.into();
@@ -122,7 +123,8 @@ pub fn lrem(context: &mut DataContext<'_, '_>) -> CommandResult {
     /// Up to this many elements are logged by their indexes, which spares a replica the search.
     const NAMED_MAX: usize = 64;
     let DataContext { arguments, data, reply, .. } = context;
-    let (key, wanted) = (arguments[1], arguments[3]);
+    let key = arguments[1];
+    let wanted = arguments[3];
     let count = within(arguments[2], -i64::MAX..=i64::MAX)?;
     let Some(list) = data.list(key)? else {
         reply.integer(0);
@@ -145,8 +147,8 @@ pub fn lrem(context: &mut DataContext<'_, '_>) -> CommandResult {
     }
     let mut removed = indexes.len();
     if removed > NAMED_MAX {
-        let (end, count) =
-            (if count < 0 { ListEnd::Right } else { ListEnd::Left }, limit.min(list.len()) as u64);
+        let end = if count < 0 { ListEnd::Right } else { ListEnd::Left };
+        let count = limit.min(list.len()) as u64;
         removed = data
             .mutate(&Mutation::ListRemoveEqual { key: key.into(), end, count, value: wanted.into() })?
             .changed;

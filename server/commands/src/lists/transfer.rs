@@ -9,7 +9,8 @@ use crate::context::{CommandResult, DataContext, TypedValues};
 
 /// LMOVE source destination LEFT|RIGHT LEFT|RIGHT
 pub fn lmove(context: &mut DataContext<'_, '_>) -> CommandResult {
-    let (from, to) = (end_of(context.arguments[3])?, end_of(context.arguments[4])?);
+    let from = end_of(context.arguments[3])?;
+    let to = end_of(context.arguments[4])?;
     transfer_or_nothing(context, from, to)
 }
 
@@ -35,7 +36,8 @@ pub fn transfer(
     from: ListEnd,
     to: ListEnd,
 ) -> CommandResult<bool> {
-    let (source, destination) = (arguments[1], arguments[2]);
+    let source = arguments[1];
+    let destination = arguments[2];
     let Some(list) = data.list(source)? else { return Ok(false) };
     data.list(destination)?;
     let element = match from {

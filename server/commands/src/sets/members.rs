@@ -52,7 +52,9 @@ fn distinct<'a>(members: impl Iterator<Item = &'a [u8]>) -> SmallList<Bin<'a>> {
 /// SMOVE source destination member
 pub fn smove(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (source, destination, member) = (arguments[1], arguments[2], arguments[3]);
+    let source = arguments[1];
+    let destination = arguments[2];
+    let member = arguments[3];
     if data.get(source).is_none() {
         // Redis checks the destination's type only when the source exists.
         reply.integer(0);

@@ -42,7 +42,8 @@ pub fn spop(context: &mut DataContext<'_, '_>) -> CommandResult {
         return Ok(());
     }
     if count as usize > PIECE_LEN.max(set.len() / 16) {
-        let (length, bytes) = (set.len(), set.memory_bytes() / set.len() * count as usize);
+        let length = set.len();
+        let bytes = set.memory_bytes() / set.len() * count as usize;
         data.has_room_for(bytes + length / PIECE_LEN * key.len())?;
         return pop_many(context, count as usize, length);
     }
@@ -61,7 +62,8 @@ pub fn spop(context: &mut DataContext<'_, '_>) -> CommandResult {
 /// Pops `wanted` of a set's `unseen` members in one scan, piece by piece. Every choice is equally likely.
 fn pop_many(context: &mut DataContext<'_, '_>, mut wanted: usize, mut unseen: usize) -> CommandResult {
     let DataContext { arguments, data, reply, rng, .. } = context;
-    let (key, mut cursor) = (arguments[1], 0);
+    let key = arguments[1];
+    let mut cursor = 0;
     reply.set(wanted);
     while wanted > 0
         && let Some(set) = data.set(key)?

@@ -47,7 +47,8 @@ fn run(context: &mut DataContext<'_, '_>, may_store: bool) -> CommandResult {
             Ok(())
         });
     };
-    let (mut stored, mut bytes) = (Gathered::new(Collection::List), 0);
+    let mut stored = Gathered::new(Collection::List);
+    let mut bytes = 0;
     elements.consume(|element| {
         gets.iter().try_for_each(|get| {
             // As in Redis, a missing value is stored as an empty string.
@@ -73,7 +74,8 @@ fn wanted(data: &mut LockedSlots<'_>, key: &[u8], query: &mut SortQuery<'_>) -> 
     if let ValueRef::Set(set) = value {
         if !query.is_sorted() {
             // A set has no order, so sort it alphabetically. Redis does so only for STORE and in scripts.
-            (query.by, query.alpha) = (None, true);
+            query.by = None;
+            query.alpha = true;
         }
         integers.extend(set.iter().take_while(|member| matches!(member, Cow::Owned(_))).map(Cow::into_owned));
     }

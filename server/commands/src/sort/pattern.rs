@@ -32,7 +32,8 @@ impl<'a> Pattern<'a> {
             return Self::Element;
         }
         let Some(star) = text.iter().position(|&byte| byte == b'*') else { return Self::Constant };
-        let (before, after) = (&text[..star], &text[star + 1..]);
+        let before = &text[..star];
+        let after = &text[star + 1..];
         let arrow = after.windows(ARROW.len()).position(|window| window == ARROW);
         match arrow.filter(|arrow| arrow + ARROW.len() < after.len()) {
             Some(arrow) => {

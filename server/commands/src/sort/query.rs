@@ -28,7 +28,9 @@ pub struct SortQuery<'a> {
 impl<'a> SortQuery<'a> {
     /// Parses the arguments after the key.
     pub fn parse(context: &DataContext<'a, '_>, may_store: bool) -> CommandResult<Self> {
-        let (by, gets, store) = (None, Vec::new(), None);
+        let by = None;
+        let gets = Vec::new();
+        let store = None;
         let mut query = Self { by, descending: false, alpha: false, offset: 0, limit: -1, gets, store };
         let mut options = OptionReader::after(context.arguments, 2);
         while options.next_word().is_some() {

@@ -161,7 +161,9 @@ impl<'a> RangeQuery<'a> {
     /// Redis's error texts.
     pub fn parse(args: &[&'a [u8]], variant: RangeVariant) -> CommandResult<Self> {
         let RangeVariant { mut order, mut reverse, store } = variant;
-        let (mut with_scores, mut offset, mut limit) = (false, 0, -1);
+        let mut with_scores = false;
+        let mut offset = 0;
+        let mut limit = -1;
         let mut next = 3;
         while next < args.len() {
             let option = args[next].to_ascii_lowercase();
@@ -178,7 +180,8 @@ impl<'a> RangeQuery<'a> {
             }
             next += 1;
         }
-        let (order, reverse) = (order.unwrap_or(Order::Rank), reverse.unwrap_or(false));
+        let order = order.unwrap_or(Order::Rank);
+        let reverse = reverse.unwrap_or(false);
         if limit != -1 && order == Order::Rank {
             return Err(CommandError::Text(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX"

@@ -34,7 +34,8 @@ pub fn zrem(context: &mut DataContext<'_, '_>) -> CommandResult {
 
 /// ZREMRANGEBYRANK key start stop
 pub fn zremrangebyrank(context: &mut DataContext<'_, '_>) -> CommandResult {
-    let (start, stop) = (integer(context.arguments[2])?, integer(context.arguments[3])?);
+    let start = integer(context.arguments[2])?;
+    let stop = integer(context.arguments[3])?;
     remove_range(context, |set| range_from_head(start, stop, set.len()))
 }
 

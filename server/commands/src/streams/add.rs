@@ -54,15 +54,21 @@ impl<'a> TrimArguments<'a> {
     /// explicit and the trimming is exact, but LIMIT and IDMP are still present.
     fn parse(arguments: Arguments<'a>, adds: bool, is_passed_on: bool) -> CommandResult<Self> {
         let mut options = OptionReader::after(arguments, 2);
-        let (mut keep, mut is_approximate, mut limit, mut sender) = (None, false, None, None);
-        let (mut must_exist, mut id_at, mut references) = (false, arguments.len(), None);
+        let mut keep = None;
+        let mut is_approximate = false;
+        let mut limit = None;
+        let mut sender = None;
+        let mut must_exist = false;
+        let mut id_at = arguments.len();
+        let mut references = None;
         while let Some(word) = options.next_word() {
             if adds && word == b"*" {
                 id_at = options.position();
                 break;
             }
             let has_more = options.remaining() > 0;
-            let (is_length, is_id) = (options.is("MAXLEN") && has_more, options.is("MINID") && has_more);
+            let is_length = options.is("MAXLEN") && has_more;
+            let is_id = options.is("MINID") && has_more;
             let is_named = options.is("IDMP") && options.remaining() > 1;
             if is_length || is_id {
                 if keep.is_some() {
@@ -145,7 +151,8 @@ pub fn xadd(context: &mut DataContext<'_, '_>) -> CommandResult {
     if wanted == Some((0, Some(0))) {
         return Err(text("ERR The ID specified in XADD must be greater than 0-0"));
     }
-    let (key, now_ms) = (arguments[1], data.now_ms());
+    let key = arguments[1];
+    let now_ms = data.now_ms();
     let stream = data.stream(key)?;
     if stream.is_none() && must_exist {
         reply.null();

@@ -48,7 +48,8 @@ impl Claims {
     ) -> CommandResult {
         create_consumer(data, key, (group, consumer))?;
         if !self.deleted.is_empty() {
-            let (key, group) = (key.into(), group.into());
+            let key = key.into();
+            let group = group.into();
             data.mutate(&Mutation::Acknowledge { key, group, ids: self.deleted })?;
         }
         if !self.entries.is_empty() {
@@ -72,14 +73,20 @@ fn show(reply: &mut ReplyWriter<'_>, stream: &Stream, id: StreamId, only_ids: bo
 /// [FORCE] [JUSTID] [LASTID id]`
 pub fn xclaim(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (key, name, consumer, now_ms) = (arguments[1], arguments[2], arguments[3], data.now_ms());
+    let key = arguments[1];
+    let name = arguments[2];
+    let consumer = arguments[3];
+    let now_ms = data.now_ms();
     group_of(data, key, name)?;
     check_names(&[consumer])?;
     let min_idle_ms =
         integer_or(arguments[4], "ERR Invalid min-idle-time argument for XCLAIM")?.max(0) as u64;
     let ids: Vec<_> = arguments[5..].iter().map_while(|text| id(text, 0).ok()).collect();
-    let (mut at_ms, mut count, mut last_id) = (None, None, StreamId::MIN);
-    let (mut forces, mut only_ids) = (false, false);
+    let mut at_ms = None;
+    let mut count = None;
+    let mut last_id = StreamId::MIN;
+    let mut forces = false;
+    let mut only_ids = false;
     let mut options = OptionReader::after(arguments, 5 + ids.len());
     while let Some(option) = options.next_word() {
         let has_value = options.remaining() > 0;
@@ -108,7 +115,8 @@ pub fn xclaim(context: &mut DataContext<'_, '_>) -> CommandResult {
     let (stream, group) = group_of(data, key, name)?;
     let moves_on = (last_id > group.last_id()).then(|| group.entries_read());
     let mut claims = Claims::default();
-    let (start, mut shown) = (reply.begin_aggregate(), 0);
+    let start = reply.begin_aggregate();
+    let mut shown = 0;
     for id in ids {
         let known = group.pending(id).map(|pending| (pending.is_idle(min_idle_ms, now_ms), pending.count));
         let known = claims.entries.get(&id).map(|count| (now_ms - at_ms >= min_idle_ms, *count)).or(known);
@@ -129,7 +137,8 @@ pub fn xclaim(context: &mut DataContext<'_, '_>) -> CommandResult {
     }
     reply.end_array(start, shown);
     if let Some(entries_read) = moves_on {
-        let (key, group) = (key.into(), name.into());
+        let key = key.into();
+        let group = name.into();
         data.mutate(&Mutation::GroupSet { key, group, last_id, entries_read })?;
     }
     claims.apply(data, key, name, consumer, at_ms)?;
@@ -139,11 +148,16 @@ pub fn xclaim(context: &mut DataContext<'_, '_>) -> CommandResult {
 /// `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`
 pub fn xautoclaim(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (key, name, consumer, now_ms) = (arguments[1], arguments[2], arguments[3], data.now_ms());
+    let key = arguments[1];
+    let name = arguments[2];
+    let consumer = arguments[3];
+    let now_ms = data.now_ms();
     check_names(&[consumer])?;
     let min_idle = integer_or(arguments[4], "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
-    let (min_idle_ms, from) = (min_idle.max(0) as u64, range_start(arguments[5])?);
-    let (mut count, mut only_ids) = (COUNT, false);
+    let min_idle_ms = min_idle.max(0) as u64;
+    let from = range_start(arguments[5])?;
+    let mut count = COUNT;
+    let mut only_ids = false;
     let mut options = OptionReader::after(arguments, 6);
     while options.next_word().is_some() {
         if options.is("COUNT") && options.remaining() > 0 {
@@ -159,7 +173,8 @@ pub fn xautoclaim(context: &mut DataContext<'_, '_>) -> CommandResult {
         }
     }
     let (stream, group) = group_of(data, key, name)?;
-    let (mut left, mut claims) = (count as usize, Claims::default());
+    let mut left = count as usize;
+    let mut claims = Claims::default();
     let mut looks = left.saturating_mul(EXAMINED_PER_CLAIM);
     let mut pending = group.pending_from(from);
     let mut next = pending.next();

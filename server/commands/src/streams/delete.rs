@@ -53,7 +53,8 @@ const MISSING: i64 = -1;
 /// Parses `[KEEPREF|DELREF|ACKED] IDS numids id [id …]`, in any order. The IDs are not read yet: as in Redis,
 /// they may be anything if the stream or the group is missing.
 fn parse(mut args: Arguments<'_>) -> CommandResult<(References, Arguments<'_>)> {
-    let (mut references, mut ids) = (None, None);
+    let mut references = None;
+    let mut ids = None;
     while let Some((word, rest)) = args.split_first() {
         args = rest;
         if is(word, "IDS") {
@@ -187,7 +188,8 @@ impl Trim {
                 (count, old.take((most - count) as usize).collect())
             }
         };
-        let (counters, removed) = (stream.counters(), count + others.len() as u64);
+        let counters = stream.counters();
+        let removed = count + others.len() as u64;
         if count > 0 {
             data.mutate(&Mutation::StreamTrim { key: key.into(), count })?;
         }
@@ -233,7 +235,8 @@ fn forgetting_before_first_entry<'k>(key: &'k [u8], stream: &Stream) -> Vec<Muta
     let groups = stream.groups().filter_map(|(name, group)| {
         let pending = group.pending_from(StreamId::MIN).map(|pending| pending.id);
         let ids: Vec<_> = pending.take_while(|id| *id < first).take(NAMED_MAX + 1).collect();
-        let (key, group) = (key.into(), name.to_vec().into());
+        let key = key.into();
+        let group = name.to_vec().into();
         match ids.len() {
             0 => None,
             1..=NAMED_MAX => Some(Mutation::Acknowledge { key, group, ids }),
@@ -272,7 +275,8 @@ pub fn xdelex(context: &mut DataContext<'_, '_>) -> CommandResult {
 /// not pending in this group.
 pub fn xackdel(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (key, name) = (arguments[1], arguments[2]);
+    let key = arguments[1];
+    let name = arguments[2];
     let group = data.stream(key)?.and_then(|stream| stream.group(name));
     let (references, ids) = parse(&arguments[3..])?;
     let Some(group) = group else {

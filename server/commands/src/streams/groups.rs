@@ -27,13 +27,15 @@ pub fn check_names(names: &[&[u8]]) -> CommandResult {
 
 /// The error for a group that does not exist.
 pub fn no_group(key: &[u8], group: &[u8]) -> CommandError {
-    let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
+    let key = String::from_utf8_lossy(key);
+    let group = String::from_utf8_lossy(group);
     CommandError::Text(format!("NOGROUP No such consumer group '{group}' for key name '{key}'").into())
 }
 
 /// The error for a key or a group that does not exist.
 pub fn no_key_or_group(key: &[u8], group: &[u8]) -> CommandError {
-    let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
+    let key = String::from_utf8_lossy(key);
+    let group = String::from_utf8_lossy(group);
     CommandError::Text(format!("NOGROUP No such key '{key}' or consumer group '{group}'").into())
 }
 
@@ -49,8 +51,10 @@ pub fn xgroup(context: &mut DataContext<'_, '_>) -> CommandResult {
         return Err(CommandError::subcommand_syntax(arguments));
     };
     check_names(&arguments[3..])?;
-    let (creates, sets) = (is(subcommand, "CREATE"), is(subcommand, "SETID"));
-    let (mut makes_stream, mut entries_read) = (false, None);
+    let creates = is(subcommand, "CREATE");
+    let sets = is(subcommand, "SETID");
+    let mut makes_stream = false;
+    let mut entries_read = None;
     let mut options = OptionReader::after(arguments, 5);
     while options.next_word().is_some() {
         if creates && options.is("MKSTREAM") {
@@ -76,9 +80,11 @@ pub fn xgroup(context: &mut DataContext<'_, '_>) -> CommandResult {
     let group = stream.and_then(|stream| stream.group(name));
     let Counters { last_id, added, .. } = stream.map(|stream| stream.counters()).unwrap_or_default();
     let entries_read = entries_read.map(|read| read.min(added));
-    let (stream_key, group_name) = (key.into(), name.into());
+    let stream_key = key.into();
+    let group_name = name.into();
     if creates {
-        let (is_new_stream, is_known) = (stream.is_none(), group.is_some());
+        let is_new_stream = stream.is_none();
+        let is_known = group.is_some();
         let from = if arguments[4] == b"$" { last_id } else { id(arguments[4], 0)? };
         if is_known {
             return Err(text("BUSYGROUP Consumer Group name already exists"));
@@ -106,7 +112,8 @@ pub fn xgroup(context: &mut DataContext<'_, '_>) -> CommandResult {
         return Ok(());
     }
     let consumer = group.consumer(arguments[4]);
-    let (is_known, pending) = (consumer.is_some(), consumer.map_or(0, |consumer| consumer.pending_len()));
+    let is_known = consumer.is_some();
+    let pending = consumer.map_or(0, |consumer| consumer.pending_len());
     let consumer = arguments[4].into();
     if is(subcommand, "CREATECONSUMER") {
         let at_ms = data.now_ms();
@@ -128,12 +135,14 @@ pub fn xgroup(context: &mut DataContext<'_, '_>) -> CommandResult {
 /// `XACK key group id [id …]`
 pub fn xack(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (key, group) = (arguments[1], arguments[2]);
+    let key = arguments[1];
+    let group = arguments[2];
     let exists = data.stream(key)?.is_some_and(|stream| stream.group(group).is_some());
     let mut acknowledged = 0;
     if exists {
         let ids = arguments[3..].iter().map(|text| id(text, 0)).collect::<CommandResult<Vec<_>>>()?;
-        let (key, group) = (key.into(), group.into());
+        let key = key.into();
+        let group = group.into();
         acknowledged = data.mutate(&Mutation::Acknowledge { key, group, ids })?.changed;
     }
     reply.count(acknowledged);

@@ -78,7 +78,9 @@ impl<'a> Message<'a> {
         // Log the retention, because a replica may have another configuration.
         let is_first = stream.and_then(Stream::idempotency).is_none();
         let first = is_first.then(|| set_retention(key, retention_of(stream)));
-        let (producer, name, at_ms) = (self.producer.into(), self.name, data.now_ms());
+        let producer = self.producer.into();
+        let name = self.name;
+        let at_ms = data.now_ms();
         Ok(first.into_iter().chain([Mutation::IdempotencyAdd { key: key.into(), producer, name, id, at_ms }]))
     }
 }
@@ -99,7 +101,10 @@ fn digest(fields: Arguments<'_>) -> Vec<u8> {
 /// XIDMPRECORD key pid iid stream-id
 pub fn xidmprecord(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (key, producer, name, id) = (arguments[1], arguments[2], arguments[3], id(arguments[4], 0)?);
+    let key = arguments[1];
+    let producer = arguments[2];
+    let name = arguments[3];
+    let id = id(arguments[4], 0)?;
     if producer.is_empty() {
         return Err(text("ERR producer ID must be non-empty"));
     }
@@ -128,7 +133,8 @@ pub fn xcfgset(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];
     let stream = data.stream(key)?.ok_or(CommandError::NoSuchKey)?;
-    let (mut duration_s, mut names_max) = (None, None);
+    let mut duration_s = None;
+    let mut names_max = None;
     let mut options = OptionReader::after(arguments, 2);
     while options.next_word().is_some() {
         let (option, value, most, unit) = match options.remaining() {

@@ -97,8 +97,10 @@ pub fn range_end(text: &[u8]) -> CommandResult<StreamId> {
 
 /// Writes an ID as a string.
 pub fn reply_id(reply: &mut ReplyWriter<'_>, id: StreamId) {
-    let (mut ms, mut seq) = (itoa::Buffer::new(), itoa::Buffer::new());
-    let (ms, seq) = (ms.format(id.ms).as_bytes(), seq.format(id.seq).as_bytes());
+    let mut ms = itoa::Buffer::new();
+    let mut seq = itoa::Buffer::new();
+    let ms = ms.format(id.ms).as_bytes();
+    let seq = seq.format(id.seq).as_bytes();
     // Room for two 64-bit numbers and the hyphen between them.
     let mut text = [0; 41];
     text[..ms.len()].copy_from_slice(ms);

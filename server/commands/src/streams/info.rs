@@ -91,7 +91,8 @@ fn head(reply: &mut ReplyWriter<'_>, stream: &Stream, more: usize) {
     field(reply, "entries-added", counters.added as usize);
     reply.bulk(b"recorded-first-entry-id");
     reply_id(reply, stream.first_entry_id());
-    let (retention, known) = (retention_of(Some(stream)), stream.idempotency());
+    let retention = retention_of(Some(stream));
+    let known = stream.idempotency();
     field(reply, "idmp-duration", retention.duration_s as usize);
     field(reply, "idmp-maxsize", retention.names_max as usize);
     field(reply, "pids-tracked", known.map_or(0, Idempotency::producer_count));

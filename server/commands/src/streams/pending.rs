@@ -12,7 +12,8 @@ use crate::context::{CommandResult, DataContext, TypedValues};
 /// `XPENDING key group [[IDLE min-idle-time] start end count [consumer]]`
 pub fn xpending(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (key, name) = (arguments[1], arguments[2]);
+    let key = arguments[1];
+    let name = arguments[2];
     if !matches!(arguments.len(), 3 | 6..=9) {
         return Err(CommandError::Syntax);
     }
@@ -47,7 +48,8 @@ pub fn xpending(context: &mut DataContext<'_, '_>) -> CommandResult {
         }
         known => known.flatten(),
     };
-    let (start, mut shown) = (reply.begin_aggregate(), 0);
+    let start = reply.begin_aggregate();
+    let mut shown = 0;
     let is_wanted = |pending: &Pending<'_>| {
         min_idle_ms == 0
             || pending.consumer.is_none()
@@ -87,7 +89,8 @@ fn summary(reply: &mut ReplyWriter<'_>, group: &Group) {
     };
     reply_id(reply, first);
     reply_id(reply, last);
-    let (start, mut shown) = (reply.begin_aggregate(), 0);
+    let start = reply.begin_aggregate();
+    let mut shown = 0;
     for consumer in group.consumers().filter(|consumer| consumer.pending_len() > 0) {
         reply.array(2);
         reply.bulk(consumer.name());

@@ -29,7 +29,8 @@ pub fn xrevrange(context: &mut DataContext<'_, '_>) -> CommandResult {
 fn range(context: &mut DataContext<'_, '_>, is_down: bool) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let (start, end) = if is_down { (arguments[3], arguments[2]) } else { (arguments[2], arguments[3]) };
-    let (from, to) = (range_start(start)?, range_end(end)?);
+    let from = range_start(start)?;
+    let to = range_end(end)?;
     let mut count = None;
     let mut options = OptionReader::after(arguments, 4);
     while options.next_word().is_some() {
@@ -46,7 +47,8 @@ fn range(context: &mut DataContext<'_, '_>, is_down: bool) -> CommandResult {
         reply.null_array();
         return Ok(());
     }
-    let (start, most) = (reply.begin_aggregate(), count.unwrap_or(usize::MAX));
+    let start = reply.begin_aggregate();
+    let most = count.unwrap_or(usize::MAX);
     let mut found = 0;
     let mut show = |entry| {
         reply_entry(reply, &entry);
@@ -80,7 +82,8 @@ pub fn xsetid(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
     let text = |text: &'static str| CommandError::Text(text.into());
     let last_id = id(arguments[2], 0)?;
-    let (mut added, mut max_deleted) = (None, StreamId::MIN);
+    let mut added = None;
+    let mut max_deleted = StreamId::MIN;
     let mut options = arguments[3..].iter();
     while let Some(option) = options.next() {
         let value = options.next().ok_or(CommandError::Syntax)?;

@@ -64,7 +64,10 @@ fn text(text: &'static str) -> CommandError {
 
 impl<'a> Request<'a> {
     fn parse(arguments: Arguments<'a>, of_group: bool) -> CommandResult<Self> {
-        let (mut count, mut block_ms, mut reader, mut is_acknowledged) = (None, None, None, false);
+        let mut count = None;
+        let mut block_ms = None;
+        let mut reader = None;
+        let mut is_acknowledged = false;
         let mut min_idle_ms = None;
         let check_of_group =
             |option: &str| {
@@ -139,7 +142,8 @@ fn read_from(
     if let Some((group, _)) = request.reader
         && stream.and_then(|stream| stream.group(group)).is_none()
     {
-        let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
+        let key = String::from_utf8_lossy(key);
+        let group = String::from_utf8_lossy(group);
         return Err(CommandError::Text(
             format!(
                 "NOGROUP No such key '{key}' or consumer group '{group}' in XREADGROUP with GROUP option"
@@ -207,7 +211,8 @@ fn read(
     if let Some((group, _)) = request.reader.filter(|_| !request.is_acknowledged) {
         check_pending_fit(data, &wanted, group, count)?;
     }
-    let (start, mut found) = (reply.begin_aggregate(), 0);
+    let start = reply.begin_aggregate();
+    let mut found = 0;
     for (key, read_from) in wanted {
         let was = reply.position();
         if !reply.is_resp3() {
@@ -268,7 +273,8 @@ fn read_after(
     count: usize,
 ) -> CommandResult<bool> {
     let Some(stream) = data.stream(key)? else { return Ok(false) };
-    let (start, mut shown) = (reply.begin_aggregate(), 0);
+    let start = reply.begin_aggregate();
+    let mut shown = 0;
     for entry in entries_after(stream, last).take(count) {
         reply_entry(reply, &entry);
         shown += 1;
@@ -296,7 +302,8 @@ fn claim_ms(pending: &Pending<'_>, min_idle_ms: u64) -> u64 {
 /// When the next pending entry will have been idle long enough for a blocked reader with CLAIM.
 fn next_claim_ms(data: &LockedSlots<'_>, arguments: Arguments<'_>, only: Option<&[u8]>) -> Option<u64> {
     let request = Request::parse(arguments, true).ok()?;
-    let (min_idle_ms, (name, _)) = (request.min_idle_ms?, request.reader?);
+    let min_idle_ms = request.min_idle_ms?;
+    let (name, _) = request.reader?;
     let of_key = |key| {
         let Some(ValueRef::Stream(stream)) = data.keyspace(key).peek(key, data.now_ms()) else { return None };
         let next = stream.group(name)?.longest_idle_first().find(|pending| stream.get(pending.id).is_some());
@@ -325,7 +332,8 @@ fn read_new(
 ) -> CommandResult<bool> {
     let at_ms = data.now_ms();
     let (stream, group) = group_of(data, key, name)?;
-    let (start, mut claimed) = (reply.begin_aggregate(), Vec::new());
+    let start = reply.begin_aggregate();
+    let mut claimed = Vec::new();
     if let Some(min_idle_ms) = request.min_idle_ms {
         let idle = group.longest_idle_first().take_while(|pending| claim_ms(pending, min_idle_ms) <= at_ms);
         // As in Redis, an entry that was deleted stays pending for its consumer.
@@ -336,13 +344,15 @@ fn read_new(
             claimed.push((pending.id, pending.count.saturating_add(1)));
         }
     }
-    let (mut new, mut upto) = (0, None);
+    let mut new = 0;
+    let mut upto = None;
     for entry in entries_after(stream, group.last_id()).take(count - claimed.len()) {
         match request.min_idle_ms {
             Some(_) => reply_with_history(reply, &entry, 0, 0),
             None => reply_entry(reply, &entry),
         }
-        (new, upto) = (new + 1, Some(entry.id));
+        new = new + 1;
+        upto = Some(entry.id);
     }
     let shown = claimed.len() + new;
     reply.end_array(start, shown);
@@ -377,7 +387,8 @@ pub fn create_consumer(
 ) -> CommandResult {
     if group_of(data, key, group)?.1.consumer(consumer).is_none() {
         let at_ms = data.now_ms();
-        let (group, consumer) = (group.into(), consumer.into());
+        let group = group.into();
+        let consumer = consumer.into();
         data.mutate(&Mutation::ConsumerSet { key: key.into(), group, consumer, at_ms })?;
     }
     note_consumer_seen(data, key, (group, consumer), false)
@@ -408,7 +419,9 @@ fn read_pending(
     create_consumer(data, key, (name, consumer))?;
     let at_ms = data.now_ms();
     let (stream, group) = group_of(data, key, name)?;
-    let (start, mut shown, mut entries) = (reply.begin_aggregate(), 0, Vec::new());
+    let start = reply.begin_aggregate();
+    let mut shown = 0;
+    let mut entries = Vec::new();
     let pending = group.consumer(consumer).zip(last.next());
     let pending = pending.into_iter().flat_map(|(consumer, from)| consumer.pending_from(from));
     for id in pending.take(count) {
@@ -427,7 +440,8 @@ fn read_pending(
     }
     reply.end_array(start, shown);
     if !entries.is_empty() {
-        let (group, consumer_name) = (name.into(), consumer.into());
+        let group = name.into();
+        let consumer_name = consumer.into();
         data.mutate(&Mutation::Claim { key: key.into(), group, consumer: consumer_name, at_ms, entries })?;
     }
     Ok(true)

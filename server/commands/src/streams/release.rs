@@ -53,7 +53,8 @@ impl Request {
         } else {
             return Err(text("ERR mode must be SILENT, FAIL, or FATAL"));
         };
-        let (mut ids, mut forces) = (None, false);
+        let mut ids = None;
+        let mut forces = false;
         loop {
             args = match args {
                 [] => break,
@@ -90,12 +91,14 @@ impl Request {
 /// `XNACK key group SILENT|FAIL|FATAL IDS numids id [id …] [RETRYCOUNT count] [FORCE]`
 pub fn xnack(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (key, name) = (arguments[1], arguments[2]);
+    let key = arguments[1];
+    let name = arguments[2];
     let found = data.stream(key)?.and_then(|stream| Some((stream, stream.group(name)?)));
     let (stream, group) = found.ok_or_else(|| no_key_or_group(key, name))?;
     let Request { deliveries, ids, forces } = Request::parse(arguments[3], &arguments[4..])?;
     // An ID may be given twice.
-    let (mut counts, mut entries) = (BTreeMap::new(), Vec::new());
+    let mut counts = BTreeMap::new();
+    let mut entries = Vec::new();
     for id in ids {
         let before = counts.get(&id).copied().or_else(|| group.pending(id).map(|pending| pending.count));
         let Some(before) = before.or_else(|| (forces && stream.get(id).is_some()).then_some(0)) else {

@@ -15,7 +15,8 @@ pub const STRING_BYTES_MAX: u64 = 512 * 1024 * 1024;
 /// APPEND key value
 pub fn append(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (key, value) = (arguments[1], arguments[2]);
+    let key = arguments[1];
+    let value = arguments[2];
     let Some(string) = data.string(key)? else {
         data.mutate(&Mutation::SetString { key: key.into(), value: value.into(), expiry: Expiry::Clear })?;
         reply.count(value.len());
@@ -36,7 +37,8 @@ pub fn append(context: &mut DataContext<'_, '_>) -> CommandResult {
 /// SETRANGE key offset value
 pub fn setrange(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (key, value) = (arguments[1], arguments[3]);
+    let key = arguments[1];
+    let value = arguments[3];
     let Ok(offset) = u64::try_from(integer(arguments[2])?) else {
         return Err(CommandError::Text("ERR offset is out of range".into()));
     };

@@ -39,7 +39,8 @@ pub fn strlen(context: &mut DataContext<'_, '_>) -> CommandResult {
 /// GETRANGE key start end. SUBSTR is its old name.
 pub fn getrange(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (start, end) = (integer(arguments[2])?, integer(arguments[3])?);
+    let start = integer(arguments[2])?;
+    let end = integer(arguments[3])?;
     let Some(string) = data.string(arguments[1])? else {
         reply.bulk(b"");
         return Ok(());
@@ -56,7 +57,8 @@ fn range(bytes: &[u8], start: i64, end: i64) -> &[u8] {
     }
     let length = bytes.len() as i64;
     let from_start = |index: i64| if index < 0 { index.saturating_add(length).max(0) } else { index };
-    let (start, end) = (from_start(start), from_start(end).min(length - 1));
+    let start = from_start(start);
+    let end = from_start(end).min(length - 1);
     if start > end {
         return b"";
     }

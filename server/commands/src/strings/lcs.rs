@@ -44,8 +44,10 @@ impl LcsOptions {
 /// `LCS key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]`
 pub fn lcs(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (mut a, mut b) = (itoa::Buffer::new(), itoa::Buffer::new());
-    let (a, b) = (operand(data, arguments[1], &mut a)?, operand(data, arguments[2], &mut b)?);
+    let mut a = itoa::Buffer::new();
+    let mut b = itoa::Buffer::new();
+    let a = operand(data, arguments[1], &mut a)?;
+    let b = operand(data, arguments[2], &mut b)?;
     let options = LcsOptions::parse(&arguments[3..])?;
     let table = Table::new(a, b)?;
     if options.length {
@@ -115,7 +117,8 @@ struct Table {
 
 impl Table {
     fn new(a: &[u8], b: &[u8]) -> CommandResult<Self> {
-        let (height, width) = (a.len() + 1, b.len() + 1);
+        let height = a.len() + 1;
+        let width = b.len() + 1;
         let cell_count = (height as u64).saturating_mul(width as u64);
         if cell_count.saturating_mul(size_of::<u32>() as u64) > STRING_BYTES_MAX {
             let text = "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len";
@@ -139,10 +142,12 @@ impl Table {
     /// strings' ends.
     fn ranges(&self, a: &[u8], b: &[u8]) -> Vec<Range> {
         let mut ranges: Vec<Range> = Vec::new();
-        let (mut i, mut j) = (self.height - 1, self.width - 1);
+        let mut i = self.height - 1;
+        let mut j = self.width - 1;
         while i > 0 && j > 0 {
             if a[i - 1] == b[j - 1] {
-                (i, j) = (i - 1, j - 1);
+                i = i - 1;
+                j = j - 1;
                 match ranges.last_mut() {
                     Some(range) if (range.a, range.b) == (i + 1, j + 1) => {
                         (range.a, range.b, range.length) = (i, j, range.length + 1);

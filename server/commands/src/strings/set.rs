@@ -16,7 +16,8 @@ use crate::context::{CommandResult, DataContext, TypedValues};
 /// milliseconds|EXAT time|PXAT time-ms|KEEPTTL]`
 pub fn set(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (key, value) = (arguments[1], arguments[2]);
+    let key = arguments[1];
+    let value = arguments[2];
     if arguments.len() == 3 {
         store(data, key, value, Expiry::Clear)?;
         reply.ok();
@@ -108,7 +109,8 @@ fn set_until(
 /// GETSET key value
 pub fn getset(context: &mut DataContext<'_, '_>) -> CommandResult {
     let DataContext { arguments, data, reply, .. } = context;
-    let (key, value) = (arguments[1], arguments[2]);
+    let key = arguments[1];
+    let value = arguments[2];
     reply_string(reply, data.string(key)?);
     store(data, key, value, Expiry::Clear)?;
     Ok(())

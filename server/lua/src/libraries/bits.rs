@@ -43,7 +43,8 @@ pub fn library(lua: &Lua) -> mlua::Result<Table> {
         })?;
     }
     add_function(lua, &table, "tohex", |call, text| {
-        let (number, digits) = (bits(call.number(1)), call.optional_number(2).map_or(8, bits));
+        let number = bits(call.number(1));
+        let digits = call.optional_number(2).map_or(8, bits);
         write!(text, "{number:08x}").expect("a vector takes everything");
         if digits < 0 {
             text.make_ascii_uppercase();

@@ -49,7 +49,8 @@ fn unpack(call: &mut Call<'_>, limit: i64, offset: i64) -> Outcome {
     if !wants_all {
         call.push(Value::Nil);
     }
-    let (mut reader, mut count) = (Reader { bytes }, 0);
+    let mut reader = Reader { bytes };
+    let mut count = 0;
     while !reader.bytes.is_empty() && (wants_all || count < limit) {
         reader.push_value(call, 0)?;
         count += 1;
@@ -98,7 +99,8 @@ fn pack(call: &Call<'_>, value: Value<'_>, out: &mut Vec<u8>, depth: usize) -> O
 
 /// Packs a table with the keys 1 to n and no others as a list, and any other as a map.
 fn pack_table(call: &Call<'_>, table: Table<'_>, out: &mut Vec<u8>, depth: usize) -> Outcome {
-    let (mut count, mut highest) = (0, 0);
+    let mut count = 0;
+    let mut highest = 0;
     call.pairs(table, |key, _| {
         (count, highest) = (count + 1, highest.max(key.list_index().unwrap_or(usize::MAX)));
         Ok(ControlFlow::Continue(()))

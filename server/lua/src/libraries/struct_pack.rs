@@ -13,7 +13,8 @@ pub fn library(lua: &Lua) -> mlua::Result<Table> {
     add_function(lua, &table, "pack", pack)?;
     add_function(lua, &table, "unpack", |call, _| unpack(call))?;
     add_function(lua, &table, "size", |call, _| {
-        let (mut items, mut total) = (Items::new(call.text(1)), 0);
+        let mut items = Items::new(call.text(1));
+        let mut total = 0;
         while let Some(item) = items.next(call)? {
             match item.kind {
                 ItemType::Text | ItemType::Bytes(0) => {
@@ -151,7 +152,8 @@ impl<'f> Items<'f> {
 }
 
 fn pack(call: &mut Call<'_>, out: &mut Vec<u8>) -> Outcome {
-    let (mut items, mut argument) = (Items::new(call.text(1)), 1);
+    let mut items = Items::new(call.text(1));
+    let mut argument = 1;
     while let Some(item) = items.next(call)? {
         check_length(out)?;
         out.resize(out.len() + items.padding(&item, out.len()), 0);
@@ -181,7 +183,8 @@ fn pack(call: &mut Call<'_>, out: &mut Vec<u8>) -> Outcome {
 }
 
 fn unpack(call: &mut Call<'_>) -> Outcome {
-    let (mut items, data) = (Items::new(call.text(1)), call.text(2));
+    let mut items = Items::new(call.text(1));
+    let data = call.text(2);
     let short = || Failure("bad argument #2 to 'unpack' (data string too short)".into());
     let Some(mut at) = (call.optional_number(3).unwrap_or(1.0) as usize).checked_sub(1) else {
         return fail("bad argument #3 to 'unpack' (offset must be 1 or greater)");

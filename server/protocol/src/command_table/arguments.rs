@@ -46,7 +46,8 @@ pub fn within(text: &[u8], range: RangeInclusive<i64>) -> Result<i64, CommandErr
     if range.contains(&number) {
         return Ok(number);
     }
-    let (low, high) = (range.start(), range.end());
+    let low = range.start();
+    let high = range.end();
     Err(CommandError::Text(format!("ERR value is out of range, value must between {low} and {high}").into()))
 }
 

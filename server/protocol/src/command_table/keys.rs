@@ -39,7 +39,8 @@ fn migrated(arguments: Arguments<'_>) -> Option<IndexRange> {
     /// Index of the first option. Host, port, key, database and timeout stand before it.
     const OPTIONS: usize = 6;
     let is = |index: usize, word: &str| arguments[index].eq_ignore_ascii_case(word.as_bytes());
-    let (mut index, end) = (OPTIONS, arguments.len());
+    let mut index = OPTIONS;
+    let end = arguments.len();
     while arguments.get(3)?.is_empty() && index < end {
         if is(index, "KEYS") {
             return Some(IndexRange { next: index + 1, end, step: 1 });

@@ -193,7 +193,8 @@ pub struct ArgumentSpec {
 }
 
 pub(super) const fn flags(members: &[Flag]) -> u32 {
-    let (mut bits, mut index) = (0, 0);
+    let mut bits = 0;
+    let mut index = 0;
     while index < members.len() {
         bits |= 1 << members[index] as u32;
         index += 1;
@@ -202,7 +203,8 @@ pub(super) const fn flags(members: &[Flag]) -> u32 {
 }
 
 pub(super) const fn categories(members: &[Category]) -> u32 {
-    let (mut bits, mut index) = (0, 0);
+    let mut bits = 0;
+    let mut index = 0;
     while index < members.len() {
         bits |= 1 << members[index] as u32;
         index += 1;

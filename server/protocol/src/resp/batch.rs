@@ -35,7 +35,9 @@ impl<'b> Batch<'b> {
     /// request is incomplete or has an unusual form.
     pub(super) fn fill(&mut self, bytes: &'b [u8], limits: &Limits) {
         self.args.clear();
-        (self.count, self.next, self.next_arg) = (0, 0, 0);
+        self.count = 0;
+        self.next = 0;
+        self.next_arg = 0;
         let mut rest = bytes;
         while self.count < BATCH_MAX && self.args.len() < INLINE_ARGS {
             let args = self.args.len();
@@ -77,7 +79,8 @@ impl<'b> Batch<'b> {
     pub fn next_request(&mut self) -> Option<(Arguments<'_>, usize)> {
         let &RequestEnd { args_end, length } = self.requests[..self.count].get(self.next)?;
         let args = &self.args[self.next_arg..args_end];
-        (self.next, self.next_arg) = (self.next + 1, args_end);
+        self.next = self.next + 1;
+        self.next_arg = args_end;
         Some((args, length))
     }
 
@@ -107,7 +110,9 @@ pub(super) fn short_number(bytes: &[u8], kind: u8) -> Option<(usize, usize)> {
     };
     let digit = |byte: u8| byte.wrapping_sub(b'0');
     let [first, a, b, c, d, e] = line;
-    let (x, y, z) = (digit(a), digit(b), digit(c));
+    let x = digit(a);
+    let y = digit(b);
+    let z = digit(c);
     if first != kind || x > 9 {
         return None;
     }

@@ -41,7 +41,8 @@ pub fn split_into(
 /// # Errors
 /// When quotes are unbalanced.
 pub fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, UnbalancedQuotes> {
-    let (mut text, mut words) = (Vec::new(), Vec::new());
+    let mut text = Vec::new();
+    let mut words = Vec::new();
     split_into(line, &mut text, &mut words)?;
     Ok(words.into_iter().map(|word| text[word].to_vec()).collect())
 }

@@ -108,7 +108,8 @@ impl Expression {
 
 impl<'a> Reader<'_, 'a> {
     fn syntax(&self) -> CommandError {
-        let (offset, near) = (self.text.len() - self.rest.len(), shown(self.rest));
+        let offset = self.text.len() - self.rest.len();
+        let near = shown(self.rest);
         refused(format_args!(
             "Syntax error at offset {offset} near '{near}'. Functions are not supported in expressions, except exists(@field)"
         ))

@@ -68,7 +68,8 @@ pub fn aggregate(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
         return Err(CommandError::Oom);
     }
     // Numbers that JavaScript keeps exact. They are random, so that a new master does not know an old cursor.
-    let (number, now_ms) = (context.call.rng.i64(1..1 << 53), context.call.data.now_ms());
+    let number = context.call.rng.i64(1..1 << 53);
+    let now_ms = context.call.data.now_ms();
     let cursor = Cursor {
         schema: schema.clone(),
         origin: context.origin,
@@ -100,9 +101,11 @@ fn load(
     data: &LockedSlots<'_>,
 ) -> Result<(usize, Vec<Row>), Stop> {
     let needs_key = plan.loads_all || plan.loads.iter().any(|(_, property)| property.needs_key());
-    let ((total, matches), mut rows) = (moment.matches(), Vec::new());
+    let (total, matches) = moment.matches();
+    let mut rows = Vec::new();
     moment.evaluator.work.afford(total.min(wanted), KEY_STEPS)?;
-    let (mut bytes, mut checked_bytes) = (0, 0);
+    let mut bytes = 0;
+    let mut checked_bytes = 0;
     let mut grow = |more: usize| {
         bytes += more;
         check_growth(data, bytes, &mut checked_bytes)
@@ -137,9 +140,12 @@ fn load(
 ///
 /// It reads no slot, and must not be run twice: it takes the rows that it writes.
 pub fn cursor(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
-    let (arguments, now_ms) = (context.call.arguments, context.call.data.now_ms());
-    let (mut action, mut options) = (Options(&arguments[1..2]), Options(&arguments[4..]));
-    let (number, reads) = (integer(arguments[3])?, action.takes("READ"));
+    let arguments = context.call.arguments;
+    let now_ms = context.call.data.now_ms();
+    let mut action = Options(&arguments[1..2]);
+    let mut options = Options(&arguments[4..]);
+    let number = integer(arguments[3])?;
+    let reads = action.takes("READ");
     let count = (reads && options.takes("COUNT")).then(|| options.count("COUNT")).transpose()?;
     if let Some(word) = options.next().or((!reads && !action.takes("DEL")).then_some(arguments[1])) {
         return Err(unsupported(word, "in FT.CURSOR"));

@@ -67,8 +67,11 @@ fn merge_sorts_and_limits(given: &mut [Given<'_>]) {
 
 impl<'a> Plan<'a> {
     pub fn parse(text: &'a [u8], mut options: Options<'a>, schema: &'a Schema) -> CommandResult<Self> {
-        let (mut settings, mut given, mut cursor) = (Settings::default(), Vec::new(), None);
-        let (mut loads_all, mut has_scores) = (false, false);
+        let mut settings = Settings::default();
+        let mut given = Vec::new();
+        let mut cursor = None;
+        let mut loads_all = false;
+        let mut has_scores = false;
         while let Some(word) = options.next() {
             match (&word.to_ascii_uppercase()[..], &mut cursor) {
                 (b"LOAD", _) if options.takes("*") => loads_all = true,
@@ -80,7 +83,8 @@ impl<'a> Plan<'a> {
                 }
                 (b"FILTER", _) => given.push(Given::Filter(options.value("FILTER")?)),
                 (b"GROUPBY", _) => {
-                    let (fields, mut reducers) = (options.list("GROUPBY")?, Vec::new());
+                    let fields = options.list("GROUPBY")?;
+                    let mut reducers = Vec::new();
                     while options.takes("REDUCE") {
                         reducers.push((options.value("REDUCE")?, options.list("REDUCE")?, options.alias()?));
                     }
@@ -106,7 +110,8 @@ impl<'a> Plan<'a> {
         if given.len() > STEPS_MAX {
             return Err(refused(format_args!("an aggregation has at most {STEPS_MAX} steps")));
         }
-        let (query, (loads, steps, columns)) = (settings.parse(text, schema)?, Default::default());
+        let query = settings.parse(text, schema)?;
+        let (loads, steps, columns) = Default::default();
         let mut plan =
             Self { schema, query, loads, loads_all, steps, columns, width: 0, is_grouped: false, cursor };
         if has_scores {
@@ -208,8 +213,8 @@ impl<'a> Plan<'a> {
             Given::Sort(mut list, most) => {
                 let mut columns = Vec::new();
                 while let Some(name) = list.next() {
-                    let (column, is_descending) =
-                        (self.input(without_at(name))?, !list.takes("ASC") && list.takes("DESC"));
+                    let column = self.input(without_at(name))?;
+                    let is_descending = !list.takes("ASC") && list.takes("DESC");
                     if columns.iter().all(|(earlier, _)| *earlier != column) {
                         columns.push((column, is_descending));
                     }
@@ -249,7 +254,8 @@ impl<'a> Plan<'a> {
                     };
                     names.push(name.map_or_else(generated, Vec::from));
                 }
-                (self.columns, self.is_grouped) = (Vec::new(), true);
+                self.columns = Vec::new();
+                self.is_grouped = true;
                 names.iter().try_for_each(|name| self.new_column(name).map(drop))?;
                 Step::Group(columns, reducers)
             }

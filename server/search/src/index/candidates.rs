@@ -54,7 +54,8 @@ impl Finder<'_> {
     }
 
     pub fn candidates<'c>(&self, condition: &'c Condition) -> Candidates<'c> {
-        let (work, every) = (self.work, || self.read(|index| index.all.clone()));
+        let work = self.work;
+        let every = || self.read(|index| index.all.clone());
         let exact = |numbers| Candidates { numbers, unchecked: Vec::new() };
         let inexact = |numbers| Candidates { numbers, unchecked: vec![condition] };
         let all = |are_exact| if are_exact { exact(every()) } else { inexact(every()) };
@@ -141,7 +142,8 @@ impl Finder<'_> {
     }
 
     fn within(&self, field: usize, range: (Bound<f64>, Bound<f64>)) -> RoaringBitmap {
-        let (mut numbers, mut next) = (Vec::new(), None);
+        let mut numbers = Vec::new();
+        let mut next = None;
         loop {
             let before = numbers.len();
             next = self.read(|index| index.fields[field].some_within(range, next, &mut numbers));

@@ -190,7 +190,8 @@ impl Postings {
             Excluded(number) => ordered(number).saturating_add_signed(if_excluded),
             Unbounded => if_unbounded,
         };
-        let (from, to) = (bits(from, 1, 0), bits(to, -1, u64::MAX));
+        let from = bits(from, 1, 0);
+        let to = bits(to, -1, u64::MAX);
         let mut entries = self.numbers.range(next.unwrap_or((from, 0))..).take_while(|(bits, _)| *bits <= to);
         found.extend(entries.by_ref().take(STEPS_AT_ONCE / ENTRY_STEPS).map(|(_, number)| *number));
         entries.next().copied()

@@ -96,7 +96,8 @@ impl Table {
 
     /// The pages with at least the first `count` of these documents.
     pub fn share(&self, numbers: &RoaringBitmap, count: usize) -> Shared {
-        let (mut pages, mut numbers) = (Vec::new(), numbers.iter());
+        let mut pages = Vec::new();
+        let mut numbers = numbers.iter();
         // Each page has at least one of them.
         while let Some(number) = numbers.next().filter(|_| pages.len() < count) {
             pages.push((number >> PAGE_BITS, self.0[&(number >> PAGE_BITS)].clone()));

@@ -162,7 +162,8 @@ impl Evaluator<'_> {
     }
 
     fn count_phrase(self, text: &Analysed, phrase: &[String]) -> usize {
-        let (mut rest, mut count) = (text.places(), 0);
+        let mut rest = text.places();
+        let mut count = 0;
         while let Some(first) = rest.next() {
             let mut places = [first].into_iter().chain(rest.clone());
             let is_next = |word: &String| {

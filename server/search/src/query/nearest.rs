@@ -23,10 +23,12 @@ pub(crate) fn ordered(number: f64) -> u64 {
 impl Evaluator<'_> {
     /// The `count` nearest of these documents, the nearest first. Equally near ones keep their order.
     pub fn nearest<'d>(self, documents: &[&'d Document], count: usize, probe: &Probe) -> Vec<&'d Document> {
-        let (bounds, mut found) = (self.least_distances(documents, probe), BinaryHeap::new());
+        let bounds = self.least_distances(documents, probe);
+        let mut found = BinaryHeap::new();
         // The likeliest come first, and then rule out nearly all others. If they do not, the others are still
         // read in their order, which is that of their memory.
-        let (mut ranked, likely) = (bounds.clone(), count.saturating_mul(2));
+        let mut ranked = bounds.clone();
+        let likely = count.saturating_mul(2);
         let limit = (likely < ranked.len()).then(|| *ranked.select_nth_unstable(likely).1);
         let may_be_near =
             |found: &BinaryHeap<Ranked>, least| found.len() < count || found.peek() > Some(&least);
@@ -54,7 +56,8 @@ impl Evaluator<'_> {
     /// For each document with a vector, a distance that it has at least.
     fn least_distances(self, documents: &[&Document], probe: &Probe) -> Vec<Ranked> {
         let Kind::Vector(space) = &self.schema.fields[probe.field].kind else { return Vec::new() };
-        let (query, mut bounds) = (probe.vector.query_sketch(), Vec::with_capacity(documents.len()));
+        let query = probe.vector.query_sketch();
+        let mut bounds = Vec::with_capacity(documents.len());
         for (at, document) in documents.iter().enumerate() {
             let ahead = |steps: usize| documents.get(at + steps).copied();
             fetch_ahead(ahead, probe.field, 8).inspect(|(_, sketches)| prefetch_all(*sketches));

@@ -158,7 +158,8 @@ fn with_stars(text: Box<[u8]>, before: bool, after: bool) -> Pattern {
 
 impl<'a> Parser<'_, 'a> {
     fn syntax(&self, why: impl Display) -> CommandError {
-        let (offset, near) = (self.text.len() - self.tokens.0.len(), shown(self.tokens.0));
+        let offset = self.text.len() - self.tokens.0.len();
+        let near = shown(self.tokens.0);
         refused(format_args!("Syntax error at offset {offset} near '{near}': {why}"))
     }
 
@@ -247,7 +248,8 @@ impl<'a> Parser<'_, 'a> {
         } else if self.tokens.takes("~") {
             self.signed()?.map(|inner| Condition::Optional(inner.into()))
         } else {
-            let (known, atom) = (self.distances.len(), self.atom()?);
+            let known = self.distances.len();
+            let atom = self.atom()?;
             self.with_attributes(atom, known)?
         };
         self.depth -= 1;
@@ -357,7 +359,8 @@ impl<'a> Parser<'_, 'a> {
             return Err(unsupported("w'…'".as_bytes(), "in a query"));
         }
         let distance = (0..3).take_while(|_| self.tokens.takes_at_once("%")).count();
-        let (before, start) = (distance == 0 && self.tokens.takes_at_once("*"), self.tokens.0);
+        let before = distance == 0 && self.tokens.takes_at_once("*");
+        let start = self.tokens.0;
         let is_parameter = self.settings.is_dialect_2 && self.tokens.takes_at_once("$");
         let word = self.tokens.word().ok_or_else(|| self.syntax("a word is missing"))?;
         let word =
@@ -439,9 +442,11 @@ impl<'a> Parser<'_, 'a> {
     }
 
     fn tags(&mut self, field: Option<usize>) -> CommandResult<Condition> {
-        let (field, mut any) = (self.of_kind(field, "TAG")?, Vec::new());
+        let field = self.of_kind(field, "TAG")?;
+        let mut any = Vec::new();
         loop {
-            let (start, before) = (self.tokens.0, self.tokens.takes("*"));
+            let start = self.tokens.0;
+            let before = self.tokens.takes("*");
             let (before, tag, after) = match self.quoted() {
                 Some(quoted) => (before, unescaped(quoted), self.tokens.takes_at_once("*")),
                 None => {
@@ -511,7 +516,8 @@ impl<'a> Parser<'_, 'a> {
                 self.of_kind(field, "NUMERIC")?.map(|field| Condition::Range(field, range))
             }
             [word, radius, vector] if is(word, "VECTOR_RANGE") && self.settings.is_dialect_2 => {
-                let (probe, radius) = (self.probe(field, vector)?, self.number(radius)?);
+                let probe = self.probe(field, vector)?;
+                let radius = self.number(radius)?;
                 if radius < 0.0 {
                     return Err(self.syntax("a radius must not be negative"));
                 }

@@ -43,8 +43,8 @@ pub fn answer_later(
 /// `ACL SETUSER username [rule …]`
 pub fn set_user(context: &NodeContext<'_, '_, '_>, name: &[u8], rules: Arguments<'_>) -> CommandResult<Next> {
     let name = User::check_name(name).map_err(error)?.to_owned();
-    let (config, rules) =
-        (context.node.config.snapshot().clone(), rules.iter().map(|rule| rule.to_vec()).collect::<Vec<_>>());
+    let config = context.node.config.snapshot().clone();
+    let rules = rules.iter().map(|rule| rule.to_vec()).collect::<Vec<_>>();
     let users = context.node.users.clone();
     let edit = move |all: &mut UserRules| {
         let has_all_channels = config.new_users_have_all_channels();
@@ -95,7 +95,8 @@ pub fn delete_users(context: &NodeContext<'_, '_, '_>, names: Arguments<'_>) -> 
 
 /// ACL LOAD: replaces the users with those in `aclfile`. On any error nothing changes.
 pub fn load(context: &NodeContext<'_, '_, '_>) -> CommandResult<Next> {
-    let (node, config) = (context.node.clone(), context.node.config.snapshot().clone());
+    let node = context.node.clone();
+    let config = context.node.config.snapshot().clone();
     lines::aclfile(&config).ok_or_else(|| error(NO_FILE))?;
     let done = async move {
         let requirepass = config.requirepass.clone();

@@ -19,8 +19,11 @@ use crate::platform;
 
 /// ACL subcommand …
 pub fn acl(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
-    let (arguments, node) = (context.call.arguments, context.node);
-    let (table, now_ms, reply) = (node.users.table(), context.call.data.now_ms(), &mut context.call.reply);
+    let arguments = context.call.arguments;
+    let node = context.node;
+    let table = node.users.table();
+    let now_ms = context.call.data.now_ms();
+    let reply = &mut context.call.reply;
     match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[2..]) {
         (b"setuser", [name, rules @ ..]) => return changes::set_user(context, name, rules),
         (b"deluser", names) => return changes::delete_users(context, names),
@@ -91,7 +94,8 @@ fn subject_of(args: Arguments<'_>, database: holdfast_ids::DatabaseId) -> Comman
 }
 
 fn write_user(reply: &mut ReplyWriter<'_>, user: &User) {
-    let (root, others) = (fields_of(&user.selectors[0]), &user.selectors[1..]);
+    let root = fields_of(&user.selectors[0]);
+    let others = &user.selectors[1..];
     let write = |reply: &mut ReplyWriter<'_>, fields: &[(&str, String)]| {
         for (name, text) in fields {
             reply.bulk(name.as_bytes());
@@ -129,7 +133,8 @@ fn write_denial(reply: &mut ReplyWriter<'_>, entry: &crate::acl::denials::Entry,
     reply.map(10);
     reply.bulk(b"count");
     reply.integer(entry.count as i64);
-    let (reason, context) = (refused.reason.as_bytes(), refused.context.as_bytes());
+    let reason = refused.reason.as_bytes();
+    let context = refused.context.as_bytes();
     for (name, text) in
         [("reason", reason), ("context", context), ("object", &refused.object), ("username", &refused.user)]
     {

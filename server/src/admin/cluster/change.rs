@@ -191,7 +191,8 @@ pub fn ranges(context: &NodeContext<'_, '_, '_>, args: &[&[u8]]) -> CommandResul
     }
     let mut seen = Vec::new();
     for pair in args.chunks_exact(2) {
-        let (first, last) = (slot_number(pair[0])?, slot_number(pair[1])?);
+        let first = slot_number(pair[0])?;
+        let last = slot_number(pair[1])?;
         if first > last {
             let text = format!("ERR start slot number {first} is greater than end slot number {last}");
             return Err(CommandError::Text(text.into()));
@@ -206,7 +207,8 @@ pub fn ranges(context: &NodeContext<'_, '_, '_>, args: &[&[u8]]) -> CommandResul
 }
 
 fn meet(handle: Handle, ip: &[u8], port: &[u8], bus_port: Option<&[u8]>) -> CommandResult<Answer> {
-    let (ip, shown) = (String::from_utf8_lossy(ip).into_owned(), String::from_utf8_lossy(port).into_owned());
+    let ip = String::from_utf8_lossy(ip).into_owned();
+    let shown = String::from_utf8_lossy(port).into_owned();
     let invalid = || CommandError::Text(format!("ERR Invalid node address specified: {ip}:{shown}").into());
     let number =
         |word: &[u8]| integer(word).ok().and_then(|port| u16::try_from(port).ok()).filter(|&port| port > 0);
@@ -239,7 +241,8 @@ fn reset(context: &NodeContext<'_, '_, '_>, handle: Handle, mode: Option<&[u8]>)
 
 /// CLUSTER FAILOVER TAKEOVER ACCEPT-LOSS without YES: says what would be lost, and changes nothing.
 fn loss_to_accept(context: &NodeContext<'_, '_, '_>, handle: Handle) -> CommandResult<Next> {
-    let (protocol, now_ms) = (context.session.protocol, context.call.data.now_ms());
+    let protocol = context.session.protocol;
+    let now_ms = context.call.data.now_ms();
     let store = context.node.store.clone();
     Ok(Next::ReplyLater(Box::pin(async move {
         let newest_ms = async {
@@ -257,7 +260,8 @@ fn loss_to_accept(context: &NodeContext<'_, '_, '_>, handle: Handle) -> CommandR
         let newest_ms = newest_ms.await;
         encoded(protocol, |reply| match newest_ms {
             Ok((newest_ms, LackingSlots { not_received, empty })) => {
-                let (not_received, empty) = (SlotRange::list(not_received), SlotRange::list(empty));
+                let not_received = SlotRange::list(not_received);
+                let empty = SlotRange::list(empty);
                 let text = format!(
                     "newest_write_ms:{newest_ms}\r\nnewest_write_seconds_ago:{}\r\nwhat_was_acknowledged_after_that:is lost with the \
                      members that were in sync\r\nmoved_in_slots_not_received:{not_received}\r\nmoved_in_slots_without_keys:{empty}\r\n\

@@ -47,7 +47,10 @@ pub fn run(
     queue: &[QueuedCommand],
     rng: &fastrand::Rng,
 ) -> Pin<Box<dyn Future<Output = Vec<u8>>>> {
-    let (node, info, protocol, mut rng) = (node.clone(), session.info.clone(), session.protocol, rng.clone());
+    let node = node.clone();
+    let info = session.info.clone();
+    let protocol = session.protocol;
+    let mut rng = rng.clone();
     let queue: Vec<Vec<Box<[u8]>>> = queue.iter().map(|command| command.arguments.clone()).collect();
     Box::pin(async move {
         // A fresh session will do, because these commands need only the client's protocol version.
@@ -69,9 +72,11 @@ pub fn run(
 
 fn begin(node: &Arc<Node>, session: &mut Session, arguments: &[Box<[u8]>], rng: &mut fastrand::Rng) -> Part {
     let args: SmallVec<[&[u8]; 8]> = arguments.iter().map(|word| &**word).collect();
-    let (mut bytes, mut scratch) = (Vec::new(), Scratch::default());
+    let mut bytes = Vec::new();
+    let mut scratch = Scratch::default();
     let mut data = node.store.lock(&[], platform::wall_clock_ms(), &mut scratch);
-    let (protocol, databases) = (session.protocol, node.databases);
+    let protocol = session.protocol;
+    let databases = node.databases;
     let reply = ReplyWriter::new(&mut bytes, protocol);
     let mut call = DataContext { arguments: &args, data: &mut data, reply, rng, databases };
     let mut result = cluster(&mut NodeContext { call: &mut call, node, session, in_transaction: true });

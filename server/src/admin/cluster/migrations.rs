@@ -53,7 +53,8 @@ pub fn migrate_slots(
         };
         let (slots, named) = after.split_at(end);
         let (Some(node), false) = (named.get(1), slots.is_empty()) else { return Err(CommandError::Syntax) };
-        let (slots, to) = (ranges(context, slots)?, known_master(&view, node)?);
+        let slots = ranges(context, slots)?;
+        let to = known_master(&view, node)?;
         if to == view.routes.me {
             return Err(refused(
                 "ERR CLUSTER MIGRATESLOTS moves slots from this node to another one: name another master after NODE",
@@ -112,7 +113,8 @@ pub fn migration(
                 }
                 _ => return Err(refused("ERR slots belong to different source nodes, or to none")),
             }
-            let (name, me) = (new_migration_name(), view.routes.me);
+            let name = new_migration_name();
+            let me = view.routes.me;
             let protocol = context.session.protocol;
             Ok(Next::ReplyLater(Box::pin(async move {
                 let begun = handle.move_slots(name, slots, me).await;
@@ -174,7 +176,8 @@ fn show_task(one: &Migration, reply: &mut ReplyWriter<'_>) {
         MigrationStage::Success => "completed",
         stage => stage.name(),
     };
-    let (began, ended) = (one.created_at_ms, if one.stage.is_over() { one.updated_at_ms } else { 0 });
+    let began = one.created_at_ms;
+    let ended = if one.stage.is_over() { one.updated_at_ms } else { 0 };
     let fields = [
         ("id", shown(one.name)),
         ("slots", slots.join(" ")),
@@ -323,7 +326,8 @@ pub fn set_slot(
 /// when the migration is complete, or when the slot's master has committed the migration to its queue
 /// ([`holdfast_cluster::slots::migration_queue`]).
 pub fn assign_or_move(node: &Arc<Node>, handle: Handle, request: SlotRequest) -> Answer {
-    let (view, SlotRequest { slot, to, .. }) = (handle.view(), request);
+    let view = handle.view();
+    let SlotRequest { slot, to, .. } = request;
     let route = match view.owner(slot) {
         Owner::Unassigned => {
             return propose(handle, Change::AssignSlots { node: to, slots: SlotRange::fold([slot]) });
@@ -335,7 +339,8 @@ pub fn assign_or_move(node: &Arc<Node>, handle: Handle, request: SlotRequest) ->
         let result = if leaves { Err(QueueError::Elsewhere(slot).to_string()) } else { Ok(()) };
         return Box::pin(std::future::ready(result));
     }
-    let (node, from) = (node.clone(), route.shard);
+    let node = node.clone();
+    let from = route.shard;
     Box::pin(async move {
         handle.queue_slot(request).await?;
         node.migration_states.expect_migration(slot, from, platform::monotonic_ms());
@@ -354,11 +359,13 @@ pub fn nodes_after_migrations(context: &mut NodeContext<'_, '_, '_>, handle: Han
         context.call.reply.verbatim(b"txt", text.as_bytes());
         return Next::Reply;
     }
-    let (node, protocol) = (context.node.clone(), context.session.protocol);
+    let node = context.node.clone();
+    let protocol = context.session.protocol;
     Next::ReplyLater(Box::pin(async move {
         while !expected.is_empty() {
             platform::sleep_ms(LOOK_AGAIN_MS).await;
-            let (view, now_ms) = (handle.view(), platform::monotonic_ms());
+            let view = handle.view();
+            let now_ms = platform::monotonic_ms();
             expected.retain(|one| one.is_awaited(&view, now_ms));
         }
         let text = nodes_text(&node, &handle, platform::wall_clock_ms());

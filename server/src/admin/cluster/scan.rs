@@ -67,7 +67,8 @@ struct Query<'a> {
 
 impl<'a> Query<'a> {
     fn parse(arguments: Arguments<'a>) -> CommandResult<Self> {
-        let (mut options, mut named) = (ScanOptions::new(Scanned::Keys), None);
+        let mut options = ScanOptions::new(Scanned::Keys);
+        let mut named = None;
         let mut args = OptionReader::after(arguments, 2);
         while args.next_word().is_some() {
             if args.is("SLOT") {
@@ -103,7 +104,9 @@ impl<'a> Query<'a> {
             }
             (Some(from), _) => from,
         };
-        let (count, now_ms, mut seen) = (self.options.count, data.now_ms(), 0);
+        let count = self.options.count;
+        let now_ms = data.now_ms();
+        let mut seen = 0;
         while seen < count {
             // Check the owner under the slot's lock. A slot that has just migrated away would look empty.
             let scanned = data.visit_if_shown(position.slot, |keys| {

@@ -18,7 +18,8 @@ use crate::config::{Config, EndpointType, WriteAck};
 
 /// CLUSTER INFO
 pub fn info(view: &View, handle: &Handle) -> String {
-    let (stats, voting) = (&view.stats, handle.voting());
+    let stats = &view.stats;
+    let voting = handle.voting();
     let state = if view.routes.down.is_none() { "ok" } else { "fail" };
     let mut text = String::new();
     let mut field = |name: &str, value: &dyn std::fmt::Display| {

@@ -26,11 +26,13 @@ struct Order {
 
 /// `CLUSTER SLOT-STATS SLOTSRANGE first last | ORDERBY metric [LIMIT count] [ASC|DESC]`
 pub fn slot_stats(context: &mut NodeContext<'_, '_, '_>, view: &View) -> CommandResult {
-    let (arguments, costs) = (context.call.arguments, &context.node.slot_costs);
+    let arguments = context.call.arguments;
+    let costs = &context.node.slot_costs;
     let names = if costs.is_on() { &METRICS[..] } else { &METRICS[..1] };
     let (numbers, order) = match &arguments[2..] {
         [word, first, last] if is(word, "SLOTSRANGE") => {
-            let (first, last) = (slot_number(first)?.number(), slot_number(last)?.number());
+            let first = slot_number(first)?.number();
+            let last = slot_number(last)?.number();
             if first > last {
                 let text = format!("ERR Start slot number {first} is greater than end slot number {last}");
                 return Err(CommandError::Text(text.into()));
@@ -79,7 +81,8 @@ fn order_of(arguments: Arguments<'_>, metrics: &[&str]) -> CommandResult<Order> 
     let refused = |text: &'static str| CommandError::Text(text.into());
     let metric = metrics.iter().position(|name| arguments[3].eq_ignore_ascii_case(name.as_bytes()));
     let metric = metric.ok_or_else(|| refused("ERR Unrecognized sort metric for ORDERBY."))?;
-    let (mut limit, mut is_ascending) = (None, None);
+    let mut limit = None;
+    let mut is_ascending = None;
     let mut options = OptionReader::after(arguments, 4);
     while options.next_word().is_some() {
         let is_repeated = if options.is("LIMIT") {

@@ -62,7 +62,9 @@ struct MigrateRequest {
 
 impl MigrateRequest {
     fn parse(arguments: Arguments<'_>) -> CommandResult<Self> {
-        let (mut copies, mut replaces, mut login) = (false, false, Vec::new());
+        let mut copies = false;
+        let mut replaces = false;
+        let mut login = Vec::new();
         let mut options = OptionReader::after(arguments, 6);
         while options.next_word().is_some() {
             if options.is("COPY") {
@@ -83,7 +85,8 @@ impl MigrateRequest {
                 return Err(CommandError::Syntax);
             }
         }
-        let (timeout_ms, database) = (integer(arguments[5])?, integer(arguments[4])?);
+        let timeout_ms = integer(arguments[5])?;
+        let database = integer(arguments[4])?;
         let timeout_ms = u64::try_from(timeout_ms).ok().filter(|ms| *ms > 0).unwrap_or(TIMEOUT_MS);
         let address = Address::new(arguments[1], arguments[2], timeout_ms);
         Ok(Self { address, database, copies, replaces, login })
@@ -223,7 +226,8 @@ fn move_migrating_slot(
     let view = cluster.view();
     let is_target = view.node(to).is_some_and(|there| {
         let address = &there.record.address;
-        let (host, port) = (arguments[1], arguments[2]);
+        let host = arguments[1];
+        let port = arguments[2];
         let is_host = host == address.ip.as_bytes() || host == address.hostname.as_bytes();
         is_host && port == address.port.to_string().as_bytes()
     });
@@ -253,7 +257,8 @@ impl Migration {
         if self.request.database != 0 {
             target.call(&[b"SELECT", self.request.database.to_string().as_bytes()]).await?;
         }
-        let (mut refused, mut next) = (Ok(()), 0);
+        let mut refused = Ok(());
+        let mut next = 0;
         while next < self.entries.len() {
             let mut sent = Vec::new();
             while next < self.entries.len() && sent.len() < SENT_KEYS && target.unsent_bytes() < SENT_BYTES {
@@ -279,7 +284,8 @@ impl Migration {
     /// may only see what this node's own clients may see, not a change that a failover could take back.
     async fn until_acknowledged(&self) -> CommandResult {
         const CHECK_PERIOD_MS: u64 = 1;
-        let (log, ReplyPoint { lsn, era }) = (self.node.store.log(), self.shown);
+        let log = self.node.store.log();
+        let ReplyPoint { lsn, era } = self.shown;
         // If this fails, the position does not move, and the wait below times out.
         let _tried = log.submit(lsn);
         let is_reached = async {
@@ -308,7 +314,8 @@ impl Migration {
         };
         // A cluster node accepts RESTORE-ASKING for a slot that it does not serve yet.
         let name: &[u8] = if self.node.is_sharded() { b"RESTORE-ASKING" } else { b"RESTORE" };
-        let (payload, ttl_ms) = (std::mem::take(&mut entry.payload), ttl_ms.to_string());
+        let payload = std::mem::take(&mut entry.payload);
+        let ttl_ms = ttl_ms.to_string();
         let mut args = vec![name.into(), entry.key.to_vec(), ttl_ms.into(), payload];
         args.extend(self.request.replaces.then(|| b"REPLACE".into()));
         target.add(args);
@@ -318,9 +325,11 @@ impl Migration {
     /// Deletes the keys that the other server has accepted, and builds the client's answer.
     fn finish(&mut self, sent: CommandResult) -> Answer {
         self.is_finished = true;
-        let (mut lsn, mut result) = (Lsn::ZERO, sent);
+        let mut lsn = Lsn::ZERO;
+        let mut result = sent;
         if !self.request.copies {
-            let (mut scratch, mut kept) = (Scratch::default(), 0);
+            let mut scratch = Scratch::default();
+            let mut kept = 0;
             for entry in self.entries.iter().filter(|entry| entry.is_taken) {
                 match self.delete(entry, &mut scratch) {
                     Ok(Some(deleted_lsn)) => lsn = lsn.max(deleted_lsn),
@@ -347,7 +356,8 @@ impl Migration {
     /// `None`: nothing is deleted, because a client has changed or deleted the key since it was sent, or
     /// because this node may no longer change it.
     fn delete(&self, entry: &KeyToSend, scratch: &mut Scratch) -> Result<Option<Lsn>, AppendError> {
-        let (node, now_ms) = (&self.node, platform::wall_clock_ms());
+        let node = &self.node;
+        let now_ms = platform::wall_clock_ms();
         let events = Recorder::new(&node.config.snapshot());
         let mut data = node.store.lock(&[SlotId::from_key(&entry.key)], now_ms, scratch);
         data.select(self.database);

@@ -352,7 +352,8 @@ impl Channel {
             .filter(|start| *start < released && self.is_out_of_sync());
         let Some(first) = first else { return 0 };
         if state.probing.is_none() {
-            (state.probing, state.probing_ms) = (Some(released), Some(0));
+            state.probing = Some(released);
+            state.probing_ms = Some(0);
             self.send(Kind::Probe, &[]);
         }
         (released - first) as usize

@@ -119,7 +119,8 @@ impl KeyEventListener for Recorder {
         let mut state = self.state.borrow_mut();
         state.command = request.first().and_then(|name| CommandId::lookup(name));
         state.earlier = state.events.len();
-        (state.has_set_fields, state.has_deleted) = (false, false);
+        state.has_set_fields = false;
+        state.has_deleted = false;
         state.sets_group_id =
             state.command == Some(CommandId::Xgroup) && request.get(1).is_some_and(|word| is(word, "SETID"));
         state.sorted_set_event = state.command.map_or("zadd", |id| sorted_set_event(id, request));
@@ -178,7 +179,8 @@ impl Recorder {
         exists: bool,
     ) {
         let Some(key) = mutation.key() else { return };
-        let (command, sorted_set_event) = (state.command, state.sorted_set_event);
+        let command = state.command;
+        let sorted_set_event = state.sorted_set_event;
         let name = command.map_or("", |id| id.spec().name);
         let stores = name.ends_with("store")
             || matches!(command, Some(CommandId::Sort | CommandId::Georadius | CommandId::Georadiusbymember));

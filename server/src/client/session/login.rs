@@ -119,7 +119,8 @@ impl Session {
         login.set_in_doubt(self.login.is_in_doubt);
         self.info.is_logged_in.store(login.is_authenticated, Relaxed);
         self.info.user.set(login.user.name.clone());
-        (self.login, self.writer) = (login, Grant::default());
+        self.login = login;
+        self.writer = Grant::default();
     }
 
     /// Updates the login to the user's newest permissions. `false`: the connection is to be closed, and gets

@@ -88,7 +88,8 @@ impl SharedConfig {
         let mut values = Values::default();
         let mut not_needed: Vec<String> = Vec::new();
         let mut errors = Vec::new();
-        let (mut user_lines, mut given) = (Vec::new(), Vec::new());
+        let mut user_lines = Vec::new();
+        let mut given = Vec::new();
         let lines = source.map(lines).unwrap_or_default();
         for line in lines.into_iter().chain(options.iter().cloned().map(Ok)) {
             if let Ok(line) = &line

@@ -34,7 +34,9 @@ pub fn list(node: &Node, reply: &mut ReplyWriter<'_>) {
 /// REPLACE name value …: a standby stores these, and removes the stored values of the others.
 pub fn replace(node: &Arc<Node>, protocol: Protocol, words: &[&[u8]]) -> CommandResult<Next> {
     check_following(&node.standby_notes())?;
-    let (stored, mut values, mut removed) = (node.stored_settings(), Vec::new(), Vec::new());
+    let stored = node.stored_settings();
+    let mut values = Vec::new();
+    let mut removed = Vec::new();
     for name in OF_CLUSTER.into_iter().chain(OF_APPLICATIONS) {
         let wanted =
             words.as_chunks::<2>().0.iter().find(|pair| pair[0] == name.as_bytes()).map(|pair| pair[1]);
@@ -53,7 +55,8 @@ pub fn replace(node: &Arc<Node>, protocol: Protocol, words: &[&[u8]]) -> Command
         return Ok(Next::ok_later(protocol, async { Ok(()) }));
     }
     let present = || names.iter().filter_map(|name| Some((*name, node.config.value(name)?)));
-    let (storing, before) = (Storing::begin(node, &names), present().collect());
+    let storing = Storing::begin(node, &names);
+    let before = present().collect();
     let pairs = Vec::from_iter(values.iter().map(|(name, value)| (name.as_bytes(), *value)));
     node.apply_config(
         &node.config.set(&pairs, Caller::ADMINISTRATOR).map_err(|error| text(error.to_string()))?,

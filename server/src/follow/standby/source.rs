@@ -67,7 +67,8 @@ async fn off_worker<T: Send + 'static>(
     node: &Arc<Node>,
     work: impl FnOnce(&Node) -> CommandResult<T> + Send + 'static,
 ) -> CommandResult<T> {
-    let (permit, node) = (thread_of(&node.standby.threads)?, node.clone());
+    let permit = thread_of(&node.standby.threads)?;
+    let node = node.clone();
     let working = platform::spawn_blocking(move || {
         let _permit = permit;
         work(&node)
@@ -95,8 +96,10 @@ fn check_history(node: &Node, history_version: u64) -> CommandResult {
 /// HF.STANDBY READ read
 pub fn read(node: &Arc<Node>, session: &Session, read: Read) -> CommandResult<Next> {
     let (node, has_slots) = (node.clone(), led_slots(node)?.count() > 0);
-    let (log, from) = (node.store.log().clone(), Lsn(read.from.lsn));
-    let (history_version, history) = (log.positions().history_version(), log.epoch_history());
+    let log = node.store.log().clone();
+    let from = Lsn(read.from.lsn);
+    let history_version = log.positions().history_version();
+    let history = log.epoch_history();
     let has_diverged = !is_in_history(&log, read.from) || !is_in_history(&log, read.furthest);
     Ok(later(session.protocol, async move {
         let safe = || position_at(&history, safe_lsn(&*node).max(log.first_lsn()));
@@ -116,10 +119,11 @@ pub fn read(node: &Arc<Node>, session: &Session, read: Read) -> CommandResult<Ne
         };
         let waited_ms = platform::monotonic_ms() - began_ms;
         // In this order: with the lease, no other master had acknowledged anything by that time.
-        let (now_ms, slots, end) =
-            (platform::wall_clock_ms(), led_slots(&node)?, log.positions().written_lsn());
-        let (libraries_version, users_version) =
-            (node.store.slots().system_version(), node.users.version() + node.standby.setup_changes());
+        let now_ms = platform::wall_clock_ms();
+        let slots = led_slots(&node)?;
+        let end = log.positions().written_lsn();
+        let libraries_version = node.store.slots().system_version();
+        let users_version = node.users.version() + node.standby.setup_changes();
         // After the slots, so that it includes whatever has given them to this shard.
         let loss_epoch =
             node.cluster.as_ref().map_or(0, |cluster| cluster.view().registry.token_base.epoch.0);
@@ -153,7 +157,8 @@ pub fn read(node: &Arc<Node>, session: &Session, read: Read) -> CommandResult<Ne
 /// See [`Read::digests`]. A slot that is in use or migrating is left out, and gets its turn in the next
 /// round.
 fn digests(node: &Node, (first, count): (u16, u16)) -> Vec<SlotDigest> {
-    let (mut digests, mut bytes_left) = (Vec::new(), u64::from(count) << 10);
+    let mut digests = Vec::new();
+    let mut bytes_left = u64::from(count) << 10;
     for id in SlotId::all().skip(first.into()).filter(|id| owns(node, *id)) {
         if digests.len() >= count.into() || bytes_left == 0 {
             break;
@@ -254,8 +259,9 @@ pub fn copy(node: &Arc<Node>, session: &mut Session, slots: Vec<u16>) -> Command
         .collect::<Option<_>>()
         .ok_or(CommandError::Syntax)?;
     led_slots(node)?;
-    let (permit, making, (sender, made)) =
-        (thread_of(&node.standby.copying)?, node.clone(), mpsc::channel(1));
+    let permit = thread_of(&node.standby.copying)?;
+    let making = node.clone();
+    let (sender, made) = mpsc::channel(1);
     session.slot_copy = Some((node.store.log().positions().history_version(), Arc::new(made.into())));
     platform::spawn_blocking(move || {
         let _permit = permit;
@@ -271,8 +277,12 @@ pub fn copy(node: &Arc<Node>, session: &mut Session, slots: Vec<u16>) -> Command
 /// Hands images to `send` until they fill an answer. Only a larger slot takes several answers. `send` returns
 /// whether more is wanted. After an error the last answer is missing.
 fn make_images(node: &Node, slots: &[SlotId], send: &dyn Fn(Copied) -> bool) {
-    let (store, mut builder) = (&node.store, ImageBuilder::new(Compression::Lz4));
-    let (mut pieces, mut done, mut all_bytes, mut sent_bytes) = (Vec::new(), 0, 0, 0);
+    let store = &node.store;
+    let mut builder = ImageBuilder::new(Compression::Lz4);
+    let mut pieces = Vec::new();
+    let mut done = 0;
+    let mut all_bytes = 0;
+    let mut sent_bytes = 0;
     for &id in slots {
         if all_bytes >= ANSWER_BYTES / 2 {
             break;
@@ -307,10 +317,9 @@ fn make_images(node: &Node, slots: &[SlotId], send: &dyn Fn(Copied) -> bool) {
 
 /// HF.STANDBY COPY: the next pieces, once the log that they reflect is committed.
 pub fn copy_more(node: &Arc<Node>, session: &Session) -> CommandResult<Next> {
-    let ((history_version, made), node) = (
-        session.slot_copy.clone().ok_or(text("ERR No copy has been started on this connection"))?,
-        node.clone(),
-    );
+    let (history_version, made) =
+        session.slot_copy.clone().ok_or(text("ERR No copy has been started on this connection"))?;
+    let node = node.clone();
     Ok(later(session.protocol, async move {
         let Some(next) = platform::within_ms(WAIT_MS, made.lock().await.recv()).await else {
             return Ok(Copied::default());
@@ -335,7 +344,8 @@ pub fn keep(node: &Arc<Node>, session: &Session, positions: Vec<Position>) -> Co
         return Err(text("ERR This node takes writes"));
     }
     scripting::functions::refresh(node);
-    let (known, node) = (node.libraries.now(), node.clone());
+    let known = node.libraries.now();
+    let node = node.clone();
     let request = (positions, node.store.log().end());
     Ok(later(session.protocol, async move {
         // Both services ask at the same moment, and get the same quarantine.

@@ -39,7 +39,8 @@ pub fn reply_with(reply: &mut ReplyWriter<'_>, value: &impl Serialize) {
 /// TRYAGAIN otherwise.
 pub fn led_slots(node: &Node) -> CommandResult<SlotList> {
     check_not_replaced(node)?;
-    let (store, shard) = (&node.store, node.store.shard_id());
+    let store = &node.store;
+    let shard = node.store.shard_id();
     let leads = !node.is_replica() && store.slots().are_open_to_commands() && store.is_complete();
     let slots = match &node.cluster {
         None => Some(SlotList::of(&SlotRange::fold(SlotId::all()))),
@@ -83,7 +84,8 @@ pub fn look(node: &Node, request: &mut LockedSlots<'_>, is_full: bool) -> Comman
         return Err(RunAgain::SlotBusy.into());
     }
     // The reply would wait for as long as the disk is full, or replicas are missing.
-    let (log, health) = (node.store.log(), node.store.log().health());
+    let log = node.store.log();
+    let health = node.store.log().health();
     let reached = log.positions().reached(node.ack_level());
     if health != LogHealth::Good && reached < log.end().lsn {
         return Err(CommandError::misconf(&health));
@@ -106,7 +108,8 @@ pub fn look(node: &Node, request: &mut LockedSlots<'_>, is_full: bool) -> Comman
 
 /// Looks at all slots, which `with` locks or holds.
 pub fn survey(node: &Node, own: &SlotList, with: impl Fn(SlotId, &mut dyn FnMut(&Slot))) -> Survey {
-    let (mut survey, mut own) = (Survey::default(), own.slots().peekable());
+    let mut survey = Survey::default();
+    let mut own = own.slots().peekable();
     // A successor's base will have the time at which it begins.
     let base = node.store.log().token_base().at(crate::platform::wall_clock_ms());
     for id in SlotId::all() {
@@ -128,7 +131,8 @@ fn identity(node: &Node) -> State {
         return State { cluster: own, shards: vec![own], ..State::default() };
     };
     let view = cluster.view();
-    let (cluster, shards) = (Id(view.registry.cluster.0), view.shards.iter().map(|shard| Id(shard.id.0)));
+    let cluster = Id(view.registry.cluster.0);
+    let shards = view.shards.iter().map(|shard| Id(shard.id.0));
     let ancestors = node.ancestors().iter().map(|it| Id(it.0)).collect();
     State {
         cluster,
@@ -142,7 +146,8 @@ fn identity(node: &Node) -> State {
 /// The state of a master with these slots and notes.
 pub fn state(node: &Node, slots: SlotList, notes: Notes) -> State {
     let Notes { role, opened, progress, .. } = node.checked_by_log(notes);
-    let (log, history) = (node.store.log(), node.store.log().epoch_history());
+    let log = node.store.log();
+    let history = node.store.log().epoch_history();
     let has_keys = |number: &u8| node.store.slots().counts_of(DatabaseId(*number)).0 > 0;
     State {
         leads: true,

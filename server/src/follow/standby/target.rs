@@ -61,7 +61,8 @@ fn atomically<T>(
 
 /// Checks that the role may change like this, as far as this master's own data decide it.
 fn check_change(node: &Node, data: &mut LockedSlots<'_>, from: &Role, to: &Role) -> CommandResult {
-    let (was, is) = (from.standing, to.standing);
+    let was = from.standing;
+    let is = to.standing;
     let begins_to_follow = is.phase == Phase::Following && was.phase != Phase::Following;
     let begins_to_switch = is.phase == Phase::Open && is.is_switching;
     if !(0..=TOKENS_MAX).contains(&to.tokens) {
@@ -132,7 +133,8 @@ pub fn change(
     to: &Role,
     batch: &[u8],
 ) -> CommandResult<Next> {
-    let (log, (was, is)) = (node.store.log(), (from.standing, to.standing));
+    let log = node.store.log();
+    let (was, is) = (from.standing, to.standing);
     let all: Vec<SlotId> = SlotId::all().collect();
     let (era, slots, survey) = atomically(node, context.data, &all, |data, notes| {
         let slots = led_slots(node)?;
@@ -182,9 +184,11 @@ pub fn change(
         waiting.iter().for_each(|client| client.kill());
     }
     let notes = node.standby.notes.lock().clone();
-    let (news, node_later) = (news_for_registry(node, &notes), node.clone());
+    let news = news_for_registry(node, &notes);
+    let node_later = node.clone();
     let answer = State { survey: Some(survey), ..state(node, slots, notes) };
-    let (point, protocol) = (ReplyPoint { lsn: log.end().lsn, era }, session.protocol);
+    let point = ReplyPoint { lsn: log.end().lsn, era };
+    let protocol = session.protocol;
     let durable =
         when_durable(node.clone(), point, protocol, encoded(protocol, |reply| reply_with(reply, &answer)));
     Ok(Next::AnswerLater(Box::pin(async move {
@@ -198,8 +202,10 @@ pub fn change(
 
 /// The role of this master with slots, if the registry has an older one.
 fn news_for_registry(node: &Node, Notes { role, progress, .. }: &Notes) -> Option<PairRole> {
-    let (view, Standing { phase, term, .. }) = (node.cluster.as_ref()?.view(), role.standing);
-    let (peer, peer_name) = (ClusterId(role.peer.0), role.peer_name.clone());
+    let view = node.cluster.as_ref()?.view();
+    let Standing { phase, term, .. } = role.standing;
+    let peer = ClusterId(role.peer.0);
+    let peer_name = role.peer_name.clone();
     let own = PairRole { term, is_closed: phase != Phase::Open, peer, peer_name };
     // Until the first copy begins, the service may find that another master is not empty, and undo the role.
     let is_final = phase != Phase::Following || !progress.shards.is_empty();
@@ -215,18 +221,21 @@ async fn register(node: Arc<Node>, role: Option<PairRole>) -> Result<(), String>
 /// case. The note tells the service that this master has not followed, and may have data of its own.
 pub fn follow_registry(node: &Arc<Node>) {
     let Some(cluster) = &node.cluster else { return };
-    let (notes, registered) = (node.standby_notes(), cluster.view().registry.pair_role.clone());
+    let notes = node.standby_notes();
+    let registered = cluster.view().registry.pair_role.clone();
     let is_due = |own: Standing| registered.is_closed && own.takes_writes() && own.term <= registered.term;
     if let Some(role) = news_for_registry(node, &notes) {
         // After a failure the next call tries again.
         platform::spawn(register(node.clone(), Some(role)));
     } else if is_due(notes.role.standing) && led_slots(node).is_ok_and(|slots| slots.count() > 0) {
-        let (all, mut scratch) = (Vec::from_iter(SlotId::all()), Node::scratch());
+        let all = Vec::from_iter(SlotId::all());
+        let mut scratch = Node::scratch();
         let request = node.store.lock(&[], platform::wall_clock_ms(), &mut scratch);
         let noted = atomically(node, &request, &all, |data, Notes { role, .. }| {
             if is_due(role.standing) && !data.is_import_target() {
                 let standing = Standing { phase: Phase::Fenced, term: registered.term, ..role.standing };
-                let (peer, peer_name) = (Id(registered.peer.0), registered.peer_name.clone());
+                let peer = Id(registered.peer.0);
+                let peer_name = registered.peer_name.clone();
                 steps::set_role(data, &Role { standing, peer, peer_name, kept: None, ..role })?;
             }
             Ok(())
@@ -259,11 +268,13 @@ pub fn check_following(notes: &Notes) -> CommandResult {
 pub fn attach(node: &Node, session: &Session, context: &mut DataContext<'_, '_>) -> CommandResult {
     let answer = atomically(node, context.data, &[SlotId::default()], |data, notes| {
         check_following(&notes)?;
-        let (slots, slot_states) = (led_slots(node)?, steps::slot_states(data).map_err(failed)?);
+        let slots = led_slots(node)?;
+        let slot_states = steps::slot_states(data).map_err(failed)?;
         if is_attached(node) {
             return Err(text("BUSY Another holdfast standby follow is attached"));
         }
-        let (client, heard_ms) = (session.info.id, platform::monotonic_ms());
+        let client = session.info.id;
+        let heard_ms = platform::monotonic_ms();
         *node.standby.attached.lock() = Some(Attached { client, era: data.era(), next_batch: 0, heard_ms });
         Ok(State { slot_states, ..state(node, slots, notes) })
     })?;
@@ -301,7 +312,8 @@ pub fn apply(
     number: i64,
     batch: &[u8],
 ) -> CommandResult<Next> {
-    let (slots, limit) = (steps::slots_of(batch).map_err(failed)?, node.config.snapshot().maxmemory);
+    let slots = steps::slots_of(batch).map_err(failed)?;
+    let limit = node.config.snapshot().maxmemory;
     check_space(node, batch.len())?;
     let refused = |error: StepError| match error {
         StepError::Space => CommandError::misconf(&LogHealth::NoSpace),
@@ -327,7 +339,8 @@ pub fn apply(
     // Also after an error, because the slots save old data until their digests are done.
     let comparing = node.clone();
     let comparing = platform::spawn_blocking(move || comparisons.differing(comparing.store.slots()));
-    let (point, protocol) = (ReplyPoint { lsn: node.store.log().end().lsn, era: applied? }, session.protocol);
+    let point = ReplyPoint { lsn: node.store.log().end().lsn, era: applied? };
+    let protocol = session.protocol;
     node.store.log().submit(point.lsn).map_err(|error| CommandError::misconf(&error))?;
     Ok(Next::AnswerLater(Box::pin(async move {
         let differing = comparing.await;

@@ -94,7 +94,8 @@ impl Families {
 
     /// The text for Prometheus.
     pub fn encode(self) -> Option<String> {
-        let (mut registry, mut text) = (Registry::default(), String::new());
+        let mut registry = Registry::default();
+        let mut text = String::new();
         registry.register_collector(Box::new(self));
         prometheus_text::encode(&mut text, &registry).ok().map(|()| text)
     }

@@ -49,7 +49,8 @@ pub fn text(source: Source<'_>, is_ready: bool) -> Option<String> {
     all.gauge("holdfast_ready", "Whether /readyz says ok").set(&[], is_ready);
     all.gauge("holdfast_build_info", "The version").set(&[("version", env!("CARGO_PKG_VERSION"))], true);
     let (Source::Hanging(node) | Source::Node(node)) = source else { return all.encode() };
-    let (gives_stats, write_ack) = (matches!(source, Source::Node(_)), node.config.snapshot().write_ack);
+    let gives_stats = matches!(source, Source::Node(_));
+    let write_ack = node.config.snapshot().write_ack;
     all.gauge("holdfast_hangs", "Whether a thread of this node hangs, or its disk")
         .set(&[], !gives_stats || node.cluster.as_ref().is_some_and(Handle::hangs));
     if gives_stats {
@@ -173,7 +174,8 @@ fn standby(all: &mut Families, own: &report::Standby) {
 
 fn commands(all: &mut Families, node: &Node) {
     for row in RowNumber::all() {
-        let (stats, command) = (node.stats.command(row), [("cmd", row.spec().name)]);
+        let stats = node.stats.command(row);
+        let command = [("cmd", row.spec().name)];
         if stats.calls() + stats.rejected.get() + stats.failed.get() == 0 {
             continue;
         }
@@ -211,7 +213,8 @@ fn replication(all: &mut Families, node: &Node, fields: &Fields) {
             .set(&master, text("master_link_status") == "up");
     }
     for replica in node.replication().map(Handle::replicas).unwrap_or_default() {
-        let (ip, port) = (replica.address.ip().to_string(), replica.address.port().to_string());
+        let ip = replica.address.ip().to_string();
+        let port = replica.address.port().to_string();
         let state = if replica.online { "online" } else { "wait_bgsave" };
         let labels = [("slave_ip", ip.as_str()), ("slave_port", &port), ("slave_state", state)];
         all.gauge("redis_connected_slave_offset_bytes", "Where a replica's log ends")
@@ -289,7 +292,9 @@ fn place(all: &mut Families, view: &View, write_ack: WriteAck) {
     let (Some(me), Some((_, shard_config))) = (view.myself(), view.registry.shard_of(view.routes.me)) else {
         return;
     };
-    let (id, address, shard) = (short(me.record.id), me.record.address.shown(), short(me.record.shard));
+    let id = short(me.record.id);
+    let address = me.record.address.shown();
+    let shard = short(me.record.shard);
     all.gauge("holdfast_node_info", "Where the node is in its cluster")
         .set(&[("id", &id), ("address", &address), ("machine", &me.record.zone.0), ("shard", &shard)], true);
     all.gauge("holdfast_master", "Whether the node is the master of slots")

@@ -67,7 +67,8 @@ impl Connection {
             return Ok(false);
         }
         let mut output = self.outlet.output.borrow_mut();
-        let (start, taken) = (output.bytes.len(), waiting.claim());
+        let start = output.bytes.len();
+        let taken = waiting.claim();
         let has_pop = matches!(taken, Some(Taken::Plain(_)));
         output.bytes.extend_from_slice(&answer.bytes);
         if let Some(taken) = taken {
@@ -83,7 +84,8 @@ impl Connection {
     /// undone.
     async fn take_back_if_silent(&mut self, channel: Rc<Channel>, length: usize) -> io::Result<bool> {
         // A member that is dropped while this pop waits has had its time.
-        let (gets_time, info) = (channel.only_lags(), self.session.info.clone());
+        let gets_time = channel.only_lags();
+        let info = self.session.info.clone();
         self.submit();
         self.wait_while(|it| it.has_pops() && !it.awaits_member && !info.session_epoch.is_recalled()).await?;
         let is_held = |output: &Output| output.awaits_member && !info.session_epoch.is_recalled();

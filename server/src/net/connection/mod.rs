@@ -115,7 +115,8 @@ pub async fn run_session(
     Carried { start, unread }: Carried,
 ) -> Option<(FromClient, Carried)> {
     let session = Session::new(outlet.info.clone(), worker.node.new_login());
-    let (parser, unread) = (RequestParser::default(), Unread::of(unread));
+    let parser = RequestParser::default();
+    let unread = Unread::of(unread);
     let mut connection = Connection {
         worker,
         input,
@@ -132,7 +133,8 @@ pub async fn run_session(
         Err(error) => Err(error),
     };
     let Connection { worker, input, outlet, mut session, .. } = connection;
-    let (node, info) = (&worker.node, &outlet.info);
+    let node = &worker.node;
+    let info = &outlet.info;
     if let Err(error) = &ended
         && !matches!(
             error.kind(),

@@ -32,7 +32,8 @@ impl Connection {
     /// # Errors
     /// When a moved session cannot be restored.
     pub(super) async fn begin(&mut self, start: Start) -> io::Result<()> {
-        let (node, session) = (&self.worker.node, &mut self.session);
+        let node = &self.worker.node;
+        let session = &mut self.session;
         match start {
             Start::New(names) => {
                 names.iter().for_each(|it| permission::log_in_by_certificate(node, session, it))
@@ -52,7 +53,8 @@ impl Connection {
     /// Ends the session on this node, between two commands, when the client has all replies and messages.
     /// `None`: it cannot move, and its connection is closed.
     pub(super) async fn leave(&mut self) -> io::Result<Option<Box<Carried>>> {
-        let (node, info) = (self.worker.node.clone(), self.session.info.clone());
+        let node = self.worker.node.clone();
+        let info = self.session.info.clone();
         if info.is_awaited() && info.will_arrive() && self.session.backup.is_none() {
             node.service.departures.record(info.session_epoch.epoch().unwrap_or_default(), info.id);
         }
@@ -187,7 +189,8 @@ async fn resume(node: &Node, session: &mut Session, moved: MovedSession) -> Resu
 }
 
 fn log_in(node: &Node, session: &mut Session, login: &MovedLogin) -> Result<(), &'static str> {
-    let (is_sure, table) = (node.is_sure_of_users(), node.users.table());
+    let is_sure = node.is_sure_of_users();
+    let table = node.users.table();
     // CLIENT KILL USER cannot reach a session in transit, so a session of a disabled user ends here.
     let is_same = |user: &User| passwords_of(user) == login.passwords && user.is_on();
     let user = table

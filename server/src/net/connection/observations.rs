@@ -60,7 +60,8 @@ pub(super) async fn resume(
 ) -> Result<(), &'static str> {
     let info = session.info.clone();
     for (database, key, sequence) in observed.watched {
-        let (database, watching) = (DatabaseId(database), &mut session.watching);
+        let database = DatabaseId(database);
+        let watching = &mut session.watching;
         node.store.slots().watch_since(database, &key, &watching.flag, SlotSequence(sequence));
         watching.bytes += Watching::memory_bytes(&key);
         watching.keys.insert((database, key.into_boxed_slice()));
@@ -72,7 +73,9 @@ pub(super) async fn resume(
     }
     if observed.is_redirect_target {
         // The client whose invalidations it gets may never arrive.
-        let (client, redirect, users) = (info.clone(), Some(info.clone()), node.users.clone());
+        let client = info.clone();
+        let redirect = Some(info.clone());
+        let users = node.users.clone();
         node.tracking.invalidate_all(&Tracker {
             client,
             mode: MODES[0],

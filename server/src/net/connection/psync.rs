@@ -44,7 +44,8 @@ struct PsyncConnection<'c> {
 impl Connection {
     /// Sends the psync stream until the client leaves or the stream ends.
     pub(super) async fn stream(&mut self) -> io::Result<()> {
-        let (node, client) = (self.worker.node.clone(), self.session.info.id);
+        let node = self.worker.node.clone();
+        let client = self.session.info.id;
         let address = SocketAddr::new(self.session.info.address.ip(), self.session.psync_replica.port);
         let place = Place { offset: 0, lsn: node.store.log().positions().written_lsn() };
         let psync_replica =
@@ -76,7 +77,8 @@ async fn off_worker<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static
 
 impl PsyncConnection<'_> {
     async fn run(&mut self) -> io::Result<()> {
-        let (node, psync_replica) = (self.node.clone(), self.psync_replica.address);
+        let node = self.node.clone();
+        let psync_replica = self.psync_replica.address;
         node.psync_replicas.keep_log(&node.store, node.config.snapshot().wal_retain_size);
         let wanted = self.connection.session.psync_replica.goes_on_at.clone();
         if let Some((id, next @ 1..)) = wanted {
@@ -106,8 +108,10 @@ impl PsyncConnection<'_> {
 
     /// Makes and sends the file. Returns the stream that follows it, if the client wants one.
     async fn send_file(&mut self) -> io::Result<Option<PsyncStream>> {
-        let (node, wishes) = (self.node.clone(), self.connection.session.psync_replica.clone());
-        let (is_file_only, has_psync) = (wishes.is_file_only, wishes.goes_on_at.is_some());
+        let node = self.node.clone();
+        let wishes = self.connection.session.psync_replica.clone();
+        let is_file_only = wishes.is_file_only;
+        let has_psync = wishes.goes_on_at.is_some();
         // Nothing may ever be committed again, and this memory may have the only copy of all that was.
         let is_rescue = |node: &Node| is_file_only && node.store.log().health() == LogHealth::Deleted;
         if node.standby_notes().is_partial_copy() && !is_rescue(&node) {
@@ -134,14 +138,16 @@ impl PsyncConnection<'_> {
             Ok(file) => file,
             Err(why) => return self.refuse(&why).await.map(|()| None),
         };
-        let (node, ReplyPoint { lsn, .. }) = (self.node.clone(), file.point);
+        let node = self.node.clone();
+        let ReplyPoint { lsn, .. } = file.point;
         self.keep_waiting(async {
             while safe_lsn(&*node) < lsn && !is_rescue(&node) {
                 platform::sleep_ms(IDLE_MS).await;
             }
         })
         .await?;
-        let (stream, bytes) = (PsyncStream::new(node, file.place()), file.length());
+        let stream = PsyncStream::new(node, file.place());
+        let bytes = file.length();
         let client = &self.connection.session.info;
         tracing::info!(client = %client.address, user = %client.user.get(), bytes, lsn = lsn.0, "sending all data to a psync replica as an RDB file");
         self.psync_replica.place = stream.place;
@@ -158,8 +164,10 @@ impl PsyncConnection<'_> {
     }
 
     async fn stream(&mut self, mut stream: PsyncStream) -> io::Result<()> {
-        (self.psync_replica.id, self.psync_replica.place) = (Some(stream.id.clone()), stream.place);
-        let (mut noted_ms, mut noted) = (0, stream.place);
+        self.psync_replica.id = Some(stream.id.clone());
+        self.psync_replica.place = stream.place;
+        let mut noted_ms = 0;
+        let mut noted = stream.place;
         // After SYNC a client sends no acknowledgements, so the bytes sent count as its offset.
         let is_silent = self.connection.session.psync_replica.goes_on_at.is_none();
         loop {
@@ -171,13 +179,15 @@ impl PsyncConnection<'_> {
                 .and_then(|peers| peers.master_link())
                 .is_some_and(|link| !link.state.is_up());
             let safe = if is_adrift { stream.place.lsn } else { safe_lsn(&*self.node) };
-            let (now_ms, place) = (platform::monotonic_ms(), self.psync_replica.place);
+            let now_ms = platform::monotonic_ms();
+            let place = self.psync_replica.place;
             let is_note_due =
                 noted_ms == 0 || now_ms >= noted_ms + NOTE_MS || place.offset >= noted.offset + NOTE_BYTES;
             let mut commands = Ok(Vec::new());
             if is_note_due || stream.place.lsn < safe {
                 if is_note_due {
-                    (noted_ms, noted) = (now_ms, place);
+                    noted_ms = now_ms;
+                    noted = place;
                 }
                 (commands, stream) = off_worker(move || {
                     if is_note_due {
@@ -199,7 +209,8 @@ impl PsyncConnection<'_> {
             }
             self.send(&commands).await?;
             if is_silent {
-                (self.psync_replica.place, self.psync_replica.is_online) = (stream.place, true);
+                self.psync_replica.place = stream.place;
+                self.psync_replica.is_online = true;
             } else if self.sent.len() < SENT_MAX {
                 self.sent.push_back(stream.place);
             }
@@ -227,7 +238,8 @@ impl PsyncConnection<'_> {
             output.gate_in_order();
         }
         self.connection.submit();
-        let (mut moved_ms, mut pending) = (platform::monotonic_ms(), usize::MAX);
+        let mut moved_ms = platform::monotonic_ms();
+        let mut pending = usize::MAX;
         loop {
             tokio::select! {
                 biased;
@@ -251,7 +263,8 @@ impl PsyncConnection<'_> {
     /// # Errors
     /// When the stream must end.
     fn listen(&mut self) -> io::Result<()> {
-        let (connection, psync_replica) = (&mut *self.connection, &mut self.psync_replica);
+        let connection = &mut *self.connection;
+        let psync_replica = &mut self.psync_replica;
         if connection.input_is_over || !connection.may_stay() {
             return Err(disconnected());
         }
@@ -275,7 +288,8 @@ impl PsyncConnection<'_> {
                 .map_err(|_| io::Error::other("the psync replica's user has lost permission"))?;
         }
         connection.session.info.note_activity();
-        let (mut at, limits) = (0, Limits::default());
+        let mut at = 0;
+        let limits = Limits::default();
         while let Some(request) = connection
             .parser
             .next(connection.unread.as_slice(), &mut at, &limits)

@@ -117,7 +117,9 @@ fn prefetch_batch(worker: &Worker, batch: &Batch<'_>, scratch: &mut RunScratch) 
         return;
     }
     let slots = worker.node.store.slots();
-    let (mut last_key, mut is_one_key, mut members) = (None, true, Members::new());
+    let mut last_key = None;
+    let mut is_one_key = true;
+    let mut members = Members::new();
     for args in batch.all() {
         // Most commands have their (first) key here.
         let [_, key, arguments @ ..] = args else { continue };

@@ -31,7 +31,8 @@ impl Connection {
     /// # Errors
     /// When it has given up waiting for a pop. A reply would still be sent, and its elements would be lost.
     pub(super) fn on_end_of_input(&mut self) -> io::Result<()> {
-        (self.input_is_over, self.has_closed_its_side) = (true, true);
+        self.input_is_over = true;
+        self.has_closed_its_side = true;
         match self.outlet.output.borrow().held_pop_ms() {
             Some(at_ms) if platform::wall_clock_ms().abs_diff(at_ms) > HALF_CLOSE_MS => Err(disconnected()),
             _ => Ok(()),

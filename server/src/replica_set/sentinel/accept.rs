@@ -123,7 +123,8 @@ async fn accept(port: Rc<Port>, listener: Bound, tls: Option<Tls>) {
 }
 
 fn admit(port: &Rc<Port>, stream: TcpStream, address: SocketAddr, tls: Option<&Tls>) -> io::Result<()> {
-    let (node, config) = (&port.node, port.node.config.snapshot());
+    let node = &port.node;
+    let config = port.node.config.snapshot();
     let refusal = if platform::leaves_room_for(&stream, OWN_FILES) {
         worker::protected_mode_refusal(node, address)
     } else {
@@ -142,7 +143,8 @@ fn admit(port: &Rc<Port>, stream: TcpStream, address: SocketAddr, tls: Option<&T
     if connections.count >= file_limit::sentinel_connections_max(&config) {
         connections.close_one();
     }
-    let (id, port) = (info.id, port.clone());
+    let id = info.id;
+    let port = port.clone();
     let task = spawn_local(async move {
         let Port { node, cluster, topology, .. } = &*port;
         if let Err(error) =

@@ -444,7 +444,8 @@ impl Client {
             args.iter().for_each(|word| reply.bulk(word));
         };
         for (channel, text) in events() {
-            let (channel, text) = (channel.as_bytes(), text.as_bytes());
+            let channel = channel.as_bytes();
+            let text = text.as_bytes();
             if self.subscriptions.of(Channel).contains(channel) {
                 push(&[b"message", channel, text]);
             }

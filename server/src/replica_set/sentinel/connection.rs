@@ -54,7 +54,8 @@ pub async fn serve(
     }
     let mut client = Client::new(node, cluster, topology.clone(), session);
     let (mut input, output) = platform::split(stream);
-    let (mut unread, mut parser) = (Vec::new(), RequestParser::default());
+    let mut unread = Vec::new();
+    let mut parser = RequestParser::default();
     let mut known = topology.borrow_and_update().clone();
     loop {
         let mut bytes = Vec::new();

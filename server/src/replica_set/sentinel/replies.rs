@@ -66,7 +66,8 @@ impl<'t> Replies<'t> {
 
     /// SENTINEL CKQUORUM
     pub fn quorum(&self, reply: &mut ReplyWriter<'_>) {
-        let (usable, needed) = (self.topology.usable_voters, self.topology.quorum());
+        let usable = self.topology.usable_voters;
+        let needed = self.topology.quorum();
         let text = format!("{usable} usable Sentinels. An election needs {needed} voters");
         if usable >= needed {
             reply.simple(&format!("OK {text}"))

@@ -140,7 +140,8 @@ impl Topology {
 
     /// The events for a subscriber that last saw `before`.
     pub fn events_since(&self, before: &Self) -> Vec<Event> {
-        let (name, mut events) = (&self.name, Vec::new());
+        let name = &self.name;
+        let mut events = Vec::new();
         let Some(master) = &self.master else { return events };
         let address = |it: &Instance| format!("{} {}", it.host, it.port);
         let health = |it: &Instance| if it.is_down { "+sdown" } else { "-sdown" };

@@ -40,7 +40,8 @@ const LINGER_MS: u64 = 500;
 /// master; in a handover the session comes back in `carried`, and moves to the next master.
 pub async fn serve(worker: Rc<Worker>, links: Rc<Links>, stream: ClientStream, client: ConnectedClient) {
     let Some((mut input, outlet, start)) = connection::accept(&worker, stream, &client).await else { return };
-    let (info, mut carried) = (&client.info, Carried { start, unread: Vec::new() });
+    let info = &client.info;
+    let mut carried = Carried { start, unread: Vec::new() };
     // Disable the login timeout here: the node that runs the session enforces it.
     info.is_logged_in.store(true, Ordering::Relaxed);
     while let Some((epoch, link)) =
@@ -156,7 +157,8 @@ async fn forward(
     if !opening.is_ok_and(|bytes| channel.send_session(Kind::Open, &bytes)) {
         return None;
     }
-    let (unsent, ahead) = (unread.into(), Vec::new());
+    let unsent = unread.into();
+    let ahead = Vec::new();
     let mut requests = Requests {
         worker,
         input,
@@ -216,7 +218,8 @@ struct Requests<'a> {
 impl Requests<'_> {
     /// Forwards the client's input as far as the master's credit allows. Ready when the client was killed.
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let (channel, client) = (self.channel, &self.channel.client);
+        let channel = self.channel;
+        let client = &self.channel.client;
         while client.wake.poll_received(context).is_ready() {}
         if client.killed.load(Ordering::Acquire) {
             return Poll::Ready(());

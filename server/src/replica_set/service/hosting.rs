@@ -29,7 +29,8 @@ const JOBS_HELD_MS: u64 = 1000;
 
 /// Serves a link that another member has opened, until it ends.
 pub async fn host(worker: Rc<Worker>, connection: BusConnection) {
-    let (node, member) = (&worker.node, connection.peer);
+    let node = &worker.node;
+    let member = connection.peer;
     // Only members may forward: a forwarded client's address and login are taken on trust.
     let Some(cluster) = node.replication().filter(|cluster| cluster.view().node(member).is_some()) else {
         return tracing::debug!(%member, "rejecting clients forwarded by a node outside this replica set");
@@ -54,7 +55,8 @@ pub async fn host(worker: Rc<Worker>, connection: BusConnection) {
 }
 
 fn on_message(worker: &Rc<Worker>, link: &Rc<Link>, message: Message<'_>) -> Result<(), String> {
-    let (node, unreadable) = (&worker.node, |error: body::BodyError| error.to_string());
+    let node = &worker.node;
+    let unreadable = |error: body::BodyError| error.to_string();
     match (message.kind, link.channel_of(message)) {
         (Kind::Fate, _) => {
             let (fate, ticket) = body::decode(message.body).map_err(unreadable)?;
@@ -141,7 +143,8 @@ async fn hold_jobs(node: Arc<Node>, channel: Rc<Channel>) {
 /// Waits until this master runs the client's commands, and has released the reply with its last job. The
 /// client must get no more jobs. Returns early if its session ends or leaves.
 pub(super) async fn wait_for_last_job(node: &Node, client: &ClientInfo) {
-    let (log, mut last_lsn) = (node.store.log(), None);
+    let log = node.store.log();
+    let mut last_lsn = None;
     while let Some(epoch) = client.session_epoch.epoch()
         && !client.session_epoch.is_recalled()
         && !client.killed.load(Ordering::Acquire)
@@ -169,7 +172,9 @@ fn open(worker: &Rc<Worker>, link: &Rc<Link>, number: u64, opening: Opening) {
     info.receipts.holder.store(holder, Ordering::Relaxed);
     let channel = Channel::new(number, link.outbox.clone(), info.clone());
     link.channels.borrow_mut().insert(number, channel.clone());
-    let (worker, link, client) = (worker.clone(), link.clone(), ConnectedClient::new(node, info.clone()));
+    let worker = worker.clone();
+    let link = link.clone();
+    let client = ConnectedClient::new(node, info.clone());
     tokio::task::spawn_local(async move {
         let input = FromClient::Forwarded(channel.clone());
         let outlet = Outlet::new(ToClient::Forwarded(channel.clone()), info);

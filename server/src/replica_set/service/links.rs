@@ -107,7 +107,8 @@ impl Links {
         let dial = || {
             let dialed =
                 Rc::new(Dialed { link: Link::default(), long_script, is_up: watch::Sender::new(None) });
-            let (links, run) = (self.clone(), dialed.clone());
+            let links = self.clone();
+            let run = dialed.clone();
             tokio::task::spawn_local(async move {
                 tokio::select! {
                     biased;

@@ -86,7 +86,8 @@ struct Watch {
 
 impl Watch {
     fn follow(&mut self, view: &View) {
-        let (node, me) = (self.node.clone(), view.routes.me);
+        let node = self.node.clone();
+        let me = view.routes.me;
         let shard = route::route_of_set(&view.routes);
         let silent = view.nodes.iter().filter(|member| member.liveness.health != Health::Fine);
         let silent: Vec<NodeId> = silent.map(|member| member.record.id).collect();
@@ -179,7 +180,8 @@ fn change_target(
     shard: &ShardRoute,
     opening: &mut JoinSet<()>,
 ) {
-    let (arrivals, epoch) = (&node.service.arrivals, shard.epoch);
+    let arrivals = &node.service.arrivals;
+    let epoch = shard.epoch;
     match (before, target) {
         (ServiceTarget::Closed(_), ServiceTarget::Closed(_)) => return,
         // Keep sessions of a newer epoch: another member may already know of that epoch.
@@ -241,7 +243,8 @@ async fn open_after_arrivals(node: Arc<Node>, epoch: Epoch) {
             platform::sleep_ms(1).await;
         }
     };
-    let (began_ms, mut complete) = (platform::monotonic_ms(), std::pin::pin!(complete));
+    let began_ms = platform::monotonic_ms();
+    let mut complete = std::pin::pin!(complete);
     let left_ms = || {
         let quiet_at_ms = arrivals.latest_ms.load(Ordering::Relaxed).max(began_ms) + ARRIVAL_MS_MAX;
         let (arrived, announced) = arrivals.subscribers();
@@ -313,7 +316,8 @@ pub async fn close_clients(node: &Node) {
     let began_ms = platform::monotonic_ms();
     let all_closed = async {
         while of_service_port().next().is_some() {
-            let (now_ms, waited_ms) = (platform::wall_clock_ms(), platform::monotonic_ms() - began_ms);
+            let now_ms = platform::wall_clock_ms();
+            let waited_ms = platform::monotonic_ms() - began_ms;
             let quiet_ms = match waited_ms {
                 0..QUIET_TIMEOUT_MS => QUIET_MS >> (waited_ms / QUIET_HALVING_MS),
                 _ => 0,

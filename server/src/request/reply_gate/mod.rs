@@ -239,7 +239,8 @@ impl ReplyGate {
     /// Counts a write to the log as a wait if it blocks, as it does while a slow disk finishes a segment.
     fn timed<R>(&self, write: impl FnOnce() -> R) -> R {
         const BLOCKED_NS_MIN: u64 = 10_000_000;
-        let (began_ns, written) = (monotonic_ns(), write());
+        let began_ns = monotonic_ns();
+        let written = write();
         let blocked_ns = Some(monotonic_ns().saturating_sub(began_ns)).filter(|ns| *ns >= BLOCKED_NS_MIN);
         self.longest_wait_ns.set(self.longest_wait_ns.get().max(blocked_ns));
         written
@@ -258,7 +259,8 @@ impl ReplyGate {
             return Vec::new();
         }
         let outputs: Vec<_> = due.iter().map(|outlet| outlet.output.borrow()).collect();
-        let (mut indexes, mut open) = (Vec::with_capacity(due.len()), Vec::with_capacity(due.len()));
+        let mut indexes = Vec::with_capacity(due.len());
+        let mut open = Vec::with_capacity(due.len());
         for (index, (outlet, output)) in due.iter().zip(&outputs).enumerate() {
             // Skip a blocked socket: only an ordinary write tells the waiting task whether the socket accepts
             // more.

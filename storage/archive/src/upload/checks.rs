@@ -106,8 +106,10 @@ impl Checks {
     }
 
     pub(super) fn begin_repair(&mut self) {
-        (self.verdict.is_repairing, self.verdict.repaired) = (true, Vec::new());
-        (self.reads_all, self.next_check_ms) = (true, 0);
+        self.verdict.is_repairing = true;
+        self.verdict.repaired = Vec::new();
+        self.reads_all = true;
+        self.next_check_ms = 0;
     }
 
     /// Records which shards are absent. Returns the pause until the next look, in ms: `period_ms`, or, while
@@ -126,7 +128,8 @@ impl Checks {
         if step.settings.is_backup || clock::monotonic_ms() < self.next_look_ms {
             return Ok(());
         }
-        let (id, objects) = (leading.id, step.objects);
+        let id = leading.id;
+        let objects = step.objects;
         let mut completes = objects.list(&names::complete_folder(id.cluster), "")?;
         completes.retain(|object| object.name != id.name(Object::Complete));
         self.verdict.other_key = other_key(objects, &completes, id.shard, role)?;
@@ -141,7 +144,8 @@ impl Checks {
         let rivals: Vec<u64> = tops.iter().filter(is_new).copied().collect();
         if !rivals.is_empty() || !tops.contains(&id.number) {
             self.verdict.rivals.extend(rivals);
-            (self.verdict.is_reuploading, self.next_check_ms) = (true, 0);
+            self.verdict.is_reuploading = true;
+            self.next_check_ms = 0;
             self.running = self.running.map(|_| false);
         }
         let mut listed = Vec::new();
@@ -178,7 +182,8 @@ impl Checks {
             leading.next_setup_ms = 0;
         }
         let requests = 3 + (listed.len() / NAMES_PER_REQUEST) as u64;
-        let (period_ms, is_awaited) = (step.settings.delay_ms * LOOK_DELAYS * requests, !absent.is_empty());
+        let period_ms = step.settings.delay_ms * LOOK_DELAYS * requests;
+        let is_awaited = !absent.is_empty();
         self.next_look_ms = clock::monotonic_ms() + self.note_absent(absent, is_awaited, period_ms);
         self.note_doubt(leading);
         Ok(())
@@ -189,7 +194,8 @@ impl Checks {
     pub(super) fn note_doubt(&mut self, leading: &mut Leading) {
         if let Some(doubt) = leading.doubt.take() {
             self.verdict.damage.get_or_insert(doubt);
-            (self.verdict.is_reuploading, self.next_check_ms) = (true, 0);
+            self.verdict.is_reuploading = true;
+            self.next_check_ms = 0;
             self.running = self.running.map(|_| false);
         }
     }
@@ -202,7 +208,8 @@ impl Checks {
         uploaded_bytes: u64,
         settings: Settings,
     ) -> Option<Check> {
-        let (now_ms, wall_ms) = (clock::monotonic_ms(), clock::wall_clock_ms());
+        let now_ms = clock::monotonic_ms();
+        let wall_ms = clock::wall_clock_ms();
         let prunes = self.pruned.is_none_or(|(at_ms, keep_ms)| {
             wall_ms.abs_diff(at_ms) >= PRUNE_PERIOD_MS || keep_ms != settings.keep_ms
         });
@@ -275,7 +282,8 @@ impl Checks {
     ) {
         let Some(mut found) = self.findings.take() else { return };
         self.memory = std::mem::take(&mut found.memory);
-        let (before, verdict) = (leading.complete.clone(), &mut self.verdict);
+        let before = leading.complete.clone();
+        let verdict = &mut self.verdict;
         let complete = &mut leading.complete;
         if found.pruned.deleted > 0 {
             tracing::info!(
@@ -327,7 +335,8 @@ impl Checks {
             let is_lost = |object: usize| found.lost_images.contains(&index.objects[object]);
             index.rows.retain(|row| !row.parts.iter().any(|part| is_lost(part.object)));
             // Drop a running pass: it may have reused these rows.
-            (leading.needs_index, *pass) = (true, None);
+            leading.needs_index = true;
+            *pass = None;
         }
         verdict.is_reuploading =
             found.damage.is_some() || refills.is_some() || found.is_succeeded && !role.slots.is_empty();

@@ -100,7 +100,8 @@ impl Pass {
         if let Some(name) = self.name {
             return self.finish(step, leading, name);
         }
-        let (mut builder, uploaded) = (ImageBuilder::default(), step.progress.uploaded_objects);
+        let mut builder = ImageBuilder::default();
+        let uploaded = step.progress.uploaded_objects;
         while let Some(slot) = SlotId::new(self.next) {
             self.upload_if_full(step, leading, OBJECT_BYTES)?;
             if step.progress.uploaded_objects > uploaded {
@@ -117,7 +118,8 @@ impl Pass {
             self.next += 1;
         }
         self.upload_if_full(step, leading, 0)?;
-        let (log, end) = (step.store.log(), step.store.log().end().lsn);
+        let log = step.store.log();
+        let end = step.store.log().end().lsn;
         log.write_up_to(end).map_err(node_error)?;
         self.name = Some(IndexName {
             end,
@@ -153,7 +155,9 @@ impl Pass {
         slot: SlotId,
         builder: &mut ImageBuilder,
     ) -> Result<Row> {
-        let (store, mut row, mut taken) = (step.store, Row { slot: slot.number(), ..Row::default() }, Ok(()));
+        let store = step.store;
+        let mut row = Row { slot: slot.number(), ..Row::default() };
+        let mut taken = Ok(());
         let sent = store.send_image(slot, builder, &mut |chunks| {
             taken = self.take_chunks(step, leading, &mut row, &chunks);
             taken.is_ok()
@@ -181,7 +185,8 @@ impl Pass {
                 // Upload log in between: one slot may hold all the data, and must not delay the log.
                 while step.upload_log(leading)? && leading.round.is_some() && step.can_continue(leading) {}
             }
-            (row.sequence, row.raw_bytes) = (header.stamp.sequence.0, header.raw_end());
+            row.sequence = header.stamp.sequence.0;
+            row.raw_bytes = header.raw_end();
             let (object, bytes) = self.open.get_or_insert_with(|| {
                 let numbers = (self.from.0, self.number, self.index.objects.len() as u64);
                 self.index.objects.push(ImageObject { numbers, bytes: 0, crc: 0 });
@@ -207,7 +212,8 @@ impl Pass {
             return Ok(false);
         };
         let object = &mut self.index.objects[*place];
-        (object.bytes, object.crc) = (bytes.len() as u64, crc32fast::hash(bytes));
+        object.bytes = bytes.len() as u64;
+        object.crc = crc32fast::hash(bytes);
         step.put(&object.name(&leading.id), bytes.clone())?;
         self.open = None;
         Ok(true)
@@ -233,7 +239,8 @@ impl Pass {
         step.progress.restorable_from_ms.get_or_insert(name.at_ms);
         leading.has_news |= leading.complete.first_ms.is_none();
         leading.complete.first_ms.get_or_insert(name.at_ms);
-        (leading.needs_index, leading.has_outdated_images) = (false, has_outdated_images(&self.index));
+        leading.needs_index = false;
+        leading.has_outdated_images = has_outdated_images(&self.index);
         (leading.index, self.is_done) = (Some((name, std::mem::take(&mut self.index))), true);
         Ok(leading.has_news)
     }

@@ -135,7 +135,8 @@ impl Uploader {
             role.follows || own.history_version != history_version || (own.id.cluster, own.id.shard) != place
         };
         if self.leading.take_if(is_over).or(self.left.take_if(is_over)).is_some() {
-            (self.progress.timeline, self.next_complete_ms) = (None, 0);
+            self.progress.timeline = None;
+            self.next_complete_ms = 0;
             self.checks.reset();
         }
         if !role.leads {
@@ -150,7 +151,9 @@ impl Uploader {
             self.leading =
                 resume::begin(&mut step, role_now, history_version, self.writer, self.left.as_ref())?;
             if let Some(leading) = &mut self.leading {
-                (self.left, self.pass, self.next_complete_ms) = (None, None, 0);
+                self.left = None;
+                self.pass = None;
+                self.next_complete_ms = 0;
                 self.checks.reset();
                 step.upload_setup(leading, self.setup.as_ref())?;
                 self.checks.look_if_due(&step, leading, &role)?;
@@ -165,7 +168,9 @@ impl Uploader {
         }
         if leading.shards != role.shards {
             // Upload at once: a master that has given away its last slots may soon be removed.
-            (leading.shards, leading.next_round_ms, self.checks.next_look_ms) = (role.shards.clone(), 0, 0);
+            leading.shards = role.shards.clone();
+            leading.next_round_ms = 0;
+            self.checks.next_look_ms = 0;
         }
         self.checks.act(&mut step, leading, &mut self.pass, &role);
         let has_more = step.upload_log(leading)? | self.checks.refill(&mut step, leading)?;
@@ -228,7 +233,8 @@ impl Step<'_> {
         if self.can_continue(leading) {
             self.put(&name, contents::encode(&name, &complete))?;
             self.progress.published_ms = complete.at_ms;
-            (leading.complete, leading.has_news) = (complete, false);
+            leading.complete = complete;
+            leading.has_news = false;
         }
         Ok(())
     }

@@ -49,7 +49,9 @@ pub(super) fn begin(
     writer: u64,
     left: Option<&Leading>,
 ) -> Result<Option<Leading>> {
-    let (log, cluster, shard) = (step.store.log(), role_now().cluster, step.store.shard_id());
+    let log = step.store.log();
+    let cluster = role_now().cluster;
+    let shard = step.store.shard_id();
     let mut timelines = ShardListing::read(step.objects, cluster, shard)?.timelines;
     // Check the role after listing: if the lease still holds, no listed claim is from a successor.
     let role = role_now();
@@ -92,7 +94,8 @@ pub(super) fn begin(
         TimelineId { cluster, shard, number, is_backup: step.settings.is_backup }
     });
     let own = continued.and_then(|(timeline, _)| timeline.complete.clone());
-    let (is_new, mut complete) = (own.is_none(), own.unwrap_or_else(|| inherited(&timelines, id)));
+    let is_new = own.is_none();
+    let mut complete = own.unwrap_or_else(|| inherited(&timelines, id));
     // Record this timeline as the successor of the other heads, unless there is a fork, which the operator
     // must resolve. Exception: if this timeline's `complete` was lost, the operator may already have chosen
     // this timeline.
@@ -148,7 +151,8 @@ pub(super) fn begin(
         && timelines.iter().all(|timeline| timeline.id != left.id)
     {
         // The previous timeline was deleted as a whole. Record its tip, so that the loss is reported.
-        let (was, now) = (&left.complete, &mut leading.complete);
+        let was = &left.complete;
+        let now = &mut leading.complete;
         let last_ms = was.first_ms.map_or(0, |_| step.progress.complete_ms);
         let tip = Tip { number: left.id.number, lsn: left.archived.0, turn: was.claim.turn, last_ms };
         was.succeeds.iter().chain([&tip]).for_each(|tip| branches::note(&mut now.succeeds, *tip));
@@ -170,10 +174,12 @@ pub(super) fn begin(
         }
         (None, Some(at_ms), _) => {
             let name = IndexName { end: Lsn::ZERO, from: Lsn::ZERO, epoch: Epoch::ZERO, at_ms };
-            let (object, index) = (id.name(Object::Index(name)), Index::default());
+            let object = id.name(Object::Index(name));
+            let index = Index::default();
             step.put(&object, contents::encode(&object, &index))?;
             tracing::info!("the archive begins with this shard's first record");
-            (leading.index, leading.complete.first_ms) = (Some((name, index)), Some(at_ms));
+            leading.index = Some((name, index));
+            leading.complete.first_ms = Some(at_ms);
         }
         (None, None, Some(last)) => tracing::warn!(
             archived_lsn = last.end().0,
@@ -184,7 +190,8 @@ pub(super) fn begin(
         ),
         (None, None, None) => {}
     }
-    (step.progress.timeline, step.progress.archived) = (Some(id), Some(leading.archived));
+    step.progress.timeline = Some(id);
+    step.progress.archived = Some(leading.archived);
     step.progress.restorable_from_ms = restorable_from_ms.or(first_ms);
     Ok(Some(leading))
 }

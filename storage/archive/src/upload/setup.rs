@@ -34,7 +34,8 @@ impl Step<'_> {
         if !self.can_continue(leading) {
             return Ok(());
         }
-        let (id, said) = (leading.id, leading.complete.setup);
+        let id = leading.id;
+        let said = leading.complete.setup;
         let newest = setup::list(self.objects, id)?.last().map(Entry::name).max(said);
         let mut stored = None;
         if let Some(name) = newest.map(|newest| id.name(Object::Setup(newest))) {
@@ -62,7 +63,8 @@ impl Step<'_> {
             }
         };
         leading.has_news |= said != Some(name);
-        (leading.complete.setup, leading.setup) = (Some(name), Some(wanted.clone()));
+        leading.complete.setup = Some(name);
+        leading.setup = Some(wanted.clone());
         leading.next_setup_ms = clock::monotonic_ms() + 1 + self.settings.delay_ms / 2;
         Ok(())
     }

@@ -178,7 +178,8 @@ impl Step<'_> {
         if self.settings.is_backup || leading.ended.is_some() {
             return Ok(());
         }
-        let (name, own) = (leading.id.name(Object::Complete), &leading.complete);
+        let name = leading.id.name(Object::Complete);
+        let own = &leading.complete;
         let Some(stored) = if_valid(contents::read::<Complete>(self.objects, &name))? else {
             tracing::error!(
                 name,
@@ -227,7 +228,8 @@ impl Step<'_> {
                 let bytes = name.end.since(name.first);
                 leading.open_end = name.is_open.then_some(name.end);
                 if !name.is_open {
-                    (leading.archived, self.progress.archived) = (name.end, Some(name.end));
+                    leading.archived = name.end;
+                    self.progress.archived = Some(name.end);
                 }
                 leading.weight += bytes.max(CHUNK_WEIGHT_MIN);
                 self.progress.log_bytes += bytes;
@@ -254,7 +256,8 @@ impl Step<'_> {
         first: Lsn,
         safe: Lsn,
     ) -> Result<Option<LogName>> {
-        let (log, mut cursor) = (self.store.log(), Cursor::new(first));
+        let log = self.store.log();
+        let mut cursor = Cursor::new(first);
         let mut history = log.epoch_history();
         let limit = history
             .iter()

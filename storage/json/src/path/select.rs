@@ -120,7 +120,8 @@ impl<'d> Walk<'d, '_> {
                 Selector::Index(index) => from_end(index, value).ok().map(Step::Index),
                 Selector::Slice { start, end, stride } if value.kind() == Kind::Array => {
                     let bound = |index| from_end(index, value).unwrap_or(0);
-                    let (start, end) = (start.map_or(0, bound), end.map_or(usize::MAX, bound));
+                    let start = start.map_or(0, bound);
+                    let end = end.map_or(usize::MAX, bound);
                     for (number, item) in value.items_from(start).take(end.saturating_sub(start)).enumerate()
                     {
                         self.budget.spend(1, 0)?;
@@ -183,8 +184,8 @@ impl<'d> Walk<'d, '_> {
             Filter::Exists(Operand::Literal(text)) => Ok(text.root().as_bool() == Some(true)),
             Filter::Exists(operand) => Ok(self.first_and_count(operand, current)?.1 > 0),
             Filter::Compare(left, orders, right) => {
-                let (left, right) =
-                    (self.first_and_count(left, current)?, self.first_and_count(right, current)?);
+                let left = self.first_and_count(left, current)?;
+                let right = self.first_and_count(right, current)?;
                 let ((Some(left), 1), (Some(right), 1)) = (left, right) else {
                     // As in RFC 9535, only `!=` holds between a value and nothing.
                     return Ok(orders.contains(&None) && left.0.is_some() != right.0.is_some());
@@ -208,7 +209,8 @@ impl<'d> Walk<'d, '_> {
             Operand::Current(path) => (path, current),
             Operand::Root(path) => (path, self.root),
         };
-        let (mut first, mut count) = (None, 0);
+        let mut first = None;
+        let mut count = 0;
         self.visit(path, start, &mut |_, value| {
             (first, count) = (first.or(Some(value)), count + 1);
             0

@@ -52,7 +52,8 @@ impl ImageBuilder {
         // Enough for most slots. Buffers that grow instead would leave partly used pages of many sizes in the
         // allocator.
         const USUAL_BYTES: usize = 32 << 10;
-        let (raw, chunks) = (Vec::with_capacity(USUAL_BYTES), Vec::with_capacity(USUAL_BYTES));
+        let raw = Vec::with_capacity(USUAL_BYTES);
+        let chunks = Vec::with_capacity(USUAL_BYTES);
         Self { compression, raw, chunks, ..Self::default() }
     }
 
@@ -64,7 +65,10 @@ impl ImageBuilder {
             self.chunks = Vec::new();
         }
         self.chunks.clear();
-        (self.next_index, self.raw_offset, self.keys, self.taken_bytes) = (0, 0, 0, 0);
+        self.next_index = 0;
+        self.raw_offset = 0;
+        self.keys = 0;
+        self.taken_bytes = 0;
         self.database = DatabaseId::ZERO;
     }
 

@@ -43,7 +43,11 @@ impl ImageDecoder {
 
     /// Drops the image and expects the first chunk of another one. Keeps the memory.
     pub fn restart(&mut self) {
-        (self.stamp, self.next_index, self.raw_offset, self.keys, self.done) = (None, 0, 0, 0, false);
+        self.stamp = None;
+        self.next_index = 0;
+        self.raw_offset = 0;
+        self.keys = 0;
+        self.done = false;
         self.database = DatabaseId::ZERO;
         self.carry.clear();
     }

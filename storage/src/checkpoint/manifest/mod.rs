@@ -184,7 +184,8 @@ impl Manifest {
     /// # Errors
     /// When the directory cannot be read, or the small state fails even after it was rebuilt.
     pub fn open_unusable(dir: Arc<DataDir>) -> Result<Self, ManifestError> {
-        let (directory, images_from) = (dir.images(), dir.identity().images_from);
+        let directory = dir.images();
+        let images_from = dir.identity().images_from;
         let (state, known) = open_or_replace_state(&dir)?;
         let found = image_files::list(&directory, false)?;
         // If the directory is merely marked `outdated`, its images may still be loaded later. So bring the
@@ -195,7 +196,8 @@ impl Manifest {
         };
         let newest = found.last_key_value().map_or(0, |(&newest, _)| newest).max(rows.newest_file);
         let next_file = AtomicU64::new(images_from.max(newest + 1));
-        let (state, current) = (Mutex::new(Arc::new(state)), Mutex::new(Current { rows, images_from }));
+        let state = Mutex::new(Arc::new(state));
+        let current = Mutex::new(Current { rows, images_from });
         Ok(Self { dir, directory, state, current, next_file })
     }
 
@@ -437,7 +439,8 @@ impl Undo {
                 None => rows.rows.remove(&of),
             };
         }
-        (rows.newest_file, rows.generation) = (self.newest_file, self.generation);
+        rows.newest_file = self.newest_file;
+        rows.generation = self.generation;
     }
 }
 
@@ -530,7 +533,9 @@ fn tally_of(rows: &ImageRows) -> ImageTally {
 
 /// Describes how these rows fall short of the tally in the directory's header; `None` when they reach it.
 fn shortfall(dir: &DataDir, rows: &ImageRows) -> Option<String> {
-    let (found, noted, path) = (tally_of(rows), dir.identity().images, dir.images());
+    let found = tally_of(rows);
+    let noted = dir.identity().images;
+    let path = dir.images();
     (!found.reaches(noted)).then(|| if found.slots < noted.slots {
 format!("{} of {} slots have an image in {}", found.slots, noted.slots, path.display())
 } else {
@@ -620,7 +625,8 @@ pub fn verify(dir: &DataDir) -> Result<ImageRows, ManifestError> {
     if let Some(what) = shortfall(dir, &rows) {
         return Err(ManifestError::ImagesLost { what });
     }
-    let (mut chunk, mut decoder) = (Vec::new(), ImageDecoder::new());
+    let mut chunk = Vec::new();
+    let mut decoder = ImageDecoder::new();
     for number in files_of(&rows) {
         let file = ImageFile::open(&dir.images(), number)?;
         for (of, row) in rows.rows.iter().filter(|(_, row)| row.file == number) {

@@ -25,7 +25,8 @@ impl RecordOffsets {
     pub fn push(&mut self, slot: u16, offset: u32) {
         match self.pieces.last_mut() {
             Some(Piece { count, slots, offsets }) if *count < PIECE => {
-                (slots[*count], offsets[*count]) = (slot, offset);
+                slots[*count] = slot;
+                offsets[*count] = offset;
                 *count += 1;
             }
             _ => self.push_to_new_piece(slot, offset),

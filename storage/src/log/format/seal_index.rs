@@ -69,7 +69,8 @@ pub fn encode<E>(
 fn next_slots(counts: &[u32], from: usize) -> Option<Range<usize>> {
     let size = |slot: usize| if counts[slot] == 0 { 0 } else { HEAD + 4 * counts[slot] as usize };
     let first = (from..counts.len()).find(|&slot| counts[slot] > 0)?;
-    let (mut end, mut bytes) = (first + 1, size(first));
+    let mut end = first + 1;
+    let mut bytes = size(first);
     while end < counts.len() && bytes + size(end) <= PIECE_BYTES {
         bytes += size(end);
         end += 1;

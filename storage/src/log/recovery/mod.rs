@@ -224,7 +224,8 @@ fn read_records(
 ) -> Result<FoundLog, OpenError> {
     let Some(first) = found.segments.first() else { return Ok(found) };
     found.history = first.header.history.clone();
-    let (mut durable, covered) = (found.watermark.durable_lsn, found.covered.lsn);
+    let mut durable = found.watermark.durable_lsn;
+    let covered = found.covered.lsn;
     let mut group = GroupBuffer::default();
     // The log begins with this segment.
     let mut first_needed = 0;
@@ -236,7 +237,8 @@ fn read_records(
     let mut read_again = None;
     let mut end = loop {
         let segment = &found.segments[index];
-        let (mut end, mut records) = (start, 0);
+        let mut end = start;
+        let mut records = 0;
         let mut scan = SegmentScan::starting_at(segment, start);
         let fault = loop {
             match scan.next()? {
@@ -299,7 +301,8 @@ fn read_records(
                 } else {
                     fault.to_string()
                 };
-                let (path, offset) = (segment.path.display(), segment.offset_of(end));
+                let path = segment.path.display();
+                let offset = segment.offset_of(end);
                 found.given_up.note(format!("{path}, offset {offset} (LSN {end}): {what}"));
                 group = GroupBuffer::default();
                 start = match next_covered {
@@ -329,7 +332,8 @@ fn read_records(
                 let valid_end = if is_whole { end } else { end_of_valid_records(segment, end)? };
                 found.has_valid_records_after_end = valid_end > end;
                 found.cut_end = valid_end.max(scan.end_of_bad_record(last_header.as_ref()).unwrap_or(end));
-                (found.segments[index].end_lsn, found.segments[index].records) = (end, records);
+                found.segments[index].end_lsn = end;
+                found.segments[index].records = records;
                 break end;
             }
             (Row::D, _) if place.is_below_watermark => {
@@ -347,7 +351,8 @@ fn read_records(
                 return Err(OpenError::MissingNewest { path: segment.path.clone(), end });
             }
         }
-        (found.segments[index].end_lsn, found.segments[index].records) = (end, records);
+        found.segments[index].end_lsn = end;
+        found.segments[index].records = records;
         index += 1;
         start = end;
     };
@@ -392,7 +397,8 @@ fn segment_with(segments: &[FoundSegment], lsn: Lsn) -> usize {
 }
 
 fn corrupt(segment: &FoundSegment, lsn: Lsn, slot: String, what: String, durable: Lsn) -> OpenError {
-    let (path, offset) = (segment.path.clone(), segment.offset_of(lsn));
+    let path = segment.path.clone();
+    let offset = segment.offset_of(lsn);
     OpenError::Corrupt { path, offset, lsn, slot, what, durable }
 }
 

@@ -150,7 +150,8 @@ fn add_edge(held: usize, wanted: usize) {
     let cycle =
         path(wanted, held, &mut [false; CLASSES_MAX]).map(|path| Vec::from_iter(path.into_iter().map(name)));
     EDGES[held][wanted].store(cycle.is_none(), Relaxed);
-    let (held, wanted) = (name(held), name(wanted));
+    let held = name(held);
+    let wanted = name(wanted);
     // The handler of a panic takes locks, too.
     drop(origins);
     if let Some(cycle) = cycle {

@@ -113,7 +113,8 @@ impl Contents {
         let mut done = 0;
         while done < bytes.len() {
             let at = offset + done as u64;
-            let (number, within) = (at / SECTOR as u64, (at % SECTOR as u64) as usize);
+            let number = at / SECTOR as u64;
+            let within = (at % SECTOR as u64) as usize;
             let part = (SECTOR - within).min(bytes.len() - done);
             let mut sector = Box::new(*self.sector(number));
             sector[within..within + part].copy_from_slice(&bytes[done..done + part]);
@@ -126,7 +127,8 @@ impl Contents {
     /// Truncates the file, or extends it with zeros.
     pub(super) fn set_length(&mut self, length: u64) {
         if length < self.length {
-            let (whole, rest) = (length.div_ceil(SECTOR as u64), (length % SECTOR as u64) as usize);
+            let whole = length.div_ceil(SECTOR as u64);
+            let rest = (length % SECTOR as u64) as usize;
             if rest > 0 {
                 let number = length / SECTOR as u64;
                 let mut sector = Box::new(*self.sector(number));
@@ -192,7 +194,8 @@ impl Contents {
         }
         self.length = self.durable_length;
         // Bytes after the end are not part of the file: they must not come back when the file grows again.
-        let (whole, rest) = (self.length.div_ceil(SECTOR as u64), (self.length % SECTOR as u64) as usize);
+        let whole = self.length.div_ceil(SECTOR as u64);
+        let rest = (self.length % SECTOR as u64) as usize;
         self.durable.split_off(&whole);
         if rest > 0
             && let Some(sector) = self.durable.get_mut(&(self.length / SECTOR as u64))

@@ -249,7 +249,8 @@ impl Disk {
     }
 
     pub(crate) fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let (from_parts, to_parts) = (self.parts(from)?, self.parts(to)?);
+        let from_parts = self.parts(from)?;
+        let to_parts = self.parts(to)?;
         let mut state = self.state.lock();
         let inode = state.find(&from_parts)?;
         state.check_writes(to)?;
@@ -356,7 +357,8 @@ impl File {
     fn with<R>(&self, work: impl FnOnce(&mut State, u64, &Path) -> io::Result<R>) -> io::Result<R> {
         let mut state = self.disk.state.lock();
         let handle = state.handles.get(&self.number).ok_or_else(|| error(libc::EIO))?;
-        let (inode, path) = (handle.inode, handle.path.clone());
+        let inode = handle.inode;
+        let path = handle.path.clone();
         state.check_not_stopped(&path)?;
         work(&mut state, inode, &path)
     }

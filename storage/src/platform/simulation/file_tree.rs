@@ -182,7 +182,8 @@ impl State {
     /// file has space.
     pub(super) fn allocate(&mut self, inode: u64, end: u64) -> io::Result<u64> {
         let file = self.file(inode)?;
-        let (allocated, created_path) = (file.allocated, file.created_path.clone());
+        let allocated = file.allocated;
+        let created_path = file.created_path.clone();
         let mut more = end.saturating_sub(allocated);
         let above = created_path.ancestors().find(|above| self.faults.contains_key(*above));
         if let Some(above) = above
@@ -247,7 +248,8 @@ impl State {
     /// Makes the directory's changes durable, and all earlier changes that they depend on.
     pub(super) fn commit_directory(&mut self, inode: u64) {
         let mut touched = BTreeSet::from([inode]);
-        let (mut rest, mut durable) = (Vec::new(), Vec::new());
+        let mut rest = Vec::new();
+        let mut durable = Vec::new();
         for transaction in std::mem::take(&mut self.journal).into_iter().rev() {
             if transaction.0.iter().any(|change| touched.contains(&change.directory)) {
                 touched.extend(transaction.0.iter().map(|change| change.directory));

@@ -145,7 +145,8 @@ fn replace_damaged(
 }
 
 fn copy(from: &File, to: &File, first_lsn: Lsn, range: Range<Lsn>) -> io::Result<()> {
-    let (mut offset, end) = (offset_of(range.start, first_lsn), offset_of(range.end, first_lsn));
+    let mut offset = offset_of(range.start, first_lsn);
+    let end = offset_of(range.end, first_lsn);
     let mut buffer = Vec::new();
     while offset < end {
         buffer.resize(BYTES_AT_ONCE.min(end - offset) as usize, 0);

@@ -258,7 +258,8 @@ impl Salvage {
         directory.mark_log_incomplete()?;
         let source = Source { slots, directory, covered: manifest.covered_lsn(), epoch: *epoch };
         Checkpointer::new(manifest.clone(), PassSettings::default()).run(&source)?;
-        let (wal, identity) = (directory.wal(), directory.identity());
+        let wal = directory.wal();
+        let identity = directory.identity();
         // Without a cluster the node begins epochs by itself. The next one has to be above those that the
         // lost records may have had, or fencing tokens would be repeated.
         let above = epoch.begin(EPOCHS_LEFT_OUT, 0);

@@ -67,7 +67,8 @@ impl KeysCopy {
     /// Scans the keyspace and the saved keys side by side. A saved key that was copied out of turn would need
     /// further memory in `to_skip`.
     fn scan(&mut self, keys: &Keyspace, from: u64, budget: usize, emit: &mut impl FnMut(&Entry)) {
-        let (mut names, count) = (Vec::new(), scan_count(budget, self.values_bytes, self.saved.len()));
+        let mut names = Vec::new();
+        let count = scan_count(budget, self.values_bytes, self.saved.len());
         let end = end_of_scan(
             self.saved.scan(&KeyInElement, from, count, |entry| names.push(entry.key().to_vec())),
         );

@@ -26,7 +26,8 @@ pub(super) struct ListWalk {
 
 impl ListWalk {
     pub(super) fn of(list: &List) -> Self {
-        let (middle, left_bytes) = (list.node_numbers(), list.memory_bytes());
+        let middle = list.node_numbers();
+        let left_bytes = list.memory_bytes();
         let mut walk = Self { head: VecDeque::new(), middle, tail: Vec::new(), left_bytes, changed_bytes: 0 };
         walk.share(list, 1);
         walk

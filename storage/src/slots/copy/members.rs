@@ -164,7 +164,8 @@ impl MembersWalk {
         {
             return is_done;
         }
-        let (mut in_saved, mut copied) = (Cursor::default(), Vec::new());
+        let mut in_saved = Cursor::default();
+        let mut copied = Vec::new();
         in_saved.advance(self.saved.as_ref(), budget, part, &mut |member| {
             copied.push(member.to_vec());
             true
@@ -196,7 +197,8 @@ impl MembersWalk {
             return None;
         }
         let count = |hash: &Hash| scan_count(budget, hash.memory_bytes(), hash.len());
-        let (from, mut names) = (cursor.position, Vec::new());
+        let from = cursor.position;
+        let mut names = Vec::new();
         let end = end_of_scan(saved.scan(from, count(&*saved), |field, _| names.push(field.to_vec())));
         let after = hash.scan(from, count(hash), |field, value| {
             if (from..end).contains(&scan_position_of_key(field))

@@ -27,7 +27,8 @@ impl TextWalk {
         let mut piece = text[self.at..until].to_vec();
         for (block, old) in self.overwritten.range(self.at / Self::BLOCK..=until / Self::BLOCK) {
             let offset = block * Self::BLOCK;
-            let (from, to) = (offset.max(self.at), (offset + old.len()).min(until));
+            let from = offset.max(self.at);
+            let to = (offset + old.len()).min(until);
             if from < to {
                 piece[from - self.at..to - self.at].copy_from_slice(&old[from - offset..to - offset]);
             }
@@ -56,7 +57,8 @@ impl TextWalk {
     /// Saves the blocks that are about to be overwritten. Each block is saved once, however often it is
     /// overwritten.
     fn save(&mut self, text: &[u8], offset: usize, length: usize) {
-        let (from, to) = (offset.max(self.at), offset.saturating_add(length).min(self.end));
+        let from = offset.max(self.at);
+        let to = offset.saturating_add(length).min(self.end);
         if from >= to {
             return;
         }

@@ -193,7 +193,8 @@ impl LockedSlots<'_> {
         };
         self.scratch.uncommitted.after_change(held.id, &held.slot);
         if applied.changed > 0 {
-            (self.has_changes, self.may_refuse) = (true, false);
+            self.has_changes = true;
+            self.may_refuse = false;
             if RECORDS {
                 self.scratch.record(self.log, (position, self.database), mutation, bytes);
             }
@@ -274,7 +275,8 @@ impl LockedSlots<'_> {
     /// Makes the next fencing tokens of a held slot greater than `given`, unless they already are.
     pub fn raise_tokens(&mut self, id: SlotId, given: i64) -> Result<(), Refusal> {
         let position = self.position(id).expect("a command touches only the slots it holds");
-        let (note, sequence) = (TokenNote::of(self.notes(id)), self.held[position].slot.sequence);
+        let note = TokenNote::of(self.notes(id));
+        let sequence = self.held[position].slot.sequence;
         // The time that has passed must not go into the note's offset, or a later base would count it again.
         let base = self.log.token_base().at(if given > 0 { self.now_ms } else { 0 });
         let raised = note.above(sequence, base, given);
@@ -333,7 +335,8 @@ impl LockedSlots<'_> {
         let ids = Vec::from_iter(changed.into_keys());
         self.roll_back_indexes();
         for (id, (newest_lsn, unimaged_from)) in ids.into_iter().zip(places) {
-            let (slots, slot) = (self.slots, self.slot_mut(id));
+            let slots = self.slots;
+            let slot = self.slot_mut(id);
             // Restore the saved value: the replay set `newest_lsn` to the end of the slot's last record, not
             // to the end of that record's group.
             slot.newest_lsn = newest_lsn;
@@ -344,7 +347,8 @@ impl LockedSlots<'_> {
             slots.update_totals(id, slot);
         }
         self.scratch.records.fill_with(SlotRecords::default);
-        (self.has_changes, self.scratch.uncommitted) = (false, Uncommitted::default());
+        self.has_changes = false;
+        self.scratch.uncommitted = Uncommitted::default();
         self.slots.observer().inspect(|observer| observer.changes_reported());
         Ok(())
     }
@@ -378,7 +382,8 @@ impl LockedSlots<'_> {
             wall_clock_ms: self.now_ms,
             writer: self.scratch.uncommitted.writer,
         };
-        let (held, records) = (&mut self.held, &mut *self.scratch.records);
+        let held = &mut self.held;
+        let records = &mut *self.scratch.records;
         let appended = match &mut *records {
             [records, ..] if held.len() == 1 && records.count() == 1 => {
                 let held = &mut held[0];

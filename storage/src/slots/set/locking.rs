@@ -53,7 +53,8 @@ impl Slots {
             ids.is_sorted_by(|a, b| a < b),
             "slots are locked in order, or two commands could block each other"
         );
-        let (policy, multi) = (&WaitPolicy::until(gives_up), &self.multi_slot_lock);
+        let policy = &WaitPolicy::until(gives_up);
+        let multi = &self.multi_slot_lock;
         let (multi_slot_lock, held) = match (ids, for_script) {
             (&[id], false) => {
                 let (held, entered) = Held::lock_in_stripe(self, id, scratch.stripe, policy)?;

@@ -387,12 +387,14 @@ impl LockedSlots<'_> {
     /// only roughly. `None` when there is no key, and now and then while other commands delete keys.
     pub fn slot_of_random_key(&self, rng: &mut fastrand::Rng) -> Option<SlotId> {
         let counts = &self.slots.counts(self.database).keys;
-        let (total, added) = (counts.total(), self.added_keys());
+        let total = counts.total();
+        let added = self.added_keys();
         let drawn = rng.u64(..(total + added.as_ref().map_or(0, |added| added.slots.len() as u64)).max(1));
         if drawn < total {
             return counts.locate(drawn).map(|(id, _)| id);
         }
-        let (added, from) = (added?, SlotId::new(rng.u16(..SLOT_COUNT))?);
+        let added = added?;
+        let from = SlotId::new(rng.u16(..SLOT_COUNT))?;
         added.slots.range(from..).chain(&added.slots).next().copied()
     }
 

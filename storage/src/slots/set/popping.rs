@@ -41,7 +41,8 @@ impl LockedSlots<'_> {
 
     /// What the command has popped since [`Self::expect_pop`].
     pub fn take_pop(&mut self) -> Option<Pop> {
-        (self.scratch.expects_pop, self.scratch.expects_flight) = (false, false);
+        self.scratch.expects_pop = false;
+        self.scratch.expects_flight = false;
         self.scratch.pop.take()
     }
 
@@ -101,7 +102,8 @@ impl LockedSlots<'_> {
                 return self.mutate(&Mutation::SortedSetRemove { key: key.into(), members });
             }
         }
-        let (start, count) = (ranks.start as u64, ranks.len() as u64);
+        let start = ranks.start as u64;
+        let count = ranks.len() as u64;
         self.mutate(&Mutation::SortedSetRemoveRange { key: key.into(), start, count })
     }
 
@@ -109,7 +111,8 @@ impl LockedSlots<'_> {
         if !self.scratch.expects_pop || !self.database.is_selectable() {
             return None;
         }
-        let (database, expiry_ms) = (self.database, self.expiry_ms(key).unwrap_or(0));
+        let database = self.database;
+        let expiry_ms = self.expiry_ms(key).unwrap_or(0);
         let position = self.position_of_key(key);
         let key = self.held[position].slot.add_watcher(database).popped.enter(database, key);
         key.expiry_ms.store(expiry_ms, Relaxed);
@@ -119,7 +122,8 @@ impl LockedSlots<'_> {
 
     /// The list `key` of the selected database as of now.
     pub fn list_moment(&mut self, key: &[u8]) -> ListMoment {
-        let (database, position) = (self.database, self.position_of_key(key));
+        let database = self.database;
+        let position = self.position_of_key(key);
         let key = self.held[position].slot.add_watcher(database).popped.enter(database, key);
         ListMoment { made_in: self.circumstances(database), removals: key.removals.load(Relaxed), key }
     }
@@ -140,7 +144,8 @@ impl LockedSlots<'_> {
     /// Puts the elements of a pop back, unless it has become final. Returns how many are back. Selects the
     /// pop's database.
     pub fn undo(&mut self, pop: &Pop) -> Result<usize, Refusal> {
-        let (key, expiry_ms) = (pop.key(), pop.key.expiry_ms.load(Relaxed));
+        let key = pop.key();
+        let expiry_ms = pop.key.expiry_ms.load(Relaxed);
         if pop.key.is_gone.load(Relaxed) || pop.made_in != self.circumstances(pop.key.database) {
             return Ok(0);
         }
@@ -194,8 +199,10 @@ impl LockedSlots<'_> {
         issuer: u32,
         numbers: impl FnOnce(u64) -> u64,
     ) -> Result<Ticket, Refusal> {
-        let (count, is_from_right) = (pop.entries().count() as u64, pop.end == Some(ListEnd::Right));
-        let (key, database) = (pop.key().into(), pop.key.database.0);
+        let count = pop.entries().count() as u64;
+        let is_from_right = pop.end == Some(ListEnd::Right);
+        let key = pop.key().into();
+        let database = pop.key.database.0;
         let ticket = Ticket { key, database, is_from_right, holder, issuer, number: numbers(count), count };
         for piece in pieces(ticket.fields().zip(pop.entries())) {
             let value = |(expiry_ms, element): (u64, &[u8])| [&expiry_ms.to_le_bytes(), element].concat();
@@ -265,7 +272,8 @@ impl LockedSlots<'_> {
     }
 
     fn forget_pops(&mut self, position: usize, key: &[u8]) -> Result<(), Refusal> {
-        let (database, slot) = (self.database, &mut self.held[position].slot);
+        let database = self.database;
+        let slot = &mut self.held[position].slot;
         if slot.watchers(database).is_some_and(|watchers| !watchers.popped.is_empty()) {
             slot.change_watchers(database, |watchers| watchers.popped.forget(key));
         }

@@ -50,7 +50,8 @@ impl Scratch {
     }
 
     fn spill_if_due(&mut self, log: &Log) {
-        let (bytes, spilled) = (self.uncommitted.record_bytes, &mut self.uncommitted.spilled);
+        let bytes = self.uncommitted.record_bytes;
+        let spilled = &mut self.uncommitted.spilled;
         if bytes <= spilled.as_ref().map_or(0, |spilled| spilled.1) + log.group_size() {
             return;
         }

@@ -44,7 +44,9 @@ impl Slots {
             let apply = |record: RecordView<'_>| self.apply_record(&record).map(|_| record.bytes.len());
             return group_at(records, lsn).map(apply).sum::<Result<_, _>>().map(Some);
         }
-        let (mut ids, mut length, mut longest) = (SmallVec::<[SlotId; 16]>::new(), 0, 0);
+        let mut ids = SmallVec::<[SlotId; 16]>::new();
+        let mut length = 0;
+        let mut longest = 0;
         for record in group_at(records, lsn) {
             length += record.bytes.len();
             longest = longest.max(record.bytes.len());
@@ -78,7 +80,8 @@ impl Slots {
     ) -> Result<bool, ReplayError> {
         let unreadable =
             |lsn| move |error: std::io::Error| ReplayError::Unreadable { lsn, why: error.to_string() };
-        let (mut marked, mut bytes) = (Vec::with_capacity(group.records.len()), Vec::new());
+        let mut marked = Vec::with_capacity(group.records.len());
+        let mut bytes = Vec::new();
         for ((index, lsn), (header, stored)) in group.places(first).zip(&group.records) {
             bytes.resize(stored.len().min(RECORD_HEADER_SIZE + Mark::BEGINNING_BYTES), 0);
             group.read_beginning(index, &mut bytes).map_err(unreadable(lsn))?;

@@ -40,7 +40,8 @@ impl LockedSlots<'_> {
             .into_iter()
             .find_map(|all| Some((all, self.log.claim_space(all as u64 + to_spill(all))?)));
         let (bytes, claim) = found.ok_or(Refusal::NoSpace)?;
-        (self.scratch.uncommitted.room_bytes, self.scratch.uncommitted.claim) = (bytes, Some(claim));
+        self.scratch.uncommitted.room_bytes = bytes;
+        self.scratch.uncommitted.claim = Some(claim);
         Ok(())
     }
 

@@ -22,13 +22,15 @@ impl LockedSlots<'_> {
     /// A record concerns one slot. So a value that moves to another slot is logged in full. In memory it is
     /// moved without copying, here and [on replicas](crate::slots::moved_values).
     pub fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<(), Refusal> {
-        let (source, target) = (self.position_of_key(from), self.position_of_key(to));
+        let source = self.position_of_key(from);
+        let target = self.position_of_key(to);
         if source == target {
             self.mutate(&Mutation::Rename { from: from.into(), to: to.into() })?;
             return Ok(());
         }
         let Some(value) = self.keyspace(from).peek(from, self.now_ms) else { return Ok(()) };
-        let (bytes, expiry) = (value_format::encoded_len(value) as usize, self.expiry_of(from));
+        let bytes = value_format::encoded_len(value) as usize;
+        let expiry = self.expiry_of(from);
         // A short string is rebuilt as quickly as it is read from the record.
         let is_marked = bytes
             >= if matches!(value, ValueRef::String(_)) { self.log.record_size() } else { MARKED_BYTES_MIN };
@@ -100,8 +102,10 @@ impl LockedSlots<'_> {
             return Ok(());
         }
         let Some(value) = self.keyspace(from).peek(from, self.now_ms) else { return Ok(()) };
-        let (bytes, expiry) = (value_format::encoded_len(value) as usize, self.expiry_of(from));
-        let (source, target) = (self.position_of_key(from), self.position_of_key(to));
+        let bytes = value_format::encoded_len(value) as usize;
+        let expiry = self.expiry_of(from);
+        let source = self.position_of_key(from);
+        let target = self.position_of_key(to);
         let here = self.database;
         self.in_database(database, |data| {
             data.admits(to.len() + bytes)?;

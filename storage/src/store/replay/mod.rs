@@ -140,7 +140,8 @@ impl Replay<'_> {
     /// records are useless.
     pub(crate) fn push(&mut self, record: &RecordView<'_>) -> bool {
         if record.header.kind == RecordKind::Mutations {
-            let (slot, group) = (record.header.slot, record.header.slot.index() / GROUP_SLOTS);
+            let slot = record.header.slot;
+            let group = record.header.slot.index() / GROUP_SLOTS;
             let batch = &mut self.filling[group];
             batch.records.push((slot, batch.bytes.len() as u32, record.lsn));
             batch.bytes.extend_from_slice(record.bytes);

@@ -38,11 +38,13 @@ impl Field {
     pub(super) fn parts(&self) -> Parts<'_> {
         let bytes = self.0.bytes();
         let (lead, header) = take_length(bytes);
-        let (mut rest, mut expires_at_ms) = (&bytes[header..], None);
+        let mut rest = &bytes[header..];
+        let mut expires_at_ms = None;
         if lead & 1 != 0
             && let Some((time, after)) = rest.split_first_chunk()
         {
-            (rest, expires_at_ms) = (after, Some(u64::from_le_bytes(*time)));
+            rest = after;
+            expires_at_ms = Some(u64::from_le_bytes(*time));
         }
         let (name, value) = rest.split_at(lead >> 1);
         Parts { name, value, expires_at_ms }
@@ -55,7 +57,8 @@ impl Field {
             *self = Self::new(name, value, None);
             return;
         }
-        let (start, end) = (self.0.len() - before.len(), self.0.len());
+        let start = self.0.len() - before.len();
+        let end = self.0.len();
         self.0.splice(start..end, &[value]);
     }
 
@@ -96,7 +99,8 @@ impl Fields {
     pub(super) fn set(&mut self, name: &[u8], value: &[u8]) -> bool {
         let hash = hash_of(name);
         if let Some(known) = self.table.find_mut(hash, |known| known.key() == name) {
-            let (before, expires_at_ms) = (known.memory_bytes(), known.parts().expires_at_ms);
+            let before = known.memory_bytes();
+            let expires_at_ms = known.parts().expires_at_ms;
             known.set_value(value);
             self.bytes = self.bytes + known.memory_bytes() - before;
             self.index_expiry(hash, expires_at_ms, None);

@@ -27,7 +27,8 @@ impl Default for Hash {
 /// The index of the field's name in the packed run, or `Err` with the number of fields when the field is
 /// missing.
 fn find(packed: &Uncounted, field: &[u8]) -> Result<usize, usize> {
-    let (mut items, mut fields) = (packed.items(), 0);
+    let mut items = packed.items();
+    let mut fields = 0;
     while let (Some(name), Some(_)) = (items.next(), items.next()) {
         if name == field {
             return Ok(fields * 2);
@@ -277,7 +278,8 @@ impl Hash {
 
     /// A hash with the same fields, values and expiry times.
     pub(crate) fn copy(&self) -> Self {
-        let (mut copy, mut pairs) = (Self::default(), self.iter());
+        let mut copy = Self::default();
+        let mut pairs = self.iter();
         // One more than a small hash takes.
         let first = Vec::from_iter(pairs.by_ref().take(HASH_MAX_LISTPACK_ENTRIES.get().saturating_add(1)));
         copy.set_all(first.iter().copied());

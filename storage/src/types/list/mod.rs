@@ -190,9 +190,11 @@ impl List {
         let mut copy = Self(match self.0.view() {
             Kind::Small(packed) => SmallOrLarge::small(copy_of(packed)),
             Kind::Large(large) => {
-                let (all, mut part) = (&large.header().nodes, Nodes::default());
+                let all = &large.header().nodes;
+                let mut part = Nodes::default();
                 while part.length < count {
-                    let (taken, is_left) = (part.nodes.len(), end == ListEnd::Left);
+                    let taken = part.nodes.len();
+                    let is_left = end == ListEnd::Left;
                     let node = all[if is_left { taken } else { all.len() - 1 - taken }].clone();
                     part.length += node.count as usize;
                     part.bytes += node.packed.len();
@@ -244,7 +246,8 @@ impl List {
     fn make_large(&mut self) -> &mut Nodes {
         if let Kind::Small(packed) = self.0.view_mut() {
             let packed = std::mem::replace(packed, Packed::empty());
-            let (length, bytes) = (packed.count(), packed.len());
+            let length = packed.count();
+            let bytes = packed.len();
             let nodes = Nodes { nodes: [Node::of(packed)].into(), length, bytes, ..Nodes::default() };
             self.0 = SmallOrLarge::large(HeapBlock::new(nodes, (), &[]));
         }
@@ -457,7 +460,8 @@ impl Nodes {
     /// Removes the last element, if its node has others; `false` when nothing was removed.
     fn pop_last(&mut self) -> bool {
         let Some(node) = self.nodes.back_mut().filter(|node| node.count > 1) else { return false };
-        let (before, start) = (node.packed.len(), self.tail.pop(&node.packed));
+        let before = node.packed.len();
+        let start = self.tail.pop(&node.packed);
         node.packed_mut().remove_last_at(start);
         node.count -= 1;
         self.bytes -= before - start;
@@ -472,14 +476,16 @@ impl Nodes {
         let mut left = count.min(self.length);
         self.length -= left;
         self.tail.forget();
-        let (mut garbage, bytes_before) = (Vec::new(), self.bytes);
+        let mut garbage = Vec::new();
+        let bytes_before = self.bytes;
         while left > 0 {
             let node = match end {
                 ListEnd::Left => self.nodes.front_mut(),
                 ListEnd::Right => self.nodes.back_mut(),
             };
             let Some(node) = node else { return };
-            let (there, before) = (node.count as usize, node.packed.len());
+            let there = node.count as usize;
+            let before = node.packed.len();
             let here = left.min(there);
             left -= here;
             if here < there {
@@ -525,7 +531,8 @@ impl Nodes {
     fn split(&mut self, node: usize) {
         let mut at = node;
         while self.nodes[at].packed.len() > NODE_BYTES_MAX && self.nodes[at].count > 1 {
-            let (mut fit, mut bytes) = (0, 0);
+            let mut fit = 0;
+            let mut bytes = 0;
             for item in self.nodes[at].packed.items() {
                 bytes += item.len() + 2;
                 if fit > 0 && bytes > NODE_BYTES_MAX {
@@ -559,7 +566,8 @@ impl Nodes {
             // The insertion point is between two nodes now. The element goes to the second, or to a node of
             // its own if that is full.
             if place > 0 {
-                (node, place) = (node + 1, 0);
+                node = node + 1;
+                place = 0;
             }
             if is_full(&self.nodes[node].packed, item) {
                 let own = Node::of(Packed::of([item]));
@@ -582,7 +590,9 @@ impl Nodes {
             return self.pop(ListEnd::Right, 1);
         }
         let (start, place) = self.locate(lowest);
-        let (mut rest, mut first, mut end) = (indexes, lowest - place, start);
+        let mut rest = indexes;
+        let mut first = lowest - place;
+        let mut end = start;
         self.tail.forget();
         for node in self.nodes.range_mut(start..) {
             #[cfg(test)]
@@ -608,7 +618,9 @@ impl Nodes {
     }
 
     fn remove_equal(&mut self, end: ListEnd, count: usize, value: &[u8]) -> usize {
-        let (mut left, mut unseen, mut places) = (count, 0..self.nodes.len(), Vec::new());
+        let mut left = count;
+        let mut unseen = 0..self.nodes.len();
+        let mut places = Vec::new();
         let is_left = end == ListEnd::Left;
         self.tail.forget();
         while left > 0
@@ -618,7 +630,8 @@ impl Nodes {
             places.clear();
             places
                 .extend(node.packed.items().enumerate().filter(|(_, item)| *item == value).map(|(at, _)| at));
-            let (here, before) = (places.len().min(left), node.packed.len());
+            let here = places.len().min(left);
+            let before = node.packed.len();
             if here > 0 {
                 let gone = if is_left { &places[..here] } else { &places[places.len() - here..] };
                 remove_from(node.packed_mut(), gone.iter().copied());

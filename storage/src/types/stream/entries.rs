@@ -161,7 +161,9 @@ impl Entries {
 
     /// Removes the first `count` entries. There must be at least as many.
     pub(crate) fn trim_front(&mut self, count: usize) {
-        let (mut left, mut whole, mut bytes) = (count, 0, 0);
+        let mut left = count;
+        let mut whole = 0;
+        let mut bytes = 0;
         for node in self.nodes.values() {
             let Some(after) = left.checked_sub(node.len()) else { break };
             left = after;

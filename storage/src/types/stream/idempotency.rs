@@ -129,7 +129,8 @@ impl Idempotency {
 
     /// Forgets all names, and goes on with this retention.
     pub(super) fn begin_again(&mut self, retention: Retention) {
-        let (added, duplicates) = (self.added, AtomicU64::new(self.duplicates()));
+        let added = self.added;
+        let duplicates = AtomicU64::new(self.duplicates());
         let before = std::mem::replace(self, Self { added, duplicates, ..Self::new(retention) });
         let bytes = before.memory_bytes();
         crate::types::deferred_free::free_later(before, bytes);

@@ -181,7 +181,8 @@ impl Stream {
 
     /// The new [`Group::entries_read`] of the group when it is given the next `count` entries.
     pub fn read_after(&self, group: &Group, count: usize) -> Option<u64> {
-        let (mut read, mut last) = (group.entries_read(), group.last_id());
+        let mut read = group.entries_read();
+        let mut last = group.last_id();
         let mut ids = self.range(last.next()?, StreamId::MAX).map(|entry| entry.id);
         for left in (1..=count as u64).rev() {
             if let Some(read) = read.filter(|_| self.is_whole_after(last)) {
@@ -323,7 +324,8 @@ impl Stream {
     ) -> Option<usize> {
         let from = self.groups.get(group)?.last_id.next();
         // Taken out for a moment, because `claim` borrows the whole stream.
-        let (entries, mut count) = (std::mem::take(&mut self.entries), 0);
+        let entries = std::mem::take(&mut self.entries);
+        let mut count = 0;
         let delivered = from.into_iter().flat_map(|from| entries.range(from, upto)).inspect(|_| count += 1);
         let claimed = self.claim(group, consumer, now_ms, delivered.map(|entry| (entry.id, 1)));
         self.entries = entries;

@@ -83,7 +83,8 @@ impl<'s> Iterator for Pairs<'s> {
             let name = take_item(&mut self.items);
             return Some((name, Stored::take(&mut self.items).text()));
         };
-        let (name, first) = (take_item(fields), Stored::take(fields));
+        let name = take_item(fields);
+        let first = Stored::take(fields);
         let value = Stored::take(&mut self.items);
         Some((name, if value.is_first() { first.text() } else { value.text() }))
     }
@@ -265,7 +266,8 @@ impl Node {
     /// The entries with their places. `base` is the node's ID.
     fn walk(&self, base: StreamId) -> impl Iterator<Item = (Place, StreamEntry<'_>)> {
         let (fields_count, fields) = self.fields();
-        let (mut at, mut expected) = (self.start as usize, base);
+        let mut at = self.start as usize;
+        let mut expected = base;
         std::iter::from_fn(move || {
             let mut rest = self.bytes.get(at..).filter(|rest| !rest.is_empty())?;
             let length = take_number(&mut rest);
@@ -273,7 +275,8 @@ impl Node {
             let mut items = &rest[..length];
             let (id, own_fields) = take_id(&mut items, expected);
             let place = Place { bytes: at..end, expected };
-            (at, expected) = (end, id.next().unwrap_or(StreamId::MAX));
+            at = end;
+            expected = id.next().unwrap_or(StreamId::MAX);
             let (count, fields) =
                 if own_fields == 0 { (fields_count, Some(fields)) } else { (own_fields, None) };
             Some((place, StreamEntry { id, count, fields, items }))
@@ -294,7 +297,8 @@ impl Node {
             match walk.nth(entries.len() - 1) {
                 Some((next, entry)) => {
                     let own_fields = if entry.fields.is_some() { 0 } else { entry.count };
-                    let (mut head, mut id) = (Vec::new(), Vec::new());
+                    let mut head = Vec::new();
+                    let mut id = Vec::new();
                     put_id(&mut id, first.expected, entry.id, own_fields);
                     put_length(&mut head, id.len() + entry.items.len());
                     head.append(&mut id);

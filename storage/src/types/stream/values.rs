@@ -61,9 +61,11 @@ fn pack(text: &[u8]) -> Option<[u8; PACKED_MAX / 2]> {
     if !(2..=PACKED_MAX).contains(&text.len()) || place(text[0]) == ABSENT {
         return None;
     }
-    let (mut pairs, mut seen) = ([0; PACKED_MAX / 2], 0);
+    let mut pairs = [0; PACKED_MAX / 2];
+    let mut seen = 0;
     for (packed, pair) in pairs.iter_mut().zip(text.chunks(2)) {
-        let (first, second) = (place(pair[0]), pair.get(1).map_or(0, |&second| place(second)));
+        let first = place(pair[0]);
+        let second = pair.get(1).map_or(0, |&second| place(second));
         seen |= first | second;
         *packed = (first << 4) | (second & 0x0f);
     }

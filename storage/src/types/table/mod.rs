@@ -337,7 +337,8 @@ fn insert_into<T>(elements: &mut SegmentTable<T>, keys: &impl KeySource<T>, hash
 
 impl<T> Many<T> {
     fn of(elements: SegmentTable<T>) -> Self {
-        let (length, bytes) = (elements.len(), elements.memory_bytes());
+        let length = elements.len();
+        let bytes = elements.memory_bytes();
         let mut segments = ChunkedVec::default();
         segments.push(Segment { elements, depth: 0, start: 0 });
         Self { directory: vec![0], depth: 0, segments, deepest: 1, length, bytes }
@@ -468,8 +469,8 @@ fn split_elements<T>(
     upper: u64,
 ) -> (SegmentTable<T>, SegmentTable<T>) {
     elements.iter().for_each(|element| keys.prefetch(element));
-    let (mut stay, mut go) =
-        (SegmentTable::with_capacity(SEGMENT_MAX), SegmentTable::with_capacity(SEGMENT_MAX));
+    let mut stay = SegmentTable::with_capacity(SEGMENT_MAX);
+    let mut go = SegmentTable::with_capacity(SEGMENT_MAX);
     for element in elements {
         let hash = hash_of(keys.key(&element));
         let half = if scan_position(hash) & upper != 0 { &mut go } else { &mut stay };

@@ -189,11 +189,13 @@ impl Follower {
         for sent in std::mem::take(&mut self.sent) {
             if !differing.contains(&sent.slot) {
                 if let Some(began_ms) = self.round.note_equal(&sent, count.into()) {
-                    (self.progress.equal_ms, self.progress.is_doubtful) = (began_ms, false);
+                    self.progress.equal_ms = began_ms;
+                    self.progress.is_doubtful = false;
                 }
             } else if self.state(sent.slot).is_some_and(|state| state.origin == Some(sent.origin)) {
                 self.unlink(sent.slot, sent.origin.shard, Link::Differs);
-                (self.progress.is_doubtful, self.round) = (true, Round::default());
+                self.progress.is_doubtful = true;
+                self.round = Round::default();
             }
         }
     }
@@ -202,7 +204,8 @@ impl Follower {
     pub fn measure_lag(&mut self) {
         for (shard, own) in &mut self.progress.shards {
             if let Some(Moment { wall_ms, age, at }) = self.lags.get(shard).and_then(|lag| lag.reached) {
-                (own.moment_ms, own.age_ms) = (wall_ms, (age + at.elapsed() + self.delay).as_millis() as u64);
+                own.moment_ms = wall_ms;
+                own.age_ms = (age + at.elapsed() + self.delay).as_millis() as u64;
             }
         }
     }
@@ -220,7 +223,8 @@ impl Follower {
         let was_any = !self.progress.stopped.is_empty();
         let lasting = self.unexplained.values().filter(|(_, since)| was_any || since.elapsed() > UNEXPLAINED);
         stopped.reassigned.extend(lasting.flat_map(|(slots, _)| slots));
-        let (text, has_heard_all) = (stopped.text(), self.has_heard_all_owners());
+        let text = stopped.text();
+        let has_heard_all = self.has_heard_all_owners();
         if has_heard_all || !text.is_empty() {
             self.progress.stopped = text;
         }
@@ -287,7 +291,8 @@ impl Follower {
             }
             News::WentBack(position) => {
                 self.skip_to(*shard, *position, Link::Lost);
-                (self.progress.loss_epoch, self.evidence.has_losses) = (Some(WENT_BACK), true);
+                self.progress.loss_epoch = Some(WENT_BACK);
+                self.evidence.has_losses = true;
                 self.confirmed.clear();
                 self.evidence.read_since.clear();
                 self.lacking.clear();
@@ -314,7 +319,8 @@ impl Follower {
         }
         self.lags.entry(shard).or_default().forget_ends();
         let own = self.progress.shards.entry(shard).or_default();
-        (own.position, own.imaged) = (position, position);
+        own.position = position;
+        own.imaged = position;
     }
 
     /// Has the master compare the slot, which has exactly the shard's records below the digest's LSN.
@@ -350,11 +356,14 @@ impl Follower {
         self.send_libraries();
         self.progress.tokens = self.progress.tokens.max(head.tokens);
         let new = || ShardProgress { position: from, ..ShardProgress::default() };
-        let (had, mut lsn) = (self.progress.shards.entry(shard).or_insert_with(new).position, from.lsn);
+        let had = self.progress.shards.entry(shard).or_insert_with(new).position;
+        let mut lsn = from.lsn;
         ensure!(from.lsn <= had.lsn, "records of shard {shard} are missing before LSN {}", from.lsn);
         let mut digests = BTreeMap::from_iter(head.digests.iter().map(|it| (it.slot, it)));
         for chunk in chunks {
-            let (mut rest, mut has_own, mut has_others) = (&chunk.records[..], false, false);
+            let mut rest = &chunk.records[..];
+            let mut has_own = false;
+            let mut has_others = false;
             while !rest.is_empty() {
                 let (flags, slot, body) = take_item(&mut rest)?;
                 if lsn >= had.lsn {
@@ -433,7 +442,8 @@ impl Follower {
             }
             return Ok(());
         }
-        let (event, has_data) = (MigrationEvent::of(body)?, changes_keys(body));
+        let event = MigrationEvent::of(body)?;
+        let has_data = changes_keys(body);
         if has_data || matches!(event, MigrationEvent::Begins(_)) || writer == WriterNumber::MOVED_AWAY {
             self.unlink(slot, shard, Link::Left);
         }
@@ -550,7 +560,8 @@ impl Follower {
     }
 
     fn take_image(&mut self, shard: Id, asked: Instant, part: &ImagePart) {
-        let (slot, is_whole) = (part.slot, part.is_first && part.origin.is_some());
+        let slot = part.slot;
+        let is_whole = part.is_first && part.origin.is_some();
         let Some(Some(own)) = self.slots.get(usize::from(slot)) else { return };
         // An origin that the slot has got since the request may be a later owner.
         let origin = part.origin.filter(|_| own.changed.is_none_or(|changed| changed < asked));
@@ -587,10 +598,12 @@ impl Follower {
             self.lacking.insert(shard, lacking);
         }
         let own = self.progress.shards.entry(shard).or_default();
-        (own.position, own.behind_bytes) = (position, head.end_lsn.saturating_sub(position.lsn));
+        own.position = position;
+        own.behind_bytes = head.end_lsn.saturating_sub(position.lsn);
         let has_all_slots = !self.lacking[&shard].has_any;
         if has_all_slots {
-            (own.complete, own.is_mixed) = (position, false);
+            own.complete = position;
+            own.is_mixed = false;
         }
         self.lags.entry(shard).or_default().advance(position.lsn, has_all_slots);
         self.measure_lag();

@@ -65,7 +65,8 @@ impl World {
     fn successors(&self, next: Next) -> Vec<Self> {
         let mut all = Vec::new();
         for side in 0..2 {
-            let (first, own) = (2 * side, masters_of(side).map(|master| self.now[master]));
+            let first = 2 * side;
+            let own = masters_of(side).map(|master| self.now[master]);
             let others = masters_of(1 - side);
             // The clock is good, or far behind.
             for now_ms in [self.clock + 1, 0].into_iter().filter(|_| self.commands_left > 0) {
@@ -129,7 +130,8 @@ impl World {
 
     fn violation(&self, next: Next) -> Option<&'static str> {
         let writes = |now: [Standing; 4], side| masters_of(side).map(|it| now[it].takes_writes());
-        let (settled, won) = (self.settled(next), self.newest.1);
+        let settled = self.settled(next);
+        let won = self.newest.1;
         if !self.has_promotion && writes(self.now, 0).contains(&true) && writes(self.now, 1).contains(&true) {
             Some("both clusters take writes without a promotion")
         } else if !self.has_promotion && self.now.iter().any(|one| one.phase == Phase::Fenced) {
@@ -146,7 +148,8 @@ impl World {
 
 /// Returns the number of worlds, or the first violation.
 fn search(commands: u8, next: Next) -> Result<usize, String> {
-    let (mut seen, mut open) = (HashSet::new(), std::collections::VecDeque::from([World::new(commands)]));
+    let mut seen = HashSet::new();
+    let mut open = std::collections::VecDeque::from([World::new(commands)]);
     while let Some(world) = open.pop_front() {
         if let Some(violation) = world.violation(next) {
             return Err(format!("{violation}: {world:?}"));

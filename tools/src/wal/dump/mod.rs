@@ -100,7 +100,8 @@ fn print_record(
     if !wanted {
         return Ok(());
     }
-    let (mut texts, mut mutations) = (Vec::new(), Vec::new());
+    let mut texts = Vec::new();
+    let mut mutations = Vec::new();
     let fragment = Fragment::of(record.body);
     let mut touches_key =
         filter.key.as_ref().is_none_or(|key| fragment.is_some_and(|it| it.key == key.as_bytes()));
@@ -156,7 +157,10 @@ fn print_record(
         }
         None => format!("{:?}", header.kind),
     };
-    let (lsn, slot, epoch, sequence) = (record.lsn, header.slot, header.epoch, header.sequence);
+    let lsn = record.lsn;
+    let slot = header.slot;
+    let epoch = header.epoch;
+    let sequence = header.sequence;
     let shard = shard.map(|shard| format!("{} ", short(shard))).unwrap_or_default();
     let by = changes.writer.map(|writer| format!(" by {writer}")).unwrap_or_default();
     writeln!(out, "{shard}{lsn} {time} slot {slot} epoch {epoch} seq {sequence}{more} {what}{by}")?;

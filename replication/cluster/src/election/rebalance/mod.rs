@@ -95,7 +95,8 @@ impl Rebalance {
             self.brought = None;
             self.note_failure();
         } else if now_ms.saturating_sub(since_ms) >= HEALTHY_MS {
-            (self.brought, self.failures) = (None, 0);
+            self.brought = None;
+            self.failures = 0;
         }
     }
 

@@ -162,7 +162,8 @@ impl ClusterTime {
         let reported_ms = || median(answers().filter_map(|offsets| offsets.median_ms).collect());
         let confirmed_ms = (all_agree && clocks().count() >= registry.majority()).then_some(own.offset_ms());
         let offset_ms = median_ms.or_else(reported_ms).or(confirmed_ms).or(self.offset_ms);
-        (self.median_ms, self.offset_ms) = (median_ms, offset_ms);
+        self.median_ms = median_ms;
+        self.offset_ms = offset_ms;
 
         self.startup = match self.startup {
             _ if offset_ms.is_some() || has_majority && all_agree => Startup::Done,

@@ -128,7 +128,8 @@ fn ping_is_due(detector: &Detector<'_>, table: &NodeTable, peer: &Peer) -> bool 
         return ago(peer.last_ping_ms) >= every_ms;
     }
     let Some(answered_ms) = peer.answered_ms else { return true };
-    let (quarter_ms, longest_ms) = (detector.timeout_ms / 4, detector.timeout_ms / 2);
+    let quarter_ms = detector.timeout_ms / 4;
+    let longest_ms = detector.timeout_ms / 2;
     if peer.votes && ago(answered_ms) >= quarter_ms {
         return true; // Only answers show that a majority of voters is there, not reports by others.
     }

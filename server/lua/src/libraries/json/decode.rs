@@ -193,7 +193,8 @@ impl Reader<'_> {
         /// Stands in `next_indexes` for an object. The name of its next field is on Lua's stack.
         const OBJECT: i32 = 0;
         // For each open list, the index of its next element.
-        let (mut next_indexes, mut depth) = ([OBJECT; DEPTH_MAX], 0);
+        let mut next_indexes = [OBJECT; DEPTH_MAX];
+        let mut depth = 0;
         let (mut token, mut position) = self.next();
         'values: loop {
             match token {

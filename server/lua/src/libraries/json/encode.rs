@@ -94,7 +94,8 @@ impl Writer<'_, '_> {
             return fail_at_own_limit(&format!("Cannot serialise, excessive nesting ({depth})"));
         }
         // Each element is followed by a comma, and the closing bracket replaces the last one.
-        let (call, length) = (self.call, self.length(table)?);
+        let call = self.call;
+        let length = self.length(table)?;
         self.out.push(if length.is_some() { b'[' } else { b'{' });
         match length {
             Some(length) => call.elements(table, length, |element| self.element(element, depth))?,
@@ -130,7 +131,8 @@ impl Writer<'_, '_> {
     /// The length of a table that is a list. Some of its elements may be missing. `None` for other tables,
     /// and for an empty one.
     fn length(&self, table: Table<'_>) -> Outcome<Option<i32>> {
-        let (mut count, mut highest) = (0, None);
+        let mut count = 0;
+        let mut highest = None;
         self.call.pairs(table, |key, _| {
             // As in Redis, a key that does not fit in an `int`, such as a time in milliseconds, makes the
             // table a JSON object.

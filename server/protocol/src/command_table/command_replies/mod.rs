@@ -66,7 +66,8 @@ fn info_of(reply: &mut ReplyWriter<'_>, specs: impl ExactSizeIterator<Item = Opt
 }
 
 fn docs_of(reply: &mut ReplyWriter<'_>, names: &[&[u8]]) {
-    let (start, mut count) = (reply.begin_aggregate(), 0);
+    let start = reply.begin_aggregate();
+    let mut count = 0;
     let specs: Vec<&'static CommandSpec> = match names {
         [] => CommandId::all().map(CommandId::spec).collect(),
         names => names.iter().filter_map(|name| named(name)).collect(),
@@ -116,7 +117,8 @@ pub fn list(reply: &mut ReplyWriter<'_>, filter: Filter<'_>) {
         Filter::Pattern(pattern) => glob::matches_ignoring_case(pattern, spec.name.as_bytes()),
         Filter::Module => false,
     };
-    let (start, mut count) = (reply.begin_aggregate(), 0);
+    let start = reply.begin_aggregate();
+    let mut count = 0;
     for spec in CommandId::all().flat_map(|id| std::iter::once(id.spec()).chain(id.spec().subcommands)) {
         if wanted(spec) {
             reply.bulk(spec.name.as_bytes());
