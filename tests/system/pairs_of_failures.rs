@@ -140,7 +140,11 @@ fn write(nodes: &[SocketAddr], key: &str, deadline: Instant) -> Option<Instant> 
 /// Ends the failures, and gives each shard its first master back.
 fn repair(cluster: &mut ClusterUnderTest, network: &Network, pair: [Failure; 2], shards: &[[usize; 2]]) {
     for node in (0..NODES).filter(|node| pair.iter().any(|failure| failure.takes(*node))) {
-        if pair.contains(&Silent(node)) { cluster.resume(node) } else { drop(cluster.nodes[node].wait()) }
+        if pair.contains(&Silent(node)) {
+            cluster.resume(node);
+        } else {
+            cluster.nodes[node].wait();
+        }
     }
     network.end_all_faults().expect("the network can be repaired");
     cluster.restart_all();

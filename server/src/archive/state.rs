@@ -124,9 +124,9 @@ impl Report {
             Health::Forked
         } else if self.verdict.damage.is_some() || self.verdict.is_reuploading {
             Health::Damaged
-        } else if !self.verdict.absent.is_empty() && (self.is_replica || timeline.is_some()) {
-            Health::Unshared
-        } else if self.verdict.other_key.is_some() {
+        } else if !self.verdict.absent.is_empty() && (self.is_replica || timeline.is_some())
+            || self.verdict.other_key.is_some()
+        {
             Health::Unshared
         } else {
             Health::Ok

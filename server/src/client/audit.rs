@@ -189,7 +189,7 @@ impl RefusalLog {
     pub fn add(&self, client: SocketAddr, user: &str, why: &str, now_ms: u64) {
         let mut period = self.period.lock();
         let present = period.get_or_insert(Period { began_ms: now_ms, count: 0, last_client: client });
-        present.count = present.count + 1;
+        present.count += 1;
         present.last_client = client;
         let has_line = present.count <= REFUSAL_LINES_MAX;
         drop(period);

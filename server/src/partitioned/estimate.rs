@@ -106,9 +106,9 @@ fn locate<'a>(curves: &[Curve<'_>], place: Scored<'a>, down: bool, by_score: boo
     let mut unknown = 0.0;
     for curve in curves {
         let found = curve.locate(place, down, by_score);
-        expected = expected + found.0;
-        variance = variance + found.1;
-        unknown = unknown + found.2;
+        expected += found.0;
+        variance += found.1;
+        unknown += found.2;
     }
     Beginning { place, expected, margin: unknown + DEVIATIONS * f64::sqrt(variance) }
 }

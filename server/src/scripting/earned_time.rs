@@ -156,8 +156,8 @@ impl Ledger {
         };
         if call.surveys_keys() {
             let paid = touched(seen).min(slots.key_count().saturating_sub(*surveyed));
-            *surveyed = *surveyed + paid;
-            *earned = *earned + paid;
+            *surveyed += paid;
+            *earned += paid;
         }
         for (key, &before) in call.keys().zip(&*sizes) {
             let after = if writes { units_of_key(data, key) } else { before };

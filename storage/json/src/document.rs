@@ -194,7 +194,7 @@ fn read_parts(text: &str, start: usize, bytes_min: usize) -> (usize, Option<Vec<
             parts.push(Part { name: Some(name.into()), json, number: 0, first: 0, count: 1 });
         } else {
             run.end = end;
-            count = count + 1;
+            count += 1;
         }
         at = end + usize::from(text[end..].starts_with(','));
     }

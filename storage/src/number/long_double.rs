@@ -144,8 +144,8 @@ fn round(number: u128, exponent: i32, inexact: bool) -> Magnitude {
         (kept + u128::from(up), exponent + excess)
     };
     if mantissa >> 64 != 0 {
-        mantissa = mantissa >> 1;
-        exponent = exponent + 1;
+        mantissa >>= 1;
+        exponent += 1;
     }
     match u64::try_from(mantissa) {
         Ok(0) => ZERO,

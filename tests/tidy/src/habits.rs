@@ -76,6 +76,19 @@ pub fn wide_comments(sources: &[Source]) -> Vec<Finding> {
     findings
 }
 
+/// `match () { () if … }`, which is an `if` in disguise. clippy finds a `match` on a `bool`, but not this.
+pub fn matches_on_unit(sources: &[Source]) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for source in sources {
+        for tokens in source.tokens.windows(4) {
+            if tokens.iter().map(|token| token.text).eq(["match", "(", ")", "{"]) {
+                findings.push(Finding::new(&source.path, tokens[0].line, "write `if` and `else if` instead"));
+            }
+        }
+    }
+    findings
+}
+
 /// Rust files that have more lines than [`LINES_MAX`].
 pub fn long_files(files: &Files) -> Vec<Finding> {
     let text = "the file is too long to be understood: divide it by what its parts are for";
@@ -98,6 +111,7 @@ fn heads_reasons_and_proofs_are_missed() {
     assert_eq!(lines(files_without_a_head, "/// A.\nfn f() {}"), [1]);
     let lints = "#[allow(dead_code, reason = \"a\")]\n#[expect(dead_code)] // reason\nfn f() { a.expect(\"b\") }\n#![allow(a)]";
     assert_eq!(lines(lints_without_a_reason, lints), [2, 4]);
+    assert_eq!(lines(matches_on_unit, "match (a) {}\nmatch () {}"), [2]);
     let wide = "// a".to_owned() + &" a".repeat(54);
     let comments = format!("{wide}\n//! | {wide}\n//! ```\n{wide}\n//! ```\n{wide}\n// a");
     assert_eq!(lines(wide_comments, comments.leak()), [1, 6]);

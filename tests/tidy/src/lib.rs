@@ -150,6 +150,11 @@ fn no_decision_depends_on_the_wording_of_a_message() {
 }
 
 #[test]
+fn no_match_stands_in_for_an_if() {
+    expect_none(&habits::matches_on_unit(&SOURCES));
+}
+
+#[test]
 fn no_file_is_too_long() {
     expect_none(&habits::long_files(&FILES));
 }

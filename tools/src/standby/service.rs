@@ -380,7 +380,7 @@ impl Service {
                 Err(error) => error,
             },
         };
-        *failed = *failed + 1;
+        *failed += 1;
         *due = Instant::now() + ATTEMPT_PAUSE;
         let is_last = is_late || *failed >= ATTEMPTS;
         print_line(format!("not switched: {error:#}"));

@@ -354,7 +354,7 @@ fn write(
             let mut request = Vec::with_capacity(bytes.len() + 64);
             write_request(&mut request, &[&b"HF.STANDBY"[..], name, number.to_string().as_bytes(), bytes]);
             client.send(&request)?;
-            number = number + 1;
+            number += 1;
             due = Instant::now() + HEARTBEAT;
         }
         let mut differing = Vec::new();

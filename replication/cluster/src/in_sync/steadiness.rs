@@ -73,7 +73,7 @@ impl Drops {
     pub fn note(&mut self, node: NodeId, now_ms: u64) {
         self.0.retain(|_, (_, last_ms)| now_ms.saturating_sub(*last_ms) < DROPS_MS);
         let (count, last_ms) = self.0.entry(node).or_default();
-        *count = *count + 1;
+        *count += 1;
         *last_ms = now_ms;
     }
 

@@ -96,9 +96,7 @@ enum FollowError {
     Peer(PeerError),
     #[error(transparent)]
     Fenced(#[from] Fenced),
-    #[error(
-        "the log cannot be truncated at LSN {0}, because slot images contain later changes: a full copy is needed"
-    )]
+    #[error("the log cannot be truncated at LSN {0}, because slot images are newer: a full copy is needed")]
     CannotTruncate(Lsn),
     #[error("the master's records could not be written: {0}")]
     Append(AppendError),

@@ -92,8 +92,8 @@ pub fn raise(bytes: &mut Vec<u8>, start: usize, index: usize, rank: u8, bytes_ma
             break run;
         }
         previous = offset;
-        offset = offset + run.bytes;
-        first = first + run.registers;
+        offset += run.bytes;
+        first += run.registers;
     };
     if run.rank >= rank {
         return Raised::WasHigher;

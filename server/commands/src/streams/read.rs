@@ -351,7 +351,7 @@ fn read_new(
             Some(_) => reply_with_history(reply, &entry, 0, 0),
             None => reply_entry(reply, &entry),
         }
-        new = new + 1;
+        new += 1;
         upto = Some(entry.id);
     }
     let shown = claimed.len() + new;

@@ -146,8 +146,8 @@ impl Table {
         let mut j = self.width - 1;
         while i > 0 && j > 0 {
             if a[i - 1] == b[j - 1] {
-                i = i - 1;
-                j = j - 1;
+                i -= 1;
+                j -= 1;
                 match ranges.last_mut() {
                     Some(range) if (range.a, range.b) == (i + 1, j + 1) => {
                         (range.a, range.b, range.length) = (i, j, range.length + 1);

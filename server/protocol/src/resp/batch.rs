@@ -79,7 +79,7 @@ impl<'b> Batch<'b> {
     pub fn next_request(&mut self) -> Option<(Arguments<'_>, usize)> {
         let &RequestEnd { args_end, length } = self.requests[..self.count].get(self.next)?;
         let args = &self.args[self.next_arg..args_end];
-        self.next = self.next + 1;
+        self.next += 1;
         self.next_arg = args_end;
         Some((args, length))
     }

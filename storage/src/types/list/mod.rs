@@ -566,7 +566,7 @@ impl Nodes {
             // The insertion point is between two nodes now. The element goes to the second, or to a node of
             // its own if that is full.
             if place > 0 {
-                node = node + 1;
+                node += 1;
                 place = 0;
             }
             if is_full(&self.nodes[node].packed, item) {
