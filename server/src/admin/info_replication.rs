@@ -127,6 +127,7 @@ pub fn culprit_name(culprit: Culprit) -> &'static str {
         Culprit::OwnLink => "own_link",
         Culprit::PathToVoters => "path_to_voters",
         Culprit::FullLink => "full_link",
+        Culprit::Backlog => "backlog",
         Culprit::Replica(_) => "replica",
     }
 }
@@ -143,6 +144,7 @@ pub fn slow_writes_problem(node: &Node) -> Option<(String, String)> {
             "no replica answers, and large packets do not pass between it and the other voters".to_owned()
         }
         Culprit::FullLink => "its replies, a full copy or a slot migration fill its network link".to_owned(),
+        Culprit::Backlog => "large values or migrating slots take long to reach its replicas".to_owned(),
         Culprit::Replica(replica) => {
             let view = cluster.view();
             let address = &view.node(replica)?.record.address;

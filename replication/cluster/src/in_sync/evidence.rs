@@ -35,6 +35,9 @@ pub struct ReplicaDelay {
     pub stalled_ms: u64,
     /// The total time of its slow acknowledgements within [`super::pauses::WINDOW_MS`].
     pub waited_ms: u64,
+    /// The same total, including the acknowledgements that were slow only because of a large backlog. Those
+    /// are not the replica's fault, but writes have waited for them.
+    pub waited_with_backlog_ms: u64,
 }
 
 /// What has held up this node's writes and acknowledgements.

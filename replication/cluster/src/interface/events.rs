@@ -28,6 +28,9 @@ pub enum Culprit {
     PathToVoters,
     /// The master's replies or full copies fill its link. Another master would have the same load.
     FullLink,
+    /// Large values or migrating slots take long to reach the replicas, and the other writes wait behind
+    /// them.
+    Backlog,
     /// This replica, or the link to it.
     Replica(NodeId),
 }
@@ -42,7 +45,12 @@ impl Culprit {
             Self::PathToVoters => {
                 "the network of this machine and of the other voters, and start the replica. To continue with one copy instead: CONFIG SET last-replica-wait 0"
             }
-            Self::FullLink => "which clients fetch large replies, with COMMANDLOG GET 10 large-reply",
+            Self::FullLink => {
+                "whether slots are migrating, and which clients fetch large replies: COMMANDLOG GET 10 large-reply"
+            }
+            Self::Backlog => {
+                "whether slots are migrating, and which clients write large values: COMMANDLOG GET 10 large-request"
+            }
             Self::Replica(_) => "that replica's processor, disk and network",
         }
     }

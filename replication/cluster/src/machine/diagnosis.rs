@@ -261,6 +261,8 @@ impl Cluster {
         let Diagnosis { delays, echoes, link_load, .. } = &self.diagnosis;
         let waits = delays.replicas.iter().map(|delay| (delay.waited_ms + delay.stalled_ms, delay.node));
         let (replica_ms, slowest) = waits.max().unwrap_or((0, self.me));
+        let with_backlog_ms =
+            delays.replicas.iter().map(|delay| delay.waited_with_backlog_ms).max().unwrap_or(0);
         let congested_ms = link_load.congested_ms(now_ms);
         let is_link_full = echoes.are_crowded_out(now_ms) && delays.all_waited_ms() > FREQUENT_MS;
         let culprit = if let Some(culprit) = self.own_fault(now_ms) {
@@ -269,10 +271,12 @@ impl Cluster {
             Culprit::FullLink
         } else if replica_ms > MOSTLY_MS {
             Culprit::Replica(slowest)
+        } else if with_backlog_ms > MOSTLY_MS {
+            Culprit::Backlog
         } else {
             return None;
         };
-        let waited_ms = replica_ms.max(congested_ms).max(self.stalls.total_ms(now_ms));
+        let waited_ms = replica_ms.max(with_backlog_ms).max(congested_ms).max(self.stalls.total_ms(now_ms));
         Some(SlowWrites { culprit, percent: (100 * waited_ms / WINDOW_MS).min(100) })
     }
 }

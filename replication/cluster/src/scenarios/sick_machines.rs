@@ -31,7 +31,12 @@ fn on_three_machines(replicas: u8, level: FormatLevel) -> World {
 /// Lets the log stream of master 1 report this of each replica.
 fn delay_replicas(w: &mut World, stalled_ms: u64, waited_ms: u64) {
     let replicas = w.registry(1).shards[&shard_id(1)].replicas.clone();
-    let delays = replicas.into_iter().map(|node| ReplicaDelay { node, stalled_ms, waited_ms });
+    let delays = replicas.into_iter().map(|node| ReplicaDelay {
+        node,
+        stalled_ms,
+        waited_ms,
+        waited_with_backlog_ms: waited_ms,
+    });
     w.nodes.get_mut(&node_id(1)).unwrap().delays.replicas = delays.collect();
 }
 
@@ -127,6 +132,16 @@ fn a_master_without_a_living_replica_does_not_claim_that_lost_echoes_are_its_own
     delay_replicas(&mut w, 3000, 0);
     w.run(2000);
     assert_eq!(w.core(1).slow_writes(w.now_ms).map(|slow| slow.culprit), Some(Culprit::PathToVoters));
+}
+
+#[test]
+fn waits_that_a_backlog_explains_are_reported_but_no_machine_is_blamed() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    delay_replicas(&mut w, 0, 0);
+    w.nodes.get_mut(&node_id(1)).unwrap().delays.replicas[0].waited_with_backlog_ms = 15_000;
+    w.run(5000);
+    assert_eq!((blame_of_replica_4(&w), w.master_of(1, 2)), (Blame::Unproven, 1));
+    assert_eq!(w.core(1).slow_writes(w.now_ms).map(|slow| slow.culprit), Some(Culprit::Backlog));
 }
 
 #[test]

@@ -26,6 +26,7 @@ impl Replicas {
                 0
             },
             waited_ms: replica.delays.waits.total_ms(now_ms),
+            waited_with_backlog_ms: replica.delays.waits_with_backlog.total_ms(now_ms),
         };
         in_sync.map(delay).collect()
     }

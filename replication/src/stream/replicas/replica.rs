@@ -35,6 +35,8 @@ pub(super) struct Delays {
     advanced_ms: u64,
     /// Its slow acknowledgements. Those of a shard's only replica count only if writes have waited for them.
     pub waits: Pauses,
+    /// Like `waits`, but a backlog excuses no acknowledgement.
+    pub waits_with_backlog: Pauses,
     /// When its last slow acknowledgement or pong came, whether writes waited for it or not.
     pub slow_at_ms: u64,
     /// It was dropped for being slow again and again, and has not returned to the in-sync set since.
@@ -116,15 +118,22 @@ impl Replica {
         Ack { written_lsn: self.counted, durable_lsn: self.progress.durable }
     }
 
-    fn slow_after_ms(&self, tolerated_ms: u64) -> u64 {
-        slow_after_ms(self.pace.shortest_trip_ms().unwrap_or(0), self.delays.owed_bytes, tolerated_ms)
+    /// How long a healthy replica may take to acknowledge `owed_bytes`.
+    fn slow_after_ms(&self, owed_bytes: u64, tolerated_ms: u64) -> u64 {
+        slow_after_ms(self.pace.shortest_trip_ms().unwrap_or(0), owed_bytes, tolerated_ms)
             .saturating_add(self.delays.sync_allowance_ms)
     }
 
     /// Notes that an outstanding acknowledgement has come after `took_ms`. `does_count`: whether a slow one
     /// is added to [`Delays::waits`].
     pub fn note_ack_time(&mut self, now_ms: u64, took_ms: u64, tolerated_ms: u64, does_count: bool) {
-        if took_ms > self.slow_after_ms(tolerated_ms) {
+        if took_ms <= self.slow_after_ms(0, tolerated_ms) {
+            return;
+        }
+        if does_count {
+            self.delays.waits_with_backlog.note(now_ms, took_ms);
+        }
+        if took_ms > self.slow_after_ms(self.delays.owed_bytes, tolerated_ms) {
             self.delays.slow_at_ms = now_ms;
             if does_count {
                 self.delays.waits.note(now_ms, took_ms);
@@ -135,9 +144,7 @@ impl Replica {
     /// Whether the replica has made no progress for too long. A backlog explains a late acknowledgement, but
     /// not a lack of progress. `tolerated_ms` is `slow-replica-wait`.
     pub fn is_stalled(&self, now_ms: u64, tolerated_ms: u64) -> bool {
-        let usual_ms = self.pace.shortest_trip_ms().unwrap_or(0);
-        self.stalled_ms(now_ms).saturating_sub(self.delays.sync_allowance_ms)
-            > slow_after_ms(usual_ms, 0, tolerated_ms)
+        self.stalled_ms(now_ms) > self.slow_after_ms(0, tolerated_ms)
     }
 
     /// Notes an acknowledged position.
@@ -228,5 +235,14 @@ mod tests {
         replica.delays.sync_allowance_ms = 2 * 130;
         replica.note_ack_time(2000, 400, 50, true);
         assert_eq!(replica.delays.slow_at_ms, 1000);
+    }
+
+    #[test]
+    fn a_backlog_excuses_the_replica_but_the_wait_is_still_counted() {
+        let mut replica = Replica::away(0);
+        replica.begin_to_owe(Lsn(1 << 20), 0);
+        replica.note_ack_time(400, 400, 50, true);
+        assert_eq!(replica.delays.waits.total_ms(400), 0);
+        assert_eq!(replica.delays.waits_with_backlog.total_ms(400), 400);
     }
 }

@@ -75,7 +75,7 @@ fn a_command_that_fails_for_one_value_changes_none() {
         ("JSON.ARRINSERT d $.a[*] 1 0", "out of bounds"),
         ("JSON.MSET d $.x 1 text $ 1", "WRONGTYPE"),
         ("JSON.MSET d $.x 1 d $.y.z 1", "does not exist"),
-        ("JSON.MERGE d $..o {\"o\":null}", "within"),
+        ("JSON.MERGE d $..o {\"o\":null}", "nested in it"),
         ("JSON.SET d $ {", "EOF"),
         ("JSON.SET d $[ 1", "offset"),
         ("JSON.DEL d $.n[?(@.a+1==2)]", "offset"),

@@ -338,6 +338,7 @@ fn replicas(all: &mut Families, view: &View, cluster: &Handle, write_ack: WriteA
         Culprit::OwnLink,
         Culprit::PathToVoters,
         Culprit::FullLink,
+        Culprit::Backlog,
         Culprit::Replica(view.routes.me),
     ];
     for cause in culprits.map(culprit_name) {
