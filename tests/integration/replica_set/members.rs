@@ -139,7 +139,7 @@ fn create_forms_a_replica_set_around_the_member_with_data_and_members_are_replac
     set.nodes[1].add_options(&["--replica-set", "other"]);
     set.restart(1);
     write(&set, 1, 1);
-    assert_has(&set.nodes[1].log(), &["had `replica-set main`, and has `replica-set other`"]);
+    assert_has(&set.nodes[1].log(), &["from `replica-set main` to `replica-set other`"]);
     assert_eq!(key_count(&set, 1), 4);
 }
 
