@@ -410,6 +410,9 @@ fn members_that_were_chosen_to_collide_are_read_by_a_script_or_end_only_the_scri
     client.call(&[&[b"SADD".to_vec(), b"tags".to_vec()], &members[..]].concat());
     let mut eval = |script: &str| client.call(&["EVAL", &format!("{script} return redis.call('ping')"), "0"]);
     assert!(eval("redis.call('smembers', 'tags')").is_pong());
+    // A fast processor reaches the limit on colliding keys within a second, and the time limit must come
+    // first.
+    assert_eq!(node.say("CONFIG SET busy-reply-threshold 300"), "OK");
     // As keys of a table they do collide. To the end, each of these would take minutes.
     for script in [
         "redis.setresp(3) redis.call('smembers', 'tags')",
