@@ -130,9 +130,9 @@ impl Simulation {
     pub fn write_all(&mut self, keys: impl Iterator<Item = String>, within: Duration) -> bool {
         // A write may wait for four syncs: one in progress and its own, both at the master and at a replica.
         let timeout = TIMEOUT + 4 * (self.conditions.sync + self.conditions.round_trip);
-        // No member of a replica set redirects, so a client that tries them at random could spend all its
-        // time at one that never answers.
-        let is_asked = |node: &usize| !(self.layout.is_replica_set() && self.world.has_hung_workers(*node));
+        // A client that picks nodes at random could spend all its time at one that never answers. If that
+        // node is still a master, the others redirect or forward to it.
+        let is_asked = |node: &usize| !self.world.has_hung_workers(*node);
         let addresses =
             Vec::from_iter((0..self.nodes.len()).filter(is_asked).map(|node| self.nodes[node].address()));
         let mut clients = Vec::new();
