@@ -44,7 +44,7 @@ pub fn client(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         (b"capa", capabilities) => {
             // Unknown capabilities are ignored, so that a newer client can announce all of its own.
             if capabilities.iter().any(|word| word.eq_ignore_ascii_case(b"redirect")) {
-                context.session.info.follows_redirects.store(true, Relaxed);
+                context.session.info.options.follows_redirects.store(true, Relaxed);
             }
             context.call.reply.ok();
         }
@@ -56,12 +56,12 @@ pub fn client(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             context.call.reply.ok();
         }
         (b"no-evict", [switch]) => {
-            context.session.info.no_evict.store(on_or_off(switch)?, Relaxed);
+            context.session.info.options.no_evict.store(on_or_off(switch)?, Relaxed);
             context.call.reply.ok();
         }
         (b"no-touch", [switch]) => {
             context.session.no_touch = on_or_off(switch)?;
-            context.session.info.no_touch.store(context.session.no_touch, Relaxed);
+            context.session.info.options.no_touch.store(context.session.no_touch, Relaxed);
             context.call.reply.ok();
         }
         (b"unblock", [id, how @ ..]) => unblock(context, id, how)?,
@@ -88,8 +88,9 @@ fn unblock(context: &mut NodeContext<'_, '_, '_>, id: &[u8], how: &[&[u8]]) -> C
         _ => return Err(CommandError::Syntax),
     };
     let client = u64::try_from(id).ok().and_then(|id| context.node.clients.get(id));
-    let has_ended_replica_wait = client.as_ref().is_some_and(|client| client.replica_wait.end(with_error));
-    let blocked = client.and_then(|client| client.blocked.lock().clone());
+    let has_ended_replica_wait =
+        client.as_ref().is_some_and(|client| client.wait.for_replicas.end(with_error));
+    let blocked = client.and_then(|client| client.wait.blocked.lock().clone());
     let error = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
     let is_ended =
         blocked.is_some_and(
@@ -135,8 +136,8 @@ fn set_info(context: &mut NodeContext<'_, '_, '_>, attribute: &[u8], value: &[u8
         return Err(CommandError::Text(text.into()));
     }
     match shown.as_str() {
-        "lib-name" => context.session.info.library_name.set(value),
-        "lib-ver" => context.session.info.library_version.set(value),
+        "lib-name" => context.session.info.library.name.set(value),
+        "lib-ver" => context.session.info.library.version.set(value),
         _ => {
             let text = format!("ERR Unrecognized option '{}'", String::from_utf8_lossy(attribute));
             return Err(CommandError::Text(text.into()));

@@ -117,8 +117,8 @@ fn condition<'a>(option: &str, value: &'a [u8], node: &Node) -> CommandResult<Co
         "LADDR" => Box::new(move |client, _| client.local_address.to_string().as_bytes() == value),
         "IP" => Box::new(move |client, _| client.address.ip().to_string().as_bytes() == value),
         "NAME" => Box::new(move |client, _| is_named(&client.name.get())),
-        "LIB-NAME" => Box::new(move |client, _| is_named(&client.library_name.get())),
-        "LIB-VER" => Box::new(move |client, _| is_named(&client.library_version.get())),
+        "LIB-NAME" => Box::new(move |client, _| is_named(&client.library.name.get())),
+        "LIB-VER" => Box::new(move |client, _| is_named(&client.library.version.get())),
         "FLAGS" => {
             let has_all = letters(FLAGS, "flags")?;
             Box::new(move |client, _| has_all(&client.flags()))
@@ -133,7 +133,7 @@ fn condition<'a>(option: &str, value: &'a [u8], node: &Node) -> CommandResult<Co
             if !(0..=last).contains(&number) {
                 return Err(error(&format!("{option} number should be between 0 and {last}")));
             }
-            Box::new(move |client, _| i64::from(client.database.load(Relaxed)) == number)
+            Box::new(move |client, _| i64::from(client.options.database.load(Relaxed)) == number)
         }
         _ => return Err(CommandError::Syntax),
     };

@@ -171,9 +171,9 @@ fn clients(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
     };
     let count =
         |is: fn(&crate::client::clients::ClientInfo) -> bool| all.iter().filter(|client| is(client)).count();
-    let watching = count(|client| client.watched.load(Relaxed) > 0);
+    let watching = count(|client| client.transaction.watched.load(Relaxed) > 0);
     let nothing = WatcherSurvey::default();
-    let keys = if watching + count(|client| client.blocked.lock().is_some()) > 0 {
+    let keys = if watching + count(|client| client.wait.blocked.lock().is_some()) > 0 {
         &survey.watchers
     } else {
         &nothing
@@ -182,9 +182,9 @@ fn clients(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
         "connected_clients": all.len(),
         "cluster_connections": node.cluster.as_ref().map_or(0, |cluster| cluster.link_count()),
         "maxclients": node.config.snapshot().maxclients,
-        "client_recent_max_input_buffer": largest(|client| client.query_buffer_bytes.load(Relaxed)),
-        "client_recent_max_output_buffer": largest(|client| client.output_buffer_bytes.load(Relaxed)),
-        "blocked_clients": count(|client| client.is_waiting.load(Relaxed)),
+        "client_recent_max_input_buffer": largest(|client| client.memory.query_buffer_bytes.load(Relaxed)),
+        "client_recent_max_output_buffer": largest(|client| client.memory.output_buffer_bytes.load(Relaxed)),
+        "blocked_clients": count(|client| client.wait.is_waiting.load(Relaxed)),
         "tracking_clients": node.tracking.sizes().clients,
         "pubsub_clients": count(|client| client.subscription_counts.iter().any(|count| count.load(Relaxed) > 0)),
         "watching_clients": watching,
@@ -646,7 +646,7 @@ fn cluster(node: &Node, text: &mut String) {
                 ServiceTarget::Waiting => "waiting",
                 ServiceTarget::To(..) => "open",
             },
-            "forwarded_clients": clients.iter().filter(|client| client.is_forwarded.load(Relaxed)).count(),
+            "forwarded_clients": clients.iter().filter(|client| client.service.is_forwarded.load(Relaxed)).count(),
         );
         let works = node.service.master_path.lock().works(platform::monotonic_ms());
         line(text, format_args!("{}:{}", MasterPath::FIELD, u8::from(works)));

@@ -90,7 +90,7 @@ pub fn tracking(context: &mut NodeContext<'_, '_, '_>) -> CommandResult {
     let mut prefixes: Vec<Box<[u8]>> = known.into_iter().chain(prefixes).collect();
     prefixes.sort_unstable();
     if let Some(target) = &redirect {
-        target.is_redirect_target.store(true, std::sync::atomic::Ordering::Relaxed);
+        target.tracking.is_redirect_target.store(true, std::sync::atomic::Ordering::Relaxed);
     }
     node.tracking.start(Tracker {
         client: client.clone(),

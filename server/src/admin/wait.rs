@@ -138,11 +138,11 @@ async fn wait_until_enough<R>(
     let log = node.store.log();
     let history_version = log.positions().history_version();
     let mut pauses = Pauses::default();
-    client.replica_wait.begin();
+    client.wait.for_replicas.begin();
     let result = loop {
         let (reached, is_enough) = look();
         let is_over = deadline.is_some_and(|deadline| platform::monotonic_us() >= deadline);
-        match client.replica_wait.is_ended() {
+        match client.wait.for_replicas.is_ended() {
             Some(true) => {
                 break Err(CommandError::Text("UNBLOCKED client unblocked via CLIENT UNBLOCK".into()));
             }
@@ -170,7 +170,7 @@ async fn wait_until_enough<R>(
             None => pause.await,
         }
     };
-    client.replica_wait.done();
+    client.wait.for_replicas.done();
     result
 }
 

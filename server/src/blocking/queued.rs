@@ -238,7 +238,7 @@ impl BlockedRequest {
         let database = data.database();
         let popped = (delivery::is_pop(id) && session.reply_mode == ReplyMode::On).then(Popped::default);
         if matches!(id, CommandId::Blpop | CommandId::Brpop | CommandId::Blmpop) {
-            *client.awaited_pop.lock() = Some(arguments.clone());
+            *client.wait.awaited_pop.lock() = Some(arguments.clone());
         }
         let entry: QueuedClientRef = Arc::new(QueueEntry {
             node: node.clone(),
@@ -255,7 +255,7 @@ impl BlockedRequest {
             popped: popped.clone(),
         });
         keys.iter().for_each(|key| data.enqueue_client(key, queue_position.number, &entry));
-        *client.blocked.lock() = Some(blocked.clone());
+        *client.wait.blocked.lock() = Some(blocked.clone());
         node.stats.blocked_with_timeout.add(queue_position.deadline_ms.is_some().into());
         Ok(Box::new(Self {
             node,
@@ -334,8 +334,8 @@ async fn role_changed(roles: Option<&mut Receiver<()>>) -> bool {
 impl Drop for BlockedRequest {
     fn drop(&mut self) {
         self.blocked.leave();
-        *self.client.blocked.lock() = None;
-        *self.client.awaited_pop.lock() = None;
+        *self.client.wait.blocked.lock() = None;
+        *self.client.wait.awaited_pop.lock() = None;
         self.node.stats.blocked_with_timeout.subtract(self.queue_position.deadline_ms.is_some().into());
         let slots = self.node.store.slots();
         self.keys.iter().for_each(|key| slots.dequeue_client(self.database, key, self.queue_position.number));

@@ -20,16 +20,16 @@ pub struct CallingClient {
 /// `capa` come last.
 pub fn describe(client: &ClientInfo, now_ms: u64, caller: &CallingClient) -> String {
     let mut command = client.last_command();
-    let mut request_bytes = client.query_buffer_bytes.load(Relaxed);
+    let mut request_bytes = client.memory.query_buffer_bytes.load(Relaxed);
     if client.id == caller.id {
         command = caller.command;
         request_bytes = caller.request_bytes;
     }
     let mut line = String::new();
     let seconds_since = |then_ms: u64| now_ms.saturating_sub(then_ms) / 1000;
-    let queued = client.queued.load(Relaxed);
+    let queued = client.transaction.queued.load(Relaxed);
     let flags = client.flags();
-    let output = client.output_buffer_bytes.load(Relaxed);
+    let output = client.memory.output_buffer_bytes.load(Relaxed);
     write!(
         line,
         "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={flags} db={} sub={} psub={} ssub={} multi={} qbuf={} \
@@ -41,20 +41,20 @@ pub fn describe(client: &ClientInfo, now_ms: u64, caller: &CallingClient) -> Str
         String::from_utf8_lossy(&client.name.get()),
         seconds_since(client.connected_at_ms),
         seconds_since(client.last_command_at_ms.load(Relaxed)),
-        client.database.load(Relaxed),
+        client.options.database.load(Relaxed),
         client.subscription_counts[SubscriptionKind::Channel as usize].load(Relaxed),
         client.subscription_counts[SubscriptionKind::Pattern as usize].load(Relaxed),
         client.subscription_counts[SubscriptionKind::ShardChannel as usize].load(Relaxed),
         queued as i64 - 1,
         request_bytes,
-        client.queued_bytes.load(Relaxed),
+        client.memory.queued_bytes.load(Relaxed),
         client.memory_bytes(),
         command,
         client.user.get(),
-        if client.resp3.load(Relaxed) { 3 } else { 2 },
-        String::from_utf8_lossy(&client.library_name.get()),
-        String::from_utf8_lossy(&client.library_version.get()),
-        client.watched.load(Relaxed),
+        if client.options.resp3.load(Relaxed) { 3 } else { 2 },
+        String::from_utf8_lossy(&client.library.name.get()),
+        String::from_utf8_lossy(&client.library.version.get()),
+        client.transaction.watched.load(Relaxed),
         client.capabilities(),
     )
     .expect("writing to a String cannot fail");

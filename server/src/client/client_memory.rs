@@ -86,7 +86,7 @@ fn close_largest(clients: &Clients, limit: u64) {
     let evicted = &clients.evicted;
     let mut clients = clients.all();
     let mut bytes: u64 = clients.iter().map(|client| client.memory_bytes() as u64).sum();
-    clients.retain(|client| !client.no_evict.load(Relaxed));
+    clients.retain(|client| !client.options.no_evict.load(Relaxed));
     clients.sort_by_cached_key(|client| Reverse(client.memory_bytes()));
     for client in clients {
         let own_bytes = client.memory_bytes();

@@ -73,26 +73,89 @@ pub struct ClientInfo {
     pub is_logged_in: AtomicBool,
     /// The name of the client's user.
     pub user: Label<str>,
-    /// The name of the client's library (CLIENT SETINFO LIB-NAME).
-    pub library_name: Label<[u8]>,
-    /// The version of the client's library (CLIENT SETINFO LIB-VER).
-    pub library_version: Label<[u8]>,
+    /// The library that the client uses.
+    pub library: ClientLibrary,
     /// The row number of the last command, plus 1. 0 means that no command has run.
     last_command: AtomicUsize,
+    /// What the client has chosen for its connection.
+    pub options: ClientOptions,
+    /// The size of the client's transaction.
+    pub transaction: TransactionSize,
+    /// The memory that the client uses.
+    pub memory: ClientMemory,
+    /// Whether the client is above `client-output-buffer-limit`.
+    pub output_limit: OutputLimitState,
+    /// What the client's current command waits for.
+    pub wait: ClientWait,
+    /// How many channels and patterns the client is subscribed to, by
+    /// [`SubscriptionKind`](crate::client::pubsub::SubscriptionKind).
+    pub subscription_counts: [AtomicUsize; 3],
+    /// Whether the client runs MONITOR.
+    pub is_monitor: AtomicBool,
+    /// Messages from other clients, not yet in its output.
+    pub mail: Mailbox,
+    /// The client's part in CLIENT TRACKING.
+    pub tracking: TrackingFlags,
+    /// The connection is to be closed.
+    pub killed: AtomicBool,
+    /// The client has connected to the `service-port` of this member or of another member.
+    pub is_of_service_port: bool,
+    /// The state that only a client of `service-port` needs.
+    pub service: ServiceFlags,
+    /// The tickets of the client's elements in flight.
+    pub receipts: Receipts,
+    /// The client's socket. It is set once a worker has taken the connection.
+    pub socket: OnceLock<SocketObserver>,
+    /// Wakes the connection's task when `killed` was set, or when the task has something to do with its
+    /// output.
+    pub wake: WakeSignal,
+}
+
+/// The library that a client has named with CLIENT SETINFO.
+#[derive(Debug)]
+pub struct ClientLibrary {
+    /// The name of the client's library (CLIENT SETINFO LIB-NAME).
+    pub name: Label<[u8]>,
+    /// The version of the client's library (CLIENT SETINFO LIB-VER).
+    pub version: Label<[u8]>,
+}
+
+/// What a client has chosen for its connection.
+#[derive(Debug, Default)]
+pub struct ClientOptions {
     /// The selected database (SELECT).
     pub database: AtomicU8,
     /// Whether the client uses RESP3.
     pub resp3: AtomicBool,
+    /// The client is not disconnected when the clients take too much memory (CLIENT NO-EVICT).
+    pub no_evict: AtomicBool,
+    /// The client's reads do not update the access times of keys (CLIENT NO-TOUCH).
+    pub no_touch: AtomicBool,
+    /// The client accepts reads from a replica (READONLY).
+    pub readonly: AtomicBool,
+    /// The client has sent CLIENT CAPA redirect. CLIENT LIST shows this capability, but no node answers with
+    /// REDIRECT.
+    pub follows_redirects: AtomicBool,
+}
+
+/// The size of a client's transaction.
+#[derive(Debug, Default)]
+pub struct TransactionSize {
     /// The number of commands queued since MULTI, plus 1. 0 means that no MULTI is open.
     pub queued: AtomicUsize,
-    /// Memory of the queued commands, in bytes.
-    pub queued_bytes: AtomicUsize,
     /// How many keys the client watches (WATCH).
     pub watched: AtomicUsize,
+}
+
+/// The memory that a client uses, apart from its mailbox.
+#[derive(Debug, Default)]
+pub struct ClientMemory {
     /// Bytes read and not yet parsed.
     pub query_buffer_bytes: AtomicUsize,
     /// Reply bytes not yet sent.
     pub output_buffer_bytes: AtomicUsize,
+    /// Memory of the queued commands, in bytes.
+    pub queued_bytes: AtomicUsize,
     /// Memory of the client's published messages that were not sent to the other nodes yet, in bytes.
     pub unforwarded_bytes: AtomicUsize,
     /// Memory of the names of the client's subscribed channels and patterns, in bytes.
@@ -101,44 +164,46 @@ pub struct ClientInfo {
     pub prefixes_bytes: AtomicUsize,
     /// This client's current contribution to `Clients::memory_bytes`.
     counted_bytes: AtomicUsize,
+}
+
+/// Whether a client is above `client-output-buffer-limit`.
+#[derive(Debug, Default)]
+pub struct OutputLimitState {
     /// When the client's unread output rose above the soft limit (wall clock, ms). 0 means that it is not
     /// above the limit.
     pub over_soft_limit_since_ms: AtomicU64,
+    /// The connection is closed because of `client-output-buffer-limit`.
+    pub is_exceeded: AtomicBool,
+}
+
+/// What a client's current command waits for.
+#[derive(Debug, Default)]
+pub struct ClientWait {
     /// Whether a command of the client is waiting for replicas, for an element, or for the end of a pause.
     pub is_waiting: AtomicBool,
     /// The client's wait for replicas (WAIT), if there is one.
-    pub replica_wait: ReplicaWait,
+    pub for_replicas: ReplicaWait,
     /// The client's wait for an element, while the client is blocked (BLPOP …).
     pub blocked: Mutex<Option<Arc<dyn Unblock>>>,
     /// The client's request, while the client is blocked in a pop from lists.
     pub awaited_pop: Mutex<Option<SharedRequest>>,
-    /// How many channels and patterns the client is subscribed to, by
-    /// [`SubscriptionKind`](crate::client::pubsub::SubscriptionKind).
-    pub subscription_counts: [AtomicUsize; 3],
-    /// Whether the client runs MONITOR.
-    pub is_monitor: AtomicBool,
-    /// Messages from other clients, not yet in its output.
-    pub mail: Mailbox,
-    /// The client is not disconnected when the clients take too much memory (CLIENT NO-EVICT).
-    pub no_evict: AtomicBool,
-    /// The client's reads do not update the access times of keys (CLIENT NO-TOUCH).
-    pub no_touch: AtomicBool,
-    /// The client accepts reads from a replica (READONLY).
-    pub readonly: AtomicBool,
+}
+
+/// A client's part in CLIENT TRACKING.
+#[derive(Debug, Default)]
+pub struct TrackingFlags {
     /// The client keeps a cache (CLIENT TRACKING).
-    pub is_tracking: AtomicBool,
+    pub is_on: AtomicBool,
     /// The client gets invalidations by key prefix (CLIENT TRACKING … BCAST).
     pub is_broadcast: AtomicBool,
-    /// The client has sent CLIENT CAPA redirect. CLIENT LIST shows this capability, but no node answers with
-    /// REDIRECT.
-    pub follows_redirects: AtomicBool,
-    /// The connection is to be closed.
-    pub killed: AtomicBool,
-    /// The connection is closed because of `client-output-buffer-limit`.
-    pub is_over_output_limit: AtomicBool,
-    /// The client has connected to the `service-port` of this member or of another member.
-    pub is_of_service_port: bool,
-    /// For a client of `service-port`: which master hosts its session.
+    /// The client gets another client's invalidations (CLIENT TRACKING … REDIRECT).
+    pub is_redirect_target: AtomicBool,
+}
+
+/// The state of a client of `service-port`, whose session may be on another member of the replica set.
+#[derive(Debug, Default)]
+pub struct ServiceFlags {
+    /// Which master hosts the client's session.
     pub session_epoch: SessionEpoch,
     /// Another member hosts the client's session, and this member forwards the client's bytes.
     pub is_forwarded: AtomicBool,
@@ -155,15 +220,6 @@ pub struct ClientInfo {
     /// The member that the client is connected to is about to close the connection. The client may complete
     /// its transaction; other requests wait.
     pub is_closing: AtomicBool,
-    /// The tickets of the client's elements in flight.
-    pub receipts: Receipts,
-    /// The client gets another client's invalidations (CLIENT TRACKING … REDIRECT).
-    pub is_redirect_target: AtomicBool,
-    /// The client's socket. It is set once a worker has taken the connection.
-    pub socket: OnceLock<SocketObserver>,
-    /// Wakes the connection's task when `killed` was set, or when the task has something to do with its
-    /// output.
-    pub wake: WakeSignal,
 }
 
 impl ClientInfo {
@@ -192,11 +248,11 @@ impl ClientInfo {
     /// Memory of the client's requests, replies and subscriptions, in bytes.
     pub fn memory_bytes(&self) -> usize {
         let parts = [
-            &self.query_buffer_bytes,
-            &self.queued_bytes,
-            &self.output_buffer_bytes,
-            &self.subscriptions_bytes,
-            &self.prefixes_bytes,
+            &self.memory.query_buffer_bytes,
+            &self.memory.queued_bytes,
+            &self.memory.output_buffer_bytes,
+            &self.memory.subscriptions_bytes,
+            &self.memory.prefixes_bytes,
         ];
         parts.into_iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum::<usize>() + self.mail.bytes()
     }
@@ -205,9 +261,10 @@ impl ClientInfo {
     /// as in Redis, and so do its capabilities.
     pub fn reset(&self) {
         self.name.set([]);
-        self.database.store(0, Ordering::Relaxed);
-        let settings = [&self.resp3, &self.is_monitor, &self.no_evict, &self.no_touch, &self.readonly];
-        for setting in settings.into_iter().chain([&self.is_tracking, &self.is_broadcast]) {
+        self.options.database.store(0, Ordering::Relaxed);
+        let ClientOptions { resp3, no_evict, no_touch, readonly, .. } = &self.options;
+        let TrackingFlags { is_on, is_broadcast, .. } = &self.tracking;
+        for setting in [resp3, no_evict, no_touch, readonly, is_on, is_broadcast, &self.is_monitor] {
             setting.store(false, Ordering::Relaxed);
         }
     }
@@ -224,14 +281,14 @@ impl ClientInfo {
         let flags = [
             (is(&self.is_monitor), 'O'),
             (self.subscription_counts.iter().any(|count| count.load(Ordering::Relaxed) > 0), 'P'),
-            (self.queued.load(Ordering::Relaxed) > 0, 'x'),
-            (is(&self.is_waiting), 'b'),
-            (is(&self.is_tracking), 't'),
-            (is(&self.is_broadcast), 'B'),
-            (is(&self.readonly), 'r'),
-            (is(&self.no_evict), 'e'),
-            (is(&self.no_touch), 'T'),
-            (is(&self.is_forwarded), 'F'),
+            (self.transaction.queued.load(Ordering::Relaxed) > 0, 'x'),
+            (is(&self.wait.is_waiting), 'b'),
+            (is(&self.tracking.is_on), 't'),
+            (is(&self.tracking.is_broadcast), 'B'),
+            (is(&self.options.readonly), 'r'),
+            (is(&self.options.no_evict), 'e'),
+            (is(&self.options.no_touch), 'T'),
+            (is(&self.service.is_forwarded), 'F'),
         ];
         let letters: String = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
         if letters.is_empty() { "N".to_owned() } else { letters }
@@ -239,14 +296,14 @@ impl ClientInfo {
 
     /// The capabilities that the client has announced with CLIENT CAPA, as the letters of CLIENT LIST.
     pub fn capabilities(&self) -> &'static str {
-        if self.follows_redirects.load(Ordering::Relaxed) { "r" } else { "" }
+        if self.options.follows_redirects.load(Ordering::Relaxed) { "r" } else { "" }
     }
 
     /// Whether the client has disconnected, or is being disconnected. This checks the socket directly,
     /// because the client's own task notices a disconnect only later.
     pub fn has_left(&self) -> bool {
         self.killed.load(Ordering::Acquire)
-            || self.has_hung_up.load(Ordering::Acquire)
+            || self.service.has_hung_up.load(Ordering::Acquire)
             || self.socket.get().is_some_and(SocketObserver::is_closed)
     }
 
@@ -254,26 +311,27 @@ impl ClientInfo {
     /// events that happen before its session arrives.
     pub fn is_awaited(&self) -> bool {
         self.is_subscriber()
-            || self.is_tracking.load(Ordering::Relaxed)
-            || self.watched.load(Ordering::Relaxed) > 0
+            || self.tracking.is_on.load(Ordering::Relaxed)
+            || self.transaction.watched.load(Ordering::Relaxed) > 0
     }
 
     /// Whether the client's session will move to the next master in a handover. A member that is stopping
     /// closes the session instead.
     pub fn will_arrive(&self) -> bool {
-        !self.gets_no_jobs.load(Ordering::Acquire)
+        !self.service.gets_no_jobs.load(Ordering::Acquire)
     }
 
     /// Whether the client has a WATCH or a MULTI open. Only the node that runs the client's session knows
     /// this.
     pub fn is_in_transaction(&self) -> bool {
-        self.watched.load(Ordering::Relaxed) + self.queued.load(Ordering::Relaxed) > 0
+        self.transaction.watched.load(Ordering::Relaxed) + self.transaction.queued.load(Ordering::Relaxed) > 0
     }
 
     /// Whether the client's session is leaving a master, or is waiting for one.
     pub fn is_between_masters(&self) -> bool {
-        let has_none = self.session_epoch.epoch().is_none() && self.is_logged_in.load(Ordering::Relaxed);
-        self.is_of_service_port && (has_none || self.session_epoch.is_recalled())
+        let has_none =
+            self.service.session_epoch.epoch().is_none() && self.is_logged_in.load(Ordering::Relaxed);
+        self.is_of_service_port && (has_none || self.service.session_epoch.is_recalled())
     }
 
     /// Recalls the session from its master between two commands, if `is_over` is true for that master's
@@ -281,20 +339,20 @@ impl ClientInfo {
     pub fn recall(&self, is_over: impl Fn(Epoch) -> bool) {
         let recalled =
             |state: u64| SessionEpoch::epoch_of(state).filter(|it| is_over(*it)).map(|_| state | 1);
-        if self.session_epoch.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, recalled).is_ok() {
+        if self.service.session_epoch.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, recalled).is_ok() {
             self.wake.send();
         }
     }
 
-    /// Sets [`Self::gets_no_jobs`].
+    /// Sets [`ServiceFlags::gets_no_jobs`].
     pub fn withhold_jobs(&self) {
-        self.gets_no_jobs.store(true, Ordering::Release);
+        self.service.gets_no_jobs.store(true, Ordering::Release);
         self.wake.send();
     }
 
     /// Closes the connection soon, because of `client-output-buffer-limit`.
     pub fn kill_for_output(&self) {
-        self.is_over_output_limit.store(true, Ordering::Relaxed);
+        self.output_limit.is_exceeded.store(true, Ordering::Relaxed);
         self.kill();
     }
 
@@ -514,46 +572,21 @@ impl Clients {
             name: Label::new(Arc::default()),
             is_logged_in: AtomicBool::new(false),
             user: Label::new(crate::acl::DEFAULT.into()),
-            library_name: Label::new(Arc::default()),
-            library_version: Label::new(Arc::default()),
+            library: ClientLibrary { name: Label::new(Arc::default()), version: Label::new(Arc::default()) },
             last_command: AtomicUsize::new(0),
-            database: AtomicU8::new(0),
-            resp3: AtomicBool::new(false),
-            queued: AtomicUsize::new(0),
-            queued_bytes: AtomicUsize::new(0),
-            watched: AtomicUsize::new(0),
-            query_buffer_bytes: AtomicUsize::new(0),
-            output_buffer_bytes: AtomicUsize::new(0),
-            unforwarded_bytes: AtomicUsize::new(0),
-            subscriptions_bytes: AtomicUsize::new(0),
-            prefixes_bytes: AtomicUsize::new(0),
-            counted_bytes: AtomicUsize::new(0),
-            over_soft_limit_since_ms: AtomicU64::new(0),
-            is_waiting: AtomicBool::new(false),
-            replica_wait: ReplicaWait::default(),
-            blocked: Mutex::default(),
-            awaited_pop: Mutex::default(),
+            options: ClientOptions::default(),
+            transaction: TransactionSize::default(),
+            memory: ClientMemory::default(),
+            output_limit: OutputLimitState::default(),
+            wait: ClientWait::default(),
             subscription_counts: Default::default(),
             is_monitor: AtomicBool::new(false),
             mail: Mailbox::default(),
-            no_evict: AtomicBool::new(false),
-            no_touch: AtomicBool::new(false),
-            readonly: AtomicBool::new(false),
-            is_tracking: AtomicBool::new(false),
-            is_broadcast: AtomicBool::new(false),
-            follows_redirects: AtomicBool::new(false),
+            tracking: TrackingFlags::default(),
             killed: AtomicBool::new(false),
-            is_over_output_limit: AtomicBool::new(false),
             is_of_service_port: false,
-            session_epoch: SessionEpoch::default(),
-            is_forwarded: AtomicBool::new(false),
-            has_hung_up: AtomicBool::new(false),
-            has_killed_ahead: AtomicBool::new(false),
-            gets_no_jobs: AtomicBool::new(false),
-            has_last_job: AtomicBool::new(false),
-            is_closing: AtomicBool::new(false),
+            service: ServiceFlags::default(),
             receipts: Receipts::default(),
-            is_redirect_target: AtomicBool::new(false),
             socket: OnceLock::new(),
             wake: WakeSignal::default(),
         }
@@ -562,7 +595,7 @@ impl Clients {
     /// Removes a client that has disconnected.
     pub fn disconnect(&self, id: u64) {
         if let Some(client) = self.connected.lock().remove(&id) {
-            let counted_bytes = client.counted_bytes.swap(DISCONNECTED, Ordering::Relaxed);
+            let counted_bytes = client.memory.counted_bytes.swap(DISCONNECTED, Ordering::Relaxed);
             self.memory_bytes.fetch_sub(counted_bytes, Ordering::Relaxed);
         }
     }
@@ -573,9 +606,10 @@ impl Clients {
         let bytes = client.memory_bytes();
         // Several tasks may count the same client at the same time. Each subtracts the value that it has
         // replaced.
-        let counted = client.counted_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |before| {
-            (before != DISCONNECTED).then_some(bytes)
-        });
+        let counted =
+            client.memory.counted_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |before| {
+                (before != DISCONNECTED).then_some(bytes)
+            });
         let Ok(before) = counted else { return self.memory_bytes.load(Ordering::Relaxed) };
         let all_before = self.memory_bytes.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
         all_before.wrapping_add(bytes.wrapping_sub(before))
@@ -607,7 +641,7 @@ mod tests {
         let clients = Clients::default();
         let address = ([127, 0, 0, 1], 1).into();
         let client = clients.connect(address, address, 0);
-        client.output_buffer_bytes.store(1000, Ordering::Relaxed);
+        client.memory.output_buffer_bytes.store(1000, Ordering::Relaxed);
         assert_eq!(clients.count_memory(&client), 1000);
         clients.disconnect(client.id);
         // A task that listed the clients earlier may still count this client.

@@ -51,7 +51,7 @@ pub fn advice(clients: &[Arc<ClientInfo>], config: &Config) -> String {
     /// Of each request, at most this many arguments of at most this many bytes are looked at.
     const LOOKED_AT_MAX: usize = 128;
     let mut missing = std::collections::BTreeSet::new();
-    for request in clients.iter().filter_map(|client| client.awaited_pop.lock().clone()) {
+    for request in clients.iter().filter_map(|client| client.wait.awaited_pop.lock().clone()) {
         for key in request.iter().take(LOOKED_AT_MAX).filter(|key| key.len() <= LOOKED_AT_MAX) {
             let library = LIBRARIES.iter().find(|own| own.iter().any(|it| glob::matches(it.as_bytes(), key)));
             missing.extend(

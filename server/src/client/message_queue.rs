@@ -46,7 +46,7 @@ pub type Queued = (ReplyPoint, Publication);
 
 /// Whether a client has to wait until more of its messages were forwarded. It is woken then.
 pub fn must_pause(client: &ClientInfo) -> bool {
-    client.unforwarded_bytes.load(Relaxed) > UNFORWARDED_BYTES_MAX
+    client.memory.unforwarded_bytes.load(Relaxed) > UNFORWARDED_BYTES_MAX
 }
 
 /// The messages on their way.
@@ -70,7 +70,7 @@ impl MessageQueue {
         self.hard_bytes = hard_bytes;
         for message in messages {
             if let Some(publisher) = &message.forwarded_for {
-                publisher.unforwarded_bytes.fetch_add(message.memory_bytes(), Relaxed);
+                publisher.memory.unforwarded_bytes.fetch_add(message.memory_bytes(), Relaxed);
             }
             self.undelivered.push((point, message));
         }
@@ -104,7 +104,7 @@ impl MessageQueue {
                 send(message.published);
             }
             if let Some(publisher) = message.forwarded_for
-                && publisher.unforwarded_bytes.fetch_sub(bytes, Relaxed) > UNFORWARDED_BYTES_MAX
+                && publisher.memory.unforwarded_bytes.fetch_sub(bytes, Relaxed) > UNFORWARDED_BYTES_MAX
             {
                 publisher.wake.send();
             }

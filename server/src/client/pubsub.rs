@@ -246,7 +246,8 @@ pub fn send_to_clients<'c>(
     let messages = Arc::new(messages);
     // A client that is being disconnected gets nothing more.
     for client in clients.into_iter().filter(|client| !client.killed.load(Ordering::Relaxed)) {
-        let bytes = client.mail.put(messages.clone()) + client.output_buffer_bytes.load(Ordering::Relaxed);
+        let bytes =
+            client.mail.put(messages.clone()) + client.memory.output_buffer_bytes.load(Ordering::Relaxed);
         if hard_bytes > 0 && bytes > hard_bytes {
             tracing::warn!(
                 client = %client.address,

@@ -281,14 +281,14 @@ fn close_slow_readers(node: &Node, now_ms: u64) {
     }
     for client in node.clients.all() {
         let limit = if client.is_subscriber() { limits.pubsub } else { limits.normal };
-        let bytes = client.output_buffer_bytes.load(Relaxed) + client.mail.bytes();
+        let bytes = client.memory.output_buffer_bytes.load(Relaxed) + client.mail.bytes();
         if limit.soft_bytes == 0 || bytes <= limit.soft_bytes {
-            client.over_soft_limit_since_ms.store(0, Relaxed);
+            client.output_limit.over_soft_limit_since_ms.store(0, Relaxed);
             continue;
         }
-        let since_ms = client.over_soft_limit_since_ms.load(Relaxed);
+        let since_ms = client.output_limit.over_soft_limit_since_ms.load(Relaxed);
         if since_ms == 0 {
-            client.over_soft_limit_since_ms.store(now_ms, Relaxed);
+            client.output_limit.over_soft_limit_since_ms.store(now_ms, Relaxed);
         } else if now_ms.saturating_sub(since_ms) >= limit.soft_ms {
             tracing::warn!(
                 client = %client.address,
@@ -310,8 +310,8 @@ fn close_idle_clients(node: &Node) {
     for client in node.clients.all() {
         // A client that waits for an answer or for a master, or is subscribed, is not idle. Only the master
         // can tell whether a forwarded client is idle.
-        let is_spared = client.is_waiting.load(Relaxed)
-            || client.is_forwarded.load(Relaxed)
+        let is_spared = client.wait.is_waiting.load(Relaxed)
+            || client.service.is_forwarded.load(Relaxed)
             || client.is_subscriber()
             || client.is_between_masters();
         if !is_spared && now_ms.saturating_sub(client.last_command_at_ms.load(Relaxed)) > timeout_ms {

@@ -73,10 +73,10 @@ mod tests {
         let (test, address) = (TestNode::standalone(), ([127, 0, 0, 1], 1).into());
         let (mut writer, reader) = (test.client(), test.node.clients.connect(address, address, 0));
         writer.call("CONFIG SET maxmemory 100mb");
-        reader.output_buffer_bytes.store(200 << 20, Ordering::Relaxed);
+        reader.memory.output_buffer_bytes.store(200 << 20, Ordering::Relaxed);
         test.node.sample_memory();
         assert!(writer.call("SET k v").starts_with("OOM"));
-        reader.output_buffer_bytes.store(0, Ordering::Relaxed);
+        reader.memory.output_buffer_bytes.store(0, Ordering::Relaxed);
         assert_eq!(writer.call("SET k v"), "OK");
     }
 }

@@ -50,7 +50,7 @@ pub(super) fn admit(
         .is_some_and(|routes| waits_for_handover(node, routes.refresh(), session, call));
     if let (true, Some(routes)) = (session.info.is_of_service_port, &scratch.routes) {
         check_serves(node, routes.known(), session)?;
-        if session.info.is_closing.load(Ordering::Acquire) && !session.info.is_in_transaction() {
+        if session.info.service.is_closing.load(Ordering::Acquire) && !session.info.is_in_transaction() {
             return Err(Stop::Wait(Box::pin(std::future::pending())));
         }
         // In a handover, the new master has been told to wait for this client if the client watches keys.
@@ -58,7 +58,7 @@ pub(super) fn admit(
             return Err(Stop::TryAgain);
         }
         if matches!(call.handler, Handler::Blocking(_)) && session.transaction.is_none() {
-            if session.info.gets_no_jobs.load(Ordering::Acquire) {
+            if session.info.service.gets_no_jobs.load(Ordering::Acquire) {
                 return Err(Stop::Wait(Box::pin(std::future::pending())));
             }
             if node.service.holds_jobs() {

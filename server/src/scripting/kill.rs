@@ -16,7 +16,7 @@ use crate::platform;
 
 /// Runs the command on the client's worker.
 pub(super) fn run(node: &Node, client: &ClientInfo, target: KillTarget) -> CommandResult {
-    match (node.scripts.kill(target, client.id), client.has_killed_ahead.swap(false, SeqCst)) {
+    match (node.scripts.kill(target, client.id), client.service.has_killed_ahead.swap(false, SeqCst)) {
         (Err(text), false) => Err(CommandError::Text(text.into())),
         _ => Ok(()),
     }
@@ -25,19 +25,20 @@ pub(super) fn run(node: &Node, client: &ClientInfo, target: KillTarget) -> Comma
 /// Carries out the command that is the client's unread input, if its worker would run it at once.
 pub fn run_ahead(node: &Node, client: &ClientInfo, target: KillTarget) {
     // Otherwise the input may be a part of a value, or is only to be queued.
-    let is_next = client.query_buffer_bytes.load(Relaxed) == 0 && client.queued.load(Relaxed) == 0;
+    let is_next =
+        client.memory.query_buffer_bytes.load(Relaxed) == 0 && client.transaction.queued.load(Relaxed) == 0;
     if is_next && is_allowed(node, client, target) {
         // Set first, because the worker may answer as soon as the script ends.
-        let had_killed = client.has_killed_ahead.swap(true, SeqCst);
+        let had_killed = client.service.has_killed_ahead.swap(true, SeqCst);
         if !had_killed && node.scripts.kill(target, client.id).is_err() {
-            client.has_killed_ahead.store(false, SeqCst);
+            client.service.has_killed_ahead.store(false, SeqCst);
         }
     }
 }
 
 /// Calls [`run_ahead`] for each client whose socket has such a request. Input under TLS cannot be seen.
 pub fn look_at_sockets(node: &Node) {
-    for client in node.clients.all().iter().filter(|client| !client.is_forwarded.load(Relaxed)) {
+    for client in node.clients.all().iter().filter(|client| !client.service.is_forwarded.load(Relaxed)) {
         let mut input = [0; 64];
         let length = client.socket.get().map_or(0, |socket| socket.peek(&mut input));
         if let Some(target) = KillTarget::of_input(&input[..length]) {
@@ -52,11 +53,11 @@ fn is_allowed(node: &Node, client: &ClientInfo, target: KillTarget) -> bool {
     let (Ok((id, spec)), Some(user)) = (resolve(&words), users.get(client.user.get().as_bytes())) else {
         return false;
     };
-    let subject = Call::new(id, spec, &words).subject(DatabaseId(client.database.load(Relaxed)));
+    let subject = Call::new(id, spec, &words).subject(DatabaseId(client.options.database.load(Relaxed)));
     // On `service-port`, `is_logged_in` is also set while a client has no session.
     client.is_logged_in.load(Relaxed)
         && !client.is_between_masters()
-        && !client.is_forwarded.load(Relaxed)
+        && !client.service.is_forwarded.load(Relaxed)
         && !client.killed.load(Relaxed)
         && node.cluster.as_ref().is_none_or(|cluster| cluster.knew_users_at(platform::monotonic_ns()))
         && user.check(&subject).is_ok()

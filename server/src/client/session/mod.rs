@@ -332,14 +332,17 @@ impl Session {
     /// READONLY, or READWRITE.
     pub fn set_readonly(&mut self, readonly: bool) {
         self.readonly = readonly;
-        self.info.readonly.store(readonly, Ordering::Relaxed);
+        self.info.options.readonly.store(readonly, Ordering::Relaxed);
     }
 
     /// Begins or ends CLIENT TRACKING, and shows that to other tasks.
     pub fn set_tracking_mode(&mut self, mode: Option<TrackingMode>) {
         self.tracking_mode = mode;
-        self.info.is_tracking.store(mode.is_some(), Ordering::Relaxed);
-        self.info.is_broadcast.store(matches!(mode, Some(TrackingMode::Broadcast)), Ordering::Relaxed);
+        self.info.tracking.is_on.store(mode.is_some(), Ordering::Relaxed);
+        self.info
+            .tracking
+            .is_broadcast
+            .store(matches!(mode, Some(TrackingMode::Broadcast)), Ordering::Relaxed);
     }
 
     /// The database that the client's commands use.
@@ -350,7 +353,7 @@ impl Session {
     /// Makes the client's next commands use this database.
     pub fn select(&mut self, database: DatabaseId) {
         self.database = database;
-        self.info.database.store(database.0, Ordering::Relaxed);
+        self.info.options.database.store(database.0, Ordering::Relaxed);
     }
 
     /// Ends all watches of the client. UNWATCH, EXEC, DISCARD and the end of a connection do this.
@@ -368,9 +371,9 @@ impl Session {
             Some(transaction) => (transaction.queue.len() + 1, transaction.queued_bytes),
             None => (0, 0),
         };
-        self.info.queued.store(queued, Ordering::Relaxed);
-        self.info.queued_bytes.store(bytes + self.watching.bytes, Ordering::Relaxed);
-        self.info.watched.store(self.watching.keys.len(), Ordering::Relaxed);
+        self.info.transaction.queued.store(queued, Ordering::Relaxed);
+        self.info.memory.queued_bytes.store(bytes + self.watching.bytes, Ordering::Relaxed);
+        self.info.transaction.watched.store(self.watching.keys.len(), Ordering::Relaxed);
     }
 
     /// Publishes the client's subscription counts to other tasks.
@@ -378,7 +381,7 @@ impl Session {
         for (shown, names) in self.info.subscription_counts.iter().zip(&self.subscriptions.names) {
             shown.store(names.len(), Ordering::Relaxed);
         }
-        self.info.subscriptions_bytes.store(self.subscriptions.bytes, Ordering::Relaxed);
+        self.info.memory.subscriptions_bytes.store(self.subscriptions.bytes, Ordering::Relaxed);
     }
 
     /// Ensures that the messages now in the mailbox are sent before the reply to the current request. Call
@@ -417,6 +420,6 @@ impl Session {
     /// Switches the protocol (HELLO), and shows that to other tasks.
     pub fn set_protocol(&mut self, protocol: Protocol) {
         self.protocol = protocol;
-        self.info.resp3.store(protocol == Protocol::Resp3, Ordering::Relaxed);
+        self.info.options.resp3.store(protocol == Protocol::Resp3, Ordering::Relaxed);
     }
 }

@@ -171,7 +171,7 @@ impl Tracking {
         let mut state = self.state.lock();
         let id = tracker.client.id;
         let bytes = tracker.prefixes.iter().map(|prefix| memory_of_name(prefix)).sum();
-        tracker.client.prefixes_bytes.store(bytes, Ordering::Relaxed);
+        tracker.client.memory.prefixes_bytes.store(bytes, Ordering::Relaxed);
         state.broadcasts.retain(|known| *known != id);
         state.broadcasts.extend((tracker.mode == TrackingMode::Broadcast).then_some(id));
         state.trackers.insert(id, tracker);
@@ -184,7 +184,7 @@ impl Tracking {
         if self.is_on() {
             let mut state = self.state.lock();
             if let Some(tracker) = state.trackers.remove(&client) {
-                tracker.client.prefixes_bytes.store(0, Ordering::Relaxed);
+                tracker.client.memory.prefixes_bytes.store(0, Ordering::Relaxed);
             }
             state.broadcasts.retain(|known| *known != client);
             self.count.store(state.trackers.len(), Ordering::Relaxed);
@@ -284,11 +284,11 @@ impl Tracking {
     /// Notifies one client, or its REDIRECT target. `None`: all keys have changed.
     fn notify(&self, tracker: &Tracker, keys: Option<&[&[u8]]>) {
         let to = tracker.redirect.as_ref().unwrap_or(&tracker.client);
-        let speaks_resp3 = to.resp3.load(Ordering::Relaxed);
+        let speaks_resp3 = to.options.resp3.load(Ordering::Relaxed);
         let mut bytes = Vec::new();
         let mut message = ReplyWriter::new(&mut bytes, Protocol::Resp3);
         if tracker.is_broken() {
-            if !tracker.client.resp3.load(Ordering::Relaxed) {
+            if !tracker.client.options.resp3.load(Ordering::Relaxed) {
                 return;
             }
             message.push(2);

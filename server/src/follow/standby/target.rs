@@ -180,7 +180,7 @@ pub fn change(
     if Transition::between(was, is) == Transition::Closing {
         // These clients would wait here for ever. The others get READONLY when they write.
         let mut waiting = node.clients.all();
-        waiting.retain(|client| client.is_subscriber() || client.blocked.lock().is_some());
+        waiting.retain(|client| client.is_subscriber() || client.wait.blocked.lock().is_some());
         waiting.iter().for_each(|client| client.kill());
     }
     let notes = node.standby.notes.lock().clone();

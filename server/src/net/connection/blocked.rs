@@ -38,7 +38,7 @@ impl Connection {
         let Some(answer) = answer else {
             self.session.queue_position = position;
             self.run_again(waiting.is_wanted);
-            return Ok(self.session.info.session_epoch.is_recalled().then_some(Then::Leave));
+            return Ok(self.session.info.service.session_epoch.is_recalled().then_some(Then::Leave));
         };
         let has_pop = self.reply(&answer, &waiting)?;
         drop(waiting);
@@ -87,8 +87,9 @@ impl Connection {
         let gets_time = channel.only_lags();
         let info = self.session.info.clone();
         self.submit();
-        self.wait_while(|it| it.has_pops() && !it.awaits_member && !info.session_epoch.is_recalled()).await?;
-        let is_held = |output: &Output| output.awaits_member && !info.session_epoch.is_recalled();
+        self.wait_while(|it| it.has_pops() && !it.awaits_member && !info.service.session_epoch.is_recalled())
+            .await?;
+        let is_held = |output: &Output| output.awaits_member && !info.service.session_epoch.is_recalled();
         let mut wait_ms = gets_time.then(|| self.worker.node.config.snapshot().slow_replica_wait);
         loop {
             if let Some(ms) = wait_ms.replace(AGAIN_MS) {

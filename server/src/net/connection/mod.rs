@@ -143,7 +143,7 @@ pub async fn run_session(
     {
         tracing::debug!(client = info.id, %error, "client connection failed");
     }
-    if info.is_over_output_limit.load(Ordering::Relaxed) {
+    if info.output_limit.is_exceeded.load(Ordering::Relaxed) {
         node.stats.output_limit_disconnections.add(1);
     }
     outlet.close(&node.deliveries);
@@ -247,7 +247,7 @@ impl Connection {
                 // More input is probably waiting. The worker's other clients go first.
                 bytes_run = 0;
                 tokio::task::yield_now().await;
-                if self.session.info.session_epoch.is_recalled() {
+                if self.session.info.service.session_epoch.is_recalled() {
                     return Box::pin(self.leave()).await;
                 }
             }
@@ -276,7 +276,9 @@ impl Connection {
             }
             match session.info.wake.poll_received(context) {
                 Poll::Ready(()) => Poll::Ready(Ok(Event::Woken)),
-                Poll::Pending if session.info.session_epoch.is_recalled() => Poll::Ready(Ok(Event::Recalled)),
+                Poll::Pending if session.info.service.session_epoch.is_recalled() => {
+                    Poll::Ready(Ok(Event::Recalled))
+                }
                 Poll::Pending => Poll::Pending,
             }
         })
@@ -296,7 +298,7 @@ impl Connection {
             self.submit();
             match reason {
                 StopReason::NeedInput => {
-                    self.session.info.query_buffer_bytes.store(self.unread.len(), Ordering::Relaxed);
+                    self.session.info.memory.query_buffer_bytes.store(self.unread.len(), Ordering::Relaxed);
                     if !self.unread.is_empty() {
                         self.session.info.note_activity();
                     }
@@ -330,7 +332,7 @@ impl Connection {
                     let answer = match waited? {
                         Ok(answer) => answer,
                         Err(then) => {
-                            self.session.info.replica_wait.done();
+                            self.session.info.wait.for_replicas.done();
                             self.run_again(is_wanted);
                             return Ok(then);
                         }

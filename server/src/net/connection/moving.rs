@@ -56,7 +56,7 @@ impl Connection {
         let node = self.worker.node.clone();
         let info = self.session.info.clone();
         if info.is_awaited() && info.will_arrive() && self.session.backup.is_none() {
-            node.service.departures.record(info.session_epoch.epoch().unwrap_or_default(), info.id);
+            node.service.departures.record(info.service.session_epoch.epoch().unwrap_or_default(), info.id);
         }
         let observed = observations::take(&node, &mut self.session);
         let mut moved = save(&self.session);
@@ -66,7 +66,9 @@ impl Connection {
         if !sabotage::is_on(Switch::RepliesLeftBehind) {
             self.drain_below(0).await?;
             // Also wait for the log for requests whose replies were turned off (CLIENT REPLY).
-            while self.outlet.output.borrow().waits_for_log() || info.unforwarded_bytes.load(Relaxed) > 0 {
+            while self.outlet.output.borrow().waits_for_log()
+                || info.memory.unforwarded_bytes.load(Relaxed) > 0
+            {
                 platform::sleep_ms(CHECK_PERIOD_MS).await;
                 self.check_connected()?;
             }
@@ -84,7 +86,7 @@ impl Connection {
         if let FromClient::Forwarded(channel) = &self.input {
             unread.extend(channel.take_rest());
         }
-        info.query_buffer_bytes.store(0, Relaxed);
+        info.memory.query_buffer_bytes.store(0, Relaxed);
         Ok(Some(Box::new(Carried { start: Start::Moved(Box::new(moved)), unread })))
     }
 }
@@ -110,9 +112,9 @@ fn login_of(Session { login, .. }: &Session) -> Option<MovedLogin> {
 /// The session's state for a move, without the login, which may still change.
 fn save(session: &Session) -> MovedSession {
     let info = &session.info;
-    let library = (info.library_name.get().to_vec(), info.library_version.get().to_vec());
+    let library = (info.library.name.get().to_vec(), info.library.version.get().to_vec());
     MovedSession {
-        epoch: info.session_epoch.epoch().unwrap_or_default().0,
+        epoch: info.service.session_epoch.epoch().unwrap_or_default().0,
         login: None,
         is_resp3: session.protocol == Protocol::Resp3,
         database: session.database().0,
@@ -120,7 +122,7 @@ fn save(session: &Session) -> MovedSession {
         library: (library.0.into(), library.1.into()),
         reply_mode: (0..).zip(REPLY_MODES).find(|(_, it)| *it == session.reply_mode).map_or(0, |it| it.0),
         no_touch: session.no_touch,
-        no_evict: info.no_evict.load(Relaxed),
+        no_evict: info.options.no_evict.load(Relaxed),
         transaction: session.transaction.as_ref().map(|transaction| MovedTransaction {
             queue: transaction.queue.iter().map(|command| args(&command.arguments)).collect(),
             failed: transaction.failed,
@@ -148,12 +150,12 @@ async fn resume(node: &Node, session: &mut Session, moved: MovedSession) -> Resu
     session.select(DatabaseId(moved.database));
     session.set_protocol(if moved.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 });
     session.set_name(&moved.name);
-    info.library_name.set(moved.library.0.into_vec());
-    info.library_version.set(moved.library.1.into_vec());
+    info.library.name.set(moved.library.0.into_vec());
+    info.library.version.set(moved.library.1.into_vec());
     session.reply_mode = *REPLY_MODES.get(usize::from(moved.reply_mode)).ok_or("unknown reply mode")?;
     session.no_touch = moved.no_touch;
-    info.no_touch.store(moved.no_touch, Relaxed);
-    info.no_evict.store(moved.no_evict, Relaxed);
+    info.options.no_touch.store(moved.no_touch, Relaxed);
+    info.options.no_evict.store(moved.no_evict, Relaxed);
     session.transaction = moved.transaction.map(transaction_of).transpose()?;
     session.watching.flag.store(moved.has_watched_key_changed, Release);
     session.share_transaction_size();

@@ -44,7 +44,7 @@ pub(super) fn take(node: &Node, session: &mut Session) -> Option<MovedObservatio
         is_caching_set: session.caching != Caching::Unset,
     });
     let [is_redirect_target, is_monitor] =
-        [&info.is_redirect_target, &info.is_monitor].map(|flag| flag.swap(false, Relaxed));
+        [&info.tracking.is_redirect_target, &info.is_monitor].map(|flag| flag.swap(false, Relaxed));
     let observed = MovedObservations { watched: watched.collect(), tracking, is_redirect_target, is_monitor };
     node.tracking.end(info.id);
     session.set_tracking_mode(None);
@@ -85,7 +85,7 @@ pub(super) async fn resume(
             users,
         });
     }
-    info.is_redirect_target.store(observed.is_redirect_target, Release);
+    info.tracking.is_redirect_target.store(observed.is_redirect_target, Release);
     let Some(tracking) = observed.tracking else { return Ok(()) };
     let mode = *MODES.get(usize::from(tracking.mode)).ok_or("unknown tracking mode")?;
     let redirect = match tracking.redirect {
@@ -113,7 +113,7 @@ pub(super) async fn resume(
 
 async fn arrival_of(node: &Node, id: u64) -> Arc<ClientInfo> {
     loop {
-        match node.clients.get(id).filter(|client| client.is_redirect_target.load(Acquire)) {
+        match node.clients.get(id).filter(|client| client.tracking.is_redirect_target.load(Acquire)) {
             Some(client) => return client,
             None => platform::sleep_ms(CHECK_PERIOD_MS).await,
         }

@@ -17,7 +17,7 @@ impl Connection {
         let mut output = self.outlet.output.borrow_mut();
         let mut scratch = self.worker.scratch.borrow_mut();
         let mut shared = self.worker.input.borrow_mut();
-        self.session.info.query_buffer_bytes.store(self.unread.len(), Ordering::Relaxed);
+        self.session.info.memory.query_buffer_bytes.store(self.unread.len(), Ordering::Relaxed);
         client_memory::keep_to_limit(&self.worker.node.clients, scratch.config(), &self.session.info);
         scratch.begin_turn();
         scratch.turn_state.begin();

@@ -70,7 +70,7 @@ impl Connection {
         ends_with_recall: bool,
     ) -> io::Result<Result<T, Then>> {
         let search_began_ms = self.session.long_search.is_some().then(platform::monotonic_ms);
-        self.session.info.is_waiting.store(true, Ordering::Relaxed);
+        self.session.info.wait.is_waiting.store(true, Ordering::Relaxed);
         let done = loop {
             // After the end of input nothing more is read, so nothing else would end an unlimited wait.
             if self.input_is_over
@@ -83,13 +83,13 @@ impl Connection {
                 break Err(Then::Close);
             }
             let info = &self.session.info;
-            let is_recalled = info.session_epoch.is_recalled();
+            let is_recalled = info.service.session_epoch.is_recalled();
             if is_recalled && ends_with_recall {
                 break Err(Then::Leave);
             }
             let is_held = info.is_of_service_port && self.worker.node.service.holds_jobs();
-            if is_recalled || is_held || info.gets_no_jobs.load(Ordering::Acquire) {
-                info.blocked.lock().iter().for_each(|blocked| blocked.withdraw());
+            if is_recalled || is_held || info.service.gets_no_jobs.load(Ordering::Acquire) {
+                info.wait.blocked.lock().iter().for_each(|blocked| blocked.withdraw());
             }
             tokio::select! {
                 biased;
@@ -98,7 +98,7 @@ impl Connection {
             }
         };
         self.session.info.note_activity();
-        self.session.info.is_waiting.store(false, Ordering::Relaxed);
+        self.session.info.wait.is_waiting.store(false, Ordering::Relaxed);
         Ok(done)
     }
 
@@ -144,7 +144,7 @@ impl Connection {
         // The request that waits may be the login, and what follows it is not a stranger's. It stays in the
         // socket for now. `login-timeout` ends the wait at the latest.
         let may_log_in =
-            !self.session.login.is_authenticated && self.session.info.is_waiting.load(Ordering::Relaxed);
+            !self.session.login.is_authenticated && self.session.info.wait.is_waiting.load(Ordering::Relaxed);
         let reads =
             !(self.input_is_over || may_log_in && self.unread.len() >= UNAUTHENTICATED_QUERY_BYTES_MAX);
         let Self { input, unread, outlet, session, worker, .. } = self;
@@ -169,7 +169,7 @@ impl Connection {
                     worker.node.deliveries.on_request(&session.info);
                 }
                 worker.node.stats.count_read(count);
-                session.info.query_buffer_bytes.store(unread.len(), Ordering::Relaxed);
+                session.info.memory.query_buffer_bytes.store(unread.len(), Ordering::Relaxed);
             }
         }
         if has_ended {
@@ -177,7 +177,7 @@ impl Connection {
         }
         // Recheck the user only of a blocked client. Other waits end by themselves, and a client that deletes
         // its own user must still get the reply.
-        if self.session.info.blocked.lock().is_some() {
+        if self.session.info.wait.blocked.lock().is_some() {
             self.may_stay();
         }
         if !self.holds_mail {

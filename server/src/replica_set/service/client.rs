@@ -47,7 +47,7 @@ pub async fn serve(worker: Rc<Worker>, links: Rc<Links>, stream: ClientStream, c
     while let Some((epoch, link)) =
         Box::pin(find_master(&worker, &links, &mut input, info, &mut carried)).await
     {
-        info.is_forwarded.store(link.is_some(), Ordering::Relaxed);
+        info.service.is_forwarded.store(link.is_some(), Ordering::Relaxed);
         let left = match link {
             None => {
                 worker.node.clients.await_login(info.id);
@@ -61,7 +61,7 @@ pub async fn serve(worker: Rc<Worker>, links: Rc<Links>, stream: ClientStream, c
         };
         let Some(left) = left else { return worker.node.deliveries.end_connection(info).await };
         (input, carried) = left;
-        info.session_epoch.set(None);
+        info.service.session_epoch.set(None);
         info.is_logged_in.store(true, Ordering::Relaxed);
     }
     let is_stopping = worker.node.service.service_route.borrow().target == ServiceTarget::STOPPING;
@@ -115,11 +115,11 @@ async fn find_master(
                     // restored.
                     info.note_activity();
                     // A later change of the target finds this session epoch, and recalls the session.
-                    info.session_epoch.set(Some(epoch));
+                    info.service.session_epoch.set(Some(epoch));
                     if service_route.borrow().target == target {
                         return Some((epoch, link));
                     }
-                    info.session_epoch.set(None);
+                    info.service.session_epoch.set(None);
                     has_waited = true;
                 }
                 None => has_waited = true,
@@ -192,7 +192,7 @@ async fn forward(
         .ok()?;
     carried.unread.extend_from_slice(&requests.unsent);
     carried.unread.append(&mut requests.ahead);
-    outlet.info.query_buffer_bytes.store(0, Ordering::Relaxed);
+    outlet.info.memory.query_buffer_bytes.store(0, Ordering::Relaxed);
     Some(carried)
 }
 
@@ -224,15 +224,17 @@ impl Requests<'_> {
         if client.killed.load(Ordering::Acquire) {
             return Poll::Ready(());
         }
-        if client.gets_no_jobs.load(Ordering::Acquire) && !std::mem::replace(&mut self.has_told_of_stop, true)
+        if client.service.gets_no_jobs.load(Ordering::Acquire)
+            && !std::mem::replace(&mut self.has_told_of_stop, true)
         {
             channel.send(Kind::Stopping, &[]);
         }
-        if client.is_closing.load(Ordering::Acquire) && !std::mem::replace(&mut self.has_told_of_close, true)
+        if client.service.is_closing.load(Ordering::Acquire)
+            && !std::mem::replace(&mut self.has_told_of_close, true)
         {
             channel.send(Kind::Closing, &[]);
         }
-        if client.session_epoch.is_recalled() && self.sent_last != Some(Kind::Recall) {
+        if client.service.session_epoch.is_recalled() && self.sent_last != Some(Kind::Recall) {
             self.send_last(Kind::Recall);
         }
         while self.sent_last.is_none() {
@@ -270,7 +272,7 @@ impl Requests<'_> {
     fn poll_read_ahead(&mut self, context: &mut Context<'_>) -> Poll<()> {
         while self.channel.may_read_ahead.get() && !self.is_over {
             let bytes = self.unsent.len() + self.ahead.len();
-            self.channel.client.query_buffer_bytes.store(bytes, Ordering::Relaxed);
+            self.channel.client.memory.query_buffer_bytes.store(bytes, Ordering::Relaxed);
             if bytes >= self.worker.node.config.snapshot().client_query_buffer_limit {
                 break;
             }

@@ -69,7 +69,7 @@ fn on_message(worker: &Rc<Worker>, link: &Rc<Link>, message: Message<'_>) -> Res
             open(worker, link, message.channel, body::decode(message.body).map_err(unreadable)?)
         }
         (Kind::End, Some(channel)) => {
-            channel.client.has_hung_up.store(true, Ordering::Release);
+            channel.client.service.has_hung_up.store(true, Ordering::Release);
             channel.on_last(Last::End);
         }
         (Kind::Recall, Some(channel)) => {
@@ -117,7 +117,7 @@ fn on_message(worker: &Rc<Worker>, link: &Rc<Link>, message: Message<'_>) -> Res
 /// Answers [`Kind::Closing`].
 async fn end_transaction(channel: Rc<Channel>) {
     let client = &channel.client;
-    client.is_closing.store(true, Ordering::Release);
+    client.service.is_closing.store(true, Ordering::Release);
     while client.is_in_transaction() && channel.last().is_none() {
         platform::sleep_ms(1).await;
     }
@@ -130,7 +130,7 @@ async fn end_transaction(channel: Rc<Channel>) {
 async fn hold_jobs(node: Arc<Node>, channel: Rc<Channel>) {
     if node.service.job_holds.fetch_add(1, Ordering::SeqCst) == 0 {
         for client in node.clients.all().iter().filter(|client| client.is_of_service_port) {
-            client.blocked.lock().iter().for_each(|blocked| blocked.withdraw());
+            client.wait.blocked.lock().iter().for_each(|blocked| blocked.withdraw());
         }
     }
     wait_for_last_job(&node, &channel.client).await;
@@ -145,8 +145,8 @@ async fn hold_jobs(node: Arc<Node>, channel: Rc<Channel>) {
 pub(super) async fn wait_for_last_job(node: &Node, client: &ClientInfo) {
     let log = node.store.log();
     let mut last_lsn = None;
-    while let Some(epoch) = client.session_epoch.epoch()
-        && !client.session_epoch.is_recalled()
+    while let Some(epoch) = client.service.session_epoch.epoch()
+        && !client.service.session_epoch.is_recalled()
         && !client.killed.load(Ordering::Acquire)
     {
         if node.service.arrivals.is_open(epoch)
@@ -168,7 +168,7 @@ fn open(worker: &Rc<Worker>, link: &Rc<Link>, number: u64, opening: Opening) {
         return link.outbox.put(Message { kind: Kind::Close, channel: number, body: &[] });
     }
     let info = node.clients.connect_to_service(Some(id), address, local_address, connected_at_ms);
-    info.session_epoch.set(Some(Epoch(epoch)));
+    info.service.session_epoch.set(Some(Epoch(epoch)));
     info.receipts.holder.store(holder, Ordering::Relaxed);
     let channel = Channel::new(number, link.outbox.clone(), info.clone());
     link.channels.borrow_mut().insert(number, channel.clone());

@@ -209,7 +209,7 @@ impl Links {
                 }
                 Kind::Stopping => {
                     if let Some(channel) = link.channel_of(message) {
-                        channel.client.has_last_job.store(true, Ordering::Release);
+                        channel.client.service.has_last_job.store(true, Ordering::Release);
                     }
                     return Ok(());
                 }

@@ -218,7 +218,7 @@ fn disconnect(node: &Node, is_over: impl Fn(Epoch) -> bool) {
     let clients = node.clients.all();
     clients
         .iter()
-        .filter(|client| client.session_epoch.epoch().is_some_and(&is_over))
+        .filter(|client| client.service.session_epoch.epoch().is_some_and(&is_over))
         .for_each(|client| client.kill());
 }
 
@@ -277,7 +277,7 @@ pub async fn close_clients(node: &Node) {
     }
     let of_service_port = || node.clients.all().into_iter().filter(|client| client.is_of_service_port);
     let is_moving = |client: Arc<ClientInfo>| {
-        client.session_epoch.epoch().is_none() || client.session_epoch.is_recalled()
+        client.service.session_epoch.epoch().is_none() || client.service.session_epoch.is_recalled()
     };
     let all_moved = async {
         while of_service_port().any(is_moving) {
@@ -294,13 +294,14 @@ pub async fn close_clients(node: &Node) {
     // handover.
     if of_service_port().filter(is_to_close).inspect(|client| client.withhold_jobs()).count() > 0 {
         let awaits_master = |client: Arc<ClientInfo>| {
-            client.is_forwarded.load(Ordering::Relaxed) && !client.has_last_job.load(Ordering::Acquire)
+            client.service.is_forwarded.load(Ordering::Relaxed)
+                && !client.service.has_last_job.load(Ordering::Acquire)
         };
         let all_have_last_job = async {
             while of_service_port().filter(is_to_close).any(awaits_master) {
                 platform::sleep_ms(CHECK_PERIOD_MS / 10).await;
             }
-            let is_hosted = |client: &Arc<ClientInfo>| !client.is_forwarded.load(Ordering::Relaxed);
+            let is_hosted = |client: &Arc<ClientInfo>| !client.service.is_forwarded.load(Ordering::Relaxed);
             for client in of_service_port().filter(is_to_close).filter(is_hosted) {
                 hosting::wait_for_last_job(node, &client).await;
             }
@@ -327,12 +328,12 @@ pub async fn close_clients(node: &Node) {
                 if !is_to_close(&client) {
                     continue;
                 }
-                if is_quiet && !client.is_closing.swap(true, Ordering::SeqCst) {
+                if is_quiet && !client.service.is_closing.swap(true, Ordering::SeqCst) {
                     client.wake.send();
                 }
                 // The master recalls a forwarded session, by its answer to `Kind::Closing`.
-                let is_between_transactions = client.is_closing.load(Ordering::Relaxed)
-                    && !client.is_forwarded.load(Ordering::Relaxed)
+                let is_between_transactions = client.service.is_closing.load(Ordering::Relaxed)
+                    && !client.service.is_forwarded.load(Ordering::Relaxed)
                     && !client.is_in_transaction();
                 if is_between_transactions || waited_ms >= QUIET_TIMEOUT_MS + TRANSACTION_MS_MAX {
                     client.recall(|_| true);

@@ -118,8 +118,8 @@ async fn awaited_sessions(node: &Node, epoch: Epoch) -> (usize, Vec<Arc<ClientIn
     // A request that is still running may subscribe.
     node.turns.outlast().await;
     let will_move = |client: &Arc<ClientInfo>| {
-        let is_here =
-            client.session_epoch.epoch() == Some(epoch) && !client.is_forwarded.load(Ordering::Relaxed);
+        let is_here = client.service.session_epoch.epoch() == Some(epoch)
+            && !client.service.is_forwarded.load(Ordering::Relaxed);
         is_here && client.is_awaited() && client.will_arrive()
     };
     let here: Vec<_> = node.clients.all().into_iter().filter(will_move).collect();

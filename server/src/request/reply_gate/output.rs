@@ -356,7 +356,7 @@ impl Outlet {
         };
         output.awaits_member = held > 0;
         let count = output.send(sent_already, |bytes| self.stream.try_write(&bytes[..bytes.len() - held]));
-        self.info.output_buffer_bytes.store(output.pending(), Ordering::Relaxed);
+        self.info.memory.output_buffer_bytes.store(output.pending(), Ordering::Relaxed);
         let sent = output.sent;
         while output.pops.pop_front_if(|(start, _)| *start < sent).is_some() {}
         self.info.receipts.on_written(count);
