@@ -81,7 +81,7 @@ fn position(context: &mut NodeContext<'_, '_, '_>) {
 
 /// The name and the bytes of the next object of this connection's backup; nil when no object is ready yet.
 fn backup(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
-    let objects = match &mut context.session.backup {
+    let objects = match &mut context.session.transfers.backup {
         Some(objects) => objects.clone(),
         none => {
             let begun = upload::begin_backup(context.node.clone())

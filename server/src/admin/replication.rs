@@ -87,7 +87,7 @@ pub fn replicaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 /// `REPLCONF option value [option value …]`
 pub fn replconf(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let (pairs, []) = context.call.arguments[1..].as_chunks() else { return Err(CommandError::Syntax) };
-    let wishes = &mut context.session.psync_replica;
+    let wishes = &mut context.session.transfers.psync_replica;
     for [option, value] in pairs {
         match &option.to_ascii_lowercase()[..] {
             b"listening-port" => wishes.port = u16::try_from(integer(value)?).unwrap_or(0),
@@ -111,7 +111,7 @@ pub fn replconf(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 
 /// PSYNC id offset, SYNC. The connection takes no more commands; `connection/psync.rs` answers.
 pub fn sync(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
-    let wishes = &mut context.session.psync_replica;
+    let wishes = &mut context.session.transfers.psync_replica;
     wishes.goes_on_at = match context.call.arguments {
         _ if context.in_transaction => return Err(CommandError::NotInTransaction),
         [_] => None,

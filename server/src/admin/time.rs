@@ -8,7 +8,7 @@ use crate::platform;
 /// TIME. A script or a transaction happens at one moment, so all its calls get the same answer.
 pub fn time(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let now_us = if context.in_transaction {
-        *context.session.frozen_time_us.get_or_insert_with(platform::wall_clock_us)
+        *context.session.group.frozen_time_us.get_or_insert_with(platform::wall_clock_us)
     } else {
         platform::wall_clock_us()
     };

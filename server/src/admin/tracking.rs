@@ -135,7 +135,7 @@ pub fn caching(context: &mut NodeContext<'_, '_, '_>, wanted: &[u8]) -> CommandR
     let session = &mut *context.session;
     let says_yes = is(wanted, "YES");
     let says_no = is(wanted, "NO");
-    match session.tracking_mode {
+    match session.tracking.mode {
         Some(TrackingMode::OptIn) if says_yes => {}
         Some(TrackingMode::OptOut) if says_no => {}
         Some(_) if says_yes => {
@@ -151,7 +151,7 @@ pub fn caching(context: &mut NodeContext<'_, '_, '_>, wanted: &[u8]) -> CommandR
             ));
         }
     }
-    session.caching = Caching::NextRequest;
+    session.tracking.caching = Caching::NextRequest;
     context.call.reply.ok();
     Ok(())
 }
@@ -172,7 +172,7 @@ pub fn tracking_info(context: &mut NodeContext<'_, '_, '_>) {
     let tracker = node.tracking.of(session.info.id);
     let mut flags = vec![if tracker.is_some() { "on" } else { "off" }];
     if let Some(tracker) = &tracker {
-        let is_set = session.caching != Caching::Unset;
+        let is_set = session.tracking.caching != Caching::Unset;
         match tracker.mode {
             TrackingMode::Read => {}
             TrackingMode::Broadcast => flags.push("bcast"),

@@ -206,7 +206,7 @@ impl BlockedRequest {
         roles: Option<Receiver<()>>,
     ) -> CommandResult<Box<Self>> {
         let id = CommandId::lookup(args[0]).ok_or_else(|| CommandError::unknown_command(args))?;
-        let mut queue_position = match session.queue_position.take() {
+        let mut queue_position = match session.retry.queue_position.take() {
             Some(position) => position,
             None => last_position(node, session, (command.timeout_ms)(args)?.unwrap_or(0)),
         };

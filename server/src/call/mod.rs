@@ -145,7 +145,7 @@ impl<'c> Call<'c> {
             }
             Some(result) => result,
         };
-        if session.tracking_mode.is_some() && self.spec.has(Flag::Readonly) {
+        if session.tracking.mode.is_some() && self.spec.has(Flag::Readonly) {
             self.note_read(node, session);
         }
         if matches!(self.id, CommandId::Flushall | CommandId::Flushdb) {
@@ -284,7 +284,7 @@ fn call_any_handler(
             // Invalid arguments are refused whether or not there is something to take.
             let taken = (command.timeout_ms)(arguments).and_then(|timeout_ms| {
                 match (command.take)(data, reply, arguments, None) {
-                    Err(CommandError::WrongType) if session.queue_position.is_some() => {
+                    Err(CommandError::WrongType) if session.retry.queue_position.is_some() => {
                         Ok((timeout_ms, take_as_served(command, data, reply, arguments)?))
                     }
                     taken => Ok((timeout_ms, taken?)),

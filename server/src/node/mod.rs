@@ -408,7 +408,7 @@ impl Node {
 
     /// Shows a request to the clients that run MONITOR, but only once, even if the request is retried.
     pub fn show_to_monitors(&self, request: Arguments<'_>, session: &Session, by_script: bool) {
-        if self.monitors.has_any() && session.monitor_lines.is_next_new() {
+        if self.monitors.has_any() && session.retry.monitor_lines.is_next_new() {
             let hard_bytes = self.config.snapshot().client_output_buffer_limit.pubsub.hard_bytes;
             self.monitors.show(request, session, by_script, hard_bytes);
         }

@@ -81,8 +81,8 @@ impl Node {
         run: SearchHandler,
     ) -> CommandResult {
         let history = (call.data.era(), self.store.slots().reloads());
-        session.long_search.take_if(|search| search.history != history);
-        let found = match session.long_search.as_mut().map(|search| (search.found.try_recv(), search)) {
+        session.retry.long_search.take_if(|search| search.history != history);
+        let found = match session.retry.long_search.as_mut().map(|search| (search.found.try_recv(), search)) {
             Some((Err(TryRecvError::Empty), _)) => return Err(RunAgain::SearchRunning.into()),
             Some((found, search)) => found.ok().inspect(|found| search.took_ns = found.took_ns),
             None => None,
@@ -119,7 +119,7 @@ impl Node {
             request_bytes: request.len(),
             took_ns: 0,
         };
-        session.long_search = Some(Box::new(search));
+        session.retry.long_search = Some(Box::new(search));
         platform::spawn(async move {
             let _permit = node.search_threads.acquire().await;
             let own = node.clone();
@@ -276,7 +276,8 @@ mod tests {
         writer.call("SLOWLOG RESET");
         search_at_length(&mut reader);
         let (sender, found) = super::oneshot::channel();
-        let mut done = std::mem::replace(&mut reader.session.long_search.as_mut().unwrap().found, found);
+        let mut done =
+            std::mem::replace(&mut reader.session.retry.long_search.as_mut().unwrap().found, found);
         _ = sender.send(super::Found { took_ns, ..done.try_recv().unwrap() });
         reader.call(LONG);
         assert!(writer.call("SLOWLOG GET").contains("FT.AGGREGATE"), "the other thread's time counts");
@@ -287,7 +288,7 @@ mod tests {
             writer.call(&format!("ACL SETUSER reader {repair}"));
         }
         search_at_length(&mut reader);
-        let search = reader.session.long_search.as_ref().unwrap();
+        let search = reader.session.retry.long_search.as_ref().unwrap();
         let is_cancelled = search.is_cancelled.clone();
         drop(reader);
         let words = Vec::from_iter(LONG.split(' ').map(Vec::from));

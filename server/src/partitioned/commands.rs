@@ -79,7 +79,7 @@ pub fn command(
 
 /// Whether the client may cache what this request reads, and relies on notifications of changes.
 fn may_cache(session: &Session) -> bool {
-    session.may_cache_reads() || matches!(session.tracking_mode, Some(TrackingMode::Broadcast))
+    session.may_cache_reads() || matches!(session.tracking.mode, Some(TrackingMode::Broadcast))
 }
 
 /// What a command does with the parts.

@@ -56,7 +56,7 @@ pub(super) fn run_blocking(
 ) -> Result<Outcome, Stop> {
     // When a blocked request runs again, it keeps the arguments that were resolved on its first run (XREAD …
     // $).
-    let settled = session.queue_position.as_ref().and_then(|position| position.arguments.clone());
+    let settled = session.retry.queue_position.as_ref().and_then(|position| position.arguments.clone());
     let settled: Option<Vec<&[u8]>> = settled.as_ref().map(|args| args.iter().map(|word| &**word).collect());
     let call = Call { args: settled.as_deref().unwrap_or(call.args), ..call };
     // Created before the route is checked, so that a blocked client is notified of every change of roles
@@ -82,7 +82,7 @@ pub(super) fn run_call<'c>(
         match (call.handler, within, &turn.partitioned) {
             (Handler::Script(command), ..) => {
                 if within == Within::Request {
-                    session.frozen_time_us = None;
+                    session.group.frozen_time_us = None;
                     if command.may_write() {
                         // MONITOR shows the script before the commands that it calls.
                         node.show_to_monitors(call.args, session, false);

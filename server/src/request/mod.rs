@@ -109,7 +109,7 @@ pub fn run_request(
             output.truncate(start);
             session.select(selected);
             session.published.clear();
-            session.monitor_lines.begin_again();
+            session.retry.monitor_lines.begin_again();
             node.indexes.drop_cursors_of(session.info.id, started_ns);
             match retry::delay(node, stop, session, scratch.config.load()) {
                 Ok(delay) => return Outcome::RetryAfter(delay),
@@ -123,8 +123,8 @@ pub fn run_request(
         }
     };
     // The request is done, so forget its place in the blocking queue and its retry deadline.
-    session.queue_position = None;
-    if session.retry_deadline_ms.is_some() {
+    session.retry.queue_position = None;
+    if session.retry.deadline_ms.is_some() {
         started_ns = started_ns.saturating_sub(retry::forget(session));
     }
     if let (Some(call), true) = (&found, scratch.turn.is_called) {
@@ -138,7 +138,7 @@ pub fn run_request(
             output.bytes.len().saturating_sub(start),
         );
     }
-    session.monitor_lines = MonitorLines::default();
+    session.retry.monitor_lines = MonitorLines::default();
     if session.has_intervened
         && let Some(call) = &found
     {
@@ -159,7 +159,7 @@ pub fn run_request(
             session.reply_mode = ReplyMode::On;
         }
     }
-    if session.mail_bytes_due > 0 {
+    if session.due_mail.bytes > 0 {
         let is_exec = found.is_some_and(|call| call.id == CommandId::Exec);
         put_mail_before_reply(node, session, protocol, is_exec, output, start);
     }
@@ -218,9 +218,9 @@ fn put_mail_before_reply(
 ) {
     let mut messages = Vec::new();
     // An invalidation must not overtake the transaction's read of its key.
-    let may_have_read = is_exec && session.tracking_mode.is_some();
-    let bytes = std::mem::take(&mut session.mail_bytes_due);
-    let earlier = std::mem::take(&mut session.earlier_mail_bytes);
+    let may_have_read = is_exec && session.tracking.mode.is_some();
+    let bytes = std::mem::take(&mut session.due_mail.bytes);
+    let earlier = std::mem::take(&mut session.due_mail.earlier_bytes);
     let point = session.info.mail.take_except(
         |offset, mail| may_have_read && offset >= earlier && mail.is_of_tracking(),
         bytes,
@@ -300,7 +300,7 @@ fn count_call(
         tally::note_cost(node, session, call, nanoseconds, reply_bytes);
     }
     tally::show_to_monitors(node, session, call);
-    if session.caching != Caching::Unset && session.transaction.is_none() {
+    if session.tracking.caching != Caching::Unset && session.transaction.is_none() {
         session.end_caching();
     }
 }

@@ -39,15 +39,15 @@ pub(super) fn delay(node: &Node, stop: Stop, session: &mut Session, config: &Con
             let timeout_ms = TIMEOUT_MS
                 .max(2 * config.cluster_node_timeout)
                 .saturating_add(config.busy_reply_threshold.max(config.script_rollback_threshold));
-            let deadline_ms = *session.retry_deadline_ms.get_or_insert(now_ms.saturating_add(timeout_ms));
+            let deadline_ms = *session.retry.deadline_ms.get_or_insert(now_ms.saturating_add(timeout_ms));
             let deadline_ms = if node.scripts.has_long_running() {
                 // The script has its own time limit.
-                *session.retry_deadline_ms.insert(deadline_ms.max(now_ms + TIMEOUT_MS))
+                *session.retry.deadline_ms.insert(deadline_ms.max(now_ms + TIMEOUT_MS))
             } else {
                 deadline_ms
             };
             // A search also has its own time limit.
-            if let Some(end) = session.long_search.as_ref().and_then(|search| search.end()) {
+            if let Some(end) = session.retry.long_search.as_ref().and_then(|search| search.end()) {
                 return Ok(Box::pin(end));
             }
             if now_ms < deadline_ms {
@@ -66,8 +66,8 @@ pub(super) fn delay(node: &Node, stop: Stop, session: &mut Session, config: &Con
 /// reply, in ns.
 #[cold]
 pub(super) fn forget(session: &mut Session) -> u64 {
-    session.retry_deadline_ms = None;
-    session.long_search.take().map_or(0, |search| search.took_ns)
+    session.retry.deadline_ms = None;
+    session.retry.long_search.take().map_or(0, |search| search.took_ns)
 }
 
 #[cfg(test)]
@@ -81,7 +81,7 @@ mod tests {
         let (mut client, began_ms) = (test.client(), crate::platform::monotonic_ms());
         test.node.store.slots().close_to_commands();
         assert!(matches!(client.request("SET k v"), Outcome::RetryAfter(_)));
-        assert!(client.session.retry_deadline_ms > Some(began_ms + 600_000 * 5 / 4));
+        assert!(client.session.retry.deadline_ms > Some(began_ms + 600_000 * 5 / 4));
     }
 
     #[test]
@@ -89,7 +89,7 @@ mod tests {
         let test = TestNode::standalone();
         let (mut client, _script) = (test.client(), test.node.scripts.begin_long_work());
         test.node.store.slots().close_to_commands();
-        client.session.retry_deadline_ms = Some(0);
+        client.session.retry.deadline_ms = Some(0);
         assert!(matches!(client.request("SET k v"), Outcome::RetryAfter(_)));
     }
 
@@ -104,7 +104,7 @@ mod tests {
             (&mut queues, "EXEC", "EXECABORT Transaction discarded because of: TRYAGAIN"),
         ] {
             assert!(matches!(client.request(command), Outcome::RetryAfter(_)), "{command}");
-            *client.session.retry_deadline_ms.as_mut().expect("the retries have an end") = 0;
+            *client.session.retry.deadline_ms.as_mut().expect("the retries have an end") = 0;
             assert!(matches!(client.request(command), Outcome::Done), "{command}");
             let reply = client.reply().to_short_text();
             assert!(reply.starts_with(refusal), "{reply}");

@@ -80,9 +80,9 @@ fn a_client_that_was_blocked_keeps_its_position_its_timeout_and_its_arguments_wi
     let position = blocked.queue_position();
     drop(blocked);
     cluster.end_lease();
-    client.session.queue_position = Some(position.clone());
+    client.session.retry.queue_position = Some(position.clone());
     assert!(matches!(client.request("XREAD BLOCK 60000 STREAMS stream $"), Outcome::RetryAfter(_)));
-    let kept = client.session.queue_position.take().expect("it keeps its position");
+    let kept = client.session.retry.queue_position.take().expect("it keeps its position");
     let shown = |QueuePosition { number, deadline_ms, arguments }| (number, deadline_ms, arguments);
     assert_eq!(shown(kept), shown(position));
 }

@@ -216,10 +216,10 @@ fn exec_queue(
         }
         context.data.select(session.database());
         if request.needs.locks_more && request.queued.iter().any(crate::scripting::changes_libraries) {
-            session.transaction_libraries = Some(node.libraries.now());
+            session.group.libraries = Some(node.libraries.now());
         }
         let next = run_each(node, session, request.queued, context, turn);
-        session.transaction_libraries = None;
+        session.group.libraries = None;
         next
     })
 }
@@ -256,7 +256,7 @@ fn run_each<'c>(
     let began_ns = turn.clock.now_ns;
     let mut after_all = Next::Reply;
     let selected = session.database();
-    session.frozen_time_us = None;
+    session.group.frozen_time_us = None;
     context.reply.array(calls.len());
     for call in calls {
         let started_ns = turn.clock.now_ns;
@@ -291,7 +291,7 @@ fn run_each<'c>(
         if call.spec.has(Flag::Readonly) {
             turn.tally.lookups += context.data.lookups() - looked_up;
         }
-        if session.caching == Caching::NextRequest {
+        if session.tracking.caching == Caching::NextRequest {
             // CLIENT CACHING applies to the rest of the transaction.
             session.end_caching();
         }

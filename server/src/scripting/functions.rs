@@ -91,7 +91,7 @@ fn read(node: &Node, code: Arc<[u8]>, slot: SlotId) -> CommandResult<Library> {
 
 /// The libraries as a request sees them: with the changes of its transaction.
 fn seen_by(node: &Node, session: &Session) -> Arc<LibrarySet> {
-    session.transaction_libraries.clone().unwrap_or_else(|| node.libraries.now())
+    session.group.libraries.clone().unwrap_or_else(|| node.libraries.now())
 }
 
 /// Has the request run again if the libraries have changed since they were read. They cannot be read now,
@@ -148,7 +148,7 @@ pub fn manage(node: &Node, session: &mut Session, context: &mut DataContext<'_, 
         return Err(CommandError::ReadOnly);
     }
     changes.apply(node, context.data)?;
-    if let Some(seen) = &mut session.transaction_libraries {
+    if let Some(seen) = &mut session.group.libraries {
         *seen = Arc::new(changes.result());
     }
     Ok(())

@@ -41,7 +41,7 @@ pub fn run_limited(
     let running = node.scripts.begin_with_limits(time_limits(node, &config), kind, Some(session.info.id));
     let selected = session.database();
     let readonly = session.readonly;
-    session.counted_error = None;
+    session.group.counted_error = None;
     let may = Permissions {
         change: !read_only,
         use_memory: !is_out_of_memory || flags.is_some_and(|flags| flags.allow_oom),
@@ -71,7 +71,7 @@ pub fn run_limited(
         (None, _) => {}
     }
     if result.is_ok() {
-        session.counted_error = None;
+        session.group.counted_error = None;
         if node.is_sharded() && context.data.may_hold_any() {
             let says_so = flags.is_some_and(|flags| flags.allow_cross_slot_keys);
             let uses_several = says_so || context.data.ids().nth(1).is_some();

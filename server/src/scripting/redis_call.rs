@@ -186,7 +186,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             if self.is_called { &stats.failed } else { &stats.rejected }.add(1);
         }
         self.refuse(&text);
-        self.session.counted_error = Some(text);
+        self.session.group.counted_error = Some(text);
         false
     }
 

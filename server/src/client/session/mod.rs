@@ -179,6 +179,70 @@ impl MonitorLines {
     }
 }
 
+/// A copy of slots for a standby.
+#[derive(Clone)]
+pub struct SlotCopy {
+    /// The log's history version when the copy began.
+    pub history_version: u64,
+    /// Receives the slot images as they are made.
+    pub copied: Arc<Mutex<Receiver<Copied>>>,
+}
+
+/// What a request keeps from one attempt to the next.
+#[derive(Default)]
+pub struct RetryState {
+    /// The next request's position in the queue, if that request was blocked before.
+    pub queue_position: Option<QueuePosition>,
+    /// The deadline for retries (monotonic clock, ms). It is set while the next request is being retried.
+    pub deadline_ms: Option<u64>,
+    /// The search that the next request waits for. It is set only while the retry deadline is set.
+    pub long_search: Option<Box<LongSearch>>,
+    /// What MONITOR has shown of the current request.
+    pub monitor_lines: MonitorLines,
+}
+
+/// What the commands of one script or transaction share.
+#[derive(Default)]
+pub struct GroupState {
+    /// The time that TIME has returned in the current script or transaction, in µs.
+    pub frozen_time_us: Option<u64>,
+    /// The function libraries including the running transaction's changes so far. It is set only while a
+    /// transaction that changes libraries is running.
+    pub libraries: Option<Arc<holdfast_lua::function_libraries::LibrarySet>>,
+    /// The last error that a command returned to the client's script. If the script answers with the same
+    /// error, the error is not counted again.
+    pub counted_error: Option<String>,
+}
+
+/// The part of a client's mailbox that must be sent before the current request's reply.
+#[derive(Default)]
+pub struct DueMail {
+    /// The size of these messages. [`Session::send_mail_first`] sets it.
+    pub bytes: usize,
+    /// How many of the due mail bytes were already in the mailbox before the request ran.
+    pub earlier_bytes: usize,
+}
+
+/// The options of a client's cache.
+pub struct TrackingOptions {
+    /// Which keys the client gets invalidations for (CLIENT TRACKING). `None` means that the client keeps no
+    /// cache.
+    pub mode: Option<TrackingMode>,
+    /// What the client has requested with CLIENT CACHING.
+    pub caching: Caching,
+}
+
+/// The copies of this node's data that a client is fetching.
+#[derive(Default)]
+pub struct Transfers {
+    /// What the client has asked for with REPLCONF, PSYNC or SYNC.
+    pub psync_replica: Wishes,
+    /// The objects of the backup that the client is making (HF.ARCHIVE BACKUP).
+    pub backup: Option<Arc<Mutex<Receiver<BackupObject>>>>,
+    /// The slots that the client is copying (HF.STANDBY COPY).
+    pub slot_copy: Option<SlotCopy>,
+}
+
 /// One client's state.
 pub struct Session {
     /// The part of the state that other tasks may see.
@@ -197,54 +261,32 @@ pub struct Session {
     pub watching: Watching,
     /// CLIENT NO-TOUCH: reads do not update the access times of keys.
     pub no_touch: bool,
-    /// The next request's position in the queue, if that request was blocked before.
-    pub queue_position: Option<QueuePosition>,
-    /// The deadline for retries (monotonic clock, ms). It is set while the next request is being retried.
-    pub retry_deadline_ms: Option<u64>,
-    /// The search that the next request waits for. It is set only while the retry deadline is set.
-    pub long_search: Option<Box<LongSearch>>,
-    /// The time that TIME has returned in the current script or transaction, in µs.
-    pub frozen_time_us: Option<u64>,
-    /// The function libraries including the running transaction's changes so far. It is set only while a
-    /// transaction that changes libraries is running.
-    pub transaction_libraries: Option<Arc<holdfast_lua::function_libraries::LibrarySet>>,
+    /// What the next request keeps from its earlier attempts.
+    pub retry: RetryState,
+    /// The state of the running script or transaction.
+    pub group: GroupState,
     /// The last migration state that the client has set (CLUSTER SETSLOT).
     pub last_state_change: Option<StateChange>,
     /// The client's subscriptions.
     pub subscriptions: Subscriptions,
-    /// See [`Self::send_mail_first`].
-    pub mail_bytes_due: usize,
-    /// How many of the due mail bytes were already in the mailbox before the request ran.
-    pub earlier_mail_bytes: usize,
-    /// Which keys the client gets invalidations for (CLIENT TRACKING). `None` means that the client keeps no
-    /// cache.
-    pub tracking_mode: Option<TrackingMode>,
-    /// What the client has requested with CLIENT CACHING.
-    pub caching: Caching,
+    /// The messages that must be sent before the current request's reply.
+    pub due_mail: DueMail,
+    /// The options of the client's cache.
+    pub tracking: TrackingOptions,
     /// The selected database (SELECT).
     database: DatabaseId,
     /// Messages that the current command publishes.
     pub published: Vec<Publication>,
     /// The highest LSN that any reply to this client has depended on.
     pub shown_lsn: Lsn,
-    /// The last error that a command returned to the client's script. If the script answers with the same
-    /// error, the error is not counted again.
-    pub counted_error: Option<String>,
-    /// What MONITOR has shown of the current request.
-    pub monitor_lines: MonitorLines,
-    /// What the client has asked for with REPLCONF, PSYNC or SYNC.
-    pub psync_replica: Wishes,
+    /// The copies of this node's data that the client is fetching.
+    pub transfers: Transfers,
     /// The writer number that identifies this client in log records.
     pub writer: Grant,
-    /// The objects of the backup that the client is making (HF.ARCHIVE BACKUP).
-    pub backup: Option<Arc<Mutex<Receiver<BackupObject>>>>,
     /// The commands that this user sends continuously, and that the audit log has already recorded once.
     pub audited_streams: Vec<&'static str>,
     /// Whether the running request has changed state that other threads check before they run a request.
     pub has_intervened: bool,
-    /// The slot images that are being made for the client (HF.STANDBY COPY), and the log's history version
-    /// when the copy began.
-    pub slot_copy: Option<(u64, Arc<Mutex<Receiver<Copied>>>)>,
 }
 
 impl Session {
@@ -260,28 +302,19 @@ impl Session {
             transaction: None,
             watching: Watching::default(),
             no_touch: false,
-            queue_position: None,
-            retry_deadline_ms: None,
-            long_search: None,
-            frozen_time_us: None,
-            transaction_libraries: None,
+            retry: RetryState::default(),
+            group: GroupState::default(),
             last_state_change: None,
             subscriptions: Subscriptions::default(),
-            mail_bytes_due: 0,
-            earlier_mail_bytes: 0,
-            tracking_mode: None,
-            caching: Caching::Unset,
+            due_mail: DueMail::default(),
+            tracking: TrackingOptions { mode: None, caching: Caching::Unset },
             database: DatabaseId::ZERO,
             published: Vec::new(),
             shown_lsn: Lsn::ZERO,
-            counted_error: None,
-            monitor_lines: MonitorLines::default(),
-            psync_replica: Wishes::default(),
+            transfers: Transfers::default(),
             writer: Grant::default(),
-            backup: None,
             audited_streams: Vec::new(),
             has_intervened: false,
-            slot_copy: None,
         }
     }
 
@@ -302,23 +335,23 @@ impl Session {
             return;
         }
         let text = error.to_string();
-        if !self.counted_error.take().is_some_and(|counted| text.starts_with(&counted)) {
+        if !self.group.counted_error.take().is_some_and(|counted| text.starts_with(&counted)) {
             stats.count_error(&text);
         }
     }
 
     /// Called after a request has run. CLIENT CACHING applies to one request only.
     pub fn end_caching(&mut self) {
-        self.caching =
-            if self.caching == Caching::NextRequest { Caching::ThisRequest } else { Caching::Unset };
+        self.tracking.caching =
+            if self.tracking.caching == Caching::NextRequest { Caching::ThisRequest } else { Caching::Unset };
     }
 
     /// Whether the client may cache what its current request reads.
     pub fn may_cache_reads(&self) -> bool {
-        match self.tracking_mode {
+        match self.tracking.mode {
             Some(TrackingMode::Read) => true,
-            Some(TrackingMode::OptIn) => self.caching == Caching::ThisRequest,
-            Some(TrackingMode::OptOut) => self.caching != Caching::ThisRequest,
+            Some(TrackingMode::OptIn) => self.tracking.caching == Caching::ThisRequest,
+            Some(TrackingMode::OptOut) => self.tracking.caching != Caching::ThisRequest,
             Some(TrackingMode::Broadcast) | None => false,
         }
     }
@@ -337,7 +370,7 @@ impl Session {
 
     /// Begins or ends CLIENT TRACKING, and shows that to other tasks.
     pub fn set_tracking_mode(&mut self, mode: Option<TrackingMode>) {
-        self.tracking_mode = mode;
+        self.tracking.mode = mode;
         self.info.tracking.is_on.store(mode.is_some(), Ordering::Relaxed);
         self.info
             .tracking
@@ -388,13 +421,13 @@ impl Session {
     /// this *after* a source of messages has ended. In RESP2, a message after the confirmation would be
     /// mistaken for the reply to the next command.
     pub fn send_mail_first(&mut self) {
-        self.mail_bytes_due = self.info.mail.bytes();
+        self.due_mail.bytes = self.info.mail.bytes();
     }
 
     /// Whether messages or invalidations can come between replies that show data.
     #[inline]
     pub fn gets_pushes(&self) -> bool {
-        self.protocol == Protocol::Resp3 && (self.tracking_mode.is_some() || self.subscriptions.count() > 0)
+        self.protocol == Protocol::Resp3 && (self.tracking.mode.is_some() || self.subscriptions.count() > 0)
     }
 
     /// Ensures that the messages of all earlier commands are sent before the reply to the current request.
@@ -405,7 +438,7 @@ impl Session {
             channels.deliver();
         }
         self.send_mail_first();
-        self.earlier_mail_bytes = self.mail_bytes_due;
+        self.due_mail.earlier_bytes = self.due_mail.bytes;
     }
 
     /// Ends all subscriptions.

@@ -23,7 +23,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::state::{failed, led_slots, owns, reply_with, survey};
 use crate::admin::context::{Next, encoded};
-use crate::client::session::Session;
+use crate::client::session::{Session, SlotCopy};
 use crate::follow::target::{text, under_locks};
 use crate::node::Node;
 use crate::node::standby_state::STANDBYS_MAX;
@@ -262,7 +262,10 @@ pub fn copy(node: &Arc<Node>, session: &mut Session, slots: Vec<u16>) -> Command
     let permit = thread_of(&node.standby.copying)?;
     let making = node.clone();
     let (sender, made) = mpsc::channel(1);
-    session.slot_copy = Some((node.store.log().positions().history_version(), Arc::new(made.into())));
+    session.transfers.slot_copy = Some(SlotCopy {
+        history_version: node.store.log().positions().history_version(),
+        copied: Arc::new(made.into()),
+    });
     platform::spawn_blocking(move || {
         let _permit = permit;
         make_images(&making, &slots, &|copied| {
@@ -317,8 +320,8 @@ fn make_images(node: &Node, slots: &[SlotId], send: &dyn Fn(Copied) -> bool) {
 
 /// HF.STANDBY COPY: the next pieces, once the log that they reflect is committed.
 pub fn copy_more(node: &Arc<Node>, session: &Session) -> CommandResult<Next> {
-    let (history_version, made) =
-        session.slot_copy.clone().ok_or(text("ERR No copy has been started on this connection"))?;
+    let SlotCopy { history_version, copied: made } =
+        session.transfers.slot_copy.clone().ok_or(text("ERR No copy has been started on this connection"))?;
     let node = node.clone();
     Ok(later(session.protocol, async move {
         let Some(next) = platform::within_ms(WAIT_MS, made.lock().await.recv()).await else {

@@ -36,7 +36,7 @@ impl Connection {
         };
         let position = Some(waiting.queue_position());
         let Some(answer) = answer else {
-            self.session.queue_position = position;
+            self.session.retry.queue_position = position;
             self.run_again(waiting.is_wanted);
             return Ok(self.session.info.service.session_epoch.is_recalled().then_some(Then::Leave));
         };
@@ -46,7 +46,7 @@ impl Connection {
             && let channel = channel.clone()
             && Box::pin(self.take_back_if_silent(channel, answer.bytes.len())).await?
         {
-            self.session.queue_position = position;
+            self.session.retry.queue_position = position;
             let outlet = self.outlet.clone();
             let answers = Box::pin(async move { outlet.stream.writable().await });
             let ended = self.while_connected(answers, true, true).await?.err();

@@ -236,7 +236,7 @@ impl Connection {
                 Then::Read => {}
                 Then::Leave => return Box::pin(self.leave()).await,
                 Then::Close => {
-                    if self.session.psync_replica.has_asked {
+                    if self.session.transfers.psync_replica.has_asked {
                         Box::pin(self.stream()).await?;
                     }
                     break;

@@ -55,7 +55,7 @@ impl Connection {
     pub(super) async fn leave(&mut self) -> io::Result<Option<Box<Carried>>> {
         let node = self.worker.node.clone();
         let info = self.session.info.clone();
-        if info.is_awaited() && info.will_arrive() && self.session.backup.is_none() {
+        if info.is_awaited() && info.will_arrive() && self.session.transfers.backup.is_none() {
             node.service.departures.record(info.service.session_epoch.epoch().unwrap_or_default(), info.id);
         }
         let observed = observations::take(&node, &mut self.session);
@@ -73,7 +73,10 @@ impl Connection {
                 self.check_connected()?;
             }
         }
-        if observed.is_none() || self.session.backup.is_some() || !self.session.follow_users(&node.users) {
+        if observed.is_none()
+            || self.session.transfers.backup.is_some()
+            || !self.session.follow_users(&node.users)
+        {
             return Ok(None);
         }
         moved.observed = observed.filter(|observed| *observed != Default::default());
@@ -131,7 +134,7 @@ fn save(session: &Session) -> MovedSession {
         has_watched_key_changed: session.watching.flag.load(Acquire),
         observed: None,
         subscriptions: SubscriptionKind::ALL.map(|kind| args(session.subscriptions.of(kind))),
-        blocked: session.queue_position.as_ref().map(|position| MovedWait {
+        blocked: session.retry.queue_position.as_ref().map(|position| MovedWait {
             left_ms: position.deadline_ms.map(|at_ms| at_ms.saturating_sub(platform::monotonic_ms())),
             arguments: position.arguments.as_deref().map(args),
             number: position.number,
@@ -159,7 +162,7 @@ async fn resume(node: &Node, session: &mut Session, moved: MovedSession) -> Resu
     session.transaction = moved.transaction.map(transaction_of).transpose()?;
     session.watching.flag.store(moved.has_watched_key_changed, Release);
     session.share_transaction_size();
-    session.queue_position = moved.blocked.map(|wait| QueuePosition {
+    session.retry.queue_position = moved.blocked.map(|wait| QueuePosition {
         number: wait.number,
         deadline_ms: wait.left_ms.map(|ms| platform::monotonic_ms().saturating_add(ms)),
         arguments: wait.arguments.map(boxed),

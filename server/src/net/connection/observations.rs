@@ -41,7 +41,7 @@ pub(super) fn take(node: &Node, session: &mut Session) -> Option<MovedObservatio
         no_loop: tracker.no_loop,
         redirect: tracker.redirect.map(|to| to.id),
         prefixes: tracker.prefixes.into_iter().map(|prefix| prefix.into_vec().into()).collect(),
-        is_caching_set: session.caching != Caching::Unset,
+        is_caching_set: session.tracking.caching != Caching::Unset,
     });
     let [is_redirect_target, is_monitor] =
         [&info.tracking.is_redirect_target, &info.is_monitor].map(|flag| flag.swap(false, Relaxed));
@@ -107,7 +107,7 @@ pub(super) async fn resume(
     });
     node.store.slots().observe();
     session.set_tracking_mode(Some(mode));
-    session.caching = if tracking.is_caching_set { Caching::ThisRequest } else { Caching::Unset };
+    session.tracking.caching = if tracking.is_caching_set { Caching::ThisRequest } else { Caching::Unset };
     Ok(())
 }
 

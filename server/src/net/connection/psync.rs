@@ -46,7 +46,8 @@ impl Connection {
     pub(super) async fn stream(&mut self) -> io::Result<()> {
         let node = self.worker.node.clone();
         let client = self.session.info.id;
-        let address = SocketAddr::new(self.session.info.address.ip(), self.session.psync_replica.port);
+        let address =
+            SocketAddr::new(self.session.info.address.ip(), self.session.transfers.psync_replica.port);
         let place = Place { offset: 0, lsn: node.store.log().positions().written_lsn() };
         let psync_replica =
             PsyncReplica { address, id: None, place, is_online: false, heard_ms: platform::monotonic_ms() };
@@ -80,7 +81,7 @@ impl PsyncConnection<'_> {
         let node = self.node.clone();
         let psync_replica = self.psync_replica.address;
         node.psync_replicas.keep_log(&node.store, node.config.snapshot().wal_retain_size);
-        let wanted = self.connection.session.psync_replica.goes_on_at.clone();
+        let wanted = self.connection.session.transfers.psync_replica.goes_on_at.clone();
         if let Some((id, next @ 1..)) = wanted {
             match self
                 .keep_waiting(off_worker(move || PsyncStream::resume(node, &id, next as u64 - 1)))
@@ -109,7 +110,7 @@ impl PsyncConnection<'_> {
     /// Makes and sends the file. Returns the stream that follows it, if the client wants one.
     async fn send_file(&mut self) -> io::Result<Option<PsyncStream>> {
         let node = self.node.clone();
-        let wishes = self.connection.session.psync_replica.clone();
+        let wishes = self.connection.session.transfers.psync_replica.clone();
         let is_file_only = wishes.is_file_only;
         let has_psync = wishes.goes_on_at.is_some();
         // Nothing may ever be committed again, and this memory may have the only copy of all that was.
@@ -169,7 +170,7 @@ impl PsyncConnection<'_> {
         let mut noted_ms = 0;
         let mut noted = stream.place;
         // After SYNC a client sends no acknowledgements, so the bytes sent count as its offset.
-        let is_silent = self.connection.session.psync_replica.goes_on_at.is_none();
+        let is_silent = self.connection.session.transfers.psync_replica.goes_on_at.is_none();
         loop {
             // A former master sends nothing until its link to the new master is up: its log may still end in
             // records that the failover has discarded.
@@ -278,8 +279,11 @@ impl PsyncConnection<'_> {
         }
         let session = &connection.session;
         if !session.login.needs_no_check() {
-            let id =
-                if session.psync_replica.goes_on_at.is_some() { CommandId::Psync } else { CommandId::Sync };
+            let id = if session.transfers.psync_replica.goes_on_at.is_some() {
+                CommandId::Psync
+            } else {
+                CommandId::Sync
+            };
             let subject = Subject { id, spec: id.spec(), args: &[b""], database: session.database() };
             session
                 .login

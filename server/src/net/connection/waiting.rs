@@ -44,7 +44,7 @@ impl Connection {
     /// goes for one that closes it at once, as `nc` does, and only waits for a script.
     pub(super) fn does_close_end_retries(&self, since_ms: u64) -> bool {
         let is_early = platform::monotonic_ms() - since_ms < HALF_CLOSE_MS
-            && self.session.retry_deadline_ms.is_some()
+            && self.session.retry.deadline_ms.is_some()
             && self.worker.node.scripts.has_long_running();
         !self.input_is_over && !is_early
     }
@@ -55,6 +55,7 @@ impl Connection {
         platform::monotonic_ms() - began_ms < HALF_CLOSE_MS
             || self
                 .session
+                .retry
                 .long_search
                 .as_ref()
                 .is_some_and(|search| self.unread.len() > search.request_bytes)
@@ -69,7 +70,7 @@ impl Connection {
         mut ends_with_client: bool,
         ends_with_recall: bool,
     ) -> io::Result<Result<T, Then>> {
-        let search_began_ms = self.session.long_search.is_some().then(platform::monotonic_ms);
+        let search_began_ms = self.session.retry.long_search.is_some().then(platform::monotonic_ms);
         self.session.info.wait.is_waiting.store(true, Ordering::Relaxed);
         let done = loop {
             // After the end of input nothing more is read, so nothing else would end an unlimited wait.
