@@ -125,7 +125,7 @@ fn raise_tokens(context: &mut NodeContext<'_, '_, '_>, given: i64) -> CommandRes
         CommandError::Text("TRYAGAIN This node is not a master, or does not accept writes at present".into())
     };
     let is_paused = node.pause.wait_if_held(true, platform::wall_clock_ms()).is_some();
-    if is_paused || node.scripts.has_long_running() && !node.store.slots().are_unlocked(&slots, false) {
+    if is_paused || node.lua.scripts.has_long_running() && !node.store.slots().are_unlocked(&slots, false) {
         return Err(busy());
     }
     let mut data = node.store.lock(&slots, platform::wall_clock_ms(), &mut scratch);

@@ -12,7 +12,7 @@ use crate::client::command_log::{CommandLog, CommandLogs};
 /// SLOWLOG GET|LEN|RESET|HELP
 pub fn slowlog(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let arguments = context.call.arguments;
-    let log = &context.node.command_logs.slow;
+    let log = &context.node.diagnostics.command_logs.slow;
     let reply = &mut context.call.reply;
     match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[2..]) {
         (b"get", []) => write_newest(reply, log, 10),
@@ -31,7 +31,7 @@ pub fn slowlog(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 /// COMMANDLOG GET count type, COMMANDLOG LEN|RESET type, COMMANDLOG HELP
 pub fn commandlog(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let arguments = context.call.arguments;
-    let logs = &context.node.command_logs;
+    let logs = &context.node.diagnostics.command_logs;
     let reply = &mut context.call.reply;
     match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[2..]) {
         (b"get", [count, kind]) => {
@@ -99,7 +99,8 @@ mod tests {
     fn requests_and_replies_are_logged_from_their_thresholds_on() {
         let limits = ["--commandlog-request-larger-than", "31", "--commandlog-reply-larger-than", "11"];
         let test = TestNode::open(&[&["--port", "0"][..], &limits].concat());
-        let (mut client, mut waits, logs) = (test.client(), test.client(), &test.node.command_logs);
+        let (mut client, mut waits, logs) =
+            (test.client(), test.client(), &test.node.diagnostics.command_logs);
         for command in
             ["SET k 1234", "GET k", "SET k 12345", "GET k", "MULTI", "APPEND k 678", "GET k", "EXEC"]
         {

@@ -55,8 +55,8 @@ pub fn config(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         (b"resetstat", []) => {
             node.stats.reset();
             node.clients.evicted.reset();
-            node.scripts.evicted.store(0, Relaxed);
-            node.slot_costs.reset(|_| true);
+            node.lua.scripts.evicted.store(0, Relaxed);
+            node.diagnostics.slot_costs.reset(|_| true);
             node.store.slots().reset_expired_fields();
             holdfast_storage::reset_deferred_free_counts();
             reply.ok();

@@ -21,7 +21,7 @@ pub fn hotkeys(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let node = context.node;
     let now_ms = platform::monotonic_ms();
     let reply = &mut context.call.reply;
-    node.hot_keys.with(now_ms, |search| {
+    node.diagnostics.hot_keys.with(now_ms, |search| {
         match (arguments[1].to_ascii_lowercase().as_slice(), search) {
             (b"start", Some(Search { ended: None, .. })) => {
                 return Err(refused("ERR hotkey tracking session already in progress"));

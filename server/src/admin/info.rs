@@ -131,7 +131,7 @@ macro_rules! fields {
 }
 
 fn server(node: &Node, text: &mut String) {
-    let uptime = platform::monotonic_ms().saturating_sub(node.started_monotonic_ms) / 1000;
+    let uptime = platform::monotonic_ms().saturating_sub(node.process.started_monotonic_ms) / 1000;
     let config = node.config.snapshot();
     fields!(text,
         "redis_version": config.announced_version,
@@ -145,8 +145,8 @@ fn server(node: &Node, text: &mut String) {
         "monotonic_clock": "POSIX clock_gettime",
         "multiplexing_api": "epoll",
         "process_id": std::process::id(),
-        "process_supervised": if node.supervised { "systemd" } else { "no" },
-        "run_id": node.run_id,
+        "process_supervised": if node.process.supervised { "systemd" } else { "no" },
+        "run_id": node.process.run_id,
         "tcp_port": config.port,
         "server_time_usec": platform::wall_clock_ms() * 1000,
         "uptime_in_seconds": uptime,
@@ -156,7 +156,7 @@ fn server(node: &Node, text: &mut String) {
         "executable": platform::executable(),
         "config_file": node.config.file().map(|path| path.display().to_string()).unwrap_or_default(),
         "io_uring_workers": node.stats.io_uring_workers.get(),
-        "io_threads_active": u8::from(node.worker_count > 1),
+        "io_threads_active": u8::from(node.process.worker_count > 1),
         "tls_certificate_ends_at": node.stats.certificate_ends_at_s.get(),
     );
     if let Some(address) = node.member_address() {
@@ -198,7 +198,7 @@ fn clients(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
             Some(PauseMode::Writes) => "write",
             Some(PauseMode::All) => "all",
         },
-        "longest_running_script_ms": node.scripts.longest_running_ms(platform::monotonic_ms()),
+        "longest_running_script_ms": node.lua.scripts.longest_running_ms(platform::monotonic_ms()),
     );
 }
 
@@ -206,7 +206,7 @@ fn memory(node: &Node, text: &mut String) {
     let memory = MemoryStats::of(node);
     let config = node.config.snapshot();
     let (pending, freed) = holdfast_storage::deferred_free_counts();
-    let libraries = node.libraries.now();
+    let libraries = node.lua.libraries.now();
     let limit = platform::memory_limit_bytes();
     let machine = platform::total_memory_bytes();
     let lua = holdfast_lua::memory::total_bytes() as u64;
@@ -231,7 +231,7 @@ fn memory(node: &Node, text: &mut String) {
         "used_memory_vm_eval": lua,
         "used_memory_lua_human": human(lua),
         "used_memory_scripts_eval": memory.scripts,
-        "number_of_cached_scripts": node.scripts.size().0,
+        "number_of_cached_scripts": node.lua.scripts.size().0,
         "number_of_functions": libraries.function_count(),
         "number_of_libraries": libraries.libraries.len(),
         // Functions run in the Lua states of scripts.
@@ -498,7 +498,7 @@ fn stats(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
     let kbps = |rate: &Rate| format!("{:.2}", rate.per_second() as f64 / 1024.0);
     let sum = |of: fn(&ExpiryEstimate) -> u64| survey.expiries.iter().map(of).sum::<u64>();
     let expired_percent = 100.0 * sum(|found| found.expired) as f64 / sum(|found| found.keys).max(1) as f64;
-    let if_threaded = |count| if node.worker_count > 1 { count } else { 0 };
+    let if_threaded = |count| if node.process.worker_count > 1 { count } else { 0 };
     fields!(text,
         "total_connections_received": stats.connections.get(),
         "total_commands_processed": stats.commands.get(),
@@ -533,7 +533,7 @@ fn stats(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
         "active_defrag_key_hits": stats.defrag_moves.get(),
         "evicted_keys": stats.evicted_keys.get(),
         "evicted_clients": node.clients.evicted.get(),
-        "evicted_scripts": node.scripts.evicted.load(Relaxed),
+        "evicted_scripts": node.lua.scripts.evicted.load(Relaxed),
         "total_eviction_exceeded_time": stats.over_memory_total_ms.get(),
         "current_eviction_exceeded_time": stats.over_memory_now_ms.get(),
         "keyspace_hits": stats.keyspace_hits.get(),

@@ -15,7 +15,7 @@ pub fn latency(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let reply = &mut context.call.reply;
     match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[2..]) {
         (b"latest", []) => {
-            let events = context.node.latency.latest();
+            let events = context.node.diagnostics.latency.latest();
             reply.array(events.len());
             for event in events {
                 reply.array(4);
@@ -26,7 +26,7 @@ pub fn latency(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             }
         }
         (b"history", [name]) => {
-            let samples = context.node.latency.history(&String::from_utf8_lossy(name));
+            let samples = context.node.diagnostics.latency.history(&String::from_utf8_lossy(name));
             reply.array(samples.len());
             for (at_seconds, ms) in samples {
                 reply.array(2);
@@ -38,10 +38,10 @@ pub fn latency(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         (b"reset", names) => {
             let names: Vec<String> =
                 names.iter().map(|name| String::from_utf8_lossy(name).into_owned()).collect();
-            reply.integer(context.node.latency.reset(&names) as i64);
+            reply.integer(context.node.diagnostics.latency.reset(&names) as i64);
         }
         (b"doctor", []) => {
-            reply.verbatim(b"txt", context.node.latency.doctor().as_bytes());
+            reply.verbatim(b"txt", context.node.diagnostics.latency.doctor().as_bytes());
         }
         (b"help", []) => help::reply(reply, arguments),
         _ => return Err(CommandError::unknown_subcommand(arguments)),

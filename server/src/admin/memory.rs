@@ -76,8 +76,15 @@ impl MemoryStats {
             dataset,
             log_buffer: node.store.log().stats().unwritten_bytes,
             links: links.map(|link| link.send_buffer_bytes as u64).sum(),
-            scripts: node.scripts.size().1 as u64,
-            functions: node.libraries.now().libraries.values().map(|library| library.code.len() as u64).sum(),
+            scripts: node.lua.scripts.size().1 as u64,
+            functions: node
+                .lua
+                .libraries
+                .now()
+                .libraries
+                .values()
+                .map(|library| library.code.len() as u64)
+                .sum(),
             allocator_resident: resident.anonymous_bytes,
             resident: resident.bytes,
         }

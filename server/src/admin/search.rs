@@ -55,7 +55,7 @@ pub fn info_modules(node: &Node, text: &mut String) {
             "module:name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[]\r\n"
         );
     }
-    let statuses = node.indexes.statuses(platform::wall_clock_ms());
+    let statuses = node.search.indexes.statuses(platform::wall_clock_ms());
     _ = write!(
         text,
         "search_number_of_indexes:{}\r\nsearch_used_memory_indexes:{}\r\nsearch_documents:{}\r\nsearch_indexes_building:{}\r\n\
@@ -70,7 +70,7 @@ pub fn info_modules(node: &Node, text: &mut String) {
 
 /// The fields of `# Safety` about indexes that answer no search.
 pub fn info_problems(node: &Node, text: &mut String) {
-    let statuses = node.indexes.statuses(platform::wall_clock_ms());
+    let statuses = node.search.indexes.statuses(platform::wall_clock_ms());
     if let Some(percent) = unbuilt_percents(&statuses).min() {
         _ = write!(text, "index_built_percent:{percent}\r\n");
     }

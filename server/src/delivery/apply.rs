@@ -81,7 +81,7 @@ fn undo(node: &Node, data: &mut LockedSlots<'_>, pop: &Pop) -> Result<usize, Ref
 pub fn undo_now(node: &Node, pop: &Pop) -> bool {
     let slot = SlotId::from_key(pop.key());
     let mut count = 0;
-    change_slot(node, slot, &mut Scratch::default(), &|| node.scripts.has_long_running(), |data| {
+    change_slot(node, slot, &mut Scratch::default(), &|| node.lua.scripts.has_long_running(), |data| {
         // After a refusal nothing has changed, which is what the caller is told.
         count = undo(node, data, pop).unwrap_or(0);
     });

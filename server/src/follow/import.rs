@@ -341,7 +341,7 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
         && change(node, context.data, &batch.slots, |_, state| is_due(state))?
     {
         scripting::functions::refresh(node);
-        let is_gone = || !node.libraries.now().libraries.contains_key(&*String::from_utf8_lossy(args[2]));
+        let is_gone = || !node.lua.libraries.now().libraries.contains_key(&*String::from_utf8_lossy(args[2]));
         if !(is(args[1], "DELETE") && is_gone()) {
             let mut unused = Vec::new();
             let (reply, databases) = (ReplyWriter::new(&mut unused, session.protocol), node.databases);

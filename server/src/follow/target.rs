@@ -60,7 +60,7 @@ pub fn under_locks<T>(
     work: impl FnOnce(&mut LockedSlots<'_>) -> CommandResult<T>,
 ) -> CommandResult<T> {
     node.may_append(&node.config.snapshot())?;
-    if node.scripts.has_long_running() && !node.store.slots().are_unlocked(slots, false) {
+    if node.lua.scripts.has_long_running() && !node.store.slots().are_unlocked(slots, false) {
         return Err(RunAgain::SlotBusy.into());
     }
     let mut scratch = Scratch::for_import();

@@ -72,7 +72,7 @@ pub async fn expire_keys(node: Arc<Node>) {
                 node.stats.expiry_time_outs.add(1);
                 rest_ms = EXPIRY_BEHIND_REST_MS;
             }
-            node.latency.add_if_slow("expire-cycle", took_us / 1000);
+            node.diagnostics.latency.add_if_slow("expire-cycle", took_us / 1000);
         }
     }
 }
@@ -107,30 +107,30 @@ pub async fn once_a_second(node: Arc<Node>) {
     loop {
         platform::sleep_ms(1000).await;
         assert!(
-            !node.scripts.is_stuck(platform::ThreadId::processor_ms),
+            !node.lua.scripts.is_stuck(platform::ThreadId::processor_ms),
             "a script still runs half a minute after it had to end, and cannot be interrupted: this node ends its process, so that a replica can take over"
         );
         let now_ms = platform::monotonic_ms();
         sample(&node, now_ms - std::mem::replace(&mut sampled_ms, now_ms));
-        node.hot_keys.end_if_due(now_ms);
+        node.diagnostics.hot_keys.end_if_due(now_ms);
         keep_to_maxmemory(&node);
         if let Some(cluster) = &node.cluster {
             let view = cluster.view();
-            node.migration_states.remove_outdated(&view, platform::monotonic_ms());
-            node.slot_costs.reset(|slot| !route::is_of_own_shard(&view, slot));
+            node.migration.states.remove_outdated(&view, platform::monotonic_ms());
+            node.diagnostics.slot_costs.reset(|slot| !route::is_of_own_shard(&view, slot));
         }
         node.psync_replicas.keep_log(&node.store, node.config.snapshot().wal_retain_size);
         node.keep_log_for_standbys();
         node.save_standby_role();
         crate::follow::standby::follow_registry(&node);
         // The clients of a busy worker only seem idle or slow: it has not read their requests yet.
-        let is_busy =
-            node.scripts.longest_running_ms(now_ms) > 500 || node.service.worker_beats.is_any_busy(now_ms);
+        let is_busy = node.lua.scripts.longest_running_ms(now_ms) > 500
+            || node.service.worker_beats.is_any_busy(now_ms);
         if !std::mem::replace(&mut was_busy, is_busy) && !is_busy {
             close_idle_clients(&node);
             for client in node.clients.close_late_logins(node.config.snapshot().login_timeout * 1000, now_ms)
             {
-                node.refused_logins.add(
+                node.refusals.logins.add(
                     client.address,
                     "",
                     "the client did not log in within login-timeout",
@@ -138,8 +138,8 @@ pub async fn once_a_second(node: Arc<Node>) {
                 );
             }
         }
-        node.refused_logins.sum_up(now_ms);
-        node.refused_commands.sum_up(now_ms);
+        node.refusals.logins.sum_up(now_ms);
+        node.refusals.commands.sum_up(now_ms);
         close_slow_readers(&node, platform::wall_clock_ms());
         client_memory::keep_all_to_limit(&node.clients, &node.config.snapshot());
         if node.store.checkpoint_is_due() {

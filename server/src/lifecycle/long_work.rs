@@ -30,11 +30,11 @@ pub async fn watch(node: Arc<Node>, workers: Arc<Workers>) {
         // Readers of these slots must not block their workers, which also forward the clients of
         // `service-port`.
         applying = (before.is_some() && before == unapplied)
-            .then(|| applying.take().unwrap_or_else(|| node.scripts.begin_long_work()));
+            .then(|| applying.take().unwrap_or_else(|| node.lua.scripts.begin_long_work()));
 
-        node.scripts.interrupt_late();
+        node.lua.scripts.interrupt_late();
         let now_ms = platform::monotonic_ms();
-        let ran_ms = node.scripts.longest_running_ms(now_ms);
+        let ran_ms = node.lua.scripts.longest_running_ms(now_ms);
         workers.offer_again(ran_ms >= PERIOD_MS);
         announced.take_if(|(began_ms, _)| *began_ms != now_ms - ran_ms);
         if ran_ms >= PERIOD_MS && applying.is_none() {
@@ -58,7 +58,8 @@ fn announce(node: &Arc<Node>) -> JoinSet<()> {
 
 /// Ends the scripts that could hold up a stop or a change of the master for minutes.
 fn make_way(node: &Node) {
-    for script in node.scripts.running().iter().filter(|it| it.ran_ms().min(it.earned_ms()) >= AWAITED_MS_MAX)
+    for script in
+        node.lua.scripts.running().iter().filter(|it| it.ran_ms().min(it.earned_ms()) >= AWAITED_MS_MAX)
     {
         if !node.store.slots().are_open_to_commands() {
             // It runs on the next master.

@@ -193,7 +193,7 @@ impl Watchdog {
             // time.
             let (system, user) = platform::cpu_seconds();
             let lately = system + user - std::mem::replace(&mut used_seconds, system + user);
-            if node.scripts.has_long_running()
+            if node.lua.scripts.has_long_running()
                 && lately > (interval / BEATS_PER_INTERVAL).as_secs_f64() / 20.0
             {
                 self.last_busy = Some(("a script or a record".to_owned(), now_ms()));

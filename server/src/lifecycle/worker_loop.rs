@@ -123,7 +123,7 @@ async fn release_replies(worker: Rc<Worker>) {
         worker.node.stats.writes.add(worker.gate.take_writes());
         if let Some(nanoseconds) = worker.gate.take_longest_wait_ns() {
             worker.node.stats.count_commit_wait(nanoseconds);
-            worker.node.latency.add_if_slow("commit-wait", nanoseconds / 1_000_000);
+            worker.node.diagnostics.latency.add_if_slow("commit-wait", nanoseconds / 1_000_000);
         }
         if store.log().is_poisoned() {
             worker.gate.break_off_held();

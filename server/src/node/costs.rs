@@ -13,16 +13,16 @@ use crate::stats::cost::Cost;
 impl Node {
     pub(super) fn configure_costs(&self) {
         let config = self.config.snapshot();
-        self.command_logs.configure(&config);
-        self.slot_costs.switch(config.cluster_slot_stats_enabled && self.cluster.is_some());
+        self.diagnostics.command_logs.configure(&config);
+        self.diagnostics.slot_costs.switch(config.cluster_slot_stats_enabled && self.cluster.is_some());
     }
 
     /// Notes a command that has ended. Call this once per command; a command that blocks ends when it is
     /// served.
     #[inline]
     pub fn note_cost(&self, id: CommandId, cost: &Cost<'_>, client: &ClientInfo) {
-        self.command_logs.note(id, cost, client);
-        if self.slot_costs.is_on() || self.hot_keys.is_on() {
+        self.diagnostics.command_logs.note(id, cost, client);
+        if self.diagnostics.slot_costs.is_on() || self.diagnostics.hot_keys.is_on() {
             self.charge_keys(id, cost);
         }
     }
@@ -38,12 +38,12 @@ impl Node {
         let keys: SmallVec<[&[u8]; 8]> =
             key_indexes_with_spec(spec, cost.args).map(|index| cost.args[index]).collect();
         let Some(first) = keys.first() else { return };
-        if self.slot_costs.is_on() {
-            self.slot_costs.count(SlotId::from_key(first), cost);
+        if self.diagnostics.slot_costs.is_on() {
+            self.diagnostics.slot_costs.count(SlotId::from_key(first), cost);
         }
         // A shard channel has a slot, but is no key.
-        if self.hot_keys.is_on() && !spec.has(Flag::Pubsub) {
-            self.hot_keys.count(&keys, cost, platform::monotonic_ms());
+        if self.diagnostics.hot_keys.is_on() && !spec.has(Flag::Pubsub) {
+            self.diagnostics.hot_keys.count(&keys, cost, platform::monotonic_ms());
         }
     }
 }

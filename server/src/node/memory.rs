@@ -15,29 +15,29 @@ impl Node {
 
     #[cold]
     fn stays_over(&self, limit: u64) -> bool {
-        self.client_memory.recount_largest();
+        self.memory.clients.recount_largest();
         self.all_memory_bytes() > limit
     }
 
     /// The memory that counts towards `maxmemory`, bytes.
     pub fn all_memory_bytes(&self) -> u64 {
         let slots = self.store.slots();
-        slots.own_bytes() + slots.memory_bytes() + self.index_bytes() + self.client_memory.bytes()
+        slots.own_bytes() + slots.memory_bytes() + self.index_bytes() + self.memory.clients.bytes()
     }
 
     /// Memory of slots, data and clients' buffers, bytes, as last measured.
     pub fn used_memory_bytes(&self) -> u64 {
-        self.used_memory_bytes.load(Ordering::Relaxed)
+        self.memory.used_bytes.load(Ordering::Relaxed)
     }
 
     /// Raises the recorded peak memory to `used_bytes` if that is higher, and returns the peak.
     pub fn raise_peak_memory(&self, used_bytes: u64) -> u64 {
-        self.peak_memory_bytes.fetch_max(used_bytes, Ordering::Relaxed).max(used_bytes)
+        self.memory.peak_bytes.fetch_max(used_bytes, Ordering::Relaxed).max(used_bytes)
     }
 
     /// Measures the memory of clients, and updates [`Self::used_memory_bytes`].
     pub fn sample_memory(&self) {
-        self.client_memory.take(&self.clients);
+        self.memory.clients.take(&self.clients);
         self.measure_memory();
         self.report_memory_left();
     }
@@ -46,7 +46,7 @@ impl Node {
     /// this is cheap.
     pub fn measure_memory(&self) {
         let used_memory_bytes = self.all_memory_bytes() + self.store.slots().unfinished_bytes();
-        self.used_memory_bytes.store(used_memory_bytes, Ordering::Relaxed);
+        self.memory.used_bytes.store(used_memory_bytes, Ordering::Relaxed);
         self.raise_peak_memory(used_memory_bytes);
     }
 

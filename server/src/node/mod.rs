@@ -139,33 +139,20 @@ pub struct Node {
     pub service: ServiceState,
     /// The pending decisions about popped elements.
     pub deliveries: Arc<Deliveries>,
+    /// How long there have been too few replicas for writes.
     replica_shortage: Mutex<shortage::Shortage>,
     /// The users.
     pub users: Arc<Users>,
-    /// Recent denials (ACL LOG).
-    pub denials: Denials,
-    /// Logs refused logins.
-    pub refused_logins: RefusalLog,
-    /// Logs the commands that their user may not run.
-    pub refused_commands: RefusalLog,
+    /// The logins and commands that the node has refused.
+    pub refusals: Refusals,
     /// Counters for INFO.
     pub stats: Stats,
-    /// Commands that took long, or were large (SLOWLOG, COMMANDLOG).
-    pub command_logs: CommandLogs,
-    /// What the commands of each slot have cost (CLUSTER SLOT-STATS).
-    pub slot_costs: SlotCosts,
-    /// The search for the keys that cost most (HOTKEYS).
-    pub hot_keys: HotKeys,
-    /// Events that took long (LATENCY).
-    pub latency: Latency,
-    /// Lua scripts that this node knows or runs.
-    pub scripts: Scripts,
-    /// Libraries of functions.
-    pub libraries: Libraries,
-    /// The indexes for FT.SEARCH. A node of a sharded cluster has none.
-    pub indexes: Arc<Indexes>,
-    /// One permit for each long search that may run now.
-    search_threads: tokio::sync::Semaphore,
+    /// What has been slow or expensive.
+    pub diagnostics: Diagnostics,
+    /// Scripts and functions.
+    pub lua: LuaCode,
+    /// The state of the FT commands.
+    pub search: SearchState,
     /// This node's psync replicas.
     pub psync_replicas: PsyncReplicas,
     /// The archive's progress and health.
@@ -182,16 +169,39 @@ pub struct Node {
     pub turns: turns::Turns,
     /// Clients that keep a cache (CLIENT TRACKING).
     pub tracking: Arc<Tracking>,
-    /// The migration states of slots (CLUSTER SETSLOT).
-    pub migration_states: MigrationStates,
+    /// The state of CLUSTER SETSLOT and MIGRATE.
+    pub migration: ManualMigration,
     /// Whether one of the workers already runs the cleanup of deleted partitioned sorted sets.
     pub deletes_ended_sets: AtomicBool,
-    /// Bytes of keys that MIGRATE is sending.
-    pub migrating_bytes: AtomicUsize,
     /// Holds commands back: CLIENT PAUSE and handovers.
     pub pause: Arc<Pause>,
     /// Whether the node was asked to stop.
     pub shutdown: Shutdown,
+    /// Facts about this process.
+    pub process: Process,
+    /// See [`Self::is_sharded`].
+    is_sharded: bool,
+    /// Other clusters with the same data.
+    pub relatives: Arc<fence::Relatives>,
+    /// Describes a data file that is missing or truncated, or a directory that cannot be read. It is empty
+    /// when there is no such problem, for example after a checkpoint has replaced the file.
+    pub missing_file: Mutex<String>,
+    /// What the node knows about the settings that apply to all nodes.
+    shared_settings: Mutex<settings_state::SettingsState>,
+    /// Counts the clients that have blocked, for [`Self::next_queue_number`].
+    queue_numbers: AtomicU64,
+    /// What DEBUG has switched on or off.
+    debug: DebugSwitches,
+    /// What decides whether the node reports that it is ready.
+    readiness: ReadinessState,
+    /// The node's memory, as last measured.
+    memory: MeasuredMemory,
+    /// Asks the background task for a checkpoint, and gives the reason.
+    checkpoint_wanted: mpsc::UnboundedSender<&'static str>,
+}
+
+/// Facts about the node's process, which are fixed when it starts.
+pub struct Process {
     /// When the node started, wall clock, ms.
     pub started_at_ms: u64,
     /// When the node started, by the monotonic clock. The wall clock jumps when the node learns its cluster's
@@ -203,24 +213,83 @@ pub struct Node {
     pub supervised: bool,
     /// Number of workers.
     pub worker_count: usize,
-    is_sharded: bool,
-    /// Other clusters with the same data.
-    pub relatives: Arc<fence::Relatives>,
-    /// Describes a data file that is missing or truncated, or a directory that cannot be read. It is empty
-    /// when there is no such problem, for example after a checkpoint has replaced the file.
-    pub missing_file: Mutex<String>,
-    shared_settings: Mutex<settings_state::SettingsState>,
-    queue_numbers: AtomicU64,
+}
+
+/// The logins and commands that a node has refused.
+pub struct Refusals {
+    /// Recent denials (ACL LOG).
+    pub denials: Denials,
+    /// Logs refused logins.
+    pub logins: RefusalLog,
+    /// Logs the commands that their user may not run.
+    pub commands: RefusalLog,
+}
+
+/// The records of what has been slow or expensive, which an administrator can query.
+#[derive(Default)]
+pub struct Diagnostics {
+    /// Commands that took long, or were large (SLOWLOG, COMMANDLOG).
+    pub command_logs: CommandLogs,
+    /// What the commands of each slot have cost (CLUSTER SLOT-STATS).
+    pub slot_costs: SlotCosts,
+    /// The search for the keys that cost most (HOTKEYS).
+    pub hot_keys: HotKeys,
+    /// Events that took long (LATENCY).
+    pub latency: Latency,
+}
+
+/// The Lua code that a node knows.
+#[derive(Default)]
+pub struct LuaCode {
+    /// Lua scripts that this node knows or runs.
+    pub scripts: Scripts,
+    /// Libraries of functions.
+    pub libraries: Libraries,
+}
+
+/// The state of the FT commands.
+pub struct SearchState {
+    /// The indexes for FT.SEARCH. A node of a sharded cluster has none.
+    pub indexes: Arc<Indexes>,
+    /// One permit for each long search that may run now.
+    threads: tokio::sync::Semaphore,
+}
+
+/// The state of the commands with which Redis's tools move slots and keys.
+#[derive(Default)]
+pub struct ManualMigration {
+    /// The migration states of slots (CLUSTER SETSLOT).
+    pub states: MigrationStates,
+    /// Bytes of keys that MIGRATE is sending.
+    pub sending_bytes: AtomicUsize,
+}
+
+/// Behaviour that DEBUG can switch on or off.
+struct DebugSwitches {
+    /// Whether the node searches for expired keys (DEBUG SET-ACTIVE-EXPIRE).
     active_expiry: AtomicBool,
-    /// Whether this process, as a replica, has ever applied as much of the log as its master reported.
-    has_reached_master: AtomicBool,
-    failover_grace: Mutex<failover_grace::FailoverGrace>,
     /// Scripts may call commands that are normally denied to scripts.
     scripts_may_call_all: AtomicBool,
-    peak_memory_bytes: AtomicU64,
-    used_memory_bytes: AtomicU64,
-    client_memory: client_memory::Sample,
-    checkpoint_wanted: mpsc::UnboundedSender<&'static str>,
+}
+
+/// A node's memory, as last measured.
+#[derive(Default)]
+struct MeasuredMemory {
+    /// The memory of slots, data and clients' buffers.
+    used_bytes: AtomicU64,
+    /// The highest value that `used_bytes` has had.
+    peak_bytes: AtomicU64,
+    /// The memory of clients' buffers.
+    clients: client_memory::Sample,
+}
+
+/// What a node remembers in order to decide whether it is ready.
+#[derive(Default)]
+struct ReadinessState {
+    /// Whether this process, as a replica, has ever applied as much of the log as its master reported.
+    has_reached_master: AtomicBool,
+    /// Keeps a member ready while its shard changes its master.
+    failover_grace: Mutex<failover_grace::FailoverGrace>,
 }
 
 impl Node {
@@ -246,9 +315,7 @@ impl Node {
             missing_file: Mutex::default(),
             replica_shortage: Mutex::default(),
             is_sharded,
-            command_logs: CommandLogs::default(),
-            slot_costs: SlotCosts::default(),
-            hot_keys: HotKeys::default(),
+            diagnostics: Diagnostics::default(),
             databases: Databases {
                 count: if is_sharded { snapshot.cluster_databases } else { snapshot.databases },
                 in_cluster: is_sharded,
@@ -260,15 +327,17 @@ impl Node {
             ports: ports::Ports::default(),
             service: ServiceState::default(),
             users,
-            denials: Denials::default(),
-            refused_logins: RefusalLog::new("login"),
-            refused_commands: RefusalLog::new("command"),
+            refusals: Refusals {
+                denials: Denials::default(),
+                logins: RefusalLog::new("login"),
+                commands: RefusalLog::new("command"),
+            },
             stats: Stats::default(),
-            latency: Latency::default(),
-            scripts: Scripts::default(),
-            libraries: Libraries::default(),
-            indexes: Arc::new(Indexes::new(snapshot.search_indexes)),
-            search_threads: tokio::sync::Semaphore::new(worker_count.max(1)),
+            lua: LuaCode::default(),
+            search: SearchState {
+                indexes: Arc::new(Indexes::new(snapshot.search_indexes)),
+                threads: tokio::sync::Semaphore::new(worker_count.max(1)),
+            },
             psync_replicas: PsyncReplicas::default(),
             archive: ArchiveState::default(),
             standby,
@@ -277,37 +346,37 @@ impl Node {
             monitors: Monitors::default(),
             turns: Default::default(),
             tracking: Arc::default(),
-            migration_states: MigrationStates::default(),
+            migration: ManualMigration::default(),
             deletes_ended_sets: AtomicBool::new(false),
-            migrating_bytes: AtomicUsize::new(0),
             pause,
-            started_at_ms: platform::wall_clock_ms(),
-            started_monotonic_ms: platform::monotonic_ms(),
-            run_id: format!(
-                "{:032x}{:08x}",
-                u128::from(fastrand::u64(..)) << 64 | u128::from(fastrand::u64(..)),
-                fastrand::u32(..)
-            ),
-            supervised: std::env::var_os("NOTIFY_SOCKET").is_some(),
-            worker_count,
+            process: Process {
+                started_at_ms: platform::wall_clock_ms(),
+                started_monotonic_ms: platform::monotonic_ms(),
+                run_id: format!(
+                    "{:032x}{:08x}",
+                    u128::from(fastrand::u64(..)) << 64 | u128::from(fastrand::u64(..)),
+                    fastrand::u32(..)
+                ),
+                supervised: std::env::var_os("NOTIFY_SOCKET").is_some(),
+                worker_count,
+            },
             queue_numbers: AtomicU64::new(0),
-            active_expiry: AtomicBool::new(true),
-            has_reached_master: AtomicBool::new(false),
-            failover_grace: Mutex::default(),
-            scripts_may_call_all: AtomicBool::new(false),
-            peak_memory_bytes: AtomicU64::new(0),
-            used_memory_bytes: AtomicU64::new(0),
-            client_memory: client_memory::Sample::default(),
+            debug: DebugSwitches {
+                active_expiry: AtomicBool::new(true),
+                scripts_may_call_all: AtomicBool::new(false),
+            },
+            readiness: ReadinessState::default(),
+            memory: MeasuredMemory::default(),
             shutdown: Shutdown::default(),
             checkpoint_wanted,
             config,
         };
-        node.latency.configure(snapshot.latency_monitor_threshold);
+        node.diagnostics.latency.configure(snapshot.latency_monitor_threshold);
         node.archive.keep_log(&node.store, &snapshot);
         node.keep_log_for_standbys();
         node.store.slots().set_observer(node.tracking.clone());
         if !is_sharded {
-            node.store.slots().set_indexer(node.indexes.clone());
+            node.store.slots().set_indexer(node.search.indexes.clone());
         }
         let node = Arc::new(node);
         node.configure_tracking();
@@ -453,18 +522,18 @@ impl Node {
 
     /// DEBUG SET-ACTIVE-EXPIRE: switches the search for expired keys on or off.
     pub fn set_active_expiry(&self, on: bool) {
-        self.active_expiry.store(on, Ordering::Relaxed);
+        self.debug.active_expiry.store(on, Ordering::Relaxed);
     }
 
     /// DEBUG SET-DISABLE-DENY-SCRIPTS: lets scripts call commands that are normally denied to scripts.
     pub fn set_scripts_may_call_all(&self, on: bool) {
-        self.scripts_may_call_all.store(on, Ordering::Relaxed);
+        self.debug.scripts_may_call_all.store(on, Ordering::Relaxed);
     }
 
     /// Whether scripts may call commands that are normally denied to scripts, provided that these commands do
     /// not wait.
     pub fn scripts_may_call_all(&self) -> bool {
-        self.scripts_may_call_all.load(Ordering::Relaxed)
+        self.debug.scripts_may_call_all.load(Ordering::Relaxed)
     }
 
     /// Whether the node searches for expired keys now.
@@ -472,7 +541,7 @@ impl Node {
         // After a handover, subscribers whose sessions have not arrived yet would miss the events.
         let is_held_back = self.pause.wait_if_held(true, platform::wall_clock_ms()).is_some()
             || self.service.arrivals.are_awaited();
-        self.active_expiry.load(Ordering::Relaxed) && self.may_expire() && !is_held_back
+        self.debug.active_expiry.load(Ordering::Relaxed) && self.may_expire() && !is_held_back
     }
 
     /// Memory for locking slots from inside the node (expiry, eviction).

@@ -86,7 +86,8 @@ pub fn waits_for_users(node: &Node, session: &Session, subject: &Subject<'_>) ->
     let view = cluster.view();
     let timeout_ms = view.registry.durations.node_timeout_ms(node.config.snapshot().cluster_node_timeout);
     let lately_ns = platform::monotonic_ns().saturating_sub(timeout_ms / 2 * 1_000_000);
-    let has_just_started = platform::monotonic_ms().saturating_sub(node.started_monotonic_ms) < timeout_ms;
+    let has_just_started =
+        platform::monotonic_ms().saturating_sub(node.process.started_monotonic_ms) < timeout_ms;
     view.cluster_is_up()
         && (has_just_started || cluster.knew_users_at(lately_ns))
         && session.login.is_authenticated
@@ -180,7 +181,7 @@ fn refuse(
     };
     counter.add(1);
     let lacks = format!("{} needs a {reason} that the user may not use", subject.spec.name);
-    node.refused_commands.add(session.info.address, user, &lacks, platform::monotonic_ms());
+    node.refusals.commands.add(session.info.address, user, &lacks, platform::monotonic_ms());
     let (context, command, text) = match place {
         Place::Script => ("lua", "eval", format!("ERR ACL failure in script: {why}")),
         Place::Exec => (
@@ -210,7 +211,7 @@ fn note(node: &Node, session: &Session, refused: Refused, command: &'static str)
     let now_ms = platform::wall_clock_ms();
     let client =
         describe(&session.info, now_ms, &CallingClient { id: session.info.id, command, request_bytes: 0 });
-    node.denials.add(refused, &client, now_ms, node.config.snapshot().acllog_max_len);
+    node.refusals.denials.add(refused, &client, now_ms, node.config.snapshot().acllog_max_len);
 }
 
 /// AUTH, and HELLO with AUTH. Without a name the user is `default`.
@@ -257,7 +258,7 @@ fn refuse_login(node: &Node, session: &Session, name: &[u8], reason: &'static st
         None if reason == "auth" => ("", "there is no such user"),
         None => ("", "the certificate names no user"),
     };
-    node.refused_logins.add(session.info.address, user, why, platform::monotonic_ms());
+    node.refusals.logins.add(session.info.address, user, why, platform::monotonic_ms());
     let refused = Refused { reason, context: context_of(session), object: object.to_vec(), user: cut(name) };
     note(node, session, refused, "auth");
 }

@@ -16,7 +16,7 @@ use crate::platform;
 pub fn why_not_serving(node: &Node) -> Option<&'static str> {
     let cluster = node.cluster.as_ref()?;
     // Lock first, so that no caller notes an older state after a newer one.
-    let mut grace = node.failover_grace.lock();
+    let mut grace = node.readiness.failover_grace.lock();
     let view = cluster.view();
     let leadership = view.registry.shard_of(view.routes.me).map(|(_, shard_config)| Leadership {
         epoch: shard_config.epoch,
@@ -51,7 +51,7 @@ fn present_wait(node: &Node, cluster: &Handle, view: &View) -> Option<Wait> {
     let link = cluster.master_link().filter(|link| link.state.is_up());
     let of_master = me.and_then(|me| view.node(me.replica_of?)?.liveness.positions);
     if link.as_ref().zip(of_master).is_some_and(|(link, master)| link.applied_lsn >= master.written.lsn) {
-        node.has_reached_master.store(true, Relaxed);
+        node.readiness.has_reached_master.store(true, Relaxed);
     }
     // The in-sync set may still name a member whose log has lost its end, or whose directory is older.
     let is_outdated = me.and_then(|me| me.liveness.positions).is_some_and(|own| own.outdated);
@@ -63,7 +63,7 @@ fn present_wait(node: &Node, cluster: &Handle, view: &View) -> Option<Wait> {
         is_in_sync: if config.write_ack == WriteAck::InSync {
             me.is_some_and(|me| me.in_sync)
         } else {
-            node.has_reached_master.load(Relaxed)
+            node.readiness.has_reached_master.load(Relaxed)
         },
     };
     why_not_in_role(view, state).or_else(|| {

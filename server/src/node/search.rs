@@ -121,7 +121,7 @@ impl Node {
         };
         session.retry.long_search = Some(Box::new(search));
         platform::spawn(async move {
-            let _permit = node.search_threads.acquire().await;
+            let _permit = node.search.threads.acquire().await;
             let own = node.clone();
             let search = move || own.search_at_length(&arguments, protocol, run, &is_cancelled);
             if !sender.is_closed()
@@ -147,7 +147,7 @@ impl Node {
         let prefixes = RefCell::new(Vec::new());
         // Others then wait as for a long script, without blocking their threads.
         let long_work = OnceCell::new();
-        let before_excluding = || _ = long_work.get_or_init(|| self.scripts.begin_long_work());
+        let before_excluding = || _ = long_work.get_or_init(|| self.lua.scripts.begin_long_work());
         let mut data = self.store.lock(&[], platform::wall_clock_ms(), &mut scratch);
         let bytes_max = match self.config.snapshot().client_output_buffer_limit.normal.hard_bytes {
             0 => usize::MAX,
@@ -209,7 +209,7 @@ impl Node {
             0 => u64::MAX,
             most => most.saturating_sub(self.all_memory_bytes()),
         };
-        let indexes = &*self.indexes;
+        let indexes = &*self.search.indexes;
         let room_bytes = self.room_for_indexes();
         run(&mut SearchContext { call, indexes, room_bytes, free_bytes, origin, limit, check_prefix })
     }
@@ -221,12 +221,13 @@ impl Node {
         const KEYS_AT_ONCE: usize = 1024;
         let now_ms = platform::wall_clock_ms();
         let deadline_us = platform::monotonic_us() + budget_us;
-        self.indexes.drop_idle_cursors(now_ms);
+        self.search.indexes.drop_idle_cursors(now_ms);
         let room_bytes = self.room_for_indexes();
-        let is_due = || self.store.is_complete() && self.indexes.has_unbuilt(room_bytes);
+        let is_due = || self.store.is_complete() && self.search.indexes.has_unbuilt(room_bytes);
         while is_due() && platform::monotonic_us() < deadline_us {
             let mut data = self.store.slots().lock(&[], now_ms, self.store.log(), scratch);
-            if !self.indexes.build(&mut data, None, KEYS_AT_ONCE, room_bytes) || cfg!(feature = "simulation")
+            if !self.search.indexes.build(&mut data, None, KEYS_AT_ONCE, room_bytes)
+                || cfg!(feature = "simulation")
             {
                 break;
             }
@@ -236,7 +237,7 @@ impl Node {
 
     /// Bytes of memory of the indexes and their cursors.
     pub fn index_bytes(&self) -> u64 {
-        self.indexes.memory_bytes()
+        self.search.indexes.memory_bytes()
     }
 }
 

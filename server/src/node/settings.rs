@@ -28,7 +28,9 @@ impl Node {
                 "at-least-once-keys" => self.deliveries.pending.lock().resets = Default::default(),
                 "maxclients" => file_limit::apply(&config),
                 "bind-source-addr" => platform::set_source_address(bus_settings::source_address(&config)),
-                "latency-monitor-threshold" => self.latency.configure(config.latency_monitor_threshold),
+                "latency-monitor-threshold" => {
+                    self.diagnostics.latency.configure(config.latency_monitor_threshold)
+                }
                 "appendfsync" => {
                     self.store.log().set_fsync_policy(config.fsync_policy());
                     if let Some(cluster) = &self.cluster {

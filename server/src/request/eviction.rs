@@ -69,7 +69,7 @@ pub fn make_room(
         Room::Full => evict(node, config, new_bytes, scratch, rng),
         room => room,
     };
-    node.latency.add_if_slow("eviction-cycle", platform::monotonic_ms().saturating_sub(began_ms));
+    node.diagnostics.latency.add_if_slow("eviction-cycle", platform::monotonic_ms().saturating_sub(began_ms));
     room
 }
 
@@ -90,13 +90,13 @@ pub(super) fn delete_expired(node: &Node, config: &Config, new_bytes: usize, scr
         while batch == Batch::More {
             batch = expired::delete_batch(node, id, scratch, events.as_ref());
             batches += usize::from(matches!(batch, Batch::More | Batch::Last));
-            let waits = batch == Batch::Busy && !(evicts && node.scripts.has_long_running());
+            let waits = batch == Batch::Busy && !(evicts && node.lua.scripts.has_long_running());
             if waits || batches >= EXPIRED_BATCHES.end {
                 room = Room::Later;
             }
             // If no long script is running, each busy slot has already caused a wait.
             if batches >= EXPIRED_BATCHES.end
-                || batch == Batch::Busy && !node.scripts.has_long_running()
+                || batch == Batch::Busy && !node.lua.scripts.has_long_running()
                 || batches >= EXPIRED_BATCHES.start && !node.is_over_memory(config)
             {
                 break 'slots;

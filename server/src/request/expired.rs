@@ -33,7 +33,7 @@ pub(super) fn lock_unless_busy<'a>(
     scratch: &'a mut Scratch,
 ) -> Option<LockedSlots<'a>> {
     let slots = node.store.slots();
-    if node.scripts.has_long_running() && !slots.are_unlocked(&[id], false) {
+    if node.lua.scripts.has_long_running() && !slots.are_unlocked(&[id], false) {
         return None;
     }
     let mut data =

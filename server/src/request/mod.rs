@@ -110,7 +110,7 @@ pub fn run_request(
             session.select(selected);
             session.published.clear();
             session.retry.monitor_lines.begin_again();
-            node.indexes.drop_cursors_of(session.info.id, started_ns);
+            node.search.indexes.drop_cursors_of(session.info.id, started_ns);
             match retry::delay(node, stop, session, scratch.config.load()) {
                 Ok(delay) => return Outcome::RetryAfter(delay),
                 // A client library would pass an error on to the application, but reconnects after a close.

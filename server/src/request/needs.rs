@@ -188,7 +188,7 @@ impl Needs {
         self.visits_slots |= handler.visits_slots() || call.id == CommandId::Clusterscan;
         self.locks_more |= handler.may_lock_more_slots(args)
             && (!node.is_sharded()
-                || matches!(handler, Handler::Script(_)) && node.scripts.may_use_several_slots(args));
+                || matches!(handler, Handler::Script(_)) && node.lua.scripts.may_use_several_slots(args));
     }
 
     /// Rejects a read without keys on a master while the cluster is down, because another node may have

@@ -40,7 +40,7 @@ pub(super) fn delay(node: &Node, stop: Stop, session: &mut Session, config: &Con
                 .max(2 * config.cluster_node_timeout)
                 .saturating_add(config.busy_reply_threshold.max(config.script_rollback_threshold));
             let deadline_ms = *session.retry.deadline_ms.get_or_insert(now_ms.saturating_add(timeout_ms));
-            let deadline_ms = if node.scripts.has_long_running() {
+            let deadline_ms = if node.lua.scripts.has_long_running() {
                 // The script has its own time limit.
                 *session.retry.deadline_ms.insert(deadline_ms.max(now_ms + TIMEOUT_MS))
             } else {
@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn a_request_waits_for_as_long_as_a_script_runs() {
         let test = TestNode::standalone();
-        let (mut client, _script) = (test.client(), test.node.scripts.begin_long_work());
+        let (mut client, _script) = (test.client(), test.node.lua.scripts.begin_long_work());
         test.node.store.slots().close_to_commands();
         client.session.retry.deadline_ms = Some(0);
         assert!(matches!(client.request("SET k v"), Outcome::RetryAfter(_)));

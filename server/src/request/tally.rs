@@ -98,6 +98,6 @@ pub(super) fn note_cost(
     );
     if nanoseconds >= MILLISECOND {
         let event = if call.spec.has(Flag::Fast) { "fast-command" } else { "command" };
-        node.latency.add_if_slow(event, nanoseconds / MILLISECOND);
+        node.diagnostics.latency.add_if_slow(event, nanoseconds / MILLISECOND);
     }
 }

@@ -95,8 +95,15 @@ fn the_slow_log_has_a_blocked_command_once_it_is_served_and_not_its_wait() {
     waits.call("CLIENT SETNAME waiting");
     let began = Instant::now();
     let Outcome::Blocked(_blocked) = waits.request("BLPOP list 0") else { panic!("the list is empty") };
-    let logged =
-        || node.node.command_logs.slow.newest(9).into_iter().find(|command| command.arguments[0] == b"BLPOP");
+    let logged = || {
+        node.node
+            .diagnostics
+            .command_logs
+            .slow
+            .newest(9)
+            .into_iter()
+            .find(|command| command.arguments[0] == b"BLPOP")
+    };
     assert!(logged().is_none(), "it has not ended yet");
     std::thread::sleep(WAIT);
     assert_eq!(pushes.call("RPUSH list element"), "1");
@@ -116,8 +123,8 @@ fn a_request_is_slow_from_the_thresholds_on() {
     let (node, client, id) = (&test.node, test.client(), CommandId::Get);
     let noted = |nanoseconds| {
         note_cost(node, &client.session, &Call::new(id, id.spec(), &[b"GET", b"k"]), nanoseconds, 0);
-        let latest = node.latency.latest().pop().map(|event| (event.name, event.last_ms));
-        (node.command_logs.slow.len(), latest)
+        let latest = node.diagnostics.latency.latest().pop().map(|event| (event.name, event.last_ms));
+        (node.diagnostics.command_logs.slow.len(), latest)
     };
     assert_eq!(noted(1_499_999), (0, None));
     assert_eq!(noted(1_999_999), (1, None));
@@ -296,7 +303,7 @@ fn a_request_that_waits_for_a_slot_frees_its_worker_when_the_script_turns_out_to
             let worker = scope.spawn(|| matches!(test.client().request(request), Outcome::RetryAfter(_)));
             // Nothing shows that the request waits. If it comes later, it passes without having waited.
             std::thread::sleep(Duration::from_millis(100));
-            let _long = test.node.scripts.begin_long_work();
+            let _long = test.node.lua.scripts.begin_long_work();
             wait_until("the worker is free", || worker.is_finished());
             assert!(worker.join().unwrap(), "{request}");
         });

@@ -216,7 +216,7 @@ fn exec_queue(
         }
         context.data.select(session.database());
         if request.needs.locks_more && request.queued.iter().any(crate::scripting::changes_libraries) {
-            session.group.libraries = Some(node.libraries.now());
+            session.group.libraries = Some(node.lua.libraries.now());
         }
         let next = run_each(node, session, request.queued, context, turn);
         session.group.libraries = None;

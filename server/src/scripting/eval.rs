@@ -26,12 +26,12 @@ pub fn manage(node: &Node, session: &Session, context: &mut DataContext<'_, '_>)
         (b"exists", names @ [_, ..]) => {
             reply.array(names.len());
             for name in names {
-                let is_known = Sha::parse(name).is_some_and(|sha| node.scripts.get(&sha).is_some());
+                let is_known = Sha::parse(name).is_some_and(|sha| node.lua.scripts.get(&sha).is_some());
                 reply.integer(i64::from(is_known));
             }
         }
         (b"show", [name]) => {
-            let known = Sha::parse(name).and_then(|sha| node.scripts.get(&sha));
+            let known = Sha::parse(name).and_then(|sha| node.lua.scripts.get(&sha));
             reply.bulk(&known.ok_or(text("NOSCRIPT No matching script."))?);
         }
         (b"flush", how) => {
@@ -71,13 +71,13 @@ pub fn run(
     let name = context.arguments[1];
     let loaded;
     let (sha, text) = if by_sha {
-        let known = Sha::parse(name).and_then(|sha| Some((sha, node.scripts.get(&sha)?)));
+        let known = Sha::parse(name).and_then(|sha| Some((sha, node.lua.scripts.get(&sha)?)));
         let known =
             known.ok_or(CommandError::Text("NOSCRIPT No matching script. Please use EVAL.".into()))?;
         loaded = known.1;
         (known.0, &*loaded)
     } else {
-        (vm::with(node, |vm| Ok(vm.name_of(&node.scripts, name)))?, name)
+        (vm::with(node, |vm| Ok(vm.name_of(&node.lua.scripts, name)))?, name)
     };
     let (flags, _) = ScriptFlags::from_script(text)?;
     run_limited(node, session, context, flags, read_only, None, |calls| {

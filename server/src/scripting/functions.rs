@@ -33,10 +33,10 @@ fn text(text: &'static str) -> CommandError {
 /// slot, because this runs the library's text.
 pub fn prepare(node: &Node, request: Arguments<'_>) {
     refresh(node);
-    let loaded = node.libraries.now();
+    let loaded = node.lua.libraries.now();
     let name = request.get(1).and_then(|name| std::str::from_utf8(name).ok());
     if let Some((function, library)) = name.and_then(|name| loaded.function(name)) {
-        let running = node.scripts.begin(LOAD_MS_MAX, CodeKind::Library);
+        let running = node.lua.scripts.begin(LOAD_MS_MAX, CodeKind::Library);
         // If the library has a fault, the call itself reports it.
         let _ = vm::with(node, |vm| vm.function(&function.name, library, &running).map(drop));
     }
@@ -46,7 +46,7 @@ pub fn prepare(node: &Node, request: Arguments<'_>) {
 pub fn refresh(node: &Node) {
     let slots = node.store.slots();
     let version = slots.system_version();
-    if node.libraries.now().version == version {
+    if node.lua.libraries.now().version == version {
         return;
     }
     let mut libraries = BTreeMap::new();
@@ -70,7 +70,7 @@ pub fn refresh(node: &Node) {
             });
         });
     }
-    node.libraries.set(LibrarySet { version, lsn, libraries });
+    node.lua.libraries.set(LibrarySet { version, lsn, libraries });
 }
 
 /// Time limit for loading a library, ms. Its text only registers functions, so it needs more time only by
@@ -79,7 +79,7 @@ const LOAD_MS_MAX: u64 = 500;
 
 /// Runs a library's text and finds out which functions it registers.
 fn read(node: &Node, code: Arc<[u8]>, slot: SlotId) -> CommandResult<Library> {
-    let running = node.scripts.begin(LOAD_MS_MAX, CodeKind::Library);
+    let running = node.lua.scripts.begin(LOAD_MS_MAX, CodeKind::Library);
     let registered = vm::with(node, |vm| vm.load(&code, &running))?;
     let functions = registered.into_iter().map(|one| FunctionInfo {
         name: one.name,
@@ -91,7 +91,7 @@ fn read(node: &Node, code: Arc<[u8]>, slot: SlotId) -> CommandResult<Library> {
 
 /// The libraries as a request sees them: with the changes of its transaction.
 fn seen_by(node: &Node, session: &Session) -> Arc<LibrarySet> {
-    session.group.libraries.clone().unwrap_or_else(|| node.libraries.now())
+    session.group.libraries.clone().unwrap_or_else(|| node.lua.libraries.now())
 }
 
 /// Has the request run again if the libraries have changed since they were read. They cannot be read now,
@@ -159,7 +159,7 @@ pub fn manage_for_source(node: &Node, context: &mut DataContext<'_, '_>) -> Comm
     let start = context.reply.position();
     loop {
         refresh(node);
-        let loaded = node.libraries.now();
+        let loaded = node.lua.libraries.now();
         let mut scratch = Scratch::default();
         let Some(changes) = plan(node, &loaded, context)? else { return Ok(()) };
         let slots = node.store.slots();
@@ -395,7 +395,7 @@ fn list(reply: &mut ReplyWriter<'_>, arguments: &[&[u8]], loaded: &LibrarySet) -
 }
 
 fn stats(node: &Node, reply: &mut ReplyWriter<'_>, loaded: &LibrarySet) {
-    let running = node.scripts.running();
+    let running = node.lua.scripts.running();
     reply.map(2);
     reply.bulk(b"running_script");
     match running.iter().find_map(|running| running.function()) {

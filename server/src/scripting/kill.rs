@@ -16,7 +16,7 @@ use crate::platform;
 
 /// Runs the command on the client's worker.
 pub(super) fn run(node: &Node, client: &ClientInfo, target: KillTarget) -> CommandResult {
-    match (node.scripts.kill(target, client.id), client.service.has_killed_ahead.swap(false, SeqCst)) {
+    match (node.lua.scripts.kill(target, client.id), client.service.has_killed_ahead.swap(false, SeqCst)) {
         (Err(text), false) => Err(CommandError::Text(text.into())),
         _ => Ok(()),
     }
@@ -30,7 +30,7 @@ pub fn run_ahead(node: &Node, client: &ClientInfo, target: KillTarget) {
     if is_next && is_allowed(node, client, target) {
         // Set first, because the worker may answer as soon as the script ends.
         let had_killed = client.service.has_killed_ahead.swap(true, SeqCst);
-        if !had_killed && node.scripts.kill(target, client.id).is_err() {
+        if !had_killed && node.lua.scripts.kill(target, client.id).is_err() {
             client.service.has_killed_ahead.store(false, SeqCst);
         }
     }

@@ -38,7 +38,7 @@ pub fn run_limited(
     }
     let read_only = read_only || flags.is_some_and(|flags| flags.no_writes);
     let kind = request.map_or(CodeKind::Script, CodeKind::function);
-    let running = node.scripts.begin_with_limits(time_limits(node, &config), kind, Some(session.info.id));
+    let running = node.lua.scripts.begin_with_limits(time_limits(node, &config), kind, Some(session.info.id));
     let selected = session.database();
     let readonly = session.readonly;
     session.group.counted_error = None;
@@ -75,7 +75,7 @@ pub fn run_limited(
         if node.is_sharded() && context.data.may_hold_any() {
             let says_so = flags.is_some_and(|flags| flags.allow_cross_slot_keys);
             let uses_several = says_so || context.data.ids().nth(1).is_some();
-            node.scripts.note_slots(context.arguments[1], uses_several);
+            node.lua.scripts.note_slots(context.arguments[1], uses_several);
         }
     }
     result

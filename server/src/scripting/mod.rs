@@ -89,11 +89,11 @@ fn flags_of(node: &Node, command: ScriptCommand, request: Arguments<'_>) -> Opti
         ScriptCommand::Run { by_sha: false, .. } => of_text(name),
         ScriptCommand::Run { by_sha: true, .. } => {
             stored::refresh(node);
-            Sha::parse(name).and_then(|sha| node.scripts.get(&sha)).and_then(|text| of_text(&text))
+            Sha::parse(name).and_then(|sha| node.lua.scripts.get(&sha)).and_then(|text| of_text(&text))
         }
         ScriptCommand::Call { .. } => {
             functions::refresh(node);
-            let loaded = node.libraries.now();
+            let loaded = node.lua.libraries.now();
             let function = std::str::from_utf8(name).ok().and_then(|name| loaded.function(name));
             function.map(|(function, _)| function.flags)
         }

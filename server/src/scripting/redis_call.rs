@@ -400,7 +400,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             Ok(()) | Err(NotHeld::NotServed) => RunAgain::OwnerUnsettled,
             Err(NotHeld::Busy) => {
                 // On its next run, the script takes the multi-slot lock at its start.
-                node.scripts.note_slots(self.name, true);
+                node.lua.scripts.note_slots(self.name, true);
                 RunAgain::SlotBusy
             }
         };

@@ -41,16 +41,16 @@ fn last_flush(notes: &Keyspace) -> i64 {
 pub fn refresh(node: &Node) {
     let slots = node.store.slots();
     let version = slots.system_version();
-    if node.scripts.stored_version() == version {
+    if node.lua.scripts.stored_version() == version {
         return;
     }
     slots.with(SlotId::default(), |slot| {
         let notes = slot.keyspace(DatabaseId::SYSTEM);
-        node.scripts.follow_flush(last_flush(notes));
+        node.lua.scripts.follow_flush(last_flush(notes));
         for (name, text) in scripts(notes).into_iter().flat_map(Hash::iter) {
-            Sha::parse(name).into_iter().for_each(|sha| node.scripts.keep_loaded(sha, text));
+            Sha::parse(name).into_iter().for_each(|sha| node.lua.scripts.keep_loaded(sha, text));
         }
-        node.scripts.set_stored_version(version);
+        node.lua.scripts.set_stored_version(version);
     });
 }
 
@@ -107,7 +107,7 @@ pub fn load(
         } else if count < COUNT_MAX && bytes + text.len() <= BYTES_MAX {
             let pairs = SmallList::one((name.as_bytes().into(), text.into()));
             change(node, data, &Mutation::HashSet { key: SCRIPTS.into(), pairs })?;
-        } else if node.scripts.is_first_overflow() {
+        } else if node.lua.scripts.is_first_overflow() {
             tracing::warn!(
                 count,
                 bytes,
@@ -115,7 +115,7 @@ pub fn load(
             );
         }
     }
-    node.scripts.keep_loaded(sha, text);
+    node.lua.scripts.keep_loaded(sha, text);
     Ok(())
 }
 
@@ -123,7 +123,7 @@ fn delete_all(node: &Node, data: &mut LockedSlots<'_>) -> CommandResult {
     let number = platform::rng().i64(1..);
     change(node, data, &Mutation::Delete { key: SCRIPTS.into(), reason: DeleteReason::Command })?;
     change(node, data, &Mutation::SetInteger { key: SCRIPTS_FLUSHED.into(), value: number })?;
-    node.scripts.follow_flush(number);
+    node.lua.scripts.follow_flush(number);
     Ok(())
 }
 
@@ -132,7 +132,7 @@ fn delete_all(node: &Node, data: &mut LockedSlots<'_>) -> CommandResult {
 /// # Errors
 /// As [`load`].
 pub fn list(node: &Node, context: &mut DataContext<'_, '_>, wants_texts: bool) -> CommandResult {
-    if node.scripts.has_long_running() && !node.store.slots().are_unlocked(&[SlotId::default()], false) {
+    if node.lua.scripts.has_long_running() && !node.store.slots().are_unlocked(&[SlotId::default()], false) {
         return Err(RunAgain::SlotBusy.into());
     }
     let DataContext { data, reply, .. } = context;
@@ -174,7 +174,7 @@ pub fn flush(node: &Node, session: &Session, data: &mut LockedSlots<'_>) -> Comm
     if hold(node, session, data)? {
         delete_all(node, data)?;
     }
-    node.scripts.flush();
+    node.lua.scripts.flush();
     Ok(())
 }
 

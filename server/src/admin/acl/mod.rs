@@ -60,12 +60,12 @@ pub fn acl(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             }
         }
         (b"log", [word]) if is(word, "RESET") => {
-            node.denials.clear();
+            node.refusals.denials.clear();
             reply.ok();
         }
         (b"log", count @ ([] | [_])) => {
             let count = count.first().map_or(Ok(10), |count| integer(count))?;
-            let entries = node.denials.newest(usize::try_from(count).unwrap_or(0));
+            let entries = node.refusals.denials.newest(usize::try_from(count).unwrap_or(0));
             reply.array(entries.len());
             entries.iter().for_each(|entry| write_denial(reply, entry, now_ms));
         }

@@ -272,7 +272,7 @@ pub fn set_slot(
     }
     let slot = slot_number(rest[0])?;
     let is_mine = matches!(view.owner(slot), Owner::Me(_));
-    let migration_states = &context.node.migration_states;
+    let migration_states = &context.node.migration.states;
     let migration_state = match (rest[1].to_ascii_lowercase().as_slice(), &rest[2..]) {
         (b"migrating", [_]) if !is_mine => {
             return Err(refused(format!("ERR I'm not the owner of hash slot {slot}")));
@@ -343,7 +343,7 @@ pub fn assign_or_move(node: &Arc<Node>, handle: Handle, request: SlotRequest) ->
     let from = route.shard;
     Box::pin(async move {
         handle.queue_slot(request).await?;
-        node.migration_states.expect_migration(slot, from, platform::monotonic_ms());
+        node.migration.states.expect_migration(slot, from, platform::monotonic_ms());
         Ok(())
     })
 }
@@ -353,7 +353,7 @@ pub fn assign_or_move(node: &Arc<Node>, handle: Handle, request: SlotRequest) ->
 pub fn nodes_after_migrations(context: &mut NodeContext<'_, '_, '_>, handle: Handle) -> Next {
     const LOOK_AGAIN_MS: u64 = 2;
     let mut expected =
-        context.node.migration_states.expected_migrations(&handle.view(), platform::monotonic_ms());
+        context.node.migration.states.expected_migrations(&handle.view(), platform::monotonic_ms());
     if expected.is_empty() || context.in_transaction {
         let text = nodes_text(context.node, &handle, context.call.data.now_ms());
         context.call.reply.verbatim(b"txt", text.as_bytes());
@@ -376,8 +376,8 @@ pub fn nodes_after_migrations(context: &mut NodeContext<'_, '_, '_>, handle: Han
 /// A queued slot is shown as migrating, so that `redis-cli --cluster check` reports a migration that fails.
 fn nodes_text(node: &Node, handle: &Handle, now_ms: u64) -> String {
     let view = handle.view();
-    node.migration_states.remove_outdated(&view, platform::monotonic_ms());
-    let mut migration_states = node.migration_states.all();
+    node.migration.states.remove_outdated(&view, platform::monotonic_ms());
+    let mut migration_states = node.migration.states.all();
     handle.with_queue(|queue| {
         for (&slot, queued) in queue.all() {
             if let (Owner::Me(_), Some(target)) = (view.owner(slot), view.registry.shards.get(&queued.to)) {

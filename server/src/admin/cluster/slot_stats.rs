@@ -27,7 +27,7 @@ struct Order {
 /// `CLUSTER SLOT-STATS SLOTSRANGE first last | ORDERBY metric [LIMIT count] [ASC|DESC]`
 pub fn slot_stats(context: &mut NodeContext<'_, '_, '_>, view: &View) -> CommandResult {
     let arguments = context.call.arguments;
-    let costs = &context.node.slot_costs;
+    let costs = &context.node.diagnostics.slot_costs;
     let names = if costs.is_on() { &METRICS[..] } else { &METRICS[..1] };
     let (numbers, order) = match &arguments[2..] {
         [word, first, last] if is(word, "SLOTSRANGE") => {

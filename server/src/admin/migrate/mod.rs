@@ -134,7 +134,7 @@ impl Drop for Migration {
                 }
             }
         }
-        self.node.migrating_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.node.migration.sending_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
         let slots = self.node.store.slots();
         self.entries.iter().for_each(|entry| slots.unwatch(self.database, &entry.key, &entry.has_changed));
     }
@@ -175,9 +175,9 @@ pub fn command(
             "OOM these keys are too large together: migrate fewer at once".into(),
         ));
     }
-    let others = node.migrating_bytes.fetch_add(bytes, Ordering::Relaxed);
+    let others = node.migration.sending_bytes.fetch_add(bytes, Ordering::Relaxed);
     if others > 0 && others + bytes > BYTES_MAX.min(margin) {
-        node.migrating_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        node.migration.sending_bytes.fetch_sub(bytes, Ordering::Relaxed);
         let text =
             "ERR other clients are migrating keys, which take all the memory that MIGRATE may use: try again";
         return Err(CommandError::Text(text.into()));
@@ -219,7 +219,7 @@ fn move_migrating_slot(
     let Some(index) = keys::key_indexes(CommandId::Migrate, arguments).next() else { return Ok(None) };
     let slot = SlotId::from_key(arguments[index]);
     let Some(StateChange { migration_state: MigrationState::Migrating(to), position }) =
-        node.migration_states.of(slot)
+        node.migration.states.of(slot)
     else {
         return Ok(None);
     };
@@ -239,7 +239,7 @@ fn move_migrating_slot(
     Ok(Some(Next::ok_later(session.protocol, async move {
         let done = moved.await;
         if done.is_ok() {
-            node.migration_states.take(slot);
+            node.migration.states.take(slot);
         }
         done.map_err(|text| CommandError::Text(text.into()))
     })))

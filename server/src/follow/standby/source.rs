@@ -347,7 +347,7 @@ pub fn keep(node: &Arc<Node>, session: &Session, positions: Vec<Position>) -> Co
         return Err(text("ERR This node takes writes"));
     }
     scripting::functions::refresh(node);
-    let known = node.libraries.now();
+    let known = node.lua.libraries.now();
     let node = node.clone();
     let request = (positions, node.store.log().end());
     Ok(later(session.protocol, async move {

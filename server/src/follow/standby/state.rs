@@ -80,7 +80,7 @@ pub fn look(node: &Node, request: &mut LockedSlots<'_>, is_full: bool) -> Comman
     check_not_replaced(node)?;
     let Ok(slots) = led_slots(node) else { return Ok(identity(node)) };
     let wanted: Vec<SlotId> = if is_full { SlotId::all().collect() } else { vec![SlotId::default()] };
-    if node.scripts.has_long_running() && !node.store.slots().are_unlocked(&wanted, false) {
+    if node.lua.scripts.has_long_running() && !node.store.slots().are_unlocked(&wanted, false) {
         return Err(RunAgain::SlotBusy.into());
     }
     // The reply would wait for as long as the disk is full, or replicas are missing.

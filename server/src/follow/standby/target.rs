@@ -45,7 +45,7 @@ fn atomically<T>(
     under_locks(node, request, slots, |data| {
         let done = work(data, Notes::of(data).map_err(failed)?);
         if done.is_err() && data.has_changes() {
-            let _long = node.scripts.begin_long_work();
+            let _long = node.lua.scripts.begin_long_work();
             if let Err(error) = node.store.roll_back(data) {
                 tracing::error!(%error, "a batch of the standby cannot be rolled back: the changes that the batch has already made remain");
                 // Without its notes the standby copies every slot again.

@@ -77,7 +77,8 @@ fn states(all: &mut Families, node: &Node, fields: &Fields) {
     let text = |name: &str| fields.get(name).map_or("", String::as_str);
     let labels = ["redis_version", "redis_mode", "role", "maxmemory_policy", "tcp_port", "run_id"];
     all.gauge("redis_instance_info", "What the node is").set(&labels.map(|name| (name, text(name))), true);
-    all.gauge("redis_start_time_seconds", "When the node started").set(&[], node.started_at_ms / 1000);
+    all.gauge("redis_start_time_seconds", "When the node started")
+        .set(&[], node.process.started_at_ms / 1000);
     let health = node.store.log().health();
     let states =
         [LogHealth::Good, LogHealth::NoSpace, LogHealth::Deleted, LogHealth::Poisoned(String::new())]

@@ -90,7 +90,7 @@ pub async fn accept(
             Ok(certificate) => certificate,
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 let why = format!("the TLS handshake has failed: {error}");
-                worker.node.refused_logins.add(info.address, "", &why, platform::monotonic_ms());
+                worker.node.refusals.logins.add(info.address, "", &why, platform::monotonic_ms());
                 return None;
             }
             // Not logged: health checks connect and close without a handshake.

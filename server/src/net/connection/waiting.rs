@@ -45,7 +45,7 @@ impl Connection {
     pub(super) fn does_close_end_retries(&self, since_ms: u64) -> bool {
         let is_early = platform::monotonic_ms() - since_ms < HALF_CLOSE_MS
             && self.session.retry.deadline_ms.is_some()
-            && self.worker.node.scripts.has_long_running();
+            && self.worker.node.lua.scripts.has_long_running();
         !self.input_is_over && !is_early
     }
 

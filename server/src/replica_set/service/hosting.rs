@@ -94,8 +94,8 @@ fn on_message(worker: &Rc<Worker>, link: &Rc<Link>, message: Message<'_>) -> Res
             // An earlier SCRIPT FLUSH in the log must not remove this script later.
             scripting::stored::refresh(node);
             match message.kind {
-                Kind::LoadedScript => node.scripts.keep_loaded(Sha::of(message.body), message.body),
-                _ => node.scripts.keep_evaluated(Sha::of(message.body), message.body),
+                Kind::LoadedScript => node.lua.scripts.keep_loaded(Sha::of(message.body), message.body),
+                _ => node.lua.scripts.keep_evaluated(Sha::of(message.body), message.body),
             }
         }
         (Kind::Busy, _) => {

@@ -99,7 +99,7 @@ async fn send_scripts(
     writer: &mut BusWriter,
     sent: &mut BTreeSet<(Sha, bool)>,
 ) -> Result<(), String> {
-    for (sha, text, is_loaded) in node.scripts.all() {
+    for (sha, text, is_loaded) in node.lua.scripts.all() {
         if sent.insert((sha, is_loaded)) {
             send(writer, if is_loaded { Kind::LoadedScript } else { Kind::EvaluatedScript }, &text).await?;
         }

@@ -161,7 +161,7 @@ fn roll_back(
 ) -> Result<(), Stop> {
     let is_run_again = matches!(error, CommandError::RunAgain(_));
     if data.has_changes() {
-        let _long = node.scripts.begin_long_work();
+        let _long = node.lua.scripts.begin_long_work();
         // Truncate the text for the log, because a script can choose it.
         let why: String = error.to_string().chars().take(200).collect();
         let client = session.info.id;

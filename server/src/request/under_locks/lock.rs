@@ -18,11 +18,11 @@ impl<'r> Run<'r> {
     pub(super) fn lock(&mut self, ids: &[SlotId], scratch: &'r mut Scratch) -> Result<LockedSlots<'r>, Stop> {
         let node = self.node;
         let needs = &self.request.needs;
-        if node.scripts.has_long_running() && !are_unlocked(node, ids, *needs) {
+        if node.lua.scripts.has_long_running() && !are_unlocked(node, ids, *needs) {
             return Err(Stop::TryAgain);
         }
         // A script that has just begun may turn out to be long while this request waits for it.
-        let is_script_long = || node.scripts.has_long_running();
+        let is_script_long = || node.lua.scripts.has_long_running();
         let now_ms = self.turn.clock.wall_ms();
         let locked = node.store.slots().lock_unless(
             ids,
