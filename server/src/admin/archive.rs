@@ -90,7 +90,7 @@ fn backup(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         }
     };
     let protocol = context.session.protocol;
-    Ok(Next::ReplyAfterWait(Box::pin(async move {
+    Ok(Next::reply_after_wait(async move {
         let mut objects = objects.lock().await;
         let next = tokio::select! {
             next = objects.recv() => Some(next),
@@ -106,7 +106,7 @@ fn backup(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             Some(None) => reply.error("ERR The backup has ended"),
             _ => reply.null(),
         })
-    })))
+    }))
 }
 
 /// Makes the next fencing tokens of this master's slots greater than `given`, the highest token of the

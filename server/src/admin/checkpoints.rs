@@ -68,7 +68,7 @@ pub fn shutdown(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         return Ok(Next::Close);
     }
     // As in Redis, there is no reply: the connection is closed when the node stops.
-    Ok(Next::ReplyLater(Box::pin(std::future::pending())))
+    Ok(Next::reply_later(std::future::pending()))
 }
 
 #[cfg(test)]

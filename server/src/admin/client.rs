@@ -192,7 +192,7 @@ fn disconnect(
     }
     let node = context.node.clone();
     let reply = encoded(context.session.protocol, write);
-    Next::ReplyLater(Box::pin(async move {
+    Next::reply_later(async move {
         let until_ms = platform::monotonic_ms() + GONE_MS_MAX;
         for client in clients {
             while node.clients.get(client.id).is_some() && platform::monotonic_ms() < until_ms {
@@ -200,7 +200,7 @@ fn disconnect(
             }
         }
         reply
-    }))
+    })
 }
 
 fn pause(context: &mut NodeContext<'_, '_, '_>, timeout: &[u8], mode: &[&[u8]]) -> CommandResult {

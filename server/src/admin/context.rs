@@ -7,6 +7,7 @@ use std::sync::Arc;
 use holdfast_commands::context::DataContext;
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_protocol::resp::{Protocol, ReplyWriter};
+use holdfast_storage::log::ReplyPoint;
 
 use crate::blocking::Answer;
 use crate::client::audit::AuditedCommand;
@@ -20,30 +21,70 @@ pub type NodeHandler = fn(&mut NodeContext<'_, '_, '_>) -> CommandResult<Next>;
 pub enum Next {
     /// The reply has been written.
     Reply,
-    /// The reply comes later. The client's further commands wait for it; other clients do not. The future
-    /// returns the encoded reply. It runs to its end even if the client disconnects.
-    ReplyLater(Pin<Box<dyn Future<Output = Vec<u8>>>>),
-    /// As `ReplyLater`, for a future that changes data. It also returns the LSN for which its reply must
-    /// wait. The future of MIGRATE, or of a command that pops, is dropped if the client disconnects.
-    AnswerLater(Pin<Box<dyn Future<Output = Answer>>>),
-    /// As `ReplyLater`, for a future that only waits. It is dropped if the client disconnects.
-    ReplyAfterWait(Pin<Box<dyn Future<Output = Vec<u8>>>>),
+    /// The reply comes later. The client's further commands wait for it; other clients do not.
+    Later(Deferred),
     /// A blocking command has found nothing to take, and has written no reply.
     Blocked,
     /// The reply has been written. The connection is closed after it is sent.
     Close,
 }
 
+/// The part of a command that continues after its handler has returned.
+pub struct Deferred {
+    /// Resolves to the command's reply.
+    pub reply: Pin<Box<dyn Future<Output = DeferredReply>>>,
+    /// Whether the future is dropped if the client disconnects. Most commands keep running, because a client
+    /// may send all its commands, close its side, and then read the replies.
+    pub ends_with_client: bool,
+}
+
+/// The reply of a [`Deferred`] command.
+pub struct DeferredReply {
+    /// The encoded reply.
+    pub bytes: Vec<u8>,
+    /// The log position that the reply must wait for, if it depends on data.
+    pub point: Option<ReplyPoint>,
+}
+
 impl Next {
+    /// The future returns the encoded reply. It runs to its end even if the client disconnects.
+    pub fn reply_later(reply: impl Future<Output = Vec<u8>> + 'static) -> Self {
+        let reply = Box::pin(async move { DeferredReply { bytes: reply.await, point: None } });
+        Self::Later(Deferred { reply, ends_with_client: false })
+    }
+
+    /// As [`Self::reply_later`], for a future that only waits. It is dropped if the client disconnects.
+    pub fn reply_after_wait(reply: impl Future<Output = Vec<u8>> + 'static) -> Self {
+        Self::reply_later(reply).ending_with_client()
+    }
+
+    /// As [`Self::reply_later`], for a future that changes data. It also returns the LSN for which its reply
+    /// must wait.
+    pub fn answer_later(answer: impl Future<Output = Answer> + 'static) -> Self {
+        let reply = Box::pin(async move {
+            let Answer { bytes, point } = answer.await;
+            DeferredReply { bytes, point: Some(point) }
+        });
+        Self::Later(Deferred { reply, ends_with_client: false })
+    }
+
+    /// Sets [`Deferred::ends_with_client`], if the reply comes later.
+    pub fn ending_with_client(mut self) -> Self {
+        if let Self::Later(deferred) = &mut self {
+            deferred.ends_with_client = true;
+        }
+        self
+    }
+
     /// The reply comes later: OK, or the error with which `done` ends.
     pub fn ok_later(protocol: Protocol, done: impl Future<Output = CommandResult> + 'static) -> Self {
-        Self::ReplyLater(Box::pin(async move {
+        Self::reply_later(async move {
             let result = done.await;
             encoded(protocol, |reply| match result {
                 Ok(()) => reply.ok(),
                 Err(error) => reply.error(&error),
             })
-        }))
+        })
     }
 }
 
@@ -54,25 +95,15 @@ impl Next {
 /// Passes on the error in `result`.
 #[cold]
 pub fn log_outcome(command: Box<AuditedCommand>, result: CommandResult<Next>) -> CommandResult<Next> {
-    fn later<T: 'static>(
-        command: Box<AuditedCommand>,
-        reply: Pin<Box<dyn Future<Output = T>>>,
-        bytes: fn(&T) -> &[u8],
-    ) -> Pin<Box<dyn Future<Output = T>>> {
-        command.log_begun();
-        Box::pin(async move {
-            let reply = reply.await;
-            command.log_reply(bytes(&reply));
-            reply
-        })
-    }
     match result {
-        Ok(Next::ReplyLater(reply)) => return Ok(Next::ReplyLater(later(command, reply, Vec::as_slice))),
-        Ok(Next::ReplyAfterWait(reply)) => {
-            return Ok(Next::ReplyAfterWait(later(command, reply, Vec::as_slice)));
-        }
-        Ok(Next::AnswerLater(reply)) => {
-            return Ok(Next::AnswerLater(later(command, reply, |answer| &answer.bytes)));
+        Ok(Next::Later(Deferred { reply, ends_with_client })) => {
+            command.log_begun();
+            let reply = Box::pin(async move {
+                let reply = reply.await;
+                command.log_reply(&reply.bytes);
+                reply
+            });
+            return Ok(Next::Later(Deferred { reply, ends_with_client }));
         }
         Ok(Next::Reply | Next::Blocked | Next::Close) => command.log_done(),
         // The command will be retried, and is logged then.
@@ -82,7 +113,7 @@ pub fn log_outcome(command: Box<AuditedCommand>, result: CommandResult<Next>) ->
     result
 }
 
-/// Encodes a reply outside a command's handler, for the future of a [`Next::ReplyLater`].
+/// Encodes a reply outside a command's handler, for the future of a [`Next::Later`].
 pub fn encoded(protocol: Protocol, write: impl FnOnce(&mut ReplyWriter<'_>)) -> Vec<u8> {
     let mut bytes = Vec::new();
     write(&mut ReplyWriter::new(&mut bytes, protocol));

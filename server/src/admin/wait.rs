@@ -33,7 +33,7 @@ pub fn wait(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         return Ok(Next::Reply);
     }
     let client = context.session.info.clone();
-    Ok(Next::ReplyAfterWait(Box::pin(async move {
+    Ok(Next::reply_after_wait(async move {
         let look = || {
             let count = node.replicas_at(lsn, Acknowledged::Applied);
             (count, count as u64 >= replicas)
@@ -43,7 +43,7 @@ pub fn wait(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             Ok(count) => reply.integer(count as i64),
             Err(error) => reply.error(&error),
         })
-    })))
+    }))
 }
 
 /// WAITAOF numlocal numreplicas timeout: waits until this node, and this many replicas, have on disk
@@ -76,7 +76,7 @@ pub fn waitaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         return Ok(Next::Reply);
     }
     let client = context.session.info.clone();
-    Ok(Next::ReplyAfterWait(Box::pin(async move {
+    Ok(Next::reply_after_wait(async move {
         node.request_sync();
         if let (Some(cluster), 1..) = (node.replication(), replicas) {
             cluster.request_sync_of_replicas();
@@ -90,7 +90,7 @@ pub fn waitaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             Ok(counts) => show(reply, counts),
             Err(error) => reply.error(&error),
         })
-    })))
+    }))
 }
 
 /// Returns `reply` once the log is on this node's disk up to `point`, or an error reply if the log has

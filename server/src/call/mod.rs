@@ -212,7 +212,7 @@ impl<'c> Call<'c> {
         match (next, self.handler) {
             (Next::Blocked, Handler::Blocking(command)) => command.write_null(reply),
             (Next::Reply | Next::Close | Next::Blocked, _) => {}
-            (Next::ReplyLater(_) | Next::ReplyAfterWait(_) | Next::AnswerLater(_), _) => {
+            (Next::Later(_), _) => {
                 return Err(CommandError::NotInTransaction);
             }
         }

@@ -62,7 +62,7 @@ pub fn command(
     let protocol = session.protocol;
     let turn = (kind == Kind::Pop).then(|| coordinator.turn_to_pop(directory.id));
     let mut rng = Rng::with_seed(rng.u64(..));
-    Ok(Next::AnswerLater(Box::pin(async move {
+    let next = Next::answer_later(async move {
         let _turn = match &turn {
             Some(turn) => masters.in_time(turn.lock()).await,
             None => None,
@@ -74,7 +74,9 @@ pub fn command(
             Err(error) => encoded(protocol, |reply| reply.error(&error)),
         };
         LaterAnswer { bytes, point }
-    })))
+    });
+    // A pop must remove no member for a client that has disconnected.
+    Ok(if kind == Kind::Pop { next.ending_with_client() } else { next })
 }
 
 /// Whether the client may cache what this request reads, and relies on notifications of changes.

@@ -28,7 +28,7 @@ pub fn answer_later(
     protocol: Protocol,
     done: impl Future<Output = CommandResult<Changed<Option<usize>>>> + 'static,
 ) -> Next {
-    Next::AnswerLater(Box::pin(async move {
+    Next::answer_later(async move {
         let done = done.await;
         let write = |reply: &mut ReplyWriter<'_>| match &done {
             Ok(Changed { value: Some(count), .. }) => reply.count(*count),
@@ -37,7 +37,7 @@ pub fn answer_later(
         };
         let bytes = encoded(protocol, write);
         Answer { bytes, point: done.map_or(ReplyPoint { lsn: Lsn::ZERO, era: 0 }, |changed| changed.point) }
-    }))
+    })
 }
 
 /// `ACL SETUSER username [rule …]`

@@ -155,7 +155,7 @@ fn check_given_up(
 
 fn bump_epoch(context: &NodeContext<'_, '_, '_>, handle: Handle, me: NodeId) -> CommandResult<Next> {
     let protocol = context.session.protocol;
-    Ok(Next::ReplyLater(Box::pin(async move {
+    Ok(Next::reply_later(async move {
         let before = handle.view().stats.my_epoch;
         let done = handle.propose(Change::BumpEpoch { node: me }).await;
         let after = handle.view().stats.my_epoch;
@@ -164,7 +164,7 @@ fn bump_epoch(context: &NodeContext<'_, '_, '_>, handle: Handle, me: NodeId) -> 
             Ok(_) => reply.simple(&format!("STILL {after}")),
             Err(text) => reply.error(&CommandError::Text(text.into())),
         })
-    })))
+    }))
 }
 
 fn parse_node(word: &[u8]) -> CommandResult<NodeId> {
@@ -244,7 +244,7 @@ fn loss_to_accept(context: &NodeContext<'_, '_, '_>, handle: Handle) -> CommandR
     let protocol = context.session.protocol;
     let now_ms = context.call.data.now_ms();
     let store = context.node.store.clone();
-    Ok(Next::ReplyLater(Box::pin(async move {
+    Ok(Next::reply_later(async move {
         let newest_ms = async {
             handle.failover(Failover::AcceptLoss { only_asks: true }).await?;
             let moved_in = handle.view().registry.moved_in(store.shard_id());
@@ -272,7 +272,7 @@ fn loss_to_accept(context: &NodeContext<'_, '_, '_>, handle: Handle) -> CommandR
             }
             Err(text) => reply.error(&CommandError::Text(text.into())),
         })
-    })))
+    }))
 }
 
 /// The time of the newest record in a log; 0 when it has none.

@@ -84,8 +84,11 @@ fn begin(node: &Arc<Node>, session: &mut Session, arguments: &[Box<[u8]>], rng: 
         result = log_outcome(command, result);
     }
     match result {
-        Ok(Next::ReplyLater(reply) | Next::ReplyAfterWait(reply)) => return Part::Pending(reply),
-        Ok(Next::Reply | Next::Blocked | Next::Close | Next::AnswerLater(_)) => {}
+        // CLUSTER changes no data, so its replies wait for no log position.
+        Ok(Next::Later(deferred)) => {
+            return Part::Pending(Box::pin(async move { deferred.reply.await.bytes }));
+        }
+        Ok(Next::Reply | Next::Blocked | Next::Close) => {}
         Err(error) => {
             bytes.clear();
             ReplyWriter::new(&mut bytes, protocol).error(&error);

@@ -116,13 +116,13 @@ pub fn migration(
             let name = new_migration_name();
             let me = view.routes.me;
             let protocol = context.session.protocol;
-            Ok(Next::ReplyLater(Box::pin(async move {
+            Ok(Next::reply_later(async move {
                 let begun = handle.move_slots(name, slots, me).await;
                 encoded(protocol, |reply| match begun {
                     Ok(()) => reply.bulk(shown(name).as_bytes()),
                     Err(text) => reply.error(&CommandError::Text(text.into())),
                 })
-            })))
+            }))
         }
         (b"status", args) => {
             let migrations = handle.migrations();
@@ -143,14 +143,14 @@ pub fn migration(
                 ));
             }
             let protocol = context.session.protocol;
-            Ok(Next::ReplyLater(Box::pin(async move {
+            Ok(Next::reply_later(async move {
                 let ended = if meant > 0 { handle.cancel_migrations().await } else { Ok(Vec::new()) };
                 let is_cancelled = |one: &&Migration| one.stage == MigrationStage::Cancelled;
                 encoded(protocol, |reply| match ended {
                     Ok(ended) => reply.integer(ended.iter().filter(is_cancelled).count() as i64),
                     Err(text) => reply.error(&CommandError::Text(text.into())),
                 })
-            })))
+            }))
         }
         _ => Err(CommandError::unknown_subcommand(context.call.arguments)),
     }
@@ -361,7 +361,7 @@ pub fn nodes_after_migrations(context: &mut NodeContext<'_, '_, '_>, handle: Han
     }
     let node = context.node.clone();
     let protocol = context.session.protocol;
-    Next::ReplyLater(Box::pin(async move {
+    Next::reply_later(async move {
         while !expected.is_empty() {
             platform::sleep_ms(LOOK_AGAIN_MS).await;
             let view = handle.view();
@@ -370,7 +370,7 @@ pub fn nodes_after_migrations(context: &mut NodeContext<'_, '_, '_>, handle: Han
         }
         let text = nodes_text(&node, &handle, platform::wall_clock_ms());
         encoded(protocol, |reply| reply.verbatim(b"txt", text.as_bytes()))
-    }))
+    })
 }
 
 /// A queued slot is shown as migrating, so that `redis-cli --cluster check` reports a migration that fails.

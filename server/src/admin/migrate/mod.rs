@@ -201,10 +201,12 @@ pub fn command(
         bytes,
         is_finished: false,
     };
-    Ok(Next::AnswerLater(Box::pin(async move {
+    let next = Next::answer_later(async move {
         let sent = migration.send().await;
         migration.finish(sent)
-    })))
+    });
+    // MIGRATE must not outlive its client, because the client chooses its timeout.
+    Ok(next.ending_with_client())
 }
 
 /// If the key's slot is migrating to the target node (CLUSTER SETSLOT … MIGRATING), migrates the whole slot,

@@ -48,13 +48,13 @@ const NOTE_BYTES: u64 = 1 << 20;
 const TOKENS_MS: u64 = 2000;
 
 fn later<T: Serialize>(protocol: Protocol, work: impl Future<Output = CommandResult<T>> + 'static) -> Next {
-    Next::ReplyAfterWait(Box::pin(async move {
+    Next::reply_after_wait(async move {
         let result = work.await;
         encoded(protocol, |reply| match result {
             Ok(value) => reply_with(reply, &value),
             Err(error) => reply.error(&error),
         })
-    }))
+    })
 }
 
 fn thread_of(threads: &Arc<Semaphore>) -> CommandResult<OwnedSemaphorePermit> {

@@ -191,13 +191,13 @@ pub fn change(
     let protocol = session.protocol;
     let durable =
         when_durable(node.clone(), point, protocol, encoded(protocol, |reply| reply_with(reply, &answer)));
-    Ok(Next::AnswerLater(Box::pin(async move {
+    Ok(Next::answer_later(async move {
         let bytes = durable.await;
         match register(node_later, news.filter(|_| !bytes.starts_with(b"-"))).await {
             Ok(()) => Answer { bytes, point },
             Err(why) => Answer { bytes: encoded(protocol, |reply| reply.error(&text(why))), point },
         }
-    })))
+    }))
 }
 
 /// The role of this master with slots, if the registry has an older one.
@@ -342,14 +342,14 @@ pub fn apply(
     let point = ReplyPoint { lsn: node.store.log().end().lsn, era: applied? };
     let protocol = session.protocol;
     node.store.log().submit(point.lsn).map_err(|error| CommandError::misconf(&error))?;
-    Ok(Next::AnswerLater(Box::pin(async move {
+    Ok(Next::answer_later(async move {
         let differing = comparing.await;
         let bytes = encoded(protocol, |reply| match differing {
             Ok(differing) => answer(reply, differing),
             Err(error) => reply.error(&failed(error)),
         });
         Answer { bytes, point }
-    })))
+    }))
 }
 
 /// HF.STANDBY FUNCTIONS number dump: replaces all libraries. If they are refused, the next batch may follow

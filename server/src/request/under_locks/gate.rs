@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use holdfast_ids::Lsn;
-use holdfast_protocol::command_table::CommandId;
 use holdfast_storage::log::ReplyPoint;
 
 use super::commit::{Answered, Committed};
 use super::run::{Request, Run};
-use crate::admin::context::Next;
+use crate::admin::context::{Deferred, DeferredReply, Next};
 use crate::admin::wait;
+use crate::blocking::Answer;
 use crate::call::Call;
 use crate::call::dispatch::Handler;
 use crate::client::session::{ReplyMode, Session};
@@ -35,7 +35,8 @@ impl Run<'_> {
         let outcome = match next? {
             Next::Reply => Outcome::Done,
             Next::Close => Outcome::Close,
-            next => return Ok(later(next, call, point.era)),
+            Next::Later(deferred) => return Ok(later(deferred, call, point.era)),
+            Next::Blocked => unreachable!("the commit has dealt with a blocked command"),
         };
         let is_ungated = sabotage::is_on(Switch::ReadsNotGated) && !needs.writes
             || sabotage::is_on(Switch::TokensUnsafe) && matches!(call.handler, Handler::Durable(_));
@@ -58,28 +59,20 @@ impl Run<'_> {
 
 /// The outcome of a command whose reply is not written yet.
 #[inline(never)]
-fn later(next: Next, call: &Call<'_>, era: u64) -> Outcome {
-    let point = ReplyPoint { lsn: Lsn::ZERO, era };
-    match next {
-        Next::Reply | Next::Close | Next::Blocked => unreachable!("the request has dealt with these"),
-        Next::ReplyLater(reply) => Outcome::later(reply, call.row(), point, false),
-        Next::ReplyAfterWait(reply) => Outcome::later(reply, call.row(), point, true),
-        Next::AnswerLater(reply) => {
-            // A client may send all its commands, close its side, and then read the replies. So most commands
-            // keep running. MIGRATE is cancelled, because its timeout is chosen by the client. A pop is
-            // cancelled, so that it removes no member for a client that has disconnected.
-            let ends_with_client =
-                matches!(call.id, CommandId::Migrate | CommandId::Zpopmin | CommandId::Zpopmax);
-            Outcome::Later(LaterReply {
-                reply,
-                row: call.row(),
-                ends_with_client,
-                is_wanted: true,
-                is_held: false,
-                is_last: false,
-            })
-        }
-    }
+fn later(deferred: Deferred, call: &Call<'_>, era: u64) -> Outcome {
+    let ends_with_client = deferred.ends_with_client;
+    let reply = Box::pin(async move {
+        let DeferredReply { bytes, point } = deferred.reply.await;
+        Answer { bytes, point: point.unwrap_or(ReplyPoint { lsn: Lsn::ZERO, era }) }
+    });
+    Outcome::Later(LaterReply {
+        reply,
+        row: call.row(),
+        ends_with_client,
+        is_wanted: true,
+        is_held: false,
+        is_last: false,
+    })
 }
 
 /// Holds back the reply that begins at `start` until this node's disk has the log up to `point`.
