@@ -56,7 +56,7 @@ pub fn reply(
             CommandError::Text("ERR the script's reply takes more than 512 MB".into())
         }
         Failure::TooDeep => CommandError::Text("ERR reached lua stack limit".into()),
-        Failure::Lua(error) => CommandError::Text(format!("ERR {error}").into()),
+        Failure::Lua(error) => CommandError::err(error),
     })
 }
 

@@ -12,7 +12,7 @@ use crate::context::SearchContext;
 use crate::definitions::{Definitions, Part};
 use crate::document::Document;
 use crate::index::Index;
-use crate::options::{Options, refused, refused_in_known_words, unsupported, utf8};
+use crate::options::{Options, refused_in_known_words, unsupported, utf8};
 use crate::query::{Condition, Query};
 use crate::schema::Schema;
 
@@ -27,7 +27,7 @@ fn unknown_index() -> CommandError {
 
 fn check_size(definitions: &Definitions, arguments: &[&[u8]]) -> CommandResult {
     if definitions.bytes() + arguments.iter().map(|word| word.len() + 3).sum::<usize>() > BYTES_MAX {
-        Err(refused(format_args!(
+        Err(CommandError::err(format_args!(
             "the index definitions and aliases together may take at most {BYTES_MAX} bytes"
         )))
     } else {
@@ -45,7 +45,7 @@ pub fn create(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
         return Err(refused_in_known_words("Index already exists"));
     }
     if definitions.entries(Part::Indexes).count() >= INDEXES_MAX {
-        return Err(refused(format_args!(
+        return Err(CommandError::err(format_args!(
             "there can be at most {INDEXES_MAX} indexes. Remove one with FT.DROPINDEX"
         )));
     }
@@ -170,7 +170,7 @@ fn put_alias(context: &mut SearchContext<'_, '_, '_>, may_exist: bool) -> Comman
     let (definitions, name) = find(context, arguments[2])?;
     let alias = utf8(arguments[1])?;
     if definitions.get(Part::Indexes, alias).is_some() {
-        return Err(refused("the alias is the name of an index"));
+        return Err(CommandError::err("the alias is the name of an index"));
     }
     if definitions.get(Part::Aliases, alias).is_some() {
         if !may_exist {

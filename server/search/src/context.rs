@@ -9,7 +9,7 @@ use holdfast_storage::platform::sabotage::{self, Switch};
 
 use crate::definitions::FIRST_SLOT;
 use crate::indexes::{Entry, Indexes, Stage, State};
-use crate::options::{refused, refused_in_known_words, shown};
+use crate::options::{refused_in_known_words, shown};
 use crate::query::Limit;
 use crate::schema::Schema;
 
@@ -49,7 +49,7 @@ impl SearchContext<'_, '_, '_> {
         if self.call.data.database() == DatabaseId::ZERO {
             Ok(())
         } else {
-            Err(refused("Cannot create index on db != 0, nor use one there"))
+            Err(CommandError::err("Cannot create index on db != 0, nor use one there"))
         }
     }
 
@@ -57,7 +57,7 @@ impl SearchContext<'_, '_, '_> {
         if self.indexes.is_on {
             Ok(())
         } else {
-            Err(refused("This node was started with 'search-indexes no'"))
+            Err(CommandError::err("This node was started with 'search-indexes no'"))
         }
     }
 

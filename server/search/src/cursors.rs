@@ -4,11 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use holdfast_protocol::command_table::errors::CommandResult;
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_protocol::resp::ReplyWriter;
 
 use crate::cell::{Cell, write_results};
-use crate::options::refused;
 use crate::schema::Schema;
 
 const CURSORS_MAX: usize = 4096;
@@ -97,7 +96,7 @@ impl Cursors {
             || self.bytes + cursor.bytes > ROW_BYTES_MAX
             || self.open.contains_key(&number)
         {
-            return Err(refused(format_args!(
+            return Err(CommandError::err(format_args!(
                 "a node keeps at most {CURSORS_MAX} cursors, with {ROW_BYTES_MAX} bytes in total. Free a cursor with FT.CURSOR DEL"
             )));
         }

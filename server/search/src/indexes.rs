@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use arc_swap::ArcSwap;
 use holdfast_commands::context::CommandResult;
 use holdfast_ids::{DatabaseId, Lsn, SLOT_COUNT, SlotId};
+use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_storage::platform::locks::{Mutex, RwLock};
 use holdfast_storage::slots::{Indexer, LockedSlots, Slot, SlotChanges};
 use holdfast_storage::types::deferred_free::free_later;
@@ -19,7 +20,7 @@ use crate::cursors::{Cursor, Cursors};
 use crate::definitions::{Definitions, FIRST_SLOT, Part};
 use crate::document::{Document, SOURCE_BYTES_MAX};
 use crate::index::Index;
-use crate::options::{refused, shown};
+use crate::options::shown;
 use crate::schema::Schema;
 
 /// About how many keys are read under one lock of a slot.
@@ -143,9 +144,11 @@ impl Entry {
         match (self.problem(now_ms), self.too_large_key(now_ms)) {
             (None, _) => Ok(()),
             (Some((what, _)), Some(key)) => {
-                Err(refused(format_args!("{what}. Shorten or delete the key '{}'", shown(key))))
+                Err(CommandError::err(format_args!("{what}. Shorten or delete the key '{}'", shown(key))))
             }
-            (Some((what, remedy)), None) => Err(refused(format_args!("{what}. To search it, {remedy}"))),
+            (Some((what, remedy)), None) => {
+                Err(CommandError::err(format_args!("{what}. To search it, {remedy}")))
+            }
         }
     }
 }

@@ -6,10 +6,6 @@ use holdfast_protocol::command_table::arguments::is;
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_storage::number::{parse_f64, parse_i64};
 
-pub(crate) fn refused(why: impl Display) -> CommandError {
-    CommandError::Text(format!("ERR {why}").into())
-}
-
 /// An error without a code. Libraries compare these with the texts of the search module.
 pub(crate) fn refused_in_known_words(text: impl Display) -> CommandError {
     CommandError::Text(text.to_string().into())
@@ -21,11 +17,11 @@ pub(crate) fn shown(word: &[u8]) -> String {
 }
 
 pub(crate) fn unsupported(word: &[u8], place: &str) -> CommandError {
-    refused(format_args!("'{}' is unknown or not supported {place}", shown(word)))
+    CommandError::err(format_args!("'{}' is unknown or not supported {place}", shown(word)))
 }
 
 pub(crate) fn utf8(word: &[u8]) -> CommandResult<&str> {
-    str::from_utf8(word).map_err(|_| refused(format_args!("'{}' is not UTF-8", shown(word))))
+    str::from_utf8(word).map_err(|_| CommandError::err(format_args!("'{}' is not UTF-8", shown(word))))
 }
 
 /// The arguments that are not read yet.
@@ -43,7 +39,7 @@ impl<'a> Options<'a> {
 
     /// The argument after `option`.
     pub fn value(&mut self, option: &str) -> CommandResult<&'a [u8]> {
-        self.next().ok_or_else(|| refused(format_args!("{option} lacks an argument")))
+        self.next().ok_or_else(|| CommandError::err(format_args!("{option} lacks an argument")))
     }
 
     pub fn text(&mut self, option: &str) -> CommandResult<&'a str> {
@@ -52,12 +48,14 @@ impl<'a> Options<'a> {
 
     pub fn count(&mut self, option: &str) -> CommandResult<usize> {
         let count = parse_i64(self.value(option)?).and_then(|count| usize::try_from(count).ok());
-        count.ok_or_else(|| refused(format_args!("{option} needs a whole number that is not negative")))
+        count.ok_or_else(|| {
+            CommandError::err(format_args!("{option} needs a whole number that is not negative"))
+        })
     }
 
     pub fn weight(&mut self, option: &str) -> CommandResult<f64> {
         let weight = parse_f64(self.value(option)?).filter(|weight| weight.is_finite() && *weight >= 0.0);
-        weight.ok_or_else(|| refused(format_args!("{option} needs a number that is not negative")))
+        weight.ok_or_else(|| CommandError::err(format_args!("{option} needs a number that is not negative")))
     }
 
     /// A count, and that many arguments.
@@ -69,7 +67,7 @@ impl<'a> Options<'a> {
     pub fn several(&mut self, option: &str, count: usize) -> CommandResult<&'a [&'a [u8]]> {
         self.0
             .split_off(..count)
-            .ok_or_else(|| refused(format_args!("{option} has fewer than {count} arguments")))
+            .ok_or_else(|| CommandError::err(format_args!("{option} has fewer than {count} arguments")))
     }
 
     /// The name after AS, if that comes next.

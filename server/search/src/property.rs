@@ -3,14 +3,13 @@
 use std::rc::Rc;
 
 use holdfast_json::{Budget, Path};
-use holdfast_protocol::command_table::errors::CommandResult;
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::ValueRef;
 
 use crate::cell::Cell;
 use crate::document::{Document, Value};
 use crate::moment::{Moment, Stop};
-use crate::options::refused;
 use crate::query::{Probe, Query};
 use crate::schema::{Flag, Kind, Schema};
 
@@ -44,7 +43,7 @@ impl Property {
             b"__key" => Self::Key,
             b"$" if schema.is_of_json => Self::Whole,
             _ if schema.is_of_json && (source.starts_with(b"$") || schema.field(name).is_some()) => {
-                Self::Path(Path::parse(source).map_err(refused)?)
+                Self::Path(Path::parse(source).map_err(CommandError::err)?)
             }
             // No document has that.
             _ => Self::Field(source.to_vec()),
@@ -96,7 +95,7 @@ impl Property {
                 let mut budget = Budget::default();
                 budget.grant(json.root());
                 let before = budget.steps_left();
-                let values = path.values(json.root(), &mut budget).map_err(refused)?;
+                let values = path.values(json.root(), &mut budget).map_err(CommandError::err)?;
                 moment.evaluator.work.spend(before - budget.steps_left());
                 moment.evaluator.work.check()?;
                 values.first().copied().map(Cell::of_json)

@@ -1,9 +1,9 @@
 //! What FT.CREATE defines: which keys an index covers, and which of their fields.
 
 use holdfast_json::Path;
-use holdfast_protocol::command_table::errors::CommandResult;
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 
-use crate::options::{Options, refused, unsupported, utf8};
+use crate::options::{Options, unsupported, utf8};
 use crate::vector::Space;
 use crate::words::{Stopwords, folded};
 
@@ -95,11 +95,12 @@ impl Schema {
             CommandResult::<Vec<_>>::from_iter(list.0.iter().map(|word| utf8(word).map(str::to_owned)))
         };
         while !options.takes("SCHEMA") {
-            let word = options.next().ok_or_else(|| refused("FT.CREATE needs SCHEMA and a field"))?;
+            let word =
+                options.next().ok_or_else(|| CommandError::err("FT.CREATE needs SCHEMA and a field"))?;
             match &word.to_ascii_uppercase()[..] {
                 b"ON" if options.takes("HASH") => schema.is_of_json = false,
                 b"ON" if options.takes("JSON") => schema.is_of_json = true,
-                b"ON" => return Err(refused("ON needs HASH or JSON")),
+                b"ON" => return Err(CommandError::err("ON needs HASH or JSON")),
                 b"PREFIX" => schema.prefixes = texts(options.list("PREFIX")?)?,
                 b"STOPWORDS" => {
                     let words = texts(options.list("STOPWORDS")?)?;
@@ -116,14 +117,14 @@ impl Schema {
         while !options.0.is_empty() && schema.fields.len() < FIELDS_MAX {
             let field = Field::parse(&mut options, schema.is_of_json)?;
             if schema.field(field.name.as_bytes()).is_some() {
-                return Err(refused(format_args!("Duplicate field in schema - {}", field.name)));
+                return Err(CommandError::err(format_args!("Duplicate field in schema - {}", field.name)));
             }
             schema.fields.push(field);
         }
         if options.0.is_empty() && !schema.fields.is_empty() && schema.prefixes.len() <= PREFIXES_MAX {
             Ok(schema)
         } else {
-            Err(refused(format_args!(
+            Err(CommandError::err(format_args!(
                 "an index has 1 to {FIELDS_MAX} fields, and at most {PREFIXES_MAX} prefixes"
             )))
         }
@@ -158,7 +159,7 @@ impl Field {
             match &mut kind {
                 Kind::Tag { separator } if options.takes("SEPARATOR") => match options.value("SEPARATOR")? {
                     [byte] => *separator = Some(*byte),
-                    _ => return Err(refused("SEPARATOR needs a single character")),
+                    _ => return Err(CommandError::err("SEPARATOR needs a single character")),
                 },
                 Kind::Text { weight } if options.takes("WEIGHT") => *weight = options.weight("WEIGHT")?,
                 Kind::Text { .. } if options.takes("PHONETIC") => {
@@ -177,7 +178,7 @@ impl Field {
             flags.push(Flag::Unnormalized);
         }
         let path = is_of_json.then(|| Path::parse(source.as_bytes())).transpose();
-        let path = path.map_err(|error| refused(format_args!("in the field '{name}', {error}")))?;
+        let path = path.map_err(|error| CommandError::err(format_args!("in the field '{name}', {error}")))?;
         Ok(Self { name, source: source.to_owned(), path, kind, flags })
     }
 

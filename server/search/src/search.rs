@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use holdfast_commands::context::{CommandResult, DataContext};
 use holdfast_commands::results::check_memory;
+use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::ReplyWriter;
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::ValueRef;
@@ -13,7 +14,7 @@ use crate::context::{SearchContext, no_such_index};
 use crate::cursors::ROW_BYTES_MAX;
 use crate::document::Document;
 use crate::moment::{DOCUMENT_STEPS, KEY_STEPS, Moment, Stop, first_of};
-use crate::options::{Options, refused, shown};
+use crate::options::{Options, shown};
 use crate::property::{PROPERTIES_MAX, Property};
 use crate::query::{Query, Settings};
 use crate::schema::Schema;
@@ -88,7 +89,8 @@ impl<'a> Request<'a> {
             sorted_by.map(|(name, is_descending)| (name.strip_prefix(b"@").unwrap_or(name), is_descending));
         let order = match sorted_by {
             Some((name, is_descending)) => {
-                let unknown = || refused(format_args!("Property `{}` not loaded nor in schema", shown(name)));
+                let unknown =
+                    || CommandError::err(format_args!("Property `{}` not loaded nor in schema", shown(name)));
                 Some((Property::indexed(name, schema, &query)?.ok_or_else(unknown)?, is_descending))
             }
             None if query.nearest.is_none() && query.condition.has_text() => Some((Property::Score, true)),
@@ -115,7 +117,7 @@ impl<'a> Request<'a> {
             }
         }
         if names.len() > PROPERTIES_MAX {
-            return Err(refused(format_args!("RETURN names at most {PROPERTIES_MAX} fields")));
+            return Err(CommandError::err(format_args!("RETURN names at most {PROPERTIES_MAX} fields")));
         }
         let mut named: Vec<(Vec<u8>, Property)> = Vec::new();
         for (shown, name) in names {
@@ -230,7 +232,7 @@ impl<'a> Request<'a> {
 pub(crate) fn check_growth(data: &LockedSlots<'_>, bytes: usize, checked: &mut usize) -> CommandResult {
     const STEP_BYTES: usize = 8 << 20;
     if bytes > ROW_BYTES_MAX {
-        return Err(refused(format_args!(
+        return Err(CommandError::err(format_args!(
             "the matches take more than {ROW_BYTES_MAX} bytes: narrow the query, or load less"
         )));
     }

@@ -5,11 +5,11 @@ use std::ops::{AddAssign, Mul, Sub};
 
 use half::{bf16, f16};
 use holdfast_protocol::command_table::arguments::is;
-use holdfast_protocol::command_table::errors::CommandResult;
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_storage::platform::vectors::with_wide_vectors;
 use holdfast_storage::types::prefetch::prefetch_all;
 
-use crate::options::{Options, refused, unsupported};
+use crate::options::{Options, unsupported};
 use crate::sketch::{QuerySketch, ROUNDING, add_sketch};
 
 const DIMENSIONS_MAX: usize = 32_768;
@@ -101,7 +101,7 @@ impl Space {
             (Some(encoding), Some(metric), Some(dimensions @ 1..=DIMENSIONS_MAX)) => {
                 Ok(Self { algorithm, encoding, metric, dimensions, hints })
             }
-            _ => Err(refused(format_args!(
+            _ => Err(CommandError::err(format_args!(
                 "a vector field needs TYPE, DISTANCE_METRIC, and DIM from 1 to {DIMENSIONS_MAX}"
             ))),
         }

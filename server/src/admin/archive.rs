@@ -28,7 +28,7 @@ pub fn archive(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             position(context);
         }
         [word] if is(word, "BACKUP") && context.node.standby_notes().is_partial_copy() => {
-            return Err(CommandError::Text(format!("ERR {PARTIAL_COPY}").into()));
+            return Err(CommandError::err(PARTIAL_COPY));
         }
         [word] if is(word, "BACKUP") => return backup(context),
         [word, given] if is(word, "TOKENS") => raise_tokens(context, integer(given)?)?,
@@ -84,8 +84,7 @@ fn backup(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let objects = match &mut context.session.transfers.backup {
         Some(objects) => objects.clone(),
         none => {
-            let begun = upload::begin_backup(context.node.clone())
-                .map_err(|why| CommandError::Text(format!("ERR {why}").into()))?;
+            let begun = upload::begin_backup(context.node.clone()).map_err(CommandError::err)?;
             none.insert(Arc::new(begun.into())).clone()
         }
     };

@@ -47,7 +47,9 @@ impl<'a> ClientFilter<'a> {
                     let more = rest.iter().take_while(|word| integer(word).is_ok()).count();
                     for word in std::iter::once(value).chain(&rest[..more]) {
                         let id = integer(word).ok().filter(|id| *id > 0);
-                        ids.insert(id.ok_or_else(|| error("client-id should be greater than 0"))? as u64);
+                        ids.insert(
+                            id.ok_or_else(|| CommandError::err("client-id should be greater than 0"))? as u64,
+                        );
                     }
                     args = &rest[more..];
                 }
@@ -86,7 +88,10 @@ fn condition<'a>(option: &str, value: &'a [u8], node: &Node) -> CommandResult<Co
     let letters = |known: &str, what: &str| {
         if !value.iter().all(|letter| known.as_bytes().contains(letter)) {
             let filter = if is_wanted { "provided" } else { option };
-            return Err(error(&format!("Unknown {what} found in the {filter} filter: {}", shown())));
+            return Err(CommandError::err(format!(
+                "Unknown {what} found in the {filter} filter: {}",
+                shown()
+            )));
         }
         let wanted: Vec<char> = known.chars().filter(|letter| value.contains(&(*letter as u8))).collect();
         Ok(move |has: &str| wanted.iter().all(|letter| has.contains(*letter)))
@@ -107,12 +112,12 @@ fn condition<'a>(option: &str, value: &'a [u8], node: &Node) -> CommandResult<Co
             b"pubsub" => Box::new(|client, _| client.is_subscriber()),
             // Masters and replicas connect through the bus, so no client has these types.
             b"master" | b"primary" | b"replica" | b"slave" => Box::new(|_, _| false),
-            _ => return Err(error(&format!("Unknown client type '{}'", shown()))),
+            _ => return Err(CommandError::err(format!("Unknown client type '{}'", shown()))),
         },
         "USER" if node.users.table().get(value).is_some() => {
             Box::new(move |client, _| client.user.get().as_bytes() == value)
         }
-        "USER" => return Err(error(&format!("No such user '{}'", shown()))),
+        "USER" => return Err(CommandError::err(format!("No such user '{}'", shown()))),
         "ADDR" => Box::new(move |client, _| client.address.to_string().as_bytes() == value),
         "LADDR" => Box::new(move |client, _| client.local_address.to_string().as_bytes() == value),
         "IP" => Box::new(move |client, _| client.address.ip().to_string().as_bytes() == value),
@@ -131,7 +136,7 @@ fn condition<'a>(option: &str, value: &'a [u8], node: &Node) -> CommandResult<Co
             let number = number(value, option)?;
             let last = i64::from(node.databases.count) - 1;
             if !(0..=last).contains(&number) {
-                return Err(error(&format!("{option} number should be between 0 and {last}")));
+                return Err(CommandError::err(format!("{option} number should be between 0 and {last}")));
             }
             Box::new(move |client, _| i64::from(client.options.database.load(Relaxed)) == number)
         }
@@ -143,16 +148,12 @@ fn condition<'a>(option: &str, value: &'a [u8], node: &Node) -> CommandResult<Co
 fn seconds_as_ms(word: &[u8], what: &str) -> CommandResult<u64> {
     match number(word, what)? {
         seconds @ 1.. => Ok((seconds as u64).saturating_mul(1000)),
-        _ => Err(error(&format!("{what} should be greater than 0"))),
+        _ => Err(CommandError::err(format!("{what} should be greater than 0"))),
     }
 }
 
 fn number(word: &[u8], what: &str) -> CommandResult<i64> {
-    integer(word).map_err(|_| error(&format!("{what} is not an integer or out of range")))
-}
-
-fn error(text: &str) -> CommandError {
-    CommandError::Text(format!("ERR {text}").into())
+    integer(word).map_err(|_| CommandError::err(format!("{what} is not an integer or out of range")))
 }
 
 #[cfg(test)]

@@ -45,9 +45,9 @@ pub fn config(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         (b"set", pairs) => return change(context, pairs, context.session.info.is_of_service_port),
         (b"rewrite", []) => {
             let users = node.users.lines_to_save((*node.users.table().rules).clone());
-            let users = users.map_err(|why| CommandError::Text(format!("ERR {why}").into()))?;
+            let users = users.map_err(CommandError::err)?;
             node.config.rewrite(&users).map_err(|error| match node.config.file() {
-                None => CommandError::Text(format!("ERR {error}").into()),
+                None => CommandError::err(error),
                 Some(_) => CommandError::Text(format!("ERR Rewriting config file: {error}").into()),
             })?;
             reply.ok();

@@ -11,10 +11,6 @@ use holdfast_protocol::command_table::errors::CommandError;
 use super::context::{Next, NodeContext};
 use crate::cluster::handover::{self, HandoverError};
 
-fn refused(why: &str) -> CommandError {
-    CommandError::Text(format!("ERR {why}").into())
-}
-
 fn failed(error: HandoverError) -> CommandError {
     CommandError::Text(error.to_string().into())
 }
@@ -32,7 +28,9 @@ pub fn unfence(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let cluster = context.node.cluster.clone().ok_or(CommandError::ClusterDisabled)?;
     let from = cluster.view().registry.fenced_by().cloned();
     let fence = from.clone().ok_or_else(|| {
-        refused("There is no fence to lift: no majority of this cluster has recorded a recovery elsewhere")
+        CommandError::err(
+            "There is no fence to lift: no majority of this cluster has recorded a recovery elsewhere",
+        )
     })?;
     let to = Some(Successor { is_overruled: true, ..fence });
     Ok(Next::ok_later(context.session.protocol, async move {
@@ -48,7 +46,7 @@ pub fn unfence(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 /// reply comes when the outcome is known.
 pub fn failover(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let Some(cluster) = context.node.replica_set().cloned() else {
-        return Err(refused(match context.node.cluster {
+        return Err(CommandError::err(match context.node.cluster {
             Some(_) => "FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead.",
             None => {
                 "FAILOVER needs a replica set, and this node is alone. docs/operations/grow.md explains how to turn the node into a replica set"
@@ -69,7 +67,8 @@ pub fn failover(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         args = match args {
             [word, ms, rest @ ..] if is(word, "TIMEOUT") && timeout_ms.is_none() => {
                 let ms = u64::try_from(integer(ms)?).ok().filter(|ms| *ms > 0);
-                timeout_ms = Some(ms.ok_or_else(|| refused("FAILOVER timeout must be greater than 0"))?);
+                timeout_ms =
+                    Some(ms.ok_or_else(|| CommandError::err("FAILOVER timeout must be greater than 0"))?);
                 rest
             }
             [word, host, port, rest @ ..] if is(word, "TO") && target.is_none() => {
@@ -79,7 +78,7 @@ pub fn failover(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
                 rest
             }
             [word, ..] if is(word, "FORCE") => {
-                return Err(refused(
+                return Err(CommandError::err(
                     "FAILOVER always waits for the replica. To replace a master that does not answer, send CLUSTER FAILOVER FORCE to the replica",
                 ));
             }

@@ -24,7 +24,7 @@ pub fn hotkeys(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     node.diagnostics.hot_keys.with(now_ms, |search| {
         match (arguments[1].to_ascii_lowercase().as_slice(), search) {
             (b"start", Some(Search { ended: None, .. })) => {
-                return Err(refused("ERR hotkey tracking session already in progress"));
+                return Err(CommandError::text("ERR hotkey tracking session already in progress"));
             }
             (b"start", search) => {
                 *search = Some(Search::new(options_of(node, arguments)?, now_ms));
@@ -37,7 +37,9 @@ pub fn hotkeys(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             (b"get", Some(search)) => write_result(reply, node, search, now_ms),
             (b"stop" | b"get", _) => reply.null(),
             (b"reset", Some(Search { ended: None, .. })) => {
-                return Err(refused("ERR hotkey tracking session in progress, stop tracking first"));
+                return Err(CommandError::text(
+                    "ERR hotkey tracking session in progress, stop tracking first",
+                ));
             }
             (b"reset", search) => {
                 *search = None;
@@ -50,23 +52,19 @@ pub fn hotkeys(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     })
 }
 
-fn refused(text: &'static str) -> CommandError {
-    CommandError::Text(text.into())
-}
-
 /// A number from 1 to `most`.
 fn up_to(word: &[u8], most: i64, error: &'static str) -> CommandResult<usize> {
     let number = integer(word).ok().filter(|number| (1..=most).contains(number));
-    number.map(|number| number as usize).ok_or_else(|| refused(error))
+    number.map(|number| number as usize).ok_or_else(|| CommandError::text(error))
 }
 
 fn options_of(node: &Node, arguments: Arguments<'_>) -> CommandResult<Options> {
     let (count, rest) = match &arguments[2..] {
         [word, count, rest @ ..] if is(word, "METRICS") => (count, rest),
-        _ => return Err(refused("ERR METRICS parameter is required")),
+        _ => return Err(CommandError::text("ERR METRICS parameter is required")),
     };
     let count = up_to(count, 2, "ERR METRICS count must be > 0 and <= 2")?;
-    let too_few = || refused("ERR METRICS count does not match number of metric types provided");
+    let too_few = || CommandError::text("ERR METRICS count does not match number of metric types provided");
     let metrics = rest.get(..count).ok_or_else(too_few)?;
     let has = |metric: &str| match metrics.iter().filter(|word| is(word, metric)).count() {
         2 => Err(CommandError::Text(format!("ERR METRICS {metric} defined more than once!").into())),
@@ -75,7 +73,7 @@ fn options_of(node: &Node, arguments: Arguments<'_>) -> CommandResult<Options> {
     let by_time = has("CPU")?;
     let by_bytes = has("NET")?;
     if !by_time && !by_bytes {
-        return Err(refused("ERR METRICS no valid metrics passed. Supported: CPU|NET"));
+        return Err(CommandError::text("ERR METRICS no valid metrics passed. Supported: CPU|NET"));
     }
     let mut args = OptionReader::after(arguments, 4 + count);
     let mut options =
@@ -94,7 +92,7 @@ fn options_of(node: &Node, arguments: Arguments<'_>) -> CommandResult<Options> {
         } else if options.slots.is_empty() {
             options.slots = slots_of(node, &mut args)?;
         } else {
-            return Err(refused("ERR SLOTS parameter already specified"));
+            return Err(CommandError::text("ERR SLOTS parameter already specified"));
         }
     }
     Ok(options)
@@ -103,11 +101,11 @@ fn options_of(node: &Node, arguments: Arguments<'_>) -> CommandResult<Options> {
 /// Reads what follows SLOTS. Returns the slots in ascending order.
 fn slots_of(node: &Node, args: &mut OptionReader<'_>) -> CommandResult<Vec<SlotId>> {
     let Some(cluster) = &node.cluster else {
-        return Err(refused("ERR SLOTS parameter cannot be used in non-cluster mode"));
+        return Err(CommandError::text("ERR SLOTS parameter cannot be used in non-cluster mode"));
     };
     let count = up_to(args.value()?, SLOT_COUNT.into(), "ERR SLOTS count must be between 1 and 16384")?;
     if args.remaining() < count {
-        return Err(refused("ERR not enough slot numbers provided"));
+        return Err(CommandError::text("ERR not enough slot numbers provided"));
     }
     let view = cluster.view();
     let mut slots = BTreeSet::new();
@@ -117,7 +115,7 @@ fn slots_of(node: &Node, args: &mut OptionReader<'_>) -> CommandResult<Vec<SlotI
             return Err(CommandError::Text(format!("ERR slot {slot} not handled by this node").into()));
         }
         if !slots.insert(slot) {
-            return Err(refused("ERR duplicate slot number"));
+            return Err(CommandError::text("ERR duplicate slot number"));
         }
     }
     Ok(slots.into_iter().collect())

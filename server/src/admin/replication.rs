@@ -80,7 +80,7 @@ pub fn replicaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let detaching = platform::spawn(without_cluster::detach(node.clone(), standalone));
     Ok(Next::ok_later(context.session.protocol, async {
         let detached = detaching.await.unwrap_or_else(|error| Err(error.to_string()));
-        detached.map_err(|why| CommandError::Text(format!("ERR {why}").into()))
+        detached.map_err(CommandError::err)
     }))
 }
 

@@ -7,10 +7,6 @@ use holdfast_protocol::command_table::errors::CommandError;
 use super::context::NodeContext;
 use crate::client::tracking::{Caching, Tracker, TrackingMode};
 
-fn text(text: &'static str) -> CommandError {
-    CommandError::Text(text.into())
-}
-
 /// `CLIENT TRACKING ON|OFF [REDIRECT id] [PREFIX prefix …] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]`
 pub fn tracking(context: &mut NodeContext<'_, '_, '_>) -> CommandResult {
     let NodeContext { call, node, session, .. } = context;
@@ -25,10 +21,12 @@ pub fn tracking(context: &mut NodeContext<'_, '_, '_>) -> CommandResult {
     while options.next_word().is_some() {
         if options.is("REDIRECT") && options.remaining() > 0 {
             if redirect.is_some() {
-                return Err(text("ERR A client can only redirect to a single other client"));
+                return Err(CommandError::text("ERR A client can only redirect to a single other client"));
             }
             let other = u64::try_from(options.integer()?).ok().and_then(|id| node.clients.get(id));
-            redirect = Some(other.ok_or(text("ERR The client ID you want redirect to does not exist"))?);
+            redirect = Some(
+                other.ok_or(CommandError::text("ERR The client ID you want redirect to does not exist"))?,
+            );
         } else if options.is("PREFIX") && options.remaining() > 0 {
             prefixes.push(Box::from(options.value()?));
         } else if options.is("BCAST") {
@@ -55,25 +53,25 @@ pub fn tracking(context: &mut NodeContext<'_, '_, '_>) -> CommandResult {
         return Err(CommandError::Syntax);
     }
     if !broadcasts && !prefixes.is_empty() {
-        return Err(text("ERR PREFIX option requires BCAST mode to be enabled"));
+        return Err(CommandError::text("ERR PREFIX option requires BCAST mode to be enabled"));
     }
     let before = node.tracking.of(client.id);
     if before.as_ref().is_some_and(|before| (before.mode == TrackingMode::Broadcast) != broadcasts) {
-        return Err(text(
+        return Err(CommandError::text(
             "ERR You can't switch BCAST mode on/off while tracking is on. Send CLIENT TRACKING OFF first.",
         ));
     }
     if broadcasts && (opts_in || opts_out) {
-        return Err(text("ERR OPTIN and OPTOUT are not compatible with BCAST"));
+        return Err(CommandError::text("ERR OPTIN and OPTOUT are not compatible with BCAST"));
     }
     if opts_in && opts_out {
-        return Err(text("ERR You can't specify both OPTIN mode and OPTOUT mode"));
+        return Err(CommandError::text("ERR You can't specify both OPTIN mode and OPTOUT mode"));
     }
     let mode_before = before.as_ref().map(|before| before.mode);
     if opts_in && mode_before == Some(TrackingMode::OptOut)
         || opts_out && mode_before == Some(TrackingMode::OptIn)
     {
-        return Err(text(
+        return Err(CommandError::text(
             "ERR You can't switch OPTIN/OPTOUT mode while tracking is on. Send CLIENT TRACKING OFF first.",
         ));
     }
@@ -139,14 +137,18 @@ pub fn caching(context: &mut NodeContext<'_, '_, '_>, wanted: &[u8]) -> CommandR
         Some(TrackingMode::OptIn) if says_yes => {}
         Some(TrackingMode::OptOut) if says_no => {}
         Some(_) if says_yes => {
-            return Err(text("ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode."));
+            return Err(CommandError::text(
+                "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.",
+            ));
         }
         Some(_) if says_no => {
-            return Err(text("ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode."));
+            return Err(CommandError::text(
+                "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.",
+            ));
         }
         Some(_) => return Err(CommandError::Syntax),
         None => {
-            return Err(text(
+            return Err(CommandError::text(
                 "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
             ));
         }

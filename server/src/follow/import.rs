@@ -31,7 +31,7 @@ use holdfast_storage::mutation::{DeleteReason, Expiry, Mutation};
 use holdfast_storage::slots::{LockedSlots, Refusal};
 use holdfast_storage::types::ValueRef;
 
-use super::target::{check_may_begin, check_space, libraries, text, under_locks};
+use super::target::{check_may_begin, check_space, libraries, under_locks};
 use crate::call::dispatch::Handler;
 use crate::call::{Call, pieces, refused_change};
 use crate::client::audit::AuditedCommand;
@@ -67,10 +67,12 @@ fn is_closed(state: &State) -> bool {
 /// because the only repair is to start over.
 fn check_run(state: &State, run: &[u8], may_be_broken: bool) -> CommandResult {
     match field(state, "phase") {
-        b"cancelled" => Err(text("ERR The import was cancelled")),
-        _ if !is_closed(state) => Err(text("ERR This node is not the target of an import")),
-        _ if field(state, "run") != run => Err(text("ERR Another holdfast import has taken over")),
-        b"broken" if !may_be_broken => Err(text("STALE A batch was applied in part")),
+        b"cancelled" => Err(CommandError::text("ERR The import was cancelled")),
+        _ if !is_closed(state) => Err(CommandError::text("ERR This node is not the target of an import")),
+        _ if field(state, "run") != run => {
+            Err(CommandError::text("ERR Another holdfast import has taken over"))
+        }
+        b"broken" if !may_be_broken => Err(CommandError::text("STALE A batch was applied in part")),
         _ => Ok(()),
     }
 }
@@ -161,12 +163,12 @@ fn change_phase(
         (b"begin", [run, wanted]) if is_closed(state) && *wanted == source => set(data, &[(b"run", run)])?,
         (b"begin", _) if is_closed(state) => {
             let source = String::from_utf8_lossy(source);
-            return Err(text(format!(
+            return Err(CommandError::text(format!(
                 "ERR This node is importing from {source}; holdfast import --cancel ends that"
             )));
         }
         (b"begin", _) if data.is_import_target() => {
-            return Err(text("ERR This node is a standby, or fenced"));
+            return Err(CommandError::text("ERR This node is a standby, or fenced"));
         }
         (b"begin", [run, source]) => {
             check_may_begin(node, data)?;
@@ -256,7 +258,7 @@ impl<'c> Batch<'c> {
                     batch.slots.extend(call.keys().map(SlotId::from_key));
                     batch.calls.push((database, call, Some(run)));
                 }
-                _ => return Err(text(format!("ERR An import cannot run '{}'", spec.name))),
+                _ => return Err(CommandError::text(format!("ERR An import cannot run '{}'", spec.name))),
             }
         }
         batch.slots.sort_unstable();
@@ -333,7 +335,7 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
         match state.get(&stream).map_or(&[][..], Vec::as_slice) {
             at if at == *from && state.len() < FIELDS_MAX => Ok(true),
             at if at == *to => Ok(false),
-            at => Err(text(format!("STALE The stream is at '{}'", at.escape_ascii()))),
+            at => Err(CommandError::text(format!("STALE The stream is at '{}'", at.escape_ascii()))),
         }
     };
     // FUNCTION may run again if the node stops before the stream has advanced. Repeating it is harmless.
@@ -378,7 +380,7 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
                 let spec = CommandId::HfImport.spec_for(arguments);
                 AuditedCommand::new(spec, arguments, &session.info).log_error("INCOMPLETE");
                 let (name, key) = (call.spec.name, call.keys().next().unwrap_or_default().escape_ascii());
-                return Err(text(format!(
+                return Err(CommandError::text(format!(
                     "ERR '{name}' has failed for the key \"{key}\" of database {}: {error}",
                     database.0
                 )));

@@ -12,10 +12,6 @@ use crate::acl::lines::STORED_KEY;
 use crate::blocking;
 use crate::node::Node;
 
-pub fn text(text: impl Into<std::borrow::Cow<'static, str>>) -> CommandError {
-    CommandError::Text(text.into())
-}
-
 /// The slots and names of all libraries of functions. All slots are held.
 pub fn libraries(data: &mut LockedSlots<'_>) -> Vec<(SlotId, Vec<u8>)> {
     let mut found = Vec::new();
@@ -29,13 +25,15 @@ pub fn libraries(data: &mut LockedSlots<'_>) -> Vec<(SlotId, Vec<u8>)> {
 
 /// Checks that no slot migrates, which none can while the node is closed. All slots are held.
 pub fn check_not_moving(data: &LockedSlots<'_>) -> CommandResult {
-    if data.has_moving() { Err(text("TRYAGAIN Slots are moving")) } else { Ok(()) }
+    if data.has_moving() { Err(CommandError::text("TRYAGAIN Slots are moving")) } else { Ok(()) }
 }
 
 /// Checks that a master which takes writes may become a target. All slots are held.
 pub fn check_may_begin(node: &Node, data: &mut LockedSlots<'_>) -> CommandResult {
     if node.store.slots().key_count() > 0 || !libraries(data).is_empty() {
-        return Err(text("ERR This node is not empty: it has keys, functions or search indexes"));
+        return Err(CommandError::text(
+            "ERR This node is not empty: it has keys, functions or search indexes",
+        ));
     }
     check_not_moving(data)
 }

@@ -35,10 +35,6 @@ const KEYS_PER_TURN: usize = 1000;
 /// Maximum number of sets in one HF.PART ENDED request.
 const SETS_AT_ONCE: usize = 500;
 
-fn refused(text: &'static str) -> CommandError {
-    CommandError::Text(text.into())
-}
-
 /// Checks that this node supports creating partitioned sets.
 ///
 /// # Errors
@@ -46,7 +42,7 @@ fn refused(text: &'static str) -> CommandError {
 pub(super) fn check_support(node: &Node) -> CommandResult {
     match node.cluster {
         Some(_) => Ok(()),
-        None => Err(refused(
+        None => Err(CommandError::text(
             "ERR a partitioned sorted set is spread over a cluster: it needs cluster-enabled yes",
         )),
     }
@@ -72,7 +68,7 @@ pub fn create(
         _ => return Err(CommandError::Syntax),
     };
     if data.get(&key).is_some() {
-        return Err(refused("BUSYKEY Target key name already exists."));
+        return Err(CommandError::text("BUSYKEY Target key name already exists."));
     }
     let database = data.database();
     let id = SetId(rng.u128(..));
@@ -124,7 +120,7 @@ pub(super) async fn check_name(
     // If the key was deleted meanwhile, clean up the parts that were opened after that.
     match delete_if_ended(masters, SlotId::from_key(key), &[directory]).await? {
         0 => Ok(()),
-        _ => Err(refused("ERR the key was deleted or overwritten meanwhile")),
+        _ => Err(CommandError::text("ERR the key was deleted or overwritten meanwhile")),
     }
 }
 
@@ -136,7 +132,7 @@ async fn create_alias(
 ) -> CommandResult {
     let found = find(masters, database, name).await?;
     let directory =
-        found.ok_or_else(|| refused("ERR the key after ALIAS is not a partitioned sorted set"))?;
+        found.ok_or_else(|| CommandError::text("ERR the key after ALIAS is not a partitioned sorted set"))?;
     name_set(masters, database, key, Directory { is_alias: true, ..directory }).await
 }
 

@@ -25,10 +25,6 @@ use crate::client::session::Session;
 use crate::node::Node;
 use crate::platform;
 
-fn text(text: &'static str) -> CommandError {
-    CommandError::Text(text.into())
-}
-
 /// If a request calls a function: loads its library into this worker's Lua state. The caller must not hold a
 /// slot, because this runs the library's text.
 pub fn prepare(node: &Node, request: Arguments<'_>) {
@@ -122,11 +118,13 @@ pub fn call(
     check_current(node, &loaded)?;
     show(node, context.data, &loaded);
     let function = std::str::from_utf8(request[1]).ok().and_then(|name| loaded.function(name));
-    let (function, library) = function.ok_or(text("ERR Function not found"))?;
+    let (function, library) = function.ok_or(CommandError::text("ERR Function not found"))?;
     let count = integer_or(request[2], "ERR Bad number of keys provided")?;
-    let count = usize::try_from(count).map_err(|_| text("ERR Number of keys can't be negative"))?;
+    let count =
+        usize::try_from(count).map_err(|_| CommandError::text("ERR Number of keys can't be negative"))?;
     let operands = request[3..].split_at_checked(count);
-    let operands = operands.ok_or(text("ERR Number of keys can't be greater than number of args"))?;
+    let operands =
+        operands.ok_or(CommandError::text("ERR Number of keys can't be greater than number of args"))?;
     run_limited(node, session, context, Some(function.flags), read_only, Some(request), |calls| {
         vm::with(node, |vm| vm.run_function(&function.name, library, operands, calls))
     })
@@ -200,13 +198,13 @@ fn plan<'l>(
         }
         (b"delete", [name]) => {
             let name = String::from_utf8_lossy(name);
-            libraries.remove(&name).ok_or(text("ERR Library not found"))?;
+            libraries.remove(&name).ok_or(CommandError::text("ERR Library not found"))?;
             reply.ok();
             return Ok(Some(libraries));
         }
         (b"flush", how @ ([] | [_])) => {
             if !how.iter().all(|how| is(how, "ASYNC") || is(how, "SYNC")) {
-                return Err(text("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
+                return Err(CommandError::text("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
             }
             libraries.remove_all();
             reply.ok();
@@ -225,12 +223,14 @@ fn plan<'l>(
                     false
                 }
                 _ => {
-                    return Err(text(
+                    return Err(CommandError::text(
                         "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
                     ));
                 }
             };
-            for code in decode_dump(payload).ok_or(text("ERR DUMP payload version or checksum are wrong"))? {
+            for code in decode_dump(payload)
+                .ok_or(CommandError::text("ERR DUMP payload version or checksum are wrong"))?
+            {
                 let name = library_name(code)?;
                 if !replaces && libraries.left().any(|(known, _)| *known == name) {
                     return Err(CommandError::Text(format!("ERR Library {name} already exists").into()));
@@ -280,12 +280,12 @@ impl<'l> Changes<'l> {
         }
         let library = read(node, code.into(), library_slot(node))?;
         if library.functions.is_empty() {
-            return Err(text("ERR No functions registered"));
+            return Err(CommandError::text("ERR No functions registered"));
         }
         for (index, function) in library.functions.iter().enumerate() {
             if library.functions[..index].iter().any(|known| known.name.eq_ignore_ascii_case(&function.name))
             {
-                return Err(text(
+                return Err(CommandError::text(
                     "ERR Error registering functions: ERR Function already exists in the library",
                 ));
             }
@@ -354,7 +354,9 @@ fn list(reply: &mut ReplyWriter<'_>, arguments: &[&[u8]], loaded: &LibrarySet) -
         if options.is("WITHCODE") && !with_code {
             with_code = true;
         } else if options.is("LIBRARYNAME") && pattern.is_none() {
-            pattern = Some(options.value().map_err(|_| text("ERR library name argument was not given"))?);
+            pattern = Some(
+                options.value().map_err(|_| CommandError::text("ERR library name argument was not given"))?,
+            );
         } else {
             let option = String::from_utf8_lossy(option);
             return Err(CommandError::Text(format!("ERR Unknown argument {option}").into()));

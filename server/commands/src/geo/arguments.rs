@@ -8,10 +8,6 @@ use super::polygon::Polygon;
 use super::shape::Form;
 use crate::context::CommandResult;
 
-fn refused<T>(text: &'static str) -> CommandResult<T> {
-    Err(CommandError::Text(text.into()))
-}
-
 /// Reads a position from its longitude and latitude.
 pub fn position(longitude: &[u8], latitude: &[u8]) -> CommandResult<GeoPosition> {
     let longitude = float(longitude)?;
@@ -28,7 +24,7 @@ pub fn unit_m(name: &[u8]) -> CommandResult<f64> {
     const UNITS: [(&str, f64); 4] = [("m", 1.0), ("km", 1000.0), ("ft", 0.3048), ("mi", 1609.34)];
     match UNITS.iter().find(|(unit, _)| is(name, unit)) {
         Some(&(_, metres)) => Ok(metres),
-        None => refused("ERR unsupported unit provided. please use M, KM, FT, MI"),
+        None => Err(CommandError::text("ERR unsupported unit provided. please use M, KM, FT, MI")),
     }
 }
 
@@ -36,7 +32,7 @@ pub fn unit_m(name: &[u8]) -> CommandResult<f64> {
 pub fn circle(radius: &[u8], unit: &[u8]) -> CommandResult<(Form, f64)> {
     let radius = float_or(radius, "ERR need numeric radius")?;
     if radius < 0.0 {
-        return refused("ERR radius cannot be negative");
+        return Err(CommandError::text("ERR radius cannot be negative"));
     }
     Ok((Form::Circle { radius }, unit_m(unit)?))
 }
@@ -46,7 +42,7 @@ pub fn rectangle(width: &[u8], height: &[u8], unit: &[u8]) -> CommandResult<(For
     let width = float_or(width, "ERR need numeric width")?;
     let height = float_or(height, "ERR need numeric height")?;
     if width < 0.0 || height < 0.0 {
-        return refused("ERR height or width cannot be negative");
+        return Err(CommandError::text("ERR height or width cannot be negative"));
     }
     Ok((Form::Rectangle { width, height }, unit_m(unit)?))
 }
@@ -54,10 +50,10 @@ pub fn rectangle(width: &[u8], height: &[u8], unit: &[u8]) -> CommandResult<(For
 /// Reads the number of a polygon's vertices, and their positions.
 pub fn polygon(options: &mut OptionReader<'_>) -> CommandResult<Polygon> {
     let Some(count) = integer(options.value()?).ok().and_then(|count| i32::try_from(count).ok()) else {
-        return refused("ERR invalid number of vertices");
+        return Err(CommandError::text("ERR invalid number of vertices"));
     };
     if count < 3 || count as usize > options.remaining() / 2 {
-        return refused("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices");
+        return Err(CommandError::text("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices"));
     }
     let vertices = (0..count).map(|_| position(options.value()?, options.value()?));
     Ok(Polygon::new(vertices.collect::<CommandResult<_>>()?))

@@ -1,8 +1,6 @@
 //! Finds a command's document and the values that the command's path selects, and writes the replies about
 //! those values.
 
-use std::fmt::Display;
-
 use holdfast_json::{Budget, JsonRef, Path, Text};
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::ReplyWriter;
@@ -16,23 +14,19 @@ const WRONG_TYPE: &str = "WRONGTYPE Existing key has wrong Redis type";
 /// What a path stands for if it is left out.
 pub(super) const ROOT: &[u8] = b".";
 
-pub(super) fn refused(why: impl Display) -> CommandError {
-    CommandError::Text(format!("ERR {why}").into())
-}
-
 pub(super) fn no_key() -> CommandError {
-    refused("could not perform this operation on a key that doesn't exist")
+    CommandError::err("could not perform this operation on a key that doesn't exist")
 }
 
 /// The error for a path in the older form that names no value, or none that is `wanted`.
 pub(super) fn no_value(path: &[u8], wanted: &str) -> CommandError {
     let path = String::from_utf8_lossy(&path[..path.len().min(128)]);
     let or = if wanted.is_empty() { "" } else { " or " };
-    refused(format_args!("Path '{path}' does not exist{or}{wanted}"))
+    CommandError::err(format_args!("Path '{path}' does not exist{or}{wanted}"))
 }
 
 pub(super) fn path(text: &[u8]) -> CommandResult<Path> {
-    Path::parse(text).map_err(refused)
+    Path::parse(text).map_err(CommandError::err)
 }
 
 /// The path among the arguments of a command whose last argument it may be.
@@ -45,7 +39,7 @@ pub(super) fn last_path<'a>(arguments: &[&'a [u8]]) -> CommandResult<&'a [u8]> {
 }
 
 pub(super) fn text(bytes: &[u8]) -> CommandResult<Text> {
-    Text::parse(bytes).map_err(refused)
+    Text::parse(bytes).map_err(CommandError::err)
 }
 
 /// The document at `key`, if any.
@@ -65,7 +59,7 @@ pub(super) fn budget_for(root: JsonRef<'_>) -> Budget {
 }
 
 pub(super) fn values<'d>(path: &'d Path, root: JsonRef<'d>) -> CommandResult<Vec<JsonRef<'d>>> {
-    path.values(root, &mut budget_for(root)).map_err(refused)
+    path.values(root, &mut budget_for(root)).map_err(CommandError::err)
 }
 
 /// Writes an answer for each value, and a null where there is none.
@@ -108,7 +102,7 @@ impl Reading<'_> {
         let values = values(&path, root)?;
         if !path.is_legacy {
             // A path can name one large value many times.
-            budget_for(root).spend_on(&values).map_err(refused)?;
+            budget_for(root).spend_on(&values).map_err(CommandError::err)?;
             write_each(reply, values.into_iter().map(|value| is_wanted(value).then_some(value)), write);
             return Ok(());
         }

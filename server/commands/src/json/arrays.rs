@@ -8,7 +8,7 @@ use holdfast_protocol::command_table::arguments::integer;
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::ReplyWriter;
 
-use super::access::{ROOT, Reading, last_path, refused, text};
+use super::access::{ROOT, Reading, last_path, text};
 use super::changes::change_each;
 use crate::context::{CommandResult, DataContext};
 use crate::indexes::range_from_head;
@@ -75,8 +75,10 @@ fn insert(context: &mut DataContext<'_, '_>, texts: &[&[u8]], index: Option<i64>
     let answers = change_each(context, context.arguments[2], |array| {
         let Some(length) = length_of(array) else { return Ok(None) };
         let start = index.map_or(Ok(length), |index| usize::try_from(from_head(index, length)));
-        let start =
-            start.ok().filter(|start| *start <= length).ok_or_else(|| refused("index out of bounds"))?;
+        let start = start
+            .ok()
+            .filter(|start| *start <= length)
+            .ok_or_else(|| CommandError::err("index out of bounds"))?;
         Ok(Some((
             length + texts.len(),
             vec![Edit::Splice { start, removed: 0, values: Cow::Borrowed(&values) }],

@@ -2,10 +2,11 @@
 //! checks come first because a mutation that does not fit its document would terminate the process.
 
 use holdfast_json::{BYTES_MAX, DEPTH_MAX, Edit, Json, JsonRef, Match, Path, Place, Step};
+use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::ReplyWriter;
 use holdfast_storage::slots::{LockedSlots, Refusal};
 
-use super::access::{budget_for, document, no_key, no_value, path, refused, write_each};
+use super::access::{budget_for, document, no_key, no_value, path, write_each};
 use crate::context::{CommandResult, DataContext};
 use crate::results::check_memory;
 
@@ -30,7 +31,7 @@ impl<'t> Changes<'t> {
     /// within each other.
     pub fn add(&mut self, steps: &[Step<'_>], old: Option<JsonRef<'_>>, edit: Edit<'t>) -> CommandResult {
         if !edit.fits_at_depth(steps.len()) {
-            return Err(refused(format_args!("a document can be nested at most {DEPTH_MAX} deep")));
+            return Err(CommandError::err(format_args!("a document can be nested at most {DEPTH_MAX} deep")));
         }
         let name_bytes = match (old, steps.last()) {
             (None, Some(Step::Name(name))) => name.len() + ",:".len(),
@@ -59,7 +60,7 @@ impl<'t> Changes<'t> {
     /// Checks the document's new size. Returns how many bytes of memory the changes need.
     pub fn check_size(&self) -> CommandResult<usize> {
         if self.added_bytes > 0 && self.text_bytes > BYTES_MAX {
-            Err(refused(format_args!("a document may take at most {BYTES_MAX} bytes")))
+            Err(CommandError::err(format_args!("a document may take at most {BYTES_MAX} bytes")))
         } else {
             Ok(self.added_bytes + self.place_bytes)
         }
@@ -103,11 +104,15 @@ impl<'t> Changes<'t> {
 /// Checks the memory that a command's changes take before they are made, besides its request.
 pub(super) fn check_total(bytes: usize) -> CommandResult {
     const MOST: usize = 2 * BYTES_MAX;
-    if bytes > MOST { Err(refused(format_args!("the changes take more than {MOST} bytes"))) } else { Ok(()) }
+    if bytes > MOST {
+        Err(CommandError::err(format_args!("the changes take more than {MOST} bytes")))
+    } else {
+        Ok(())
+    }
 }
 
 pub(super) fn matches<'d>(path: &'d Path, root: JsonRef<'d>) -> CommandResult<Vec<Match<'d>>> {
-    path.matches(root, &mut budget_for(root)).map_err(refused)
+    path.matches(root, &mut budget_for(root)).map_err(CommandError::err)
 }
 
 /// Each place once, without those that are within another one. The last comes first, so that a removal moves
@@ -140,7 +145,9 @@ pub(super) fn change_each<'a, 't, R>(
     let mut each = Vec::new();
     let mut edits = Vec::new();
     if found.len() > 1 {
-        budget_for(root).spend_on(&Vec::from_iter(found.iter().map(|it| it.value))).map_err(refused)?;
+        budget_for(root)
+            .spend_on(&Vec::from_iter(found.iter().map(|it| it.value)))
+            .map_err(CommandError::err)?;
     }
     for found in found {
         let (answer, own) = change(found.value)?.unzip();

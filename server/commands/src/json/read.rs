@@ -2,11 +2,12 @@
 
 use holdfast_json::{Budget, JsonRef, Kind, Layout, Path, Step, Text, unquoted};
 use holdfast_protocol::command_table::arguments::{OptionReader, is};
+use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::ReplyWriter;
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::ValueRef;
 
-use super::access::{Reading, budget_for, document, last_path, no_value, path, refused, values};
+use super::access::{Reading, budget_for, document, last_path, no_value, path, values};
 use crate::context::{CommandResult, DataContext};
 use crate::results::check_memory;
 
@@ -59,7 +60,8 @@ impl<'d> Pieces<'d> {
         reply: &mut ReplyWriter<'_>,
         layout: Layout<'_>,
     ) -> CommandResult {
-        let too_long = || refused(format_args!("the text would take more than {TEXT_BYTES_MAX} bytes"));
+        let too_long =
+            || CommandError::err(format_args!("the text would take more than {TEXT_BYTES_MAX} bytes"));
         let bytes = self.0.iter().map(|piece| match piece {
             Piece::Mark(mark) => mark.len(),
             Piece::Name(name) => name.as_str().len(),
@@ -75,9 +77,9 @@ impl<'d> Pieces<'d> {
         self.append_to(&mut compact);
         let bytes_max = TEXT_BYTES_MAX.min(data.memory_left() / 2);
         let text = layout.apply(&compact, bytes_max);
-        reply.bulk(
-            &text.ok_or_else(|| refused(format_args!("the text would take more than {bytes_max} bytes")))?,
-        );
+        reply.bulk(&text.ok_or_else(|| {
+            CommandError::err(format_args!("the text would take more than {bytes_max} bytes"))
+        })?);
         Ok(())
     }
 }
@@ -89,7 +91,7 @@ pub fn get(context: &mut DataContext<'_, '_>) -> CommandResult {
     let mut layout = Layout::default();
     let mut paths: Vec<(&[u8], Path)> = Vec::new();
     if arguments[2..].iter().map(|word| word.len() + 1).sum::<usize>() > PATH_BYTES_MAX {
-        return Err(refused(format_args!(
+        return Err(CommandError::err(format_args!(
             "the paths are too long: one command accepts at most {PATH_BYTES_MAX} bytes"
         )));
     }
@@ -105,7 +107,7 @@ pub fn get(context: &mut DataContext<'_, '_>) -> CommandResult {
         } else if (options.is("STRING") || options.is("EXPAND"))
             && paths.last().is_some_and(|(last, _)| is(last, "FORMAT"))
         {
-            return Err(refused("FORMAT is not supported"));
+            return Err(CommandError::err("FORMAT is not supported"));
         } else {
             paths.push((word, path(word)?))
         }
@@ -129,7 +131,7 @@ pub fn get(context: &mut DataContext<'_, '_>) -> CommandResult {
                 Piece::Mark(":"),
             ]);
         }
-        if !pieces.add(path.values(root, &mut budget).map_err(refused)?, only_first) {
+        if !pieces.add(path.values(root, &mut budget).map_err(CommandError::err)?, only_first) {
             return Err(no_value(text, ""));
         }
     }
@@ -154,7 +156,7 @@ pub fn mget(context: &mut DataContext<'_, '_>) -> CommandResult {
             budget.grant(json.root());
         }
         let mut pieces = Pieces::default();
-        if pieces.add(path.values(json.root(), &mut budget).map_err(refused)?, path.is_legacy) {
+        if pieces.add(path.values(json.root(), &mut budget).map_err(CommandError::err)?, path.is_legacy) {
             pieces.write(data, reply, Layout::default())?
         } else {
             reply.null()

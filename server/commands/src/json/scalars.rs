@@ -6,7 +6,7 @@ use holdfast_json::{Edit, Number, Text};
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::ReplyWriter;
 
-use super::access::{ROOT, refused, text, write_each};
+use super::access::{ROOT, text, write_each};
 use super::changes::change_each;
 use crate::context::{CommandResult, DataContext};
 
@@ -33,7 +33,7 @@ pub fn strappend(context: &mut DataContext<'_, '_>) -> CommandResult {
         _ => return Err(CommandError::wrong_arity(context.arguments)),
     };
     let added = more.root().string_bytes().ok_or_else(|| {
-        refused(format_args!(
+        CommandError::err(format_args!(
             "wrong type of path value - expected string but found {}",
             more.root().type_name()
         ))
@@ -69,14 +69,14 @@ fn compute(
     let operand = text(context.arguments[3])?.root().as_number();
     let answers = change_each(context, context.arguments[2], |old| {
         let Some(old) = old.as_number() else { return Ok(None) };
-        let new = match (old, operand.ok_or_else(|| refused("bad input number"))?) {
+        let new = match (old, operand.ok_or_else(|| CommandError::err("bad input number"))?) {
             (Number::Integer(one), Number::Integer(other)) => of_integers(one, other)
                 .and_then(|new| Text::number(Number::Integer(new)))
                 .ok_or("numeric overflow"),
             (one, other) => Text::number(Number::Float(of_floats(one.to_f64(), other.to_f64())))
                 .ok_or("result is not a number"),
         };
-        let new = new.map_err(refused)?;
+        let new = new.map_err(CommandError::err)?;
         Ok(Some((new.clone(), vec![Edit::Put(Cow::Owned(new))])))
     })?;
     let reply = &mut context.reply;

@@ -9,7 +9,7 @@ use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_storage::mutation::{DeleteReason, Mutation};
 use holdfast_storage::types::ValueRef;
 
-use super::access::{budget_for, document, last_path, no_key, no_value, path, refused, text};
+use super::access::{budget_for, document, last_path, no_key, no_value, path, text};
 use super::changes::{Changes, check_total, matches, outermost};
 use crate::context::{CommandResult, DataContext};
 use crate::results::check_memory;
@@ -31,17 +31,25 @@ fn putting<'t>(
     budget: &mut Budget,
 ) -> CommandResult<Changes<'t>> {
     let mut changes = Changes::of(root);
-    let found = root.map(|root| path.matches(root, budget)).transpose().map_err(refused)?.unwrap_or_default();
+    let found = root
+        .map(|root| path.matches(root, budget))
+        .transpose()
+        .map_err(CommandError::err)?
+        .unwrap_or_default();
     match root {
         _ if only == if found.is_empty() { Only::Existing } else { Only::New } => {}
         None if path.is_root() => changes.add(&[], None, Edit::Put(value))?,
-        None => return Err(refused("new objects must be created at the root")),
+        None => return Err(CommandError::err("new objects must be created at the root")),
         Some(root) if found.is_empty() => {
             let (parent, name) = path.split_last_name().filter(|_| path.is_singular()).ok_or_else(|| {
-                refused(if path.is_singular() { "array index out of range" } else { "wrong static path" })
+                CommandError::err(if path.is_singular() {
+                    "array index out of range"
+                } else {
+                    "wrong static path"
+                })
             })?;
             if let Some(Match { mut steps, value: object }) =
-                parent.matches(root, budget).map_err(refused)?.pop()
+                parent.matches(root, budget).map_err(CommandError::err)?.pop()
                 && object.kind() == Kind::Object
             {
                 steps.push(name);
@@ -214,7 +222,7 @@ pub fn merge(context: &mut DataContext<'_, '_>) -> CommandResult {
     found.dedup_by(|one, other| one.steps == other.steps);
     let is_nested = |pair: &[Match<'_>]| pair[0].steps.starts_with(&pair[1].steps);
     if patch.root().kind() == Kind::Object && found.windows(2).any(is_nested) {
-        return Err(refused(
+        return Err(CommandError::err(
             "an object cannot be merged here, because the path matches both a value and another value nested in it. Use a more specific path",
         ));
     }
@@ -222,7 +230,7 @@ pub fn merge(context: &mut DataContext<'_, '_>) -> CommandResult {
     let mut budget = budget_for(root);
     budget.grant(patch.root());
     for Match { mut steps, value } in outermost(found) {
-        budget.spend_on(&[patch.root()]).map_err(refused)?;
+        budget.spend_on(&[patch.root()]).map_err(CommandError::err)?;
         add_merge(&mut changes, &mut steps, Some(value), patch.root())?;
     }
     changes.check_and_make(data, key)?;

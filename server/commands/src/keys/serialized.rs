@@ -70,7 +70,7 @@ pub fn restore(context: &mut DataContext<'_, '_>) -> CommandResult {
     let room = data.memory_left().saturating_sub(arguments[3].len());
     let value = rdb::read_within(arguments[3], room).map_err(|fault| match fault {
         rdb::PayloadFault::TooLarge => CommandError::Oom,
-        fault => CommandError::Text(format!("ERR {fault}").into()),
+        fault => CommandError::err(fault),
     })?;
     let expiry = match ttl_ms {
         0 => Expiry::Clear,

@@ -25,9 +25,15 @@ impl<'a> Sender<'a> {
         let producer = options.value()?;
         let name = if is_named { Some(options.value()?) } else { None };
         match (producer, name) {
-            ([], None) => Err(text("ERR syntax error, IDMPAUTO requires a non-empty producer ID")),
-            ([], Some(_)) => Err(text("ERR syntax error, IDMP requires a non-empty producer ID")),
-            (_, Some([])) => Err(text("ERR syntax error, IDMP requires a non-empty idempotent ID")),
+            ([], None) => {
+                Err(CommandError::text("ERR syntax error, IDMPAUTO requires a non-empty producer ID"))
+            }
+            ([], Some(_)) => {
+                Err(CommandError::text("ERR syntax error, IDMP requires a non-empty producer ID"))
+            }
+            (_, Some([])) => {
+                Err(CommandError::text("ERR syntax error, IDMP requires a non-empty idempotent ID"))
+            }
             _ => Ok(Self { producer, name }),
         }
     }
@@ -43,10 +49,6 @@ struct TrimArguments<'a> {
 }
 
 const NOT_APPROXIMATE: &str = "ERR syntax error, LIMIT cannot be used without the special ~ option";
-
-fn text(text: &'static str) -> CommandError {
-    CommandError::Text(text.into())
-}
 
 impl<'a> TrimArguments<'a> {
     /// Parses the options. `adds`: the command is XADD.
@@ -72,7 +74,7 @@ impl<'a> TrimArguments<'a> {
             let is_named = options.is("IDMP") && options.remaining() > 1;
             if is_length || is_id {
                 if keep.is_some() {
-                    return Err(text(
+                    return Err(CommandError::text(
                         "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
                     ));
                 }
@@ -83,18 +85,22 @@ impl<'a> TrimArguments<'a> {
                 }
                 keep = Some(if is_length {
                     let kept = u64::try_from(integer(value)?);
-                    Keep::Newest(kept.map_err(|_| text("ERR The MAXLEN argument must be >= 0."))?)
+                    Keep::Newest(
+                        kept.map_err(|_| CommandError::text("ERR The MAXLEN argument must be >= 0."))?,
+                    )
                 } else {
                     Keep::From(id(value, 0)?)
                 });
             } else if options.is("LIMIT") && has_more {
                 let value = u64::try_from(options.integer()?);
-                limit = Some(value.map_err(|_| text("ERR The LIMIT argument must be >= 0."))?);
+                limit = Some(value.map_err(|_| CommandError::text("ERR The LIMIT argument must be >= 0."))?);
             } else if let (None, Some(chosen)) = (references, References::of(word)) {
                 references = Some(chosen);
             } else if adds && (is_named || options.is("IDMPAUTO") && has_more) {
                 if sender.is_some() {
-                    return Err(text("ERR syntax error, IDMP/IDMPAUTO specified multiple times"));
+                    return Err(CommandError::text(
+                        "ERR syntax error, IDMP/IDMPAUTO specified multiple times",
+                    ));
                 }
                 sender = Some(Sender::parse(&mut options, is_named)?);
             } else if adds && options.is("NOMKSTREAM") {
@@ -103,7 +109,7 @@ impl<'a> TrimArguments<'a> {
                 id_at = options.position();
                 id_of_new(word)?;
                 if sender.is_some() && !is_passed_on {
-                    return Err(text(
+                    return Err(CommandError::text(
                         "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
                     ));
                 }
@@ -114,16 +120,18 @@ impl<'a> TrimArguments<'a> {
         }
         let Some(keep) = keep else {
             return match limit {
-                Some(1..) => {
-                    Err(text("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"))
-                }
-                Some(0) if adds => Err(text(NOT_APPROXIMATE)),
+                Some(1..) => Err(CommandError::text(
+                    "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy",
+                )),
+                Some(0) if adds => Err(CommandError::text(NOT_APPROXIMATE)),
                 _ if adds => Ok(Self { trim: None, sender, must_exist, id_at }),
-                _ => Err(text("ERR syntax error, XTRIM must be called with a trimming strategy")),
+                _ => {
+                    Err(CommandError::text("ERR syntax error, XTRIM must be called with a trimming strategy"))
+                }
             };
         };
         if limit.is_some() && !is_approximate && !is_passed_on {
-            return Err(text(NOT_APPROXIMATE));
+            return Err(CommandError::text(NOT_APPROXIMATE));
         }
         // Approximate trimming stops after this many entries, so that no command takes long. The next XADD
         // continues it.
@@ -149,7 +157,7 @@ pub fn xadd(context: &mut DataContext<'_, '_>) -> CommandResult {
     }
     let wanted = if arguments[id_at] == b"*" { None } else { Some(id_of_new(arguments[id_at])?) };
     if wanted == Some((0, Some(0))) {
-        return Err(text("ERR The ID specified in XADD must be greater than 0-0"));
+        return Err(CommandError::text("ERR The ID specified in XADD must be greater than 0-0"));
     }
     let key = arguments[1];
     let now_ms = data.now_ms();
@@ -167,7 +175,9 @@ pub fn xadd(context: &mut DataContext<'_, '_>) -> CommandResult {
     }
     let last_id = stream.map_or(StreamId::MIN, |stream| stream.counters().last_id);
     let Some(next_id) = last_id.next() else {
-        return Err(text("ERR The stream has exhausted the last possible ID, unable to add more items"));
+        return Err(CommandError::text(
+            "ERR The stream has exhausted the last possible ID, unable to add more items",
+        ));
     };
     let id = match wanted {
         None if now_ms > last_id.ms => Some(StreamId { ms: now_ms, seq: 0 }),
@@ -176,11 +186,13 @@ pub fn xadd(context: &mut DataContext<'_, '_>) -> CommandResult {
         Some((ms, seq)) => Some(StreamId { ms, seq: seq.unwrap_or(0) }),
     };
     let Some(id) = id.filter(|id| *id > last_id) else {
-        return Err(text("ERR The ID specified in XADD is equal or smaller than the target stream top item"));
+        return Err(CommandError::text(
+            "ERR The ID specified in XADD is equal or smaller than the target stream top item",
+        ));
     };
     // An entry must fit in one log record.
     if fields.iter().map(|word| word.len() + size_of::<u64>()).sum::<usize>() > ELEMENT_BYTES_MAX {
-        return Err(text("ERR Elements are too large to be stored"));
+        return Err(CommandError::text("ERR Elements are too large to be stored"));
     }
     let fields = fields.chunks_exact(2).map(|pair| (pair[0].into(), pair[1].into())).collect();
     let entry = Mutation::StreamAdd { key: key.into(), id, fields };

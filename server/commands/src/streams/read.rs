@@ -58,10 +58,6 @@ struct Request<'a> {
     ids: Arguments<'a>,
 }
 
-fn text(text: &'static str) -> CommandError {
-    CommandError::Text(text.into())
-}
-
 impl<'a> Request<'a> {
     fn parse(arguments: Arguments<'a>, of_group: bool) -> CommandResult<Self> {
         let mut count = None;
@@ -89,11 +85,15 @@ impl<'a> Request<'a> {
                 count = usize::try_from(options.integer()?).ok().filter(|count| *count > 0);
             } else if options.is("STREAMS") && left > 0 {
                 if left % 2 == 1 {
-                    return Err(text(if of_group { UNBALANCED_XREADGROUP } else { UNBALANCED_XREAD }));
+                    return Err(CommandError::text(if of_group {
+                        UNBALANCED_XREADGROUP
+                    } else {
+                        UNBALANCED_XREAD
+                    }));
                 }
                 let (keys, ids) = arguments[options.position() + 1..].split_at(left / 2);
                 if of_group && reader.is_none() {
-                    return Err(text("ERR Missing GROUP option for XREADGROUP"));
+                    return Err(CommandError::text("ERR Missing GROUP option for XREADGROUP"));
                 }
                 return Ok(Self { count, block_ms, min_idle_ms, reader, is_acknowledged, keys, ids });
             } else if options.is("GROUP") && left >= 2 {
@@ -107,8 +107,8 @@ impl<'a> Request<'a> {
             } else if options.is("CLAIM") && left > 0 {
                 check_of_group("CLAIM")?;
                 let ms = integer_or(options.value()?, "ERR min-idle-time is not an integer or out of range")?;
-                let ms =
-                    u64::try_from(ms).map_err(|_| text("ERR min-idle-time must be a positive integer"))?;
+                let ms = u64::try_from(ms)
+                    .map_err(|_| CommandError::text("ERR min-idle-time must be a positive integer"))?;
                 min_idle_ms = Some(ms);
             } else {
                 return Err(options.refuse());
@@ -120,7 +120,7 @@ impl<'a> Request<'a> {
 
 fn block_time(value: &[u8]) -> CommandResult<u64> {
     let ms = integer_or(value, "ERR timeout is not an integer or out of range")?;
-    u64::try_from(ms).map_err(|_| text("ERR timeout is negative"))
+    u64::try_from(ms).map_err(|_| CommandError::text("ERR timeout is negative"))
 }
 
 /// What the client wants to read from one stream.
@@ -168,7 +168,7 @@ fn read_from(
         }
         (b"$", None) => Ok(ReadFrom::After(stream.map_or(StreamId::MIN, |stream| stream.counters().last_id))),
         (b">", Some(_)) => Ok(ReadFrom::New),
-        (b">", None) => Err(text(
+        (b">", None) => Err(CommandError::text(
             "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
         )),
         (from, Some(_)) => match id(from, 0)? {

@@ -38,10 +38,6 @@ struct Request {
     forces: bool,
 }
 
-fn text(text: &'static str) -> CommandError {
-    CommandError::Text(text.into())
-}
-
 impl Request {
     fn parse(mode: &[u8], mut args: &[&[u8]]) -> CommandResult<Self> {
         let mut deliveries = if is(mode, "SILENT") {
@@ -51,7 +47,7 @@ impl Request {
         } else if is(mode, "FATAL") {
             Deliveries::Set(DELIVERIES_MAX)
         } else {
-            return Err(text("ERR mode must be SILENT, FAIL, or FATAL"));
+            return Err(CommandError::text("ERR mode must be SILENT, FAIL, or FATAL"));
         };
         let mut ids = None;
         let mut forces = false;
@@ -61,13 +57,15 @@ impl Request {
                 [option, count, rest @ ..] if is(option, "IDS") => {
                     let count = at_least(count, 1, "ERR numids must be a positive integer")?;
                     let named = usize::try_from(count).ok().and_then(|count| rest.split_at_checked(count));
-                    let (named, rest) = named.ok_or(text("ERR number of IDs doesn't match numids"))?;
+                    let (named, rest) =
+                        named.ok_or(CommandError::text("ERR number of IDs doesn't match numids"))?;
                     ids = Some(named);
                     rest
                 }
                 [option, count, rest @ ..] if is(option, "RETRYCOUNT") => {
                     let count = u64::try_from(integer(count)?);
-                    let count = count.map_err(|_| text("ERR Invalid RETRYCOUNT value, must be >= 0"))?;
+                    let count = count
+                        .map_err(|_| CommandError::text("ERR Invalid RETRYCOUNT value, must be >= 0"))?;
                     deliveries = Deliveries::Set(u32::try_from(count).unwrap_or(DELIVERIES_MAX));
                     rest
                 }
@@ -83,7 +81,7 @@ impl Request {
                 }
             };
         }
-        let ids = ids.ok_or(text("ERR syntax error, expected IDS keyword"))?;
+        let ids = ids.ok_or(CommandError::text("ERR syntax error, expected IDS keyword"))?;
         Ok(Self { deliveries, ids: ids.iter().map(|text| id(text, 0)).collect::<Result<_, _>>()?, forces })
     }
 }

@@ -81,10 +81,6 @@ impl Number for LongDouble {
     }
 }
 
-fn refused(text: &'static str) -> CommandError {
-    CommandError::Text(text.into())
-}
-
 /// Parses a number. `name` identifies the argument in the error message.
 fn read<N: Number>(name: &str, text: &[u8]) -> CommandResult<N> {
     N::parse(text).ok_or_else(|| CommandError::Text(format!("ERR {name} is {}", N::NOT_VALID).into()))
@@ -128,7 +124,7 @@ impl<'a> IncrexArguments<'a> {
             } else if is("BYFLOAT") && parsed.increment.is_none() {
                 let increment: LongDouble = read("Increment", value()?)?;
                 if !increment.is_finite() {
-                    return Err(refused("ERR BYFLOAT increment cannot be Infinity"));
+                    return Err(CommandError::text("ERR BYFLOAT increment cannot be Infinity"));
                 }
                 parsed.increment = Some(Increment::Float(increment));
             } else if is("LBOUND") && parsed.lowest.is_none() {
@@ -154,10 +150,10 @@ impl<'a> IncrexArguments<'a> {
         let lowest = self.lowest.map_or(Ok(lowest), |text| read("LBOUND", text))?;
         let highest = self.highest.map_or(Ok(highest), |text| read("UBOUND", text))?;
         if highest.is_below(lowest) {
-            return Err(refused("ERR LBOUND can't be greater than UBOUND"));
+            return Err(CommandError::text("ERR LBOUND can't be greater than UBOUND"));
         }
         if self.only_first_expiry && self.options.time.is_none() {
-            return Err(refused("ERR ENX flag requires an expiration"));
+            return Err(CommandError::text("ERR ENX flag requires an expiration"));
         }
         let at_ms = self.options.time.map(|time| time.at_ms(now_ms, "increx")).transpose()?;
         Ok(Limits { lowest, highest, at_ms })
@@ -182,7 +178,7 @@ impl<'a> IncrexArguments<'a> {
             return Ok(None);
         }
         // Rounding can make this differ from the increment.
-        let added = result.minus(current).ok_or(refused(N::TOO_FAR))?;
+        let added = result.minus(current).ok_or(CommandError::text(N::TOO_FAR))?;
         Ok(Some((result, added)))
     }
 
@@ -231,7 +227,7 @@ pub fn increx(context: &mut DataContext<'_, '_>) -> CommandResult {
                 Some(StringRef::Bytes(bytes)) => LongDouble::parse(bytes).ok_or(CommandError::NotAFloat)?,
             };
             if !current.is_finite() {
-                return Err(refused("ERR value cannot be Infinity"));
+                return Err(CommandError::text("ERR value cannot be Infinity"));
             }
             let result = parsed.compute(current, increment, &limits)?;
             let (now, added) = result.unwrap_or((current, LongDouble::ZERO));

@@ -35,7 +35,9 @@ impl LcsOptions {
             }
         }
         if options.length && options.indexes {
-            return Err(error("ERR If you want both the length and indexes, please just use IDX."));
+            return Err(CommandError::text(
+                "ERR If you want both the length and indexes, please just use IDX.",
+            ));
         }
         Ok(options)
     }
@@ -65,10 +67,6 @@ pub fn lcs(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-fn error(text: &'static str) -> CommandError {
-    CommandError::Text(text.into())
-}
-
 fn operand<'v>(
     data: &'v LockedSlots<'_>,
     key: &[u8],
@@ -77,7 +75,7 @@ fn operand<'v>(
     match data.get(key) {
         None => Ok(b""),
         Some(ValueRef::String(string)) => Ok(string.bytes(buffer)),
-        Some(_) => Err(error("ERR The specified keys must contain string values")),
+        Some(_) => Err(CommandError::text("ERR The specified keys must contain string values")),
     }
 }
 
@@ -122,7 +120,7 @@ impl Table {
         let cell_count = (height as u64).saturating_mul(width as u64);
         if cell_count.saturating_mul(size_of::<u32>() as u64) > STRING_BYTES_MAX {
             let text = "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len";
-            return Err(error(text));
+            return Err(CommandError::text(text));
         }
         let mut table = Self { cells: vec![0; height * width], width, height };
         for i in 1..height {

@@ -173,6 +173,16 @@ impl From<Refusal> for CommandError {
 const _: () = assert!(size_of::<CommandError>() <= 32);
 
 impl CommandError {
+    /// An error with the general code `ERR`, followed by `why`.
+    pub fn err(why: impl fmt::Display) -> Self {
+        Self::Text(format!("ERR {why}").into())
+    }
+
+    /// An error with exactly this text, which normally begins with a code.
+    pub fn text(text: impl Into<Cow<'static, str>>) -> Self {
+        Self::Text(text.into())
+    }
+
     /// Whether this error rolls back a transaction or script ([`Self::Aborted`]). Redis would not fail midway
     /// for such a reason, so holdfast must not leave the work half done.
     pub fn aborts_group(&self) -> bool {

@@ -10,7 +10,7 @@ use winnow::prelude::*;
 use winnow::token::{any, none_of, one_of, take_while};
 
 use crate::cell::Cell;
-use crate::options::{refused, shown};
+use crate::options::shown;
 use crate::query::{Settings, Work};
 use crate::words::is_in_word;
 
@@ -84,7 +84,7 @@ impl Expression {
         };
         let compute = |compute: fn(f64, f64) -> f64| {
             let (one, other) = numbers.ok_or_else(|| {
-                refused(format_args!("'{sign}' was applied to a value that is not a number"))
+                CommandError::err(format_args!("'{sign}' was applied to a value that is not a number"))
             })?;
             Ok(Cell::Number(compute(one, other)))
         };
@@ -110,7 +110,7 @@ impl<'a> Reader<'_, 'a> {
     fn syntax(&self) -> CommandError {
         let offset = self.text.len() - self.rest.len();
         let near = shown(self.rest);
-        refused(format_args!(
+        CommandError::err(format_args!(
             "Syntax error at offset {offset} near '{near}'. Functions are not supported in expressions, except exists(@field)"
         ))
     }
@@ -133,7 +133,7 @@ impl<'a> Reader<'_, 'a> {
     fn operand(&mut self) -> CommandResult<Expression> {
         self.parts += 1;
         if self.parts > PARTS_MAX {
-            return Err(refused(format_args!("an expression has at most {PARTS_MAX} parts")));
+            return Err(CommandError::err(format_args!("an expression has at most {PARTS_MAX} parts")));
         }
         let name = |mark: u8| preceded(mark, take_while(1.., is_in_word));
         let string =
@@ -150,7 +150,7 @@ impl<'a> Reader<'_, 'a> {
             let value = self.settings.parameter(name)?;
             self.parameter_bytes += value.len();
             if self.parameter_bytes > PARAMETER_BYTES_MAX {
-                return Err(refused(format_args!(
+                return Err(CommandError::err(format_args!(
                     "the parameters in an expression take at most {PARAMETER_BYTES_MAX} bytes"
                 )));
             }

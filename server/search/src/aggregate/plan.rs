@@ -5,7 +5,7 @@ use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use super::expression::Expression;
 use super::steps::{Reducer, Step};
 use crate::cursors::IDLE_MS_MAX;
-use crate::options::{Options, refused, shown, unsupported};
+use crate::options::{Options, shown, unsupported};
 use crate::property::{PROPERTIES_MAX, Property};
 use crate::query::{Query, Settings};
 use crate::schema::{Flag, Kind, Schema};
@@ -43,7 +43,7 @@ pub(super) struct Plan<'a> {
 }
 
 fn twice(name: &[u8]) -> CommandError {
-    refused(format_args!("Property `{}` specified more than once", shown(name)))
+    CommandError::err(format_args!("Property `{}` specified more than once", shown(name)))
 }
 
 fn without_at(name: &[u8]) -> &[u8] {
@@ -108,7 +108,7 @@ impl<'a> Plan<'a> {
             }
         }
         if given.len() > STEPS_MAX {
-            return Err(refused(format_args!("an aggregation has at most {STEPS_MAX} steps")));
+            return Err(CommandError::err(format_args!("an aggregation has at most {STEPS_MAX} steps")));
         }
         let query = settings.parse(text, schema)?;
         let (loads, steps, columns) = Default::default();
@@ -146,7 +146,7 @@ impl<'a> Plan<'a> {
         self.columns.push(name.to_vec());
         self.width = self.width.max(self.columns.len());
         if self.width > PROPERTIES_MAX {
-            Err(refused(format_args!("a row has at most {PROPERTIES_MAX} fields")))
+            Err(CommandError::err(format_args!("a row has at most {PROPERTIES_MAX} fields")))
         } else {
             Ok(self.columns.len() - 1)
         }
@@ -185,14 +185,18 @@ impl<'a> Plan<'a> {
         match self.columns.iter().position(|own| own == name) {
             Some(column) => Ok(column),
             None if is_loadable && !self.is_grouped => self.load(name, self.property(name, self.loads_all)?),
-            None => Err(refused(format_args!("Property `{}` not loaded nor in pipeline", shown(name)))),
+            None => {
+                Err(CommandError::err(format_args!("Property `{}` not loaded nor in pipeline", shown(name))))
+            }
         }
     }
 
     /// `is_limited`: a LIMIT follows, or there is a cursor.
     fn add(&mut self, given: Given<'_>, settings: &Settings<'_>, is_limited: bool) -> CommandResult {
         let step = match given {
-            Given::Load(_) if self.is_grouped => return Err(refused("LOAD must come before GROUPBY")),
+            Given::Load(_) if self.is_grouped => {
+                return Err(CommandError::err("LOAD must come before GROUPBY"));
+            }
             Given::Load(mut list) => {
                 while let Some(name) = list.next().map(without_at) {
                     let shown = list.alias()?.map_or(name, str::as_bytes);

@@ -6,11 +6,10 @@ use std::ops::RangeBounds as _;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use holdfast_commands::geo::distance_m;
-use holdfast_protocol::command_table::errors::{CommandResult, RunAgain};
+use holdfast_protocol::command_table::errors::{CommandError, CommandResult, RunAgain};
 
 use super::syntax::{Condition, Pattern, Probe, Words};
 use crate::document::{Document, Value};
-use crate::options::refused;
 use crate::schema::{Flag, Kind, Schema};
 use crate::words::Analysed;
 
@@ -58,7 +57,7 @@ impl<'w> Work<'w> {
         match self.left.get() {
             Some(_) => Ok(()),
             None if matches!(self.limit, Limit::Brief(_)) => Err(RunAgain::SearchTooLong.into()),
-            None => Err(refused("the query takes too long: give it fewer or narrower conditions")),
+            None => Err(CommandError::err("the query takes too long: give it fewer or narrower conditions")),
         }
     }
 

@@ -16,7 +16,7 @@ use holdfast_storage::number::{parse_f64, parse_i64};
 use super::syntax::{Condition, Pattern, Probe, Query, Words};
 use super::tokens::{Tokens, unescaped};
 use crate::document::normal_tag;
-use crate::options::{Options, refused, shown, unsupported};
+use crate::options::{Options, shown, unsupported};
 use crate::schema::{Flag, Kind, Schema};
 use crate::words::{is_in_word, lower_case, stem, words};
 
@@ -61,7 +61,7 @@ impl<'a> Settings<'a> {
             },
             b"PARAMS" => match options.list("PARAMS")?.0.as_chunks() {
                 (pairs, []) => self.parameters.extend(pairs.iter().map(|[name, value]| (*name, *value))),
-                _ => return Err(refused("PARAMS needs pairs of a name and a value")),
+                _ => return Err(CommandError::err("PARAMS needs pairs of a name and a value")),
             },
             _ => return Err(unsupported(word, &format!("in {command}"))),
         }
@@ -77,7 +77,7 @@ impl<'a> Settings<'a> {
         self.parameters
             .get(name)
             .copied()
-            .ok_or_else(|| refused(format_args!("No such parameter `{}`", shown(name))))
+            .ok_or_else(|| CommandError::err(format_args!("No such parameter `{}`", shown(name))))
     }
 
     pub fn parse(&self, text: &'a [u8], schema: &Schema) -> CommandResult<Query> {
@@ -85,7 +85,7 @@ impl<'a> Settings<'a> {
             self.parameters.contains_key(part.split(|byte| !is_in_word(*byte)).next().unwrap_or(part))
         };
         if !self.is_dialect_2 && text.split(|byte| *byte == b'$').skip(1).any(is_named) {
-            return Err(refused("Syntax error: a query with parameters needs DIALECT 2"));
+            return Err(CommandError::err("Syntax error: a query with parameters needs DIALECT 2"));
         }
         let is_text = |number: &usize| matches!(schema.fields[*number].kind, Kind::Text { .. });
         let mut parser = Parser {
@@ -160,7 +160,7 @@ impl<'a> Parser<'_, 'a> {
     fn syntax(&self, why: impl Display) -> CommandError {
         let offset = self.text.len() - self.tokens.0.len();
         let near = shown(self.tokens.0);
-        refused(format_args!("Syntax error at offset {offset} near '{near}': {why}"))
+        CommandError::err(format_args!("Syntax error at offset {offset} near '{near}': {why}"))
     }
 
     fn expect(&mut self, token: &str) -> CommandResult {
@@ -170,7 +170,9 @@ impl<'a> Parser<'_, 'a> {
     fn count(&mut self, bytes: usize) -> CommandResult {
         self.bytes += bytes;
         if self.bytes > BYTES_MAX {
-            Err(refused(format_args!("a query takes at most {BYTES_MAX} bytes with its parameters")))
+            Err(CommandError::err(format_args!(
+                "a query takes at most {BYTES_MAX} bytes with its parameters"
+            )))
         } else {
             Ok(())
         }
@@ -325,7 +327,7 @@ impl<'a> Parser<'_, 'a> {
         if field.has(flag) {
             Ok(())
         } else {
-            Err(refused(format_args!(
+            Err(CommandError::err(format_args!(
                 "Use `{name}` in field creation to run this kind of query on '{}'",
                 field.name
             )))
@@ -391,7 +393,7 @@ impl<'a> Parser<'_, 'a> {
     fn field_named(&self, name: &[u8]) -> CommandResult<Option<usize>> {
         match self.schema.field(&unescaped(name)) {
             None if self.settings.is_dialect_2 => {
-                Err(refused(format_args!("Unknown field '{}'", shown(name))))
+                Err(CommandError::err(format_args!("Unknown field '{}'", shown(name))))
             }
             field => Ok(field),
         }
@@ -547,8 +549,9 @@ impl<'a> Parser<'_, 'a> {
         let Kind::Vector(space) = &self.schema.fields[field].kind else {
             unreachable!("the kind was checked")
         };
-        let vector =
-            space.decode(self.value(word)?).map_err(|why| refused(format_args!("in the query, {why}")))?;
+        let vector = space
+            .decode(self.value(word)?)
+            .map_err(|why| CommandError::err(format_args!("in the query, {why}")))?;
         Ok(Rc::new(Probe { field, vector }))
     }
 
@@ -556,8 +559,11 @@ impl<'a> Parser<'_, 'a> {
     fn nearest(&mut self) -> CommandResult<(usize, Rc<Probe>)> {
         self.expect("[")?;
         let words = self.tokens.words_until(b']').unwrap_or_default();
-        let form =
-            || refused("Syntax error: after '=>' comes [KNN count @field $vector], with pairs of options");
+        let form = || {
+            CommandError::err(
+                "Syntax error: after '=>' comes [KNN count @field $vector], with pairs of options",
+            )
+        };
         let ([knn, count, [b'@', name @ ..], vector], rest) = words.split_first_chunk().ok_or_else(form)?
         else {
             return Err(form());

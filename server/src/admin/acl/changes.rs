@@ -18,11 +18,6 @@ use crate::platform;
 const NO_FILE: &str = "This Redis instance is not configured to use an ACL file. Users are stored without one; to have a copy in the \
     configuration file, use CONFIG REWRITE";
 
-/// The error with the code ERR and this text.
-pub fn error(text: impl std::fmt::Display) -> CommandError {
-    CommandError::Text(format!("ERR {text}").into())
-}
-
 /// Replies when `done` completes: with the count that it returns, if any, otherwise with OK.
 pub fn answer_later(
     protocol: Protocol,
@@ -42,7 +37,7 @@ pub fn answer_later(
 
 /// `ACL SETUSER username [rule …]`
 pub fn set_user(context: &NodeContext<'_, '_, '_>, name: &[u8], rules: Arguments<'_>) -> CommandResult<Next> {
-    let name = User::check_name(name).map_err(error)?.to_owned();
+    let name = User::check_name(name).map_err(CommandError::err)?.to_owned();
     let config = context.node.config.snapshot().clone();
     let rules = rules.iter().map(|rule| rule.to_vec()).collect::<Vec<_>>();
     let users = context.node.users.clone();
@@ -53,24 +48,24 @@ pub fn set_user(context: &NodeContext<'_, '_, '_>, name: &[u8], rules: Arguments
             Some(_) if rules.first().is_some_and(|rule| rule.eq_ignore_ascii_case(b"reset")) => {
                 User::new(&name, has_all_channels)
             }
-            Some(text) => User::from_text(&name, text).map_err(error)?,
+            Some(text) => User::from_text(&name, text).map_err(CommandError::err)?,
             // Stored rules would either end the old password at once, or keep it for ever.
             None if name == DEFAULT
                 && !config.requirepass_previous.is_empty()
                 && !rules.iter().any(|rule| rule.eq_ignore_ascii_case(b"resetpass")) =>
             {
-                return Err(error(
+                return Err(CommandError::err(
                     "The password is being changed: first remove requirepass-previous, or specify resetpass followed by the passwords to keep",
                 ));
             }
             None if name == DEFAULT => {
                 User::from_text(&name, &users.without_retired(&name, users.table().default_user().text()))
-                    .map_err(error)?
+                    .map_err(CommandError::err)?
             }
             None => User::new(&name, has_all_channels),
         };
         let rules: Vec<&[u8]> = rules.iter().map(Vec::as_slice).collect();
-        all.insert(name.clone(), user.with(&rules, has_all_channels).map_err(error)?.text());
+        all.insert(name.clone(), user.with(&rules, has_all_channels).map_err(CommandError::err)?.text());
         Ok(None)
     };
     Ok(answer_later(context.session.protocol, change(context.node.clone(), edit)))
@@ -86,7 +81,7 @@ pub fn set_default_password(context: &NodeContext<'_, '_, '_>, password: &str) -
 /// `ACL DELUSER username [username …]`
 pub fn delete_users(context: &NodeContext<'_, '_, '_>, names: Arguments<'_>) -> CommandResult<Next> {
     if names.contains(&DEFAULT.as_bytes()) {
-        return Err(error("The 'default' user cannot be removed"));
+        return Err(CommandError::err("The 'default' user cannot be removed"));
     }
     let names: Vec<String> = names.iter().filter_map(|name| String::from_utf8(name.to_vec()).ok()).collect();
     let edit = move |all: &mut UserRules| Ok(Some(names.iter().filter_map(|name| all.remove(name)).count()));
@@ -97,12 +92,13 @@ pub fn delete_users(context: &NodeContext<'_, '_, '_>, names: Arguments<'_>) -> 
 pub fn load(context: &NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let node = context.node.clone();
     let config = context.node.config.snapshot().clone();
-    lines::aclfile(&config).ok_or_else(|| error(NO_FILE))?;
+    lines::aclfile(&config).ok_or_else(|| CommandError::err(NO_FILE))?;
     let done = async move {
         let requirepass = config.requirepass.clone();
-        let read =
-            platform::spawn_blocking(move || lines::read_configured(&config, &[])).await.map_err(error)?;
-        let mut rules = read.map_err(|why| error(format!("{why}. No user was changed")))?;
+        let read = platform::spawn_blocking(move || lines::read_configured(&config, &[]))
+            .await
+            .map_err(CommandError::err)?;
+        let mut rules = read.map_err(|why| CommandError::err(format!("{why}. No user was changed")))?;
         let is_open = |text: &String| text.split(' ').any(|rule| rule == "nopass");
         // Redis writes such a line by itself, and it must not switch `requirepass` off.
         if let Some(text) = rules.get_mut(DEFAULT).filter(|text| is_open(text) && !requirepass.is_empty()) {
@@ -112,7 +108,7 @@ pub fn load(context: &NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             !is_open(text) && node.users.without_retired(name, text.to_string()) != **text
         };
         if let Some((name, _)) = rules.iter().find(revives) {
-            return Err(error(format!(
+            return Err(CommandError::err(format!(
                 "The ACL file contains a retired password of the user {name}. Remove the password from the file, or first make it valid again with ACL SETUSER. No user was changed"
             )));
         }
@@ -134,18 +130,21 @@ pub fn load(context: &NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 /// ACL SAVE
 pub fn save(context: &NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let node = context.node.clone();
-    let path = lines::aclfile(&node.config.snapshot()).ok_or_else(|| error(NO_FILE))?;
+    let path = lines::aclfile(&node.config.snapshot()).ok_or_else(|| CommandError::err(NO_FILE))?;
     let write = move || {
         // Two clients must not write the same temporary file.
         static SAVING: Mutex<()> = Mutex::new(());
         let _saving = SAVING.lock();
-        let users = node.users.lines_to_save(node.users.table().all_rules()).map_err(error)?;
+        let users = node.users.lines_to_save(node.users.table().all_rules()).map_err(CommandError::err)?;
         let written = platform::replace_secret_file(&path, users.as_bytes());
         written.map(|()| node.users.note_file_is_stored()).map_err(|why| {
-            error(format!("There was an error trying to save the ACLs to {}: {why}", path.display()))
+            CommandError::err(format!(
+                "There was an error trying to save the ACLs to {}: {why}",
+                path.display()
+            ))
         })
     };
     Ok(Next::ok_later(context.session.protocol, async move {
-        platform::spawn_blocking(write).await.map_err(error)?
+        platform::spawn_blocking(write).await.map_err(CommandError::err)?
     }))
 }

@@ -3,7 +3,6 @@
 /// The subcommands that change users, or their file.
 mod changes;
 
-use self::changes::error;
 pub use self::changes::{answer_later, set_default_password};
 use holdfast_commands::context::CommandResult;
 use holdfast_protocol::command_table::arguments::{integer, is};
@@ -39,7 +38,8 @@ pub fn acl(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         (b"cat", []) => texts(reply, Category::ALL.iter().map(|category| &category.name()[1..])),
         (b"cat", [name]) => {
             let category = Category::ALL.iter().find(|category| is(name, &category.name()[1..]));
-            let category = category.ok_or_else(|| error(format!("Unknown category '{}'", shown(name))))?;
+            let category =
+                category.ok_or_else(|| CommandError::err(format!("Unknown category '{}'", shown(name))))?;
             texts(
                 reply,
                 RowNumber::all()
@@ -52,7 +52,9 @@ pub fn acl(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             reply.bulk(new_password(bits.first().map_or(Ok(256), |bits| integer(bits))?)?.as_bytes())
         }
         (b"dryrun", [name, args @ ..]) => {
-            let user = table.get(name).ok_or_else(|| error(format!("User '{}' not found", shown(name))))?;
+            let user = table
+                .get(name)
+                .ok_or_else(|| CommandError::err(format!("User '{}' not found", shown(name))))?;
             let subject = subject_of(args, context.session.database())?;
             match user.check(&subject) {
                 Ok(()) => reply.ok(),
@@ -88,7 +90,7 @@ fn texts<T: AsRef<str>>(reply: &mut ReplyWriter<'_>, texts: impl IntoIterator<It
 fn subject_of(args: Arguments<'_>, database: holdfast_ids::DatabaseId) -> CommandResult<Subject<'_>> {
     let is_known = |id: &CommandId| args.len() < 2 || id.spec_for(args).subcommands.is_empty();
     if CommandId::lookup(args[0]).filter(is_known).is_none() {
-        return Err(error(format!("Command '{}' not found", shown(args[0]))));
+        return Err(CommandError::err(format!("Command '{}' not found", shown(args[0]))));
     }
     resolve(args).map(|(id, spec)| Subject { id, spec, args, database })
 }
@@ -158,12 +160,12 @@ fn write_denial(reply: &mut ReplyWriter<'_>, entry: &crate::acl::denials::Entry,
 /// Random hexadecimal digits from the operating system.
 fn new_password(bits: i64) -> CommandResult<String> {
     if !(1..=4096).contains(&bits) {
-        return Err(error(
+        return Err(CommandError::err(
             "ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096",
         ));
     }
     let mut bytes = vec![0; (bits as usize).div_ceil(4)];
-    platform::fill_with_secret(&mut bytes).map_err(error)?;
+    platform::fill_with_secret(&mut bytes).map_err(CommandError::err)?;
     Ok(bytes.iter().map(|byte| char::from(b"0123456789abcdef"[usize::from(byte % 16)])).collect())
 }
 

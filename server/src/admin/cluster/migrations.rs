@@ -20,17 +20,13 @@ use crate::cluster::migration_states::{MigrationState, StateChange};
 use crate::node::Node;
 use crate::platform;
 
-fn refused(text: impl Into<String>) -> CommandError {
-    CommandError::Text(text.into().into())
-}
-
 /// Finds the master whose id a client has sent.
 fn known_master(view: &View, word: &[u8]) -> CommandResult<NodeId> {
     let node = known_node(view, word)?;
     if view.node(node).is_some_and(|node| node.replica_of.is_none()) {
         Ok(node)
     } else {
-        Err(refused("ERR Target node is not a master"))
+        Err(CommandError::text("ERR Target node is not a master"))
     }
 }
 
@@ -56,20 +52,22 @@ pub fn migrate_slots(
         let slots = ranges(context, slots)?;
         let to = known_master(&view, node)?;
         if to == view.routes.me {
-            return Err(refused(
+            return Err(CommandError::text(
                 "ERR CLUSTER MIGRATESLOTS moves slots from this node to another one: name another master after NODE",
             ));
         }
         for slot in slots.iter().flat_map(|range| range.slots()) {
             if !matches!(view.owner(slot), Owner::Me(_)) {
-                return Err(refused(format!("ERR Slots are not served by this node: slot {slot}")));
+                return Err(CommandError::text(format!(
+                    "ERR Slots are not served by this node: slot {slot}"
+                )));
             }
             if migrations
                 .iter()
                 .flat_map(|(slots, _)| slots)
                 .any(|range| range.first <= slot && slot <= range.last)
             {
-                return Err(refused(format!("ERR Slot {slot} specified multiple times")));
+                return Err(CommandError::text(format!("ERR Slot {slot} specified multiple times")));
             }
         }
         migrations.push((slots, to));
@@ -102,16 +100,18 @@ pub fn migration(
         (b"import", args @ [_, ..]) => {
             let slots = ranges(context, args)?;
             if view.myself().is_none_or(|me| me.replica_of.is_some()) {
-                return Err(refused("ERR slot migration not allowed on replica."));
+                return Err(CommandError::text("ERR slot migration not allowed on replica."));
             }
             let mut owners = slots.iter().flat_map(|range| range.slots()).map(|slot| view.owner(slot));
             let first = owners.next();
             match first {
                 Some(Owner::Other(_)) if owners.all(|owner| Some(owner) == first) => {}
                 Some(Owner::Me(_)) => {
-                    return Err(refused("ERR this node is already the owner of the slot range"));
+                    return Err(CommandError::text("ERR this node is already the owner of the slot range"));
                 }
-                _ => return Err(refused("ERR slots belong to different source nodes, or to none")),
+                _ => {
+                    return Err(CommandError::text("ERR slots belong to different source nodes, or to none"));
+                }
             }
             let name = new_migration_name();
             let me = view.routes.me;
@@ -138,7 +138,7 @@ pub fn migration(
             let under_way: Vec<&Migration> = migrations.iter().filter(|one| !is_over(one)).collect();
             let meant = named(args, under_way.iter().copied())?.len();
             if meant > 0 && meant < under_way.len() {
-                return Err(refused(
+                return Err(CommandError::text(
                     "ERR other migrations are under way, and they can only be cancelled together: use CANCEL ALL",
                 ));
             }
@@ -244,7 +244,7 @@ pub fn cancel_slot_migrations(context: &mut NodeContext<'_, '_, '_>, handle: Han
     if handle.migrations().iter().all(|one| one.stage.is_over())
         && handle.with_queue(|queue| queue.all().is_empty())
     {
-        return Err(refused("ERR No migrations ongoing"));
+        return Err(CommandError::text("ERR No migrations ongoing"));
     }
     let answer: Answer = Box::pin(async move {
         let mut ended = handle.cancel_migrations().await?;
@@ -268,18 +268,18 @@ pub fn set_slot(
 ) -> CommandResult<Next> {
     let view = handle.view();
     if view.myself().is_some_and(|me| me.replica_of.is_some()) {
-        return Err(refused("ERR You can use SETSLOT only with masters."));
+        return Err(CommandError::text("ERR You can use SETSLOT only with masters."));
     }
     let slot = slot_number(rest[0])?;
     let is_mine = matches!(view.owner(slot), Owner::Me(_));
     let migration_states = &context.node.migration.states;
     let migration_state = match (rest[1].to_ascii_lowercase().as_slice(), &rest[2..]) {
         (b"migrating", [_]) if !is_mine => {
-            return Err(refused(format!("ERR I'm not the owner of hash slot {slot}")));
+            return Err(CommandError::text(format!("ERR I'm not the owner of hash slot {slot}")));
         }
         (b"migrating", [node]) => MigrationState::Migrating(known_master(&view, node)?),
         (b"importing", [_]) if is_mine => {
-            return Err(refused(format!("ERR I'm already the owner of hash slot {slot}")));
+            return Err(CommandError::text(format!("ERR I'm already the owner of hash slot {slot}")));
         }
         (b"importing", [node]) => MigrationState::Importing(known_master(&view, node)?),
         (b"stable", []) => {
@@ -310,7 +310,7 @@ pub fn set_slot(
             return Ok(answered(context, answer));
         }
         _ => {
-            return Err(refused(
+            return Err(CommandError::text(
                 "ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP",
             ));
         }

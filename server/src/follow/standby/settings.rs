@@ -9,7 +9,6 @@ use super::target::check_following;
 use crate::admin::acl::answer_later;
 use crate::admin::context::Next;
 use crate::config::Caller;
-use crate::follow::target::text;
 use crate::node::Node;
 use crate::node::shared_settings::{OF_APPLICATIONS, OF_CLUSTER, Storing, VALUE_BYTES_MAX, removal};
 use crate::node::user_changes::Changed;
@@ -59,7 +58,10 @@ pub fn replace(node: &Arc<Node>, protocol: Protocol, words: &[&[u8]]) -> Command
     let before = present().collect();
     let pairs = Vec::from_iter(values.iter().map(|(name, value)| (name.as_bytes(), *value)));
     node.apply_config(
-        &node.config.set(&pairs, Caller::ADMINISTRATOR).map_err(|error| text(error.to_string()))?,
+        &node
+            .config
+            .set(&pairs, Caller::ADMINISTRATOR)
+            .map_err(|error| CommandError::text(error.to_string()))?,
     );
     tracing::info!(set = ?names, ?removed, "applying the source's stored settings on this standby");
     let stored = storing.end(node.edit_for(present()).into_iter().chain(removal(&removed)).collect(), before);

@@ -21,10 +21,10 @@ use holdfast_storage::standby::steps::{Notes, set_needs};
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use super::state::{failed, led_slots, owns, reply_with, survey};
+use super::state::{led_slots, owns, reply_with, survey};
 use crate::admin::context::{Next, encoded};
 use crate::client::session::{Session, SlotCopy};
-use crate::follow::target::{text, under_locks};
+use crate::follow::target::under_locks;
 use crate::node::Node;
 use crate::node::standby_state::STANDBYS_MAX;
 use crate::platform;
@@ -59,7 +59,7 @@ fn later<T: Serialize>(protocol: Protocol, work: impl Future<Output = CommandRes
 
 fn thread_of(threads: &Arc<Semaphore>) -> CommandResult<OwnedSemaphorePermit> {
     let permit = threads.clone().try_acquire_owned();
-    permit.map_err(|_| text("TRYAGAIN Too many standbys are being served"))
+    permit.map_err(|_| CommandError::text("TRYAGAIN Too many standbys are being served"))
 }
 
 /// Runs work that may wait for a slot or a disk on another thread.
@@ -73,7 +73,7 @@ async fn off_worker<T: Send + 'static>(
         let _permit = permit;
         work(&node)
     });
-    working.await.map_err(failed)?
+    working.await.map_err(CommandError::err)?
 }
 
 /// Waits at most [`WAIT_MS`] until `is_over`.
@@ -89,7 +89,7 @@ fn check_history(node: &Node, history_version: u64) -> CommandResult {
     if node.store.log().positions().history_version() == history_version {
         Ok(())
     } else {
-        Err(text("TRYAGAIN This node has another role now"))
+        Err(CommandError::text("TRYAGAIN This node has another role now"))
     }
 }
 
@@ -106,7 +106,7 @@ pub fn read(node: &Arc<Node>, session: &Session, read: Read) -> CommandResult<Ne
         if has_diverged {
             // Without slots there is no lease, so this node may have been replaced without knowing it.
             if !has_slots && log.epoch().number() < Epoch(read.furthest.epoch).number() {
-                return Err(text("TRYAGAIN This node may have been replaced"));
+                return Err(CommandError::text("TRYAGAIN This node may have been replaced"));
             }
             return Ok(ReadReply::Diverged(safe()));
         }
@@ -149,7 +149,7 @@ pub fn read(node: &Arc<Node>, session: &Session, read: Read) -> CommandResult<Ne
         match chunks {
             Ok(chunks) => Ok(ReadReply::Records(head, chunks)),
             Err(ReadError::TooOld { .. }) => Ok(ReadReply::Gone(safe())),
-            Err(error) => Err(failed(error)),
+            Err(error) => Err(CommandError::err(error)),
         }
     }))
 }
@@ -217,10 +217,10 @@ fn note_needs(node: &Node, Read { standby, needed_lsn: lsn, format_level, .. }: 
     }
     let mut scratch = Scratch::default();
     let mut data = node.store.lock(&slot, heard_ms, &mut scratch);
-    let mut notes = Notes::of(&data).map_err(failed)?;
+    let mut notes = Notes::of(&data).map_err(CommandError::err)?;
     notes.needs.insert(standby, Needs { lsn, heard_ms, format_level });
     if notes.needs.len() > STANDBYS_MAX {
-        return Err(text(format!(
+        return Err(CommandError::text(format!(
             "ERR This cluster has {STANDBYS_MAX} standbys: HF.STANDBY FORGET removes one"
         )));
     }
@@ -241,7 +241,7 @@ fn note_needs(node: &Node, Read { standby, needed_lsn: lsn, format_level, .. }: 
 
 /// HF.STANDBY FORGET cluster-id: keeps no more log for this standby. Answers whether it was known.
 pub fn forget(node: &Node, context: &mut DataContext<'_, '_>, standby: &[u8]) -> CommandResult {
-    let standby = String::from_utf8_lossy(standby).parse::<ShardId>().map_err(failed)?;
+    let standby = String::from_utf8_lossy(standby).parse::<ShardId>().map_err(CommandError::err)?;
     let was_known = under_locks(node, context.data, &[SlotId::default()], |data| {
         set_needs(data, Id(standby.0), None)?;
         Ok(data.has_changes())
@@ -320,14 +320,17 @@ fn make_images(node: &Node, slots: &[SlotId], send: &dyn Fn(Copied) -> bool) {
 
 /// HF.STANDBY COPY: the next pieces, once the log that they reflect is committed.
 pub fn copy_more(node: &Arc<Node>, session: &Session) -> CommandResult<Next> {
-    let SlotCopy { history_version, copied: made } =
-        session.transfers.slot_copy.clone().ok_or(text("ERR No copy has been started on this connection"))?;
+    let SlotCopy { history_version, copied: made } = session
+        .transfers
+        .slot_copy
+        .clone()
+        .ok_or(CommandError::text("ERR No copy has been started on this connection"))?;
     let node = node.clone();
     Ok(later(session.protocol, async move {
         let Some(next) = platform::within_ms(WAIT_MS, made.lock().await.recv()).await else {
             return Ok(Copied::default());
         };
-        let copied = next.ok_or(text("ERR The copy has ended, or the log has failed"))?;
+        let copied = next.ok_or(CommandError::text("ERR The copy has ended, or the log has failed"))?;
         let end = node.store.log().end().lsn;
         node.store.log().submit(end).map_err(|error| CommandError::misconf(&error))?;
         while safe_lsn(&*node) < end {
@@ -344,7 +347,7 @@ pub fn copy_more(node: &Arc<Node>, session: &Session) -> CommandResult<Next> {
 /// empty if there are none.
 pub fn keep(node: &Arc<Node>, session: &Session, positions: Vec<Position>) -> CommandResult<Next> {
     if !node.store.slots().is_import_target() {
-        return Err(text("ERR This node takes writes"));
+        return Err(CommandError::text("ERR This node takes writes"));
     }
     scripting::functions::refresh(node);
     let known = node.lua.libraries.now();
@@ -355,12 +358,12 @@ pub fn keep(node: &Arc<Node>, session: &Session, positions: Vec<Position>) -> Co
         let mut last = node.standby.kept.clone().lock_owned().await;
         off_worker(&node, move |node| {
             if let Some((_, kept)) = last.as_ref().filter(|(known, _)| *known == request)
-                && files::exists(kept.as_ref()).map_err(failed)?
+                && files::exists(kept.as_ref()).map_err(CommandError::err)?
             {
                 return Ok(kept.clone());
             }
             let libraries = Vec::from_iter(known.libraries.iter().map(|(name, library)| (name.as_bytes(), &library.code[..])));
-            let kept = keep_unsent(&node.store, &request.0, is_partitioned, &libraries).map_err(failed)?;
+            let kept = keep_unsent(&node.store, &request.0, is_partitioned, &libraries).map_err(CommandError::err)?;
             let Some(kept) = kept else { return Ok(String::new()) };
             let kept = platform::absolute(&kept).display().to_string();
             tracing::warn!(

@@ -13,7 +13,7 @@ use holdfast_storage::standby::steps::Notes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::follow::target::{check_space, text};
+use crate::follow::target::check_space;
 use crate::node::Node;
 use crate::platform;
 use crate::psync::safe_lsn;
@@ -21,12 +21,8 @@ use crate::psync::safe_lsn;
 /// A service that has sent nothing for this long may be replaced by another.
 const SILENCE_MS: u64 = 5000;
 
-pub fn failed(error: impl std::fmt::Display) -> CommandError {
-    text(format!("ERR {error}"))
-}
-
 pub fn decoded<T: DeserializeOwned>(bytes: &[u8]) -> CommandResult<T> {
-    format::decode(bytes).map_err(failed)
+    format::decode(bytes).map_err(CommandError::err)
 }
 
 pub fn reply_with(reply: &mut ReplyWriter<'_>, value: &impl Serialize) {
@@ -50,13 +46,14 @@ pub fn led_slots(node: &Node) -> CommandResult<SlotList> {
             own.filter(|own| own.slots.is_empty() || cluster.has_lease()).map(|own| SlotList::of(&own.slots))
         }
     };
-    slots.filter(|_| leads).ok_or(text("TRYAGAIN This node is not the master of its shard"))
+    slots.filter(|_| leads).ok_or(CommandError::text("TRYAGAIN This node is not the master of its shard"))
 }
 
 /// A cluster that a recovered one has replaced lacks writes and takes none, so it is neither side of a pair.
 fn check_not_replaced(node: &Node) -> CommandResult {
-    let refusal =
-        |at| Err(text(format!("TRYAGAIN This cluster is fenced, because it was recovered at {at}")));
+    let refusal = |at| {
+        Err(CommandError::text(format!("TRYAGAIN This cluster is fenced, because it was recovered at {at}")))
+    };
     node.relatives.fenced_by().map_or(Ok(()), refusal)
 }
 
@@ -93,14 +90,14 @@ pub fn look(node: &Node, request: &mut LockedSlots<'_>, is_full: bool) -> Comman
     if log.positions().lacks_replicas()
         && reached < node.store.slots().with(SlotId::default(), |slot| slot.newest_lsn())
     {
-        return Err(text(
+        return Err(CommandError::text(
             "NOREPLICAS This master waits for its replicas: start them, or lower min-replicas-to-write",
         ));
     }
     request.select(DatabaseId::SYSTEM);
     let (notes, notes_bytes) =
         request.visit(SlotId::default(), |keys| (Notes::read(keys), keys.memory_bytes()));
-    let state = state(node, slots.clone(), notes.map_err(failed)?);
+    let state = state(node, slots.clone(), notes.map_err(CommandError::err)?);
     let survey =
         is_full.then(|| survey(node, &slots, |id, look| node.store.slots().with(id, |slot| look(slot))));
     Ok(State { survey, memory_bytes: state.memory_bytes.saturating_sub(notes_bytes as u64), ..state })

@@ -16,12 +16,12 @@ use holdfast_storage::standby::format::{Id, Needs, Opened, Phase, Role, SlotList
 use holdfast_storage::standby::source::position_at;
 use holdfast_storage::standby::steps::{self, Comparisons, Notes, StepError};
 
-use super::state::{failed, is_attached, led_slots, reply_with, state, survey};
+use super::state::{is_attached, led_slots, reply_with, state, survey};
 use crate::admin::context::{Next, encoded};
 use crate::admin::wait::when_durable;
 use crate::blocking::Answer;
 use crate::client::session::Session;
-use crate::follow::target::{check_may_begin, check_not_moving, check_space, text, under_locks};
+use crate::follow::target::{check_may_begin, check_not_moving, check_space, under_locks};
 use crate::node::Node;
 use crate::node::standby_state::Attached;
 use crate::{platform, scripting};
@@ -40,10 +40,10 @@ fn atomically<T>(
     work: impl FnOnce(&mut LockedSlots<'_>, Notes) -> CommandResult<T>,
 ) -> CommandResult<T> {
     if node.pause.wait_if_held(true, platform::wall_clock_ms()).is_some() {
-        return Err(text("TRYAGAIN Writes are paused on this node"));
+        return Err(CommandError::text("TRYAGAIN Writes are paused on this node"));
     }
     under_locks(node, request, slots, |data| {
-        let done = work(data, Notes::of(data).map_err(failed)?);
+        let done = work(data, Notes::of(data).map_err(CommandError::err)?);
         if done.is_err() && data.has_changes() {
             let _long = node.lua.scripts.begin_long_work();
             if let Err(error) = node.store.roll_back(data) {
@@ -51,10 +51,10 @@ fn atomically<T>(
                 // Without its notes the standby copies every slot again.
                 let mut reset = Vec::new();
                 Step::Reset.push(&mut reset, 0, &[]);
-                steps::apply(data, &reset, None).map_err(failed)?;
+                steps::apply(data, &reset, None).map_err(CommandError::err)?;
             }
         }
-        *node.standby.notes.lock() = Notes::of(data).map_err(failed)?;
+        *node.standby.notes.lock() = Notes::of(data).map_err(CommandError::err)?;
         done
     })
 }
@@ -66,9 +66,11 @@ fn check_change(node: &Node, data: &mut LockedSlots<'_>, from: &Role, to: &Role)
     let begins_to_follow = is.phase == Phase::Following && was.phase != Phase::Following;
     let begins_to_switch = is.phase == Phase::Open && is.is_switching;
     if !(0..=TOKENS_MAX).contains(&to.tokens) {
-        Err(text("ERR the fencing token is out of range"))
+        Err(CommandError::text("ERR the fencing token is out of range"))
     } else if was.takes_writes() && data.is_import_target() {
-        Err(text("ERR This node is the target of holdfast import: switch or cancel the import first"))
+        Err(CommandError::text(
+            "ERR This node is the target of holdfast import: switch or cancel the import first",
+        ))
     } else if begins_to_follow && was.takes_writes() {
         check_may_begin(node, data)
     } else if begins_to_follow || begins_to_switch {
@@ -139,7 +141,7 @@ pub fn change(
     let (era, slots, survey) = atomically(node, context.data, &all, |data, notes| {
         let slots = led_slots(node)?;
         if notes.role != *from {
-            return Err(text("STALE This node has another role now"));
+            return Err(CommandError::text("STALE This node has another role now"));
         }
         check_change(node, data, from, to)?;
         match Transition::between(was, is) {
@@ -165,7 +167,7 @@ pub fn change(
             Transition::NextTerm => raise_tokens(data, &slots, to)?,
             Transition::Closing | Transition::Other => {}
         }
-        steps::apply(data, batch, None).map_err(failed)?;
+        steps::apply(data, batch, None).map_err(CommandError::err)?;
         steps::set_role(data, to)?;
         // What the attached service knows of the notes is outdated.
         node.standby.attached.lock().take_if(|_| is.phase != was.phase || !batch.is_empty());
@@ -195,7 +197,9 @@ pub fn change(
         let bytes = durable.await;
         match register(node_later, news.filter(|_| !bytes.starts_with(b"-"))).await {
             Ok(()) => Answer { bytes, point },
-            Err(why) => Answer { bytes: encoded(protocol, |reply| reply.error(&text(why))), point },
+            Err(why) => {
+                Answer { bytes: encoded(protocol, |reply| reply.error(&CommandError::text(why))), point }
+            }
         }
     }))
 }
@@ -260,7 +264,7 @@ pub fn scripts(node: &Node, context: &mut DataContext<'_, '_>, texts: &[&[u8]]) 
 pub fn check_following(notes: &Notes) -> CommandResult {
     match notes.role.standing.phase {
         Phase::Following => Ok(()),
-        Phase::Open | Phase::Fenced => Err(text("STALE This node is not a standby")),
+        Phase::Open | Phase::Fenced => Err(CommandError::text("STALE This node is not a standby")),
     }
 }
 
@@ -269,9 +273,9 @@ pub fn attach(node: &Node, session: &Session, context: &mut DataContext<'_, '_>)
     let answer = atomically(node, context.data, &[SlotId::default()], |data, notes| {
         check_following(&notes)?;
         let slots = led_slots(node)?;
-        let slot_states = steps::slot_states(data).map_err(failed)?;
+        let slot_states = steps::slot_states(data).map_err(CommandError::err)?;
         if is_attached(node) {
-            return Err(text("BUSY Another holdfast standby follow is attached"));
+            return Err(CommandError::text("BUSY Another holdfast standby follow is attached"));
         }
         let client = session.info.id;
         let heard_ms = platform::monotonic_ms();
@@ -296,7 +300,8 @@ fn as_next_batch<T>(
         let due = node.standby.attached.lock().filter(|attached| {
             (attached.client, attached.era, attached.next_batch) == (session.info.id, data.era(), number)
         });
-        let due = due.ok_or(text("STALE This connection is not attached, or a batch is missing"))?;
+        let due =
+            due.ok_or(CommandError::text("STALE This connection is not attached, or a batch is missing"))?;
         let done = work(data)?;
         *node.standby.attached.lock() =
             Some(Attached { next_batch: number + 1, heard_ms: platform::monotonic_ms(), ..due });
@@ -312,15 +317,15 @@ pub fn apply(
     number: i64,
     batch: &[u8],
 ) -> CommandResult<Next> {
-    let slots = steps::slots_of(batch).map_err(failed)?;
+    let slots = steps::slots_of(batch).map_err(CommandError::err)?;
     let limit = node.config.snapshot().maxmemory;
     check_space(node, batch.len())?;
     let refused = |error: StepError| match error {
         StepError::Space => CommandError::misconf(&LogHealth::NoSpace),
         StepError::Refused(why) | StepError::Record(MigrationError::Refused(why)) => why.into(),
-        StepError::Memory => text(error.to_string()),
-        _ if error.is_newer() => text(format!("NEWER {error}")),
-        StepError::Format(_) | StepError::Record(_) => text(format!("DIFFERS {error}")),
+        StepError::Memory => CommandError::text(error.to_string()),
+        _ if error.is_newer() => CommandError::text(format!("NEWER {error}")),
+        StepError::Format(_) | StepError::Record(_) => CommandError::text(format!("DIFFERS {error}")),
     };
     steps::check_memory(batch, node.store.slots().memory_bytes(), limit).map_err(refused)?;
     let mut comparisons = Comparisons::default();
@@ -346,7 +351,7 @@ pub fn apply(
         let differing = comparing.await;
         let bytes = encoded(protocol, |reply| match differing {
             Ok(differing) => answer(reply, differing),
-            Err(error) => reply.error(&failed(error)),
+            Err(error) => reply.error(&CommandError::err(error)),
         });
         Answer { bytes, point }
     }))
@@ -371,7 +376,7 @@ pub fn functions(
         databases: node.databases,
     };
     match scripting::functions::manage_for_source(node, &mut inner) {
-        Err(error @ CommandError::Text(_)) => return Err(text(format!("LIBRARIES {error}"))),
+        Err(error @ CommandError::Text(_)) => return Err(CommandError::text(format!("LIBRARIES {error}"))),
         done => done?,
     }
     context.reply.ok();

@@ -72,15 +72,11 @@ pub struct Client {
     is_reader: bool,
 }
 
-fn refused(text: impl Into<String>) -> CommandError {
-    CommandError::Text(text.into().into())
-}
-
 fn check_length(name: &[u8]) -> CommandResult {
     if name.len() <= NAME_BYTES_MAX {
         Ok(())
     } else {
-        Err(refused(format!("ERR a name on sentinel-port has at most {NAME_BYTES_MAX} bytes")))
+        Err(CommandError::text(format!("ERR a name on sentinel-port has at most {NAME_BYTES_MAX} bytes")))
     }
 }
 
@@ -155,7 +151,7 @@ impl Client {
                 reply.bulk(message.first().copied().unwrap_or_default());
             }
             _ if only_listens => {
-                return Err(refused(
+                return Err(CommandError::text(
                     "ERR a subscriber with RESP2 may only subscribe, unsubscribe, PING and QUIT",
                 ));
             }
@@ -241,7 +237,7 @@ impl Client {
             // Accepted and ignored: no CLIENT LIST shows these clients.
             (b"setinfo", [_, _]) => reply.ok(),
             _ => {
-                return Err(refused(
+                return Err(CommandError::text(
                     "ERR unknown subcommand: sentinel-port has CLIENT ID, GETNAME, SETNAME and SETINFO",
                 ));
             }
@@ -335,7 +331,7 @@ impl Client {
                 replies.iter().for_each(|replies| replies.master(reply));
             }
             // Clients compare this text.
-            (_, None) => return Err(refused("ERR No such master with that name")),
+            (_, None) => return Err(CommandError::text("ERR No such master with that name")),
             (b"master", Some(replies)) => replies.master(reply),
             (b"replicas" | b"slaves", Some(replies)) => replies.replicas(reply),
             (b"sentinels", Some(replies)) => replies.sentinels(reply),
@@ -376,7 +372,7 @@ impl Client {
             Ok(()) => audited.log_done(),
             Err(error) => audited.log_error(&error.to_string()),
         }
-        outcome.map_err(|error| refused(error.for_sentinel()))?;
+        outcome.map_err(|error| CommandError::text(error.for_sentinel()))?;
         // Wait for the new topology, so that the client's next query finds the new master.
         let epoch = route_of_set(&self.cluster.view().routes).map_or(0, |route| route.epoch.0);
         platform::within_ms(ELECTION_WAIT_MS, self.topology.wait_for(|it| it.epoch >= epoch)).await;
@@ -393,7 +389,7 @@ impl Client {
         names.iter().copied().try_for_each(check_length)?;
         let added = names.iter().filter(|name| !self.subscriptions.of(kind).contains(**name)).count();
         if self.subscriptions.count() + added > SUBSCRIPTIONS_MAX {
-            return Err(refused(format!(
+            return Err(CommandError::text(format!(
                 "ERR a client of sentinel-port has at most {SUBSCRIPTIONS_MAX} subscriptions: use PSUBSCRIBE *"
             )));
         }
