@@ -5,6 +5,7 @@ use std::sync::Arc;
 use holdfast_commands::context::{CommandResult, DataContext};
 use holdfast_ids::SlotId;
 use holdfast_json::Text;
+use holdfast_protocol::command_table::arguments::OptionReader;
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_storage::mutation::{DeleteReason, Mutation};
 
@@ -12,7 +13,7 @@ use crate::context::SearchContext;
 use crate::definitions::{Definitions, Part};
 use crate::document::Document;
 use crate::index::Index;
-use crate::options::{Options, refused_in_known_words, unsupported, utf8};
+use crate::options::{refused_in_known_words, unsupported, utf8};
 use crate::query::{Condition, Query};
 use crate::schema::Schema;
 
@@ -123,10 +124,10 @@ pub fn dropindex(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     /// At most what a deletion takes in the log besides its key.
     const DELETION_BYTES: usize = 64;
     let arguments = context.call.arguments;
-    let mut options = Options(&arguments[2..]);
+    let mut options = OptionReader::new(&arguments[2..]);
     let deletes_keys = options.takes("DD");
     // Some libraries send an empty word in the place of DD.
-    if let Some(word) = options.0.iter().find(|word| !word.is_empty()) {
+    if let Some(word) = options.rest().iter().find(|word| !word.is_empty()) {
         return Err(unsupported(word, "in FT.DROPINDEX"));
     }
     let (definitions, name) = find(context, arguments[1])?;

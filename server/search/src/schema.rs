@@ -1,9 +1,10 @@
 //! What FT.CREATE defines: which keys an index covers, and which of their fields.
 
 use holdfast_json::Path;
+use holdfast_protocol::command_table::arguments::OptionReader;
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 
-use crate::options::{Options, unsupported, utf8};
+use crate::options::{SearchOptions, unsupported, utf8};
 use crate::vector::Space;
 use crate::words::{Stopwords, folded};
 
@@ -88,15 +89,15 @@ impl Schema {
     pub fn parse(name: &str, arguments: &[&[u8]]) -> CommandResult<Self> {
         let name = name.to_owned();
         let stopwords = Stopwords::default();
-        let mut options = Options(arguments);
+        let mut options = OptionReader::new(arguments);
         let mut schema =
             Self { name, is_of_json: false, prefixes: Vec::new(), score: 1.0, stopwords, fields: Vec::new() };
-        let texts = |list: Options<'_>| {
-            CommandResult::<Vec<_>>::from_iter(list.0.iter().map(|word| utf8(word).map(str::to_owned)))
+        let texts = |list: OptionReader<'_>| {
+            CommandResult::<Vec<_>>::from_iter(list.rest().iter().map(|word| utf8(word).map(str::to_owned)))
         };
         while !options.takes("SCHEMA") {
             let word =
-                options.next().ok_or_else(|| CommandError::err("FT.CREATE needs SCHEMA and a field"))?;
+                options.next_word().ok_or_else(|| CommandError::err("FT.CREATE needs SCHEMA and a field"))?;
             match &word.to_ascii_uppercase()[..] {
                 b"ON" if options.takes("HASH") => schema.is_of_json = false,
                 b"ON" if options.takes("JSON") => schema.is_of_json = true,
@@ -114,14 +115,14 @@ impl Schema {
             }
         }
         schema.prefixes.extend(schema.prefixes.is_empty().then(String::new));
-        while !options.0.is_empty() && schema.fields.len() < FIELDS_MAX {
+        while !options.rest().is_empty() && schema.fields.len() < FIELDS_MAX {
             let field = Field::parse(&mut options, schema.is_of_json)?;
             if schema.field(field.name.as_bytes()).is_some() {
                 return Err(CommandError::err(format_args!("Duplicate field in schema - {}", field.name)));
             }
             schema.fields.push(field);
         }
-        if options.0.is_empty() && !schema.fields.is_empty() && schema.prefixes.len() <= PREFIXES_MAX {
+        if options.rest().is_empty() && !schema.fields.is_empty() && schema.prefixes.len() <= PREFIXES_MAX {
             Ok(schema)
         } else {
             Err(CommandError::err(format_args!(
@@ -141,10 +142,10 @@ impl Schema {
 }
 
 impl Field {
-    fn parse(options: &mut Options<'_>, is_of_json: bool) -> CommandResult<Self> {
+    fn parse(options: &mut OptionReader<'_>, is_of_json: bool) -> CommandResult<Self> {
         let source = options.text("SCHEMA")?;
         let name = options.alias()?.unwrap_or(source).to_owned();
-        let word = options.value(&format!("the field '{name}'"))?;
+        let word = options.value_of(&format!("the field '{name}'"))?;
         let mut kind = match &word.to_ascii_uppercase()[..] {
             b"TAG" => Kind::Tag { separator: (!is_of_json).then_some(b',') },
             b"NUMERIC" => Kind::Numeric,
@@ -157,10 +158,12 @@ impl Field {
         loop {
             let kind_name = kind.name();
             match &mut kind {
-                Kind::Tag { separator } if options.takes("SEPARATOR") => match options.value("SEPARATOR")? {
-                    [byte] => *separator = Some(*byte),
-                    _ => return Err(CommandError::err("SEPARATOR needs a single character")),
-                },
+                Kind::Tag { separator } if options.takes("SEPARATOR") => {
+                    match options.value_of("SEPARATOR")? {
+                        [byte] => *separator = Some(*byte),
+                        _ => return Err(CommandError::err("SEPARATOR needs a single character")),
+                    }
+                }
                 Kind::Text { weight } if options.takes("WEIGHT") => *weight = options.weight("WEIGHT")?,
                 Kind::Text { .. } if options.takes("PHONETIC") => {
                     return Err(unsupported(b"PHONETIC", "for a field"));

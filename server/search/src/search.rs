@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use holdfast_commands::context::{CommandResult, DataContext};
 use holdfast_commands::results::check_memory;
+use holdfast_protocol::command_table::arguments::OptionReader;
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_protocol::resp::ReplyWriter;
 use holdfast_storage::slots::LockedSlots;
@@ -14,7 +15,7 @@ use crate::context::{SearchContext, no_such_index};
 use crate::cursors::ROW_BYTES_MAX;
 use crate::document::Document;
 use crate::moment::{DOCUMENT_STEPS, KEY_STEPS, Moment, Stop, first_of};
-use crate::options::{Options, shown};
+use crate::options::{SearchOptions, shown};
 use crate::property::{PROPERTIES_MAX, Property};
 use crate::query::{Query, Settings};
 use crate::schema::Schema;
@@ -37,7 +38,7 @@ struct Request<'a> {
 pub fn search(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     let arguments = context.call.arguments;
     let schema = context.schema(arguments[1])?.ok_or_else(|| no_such_index(arguments[1]))?;
-    let request = Request::parse(arguments[2], Options(&arguments[3..]), &schema)?;
+    let request = Request::parse(arguments[2], OptionReader::new(&arguments[3..]), &schema)?;
     let wanted = match (request.page.is_empty(), &request.order) {
         (true, _) => 0,
         (false, None) => request.page.end,
@@ -53,14 +54,14 @@ pub fn search(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
 }
 
 impl<'a> Request<'a> {
-    fn parse(text: &'a [u8], mut options: Options<'a>, schema: &'a Schema) -> CommandResult<Self> {
+    fn parse(text: &'a [u8], mut options: OptionReader<'a>, schema: &'a Schema) -> CommandResult<Self> {
         let mut settings = Settings::default();
         let mut page = 0..10;
         let mut sorted_by = None;
         let mut returned = None;
         let mut has_scores = false;
         let mut has_contents = true;
-        while let Some(word) = options.next() {
+        while let Some(word) = options.next_word() {
             match &word.to_ascii_uppercase()[..] {
                 b"NOCONTENT" => has_contents = false,
                 b"WITHSCORES" => has_scores = true,
@@ -69,10 +70,10 @@ impl<'a> Request<'a> {
                 b"RETURN" => returned = Some(options.list("RETURN")?),
                 b"FILTER" => settings.filters.push(options.several("FILTER", 3)?),
                 b"GEOFILTER" => settings.filters.push(options.several("GEOFILTER", 5)?),
-                b"INFIELDS" => settings.text_fields = options.list("INFIELDS")?.0,
+                b"INFIELDS" => settings.text_fields = options.list("INFIELDS")?.rest(),
                 b"SORTBY" => {
                     sorted_by =
-                        Some((options.value("SORTBY")?, !options.takes("ASC") && options.takes("DESC")))
+                        Some((options.value_of("SORTBY")?, !options.takes("ASC") && options.takes("DESC")))
                 }
                 b"LIMIT" => {
                     let start = options.count("LIMIT")?;
@@ -100,7 +101,7 @@ impl<'a> Request<'a> {
         let mut names = Vec::new();
         match &mut returned {
             Some(list) => {
-                while let Some(name) = list.next() {
+                while let Some(name) = list.next_word() {
                     let name = name.strip_prefix(b"@").unwrap_or(name);
                     names.push((list.alias()?.map_or(name, str::as_bytes), name));
                 }

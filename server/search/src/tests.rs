@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use fastrand::Rng;
 use holdfast_ids::SlotId;
 use holdfast_json::{Json, Text};
+use holdfast_protocol::command_table::arguments::OptionReader;
 use holdfast_storage::types::ValueRef;
 
 use crate::document::{Document, Value};
 use crate::index::{Candidates, Finder, Index};
-use crate::options::Options;
 use crate::query::{Condition, Evaluator, Limit, Probe, Query, Settings, Statistics, Work};
 use crate::schema::{Kind, Schema};
 
@@ -28,7 +28,7 @@ fn document(schema: &Schema, key: &str, text: &str) -> Document {
 
 fn parse(schema: &Schema, dialect: &str, text: &[u8]) -> Result<Query, String> {
     let arguments: [&[u8]; 4] = [dialect.as_bytes(), b"2", b"v", &[1, 1]];
-    let (mut settings, mut options) = (Settings::default(), Options(&arguments));
+    let (mut settings, mut options) = (Settings::default(), OptionReader::new(&arguments));
     ["DIALECT", "PARAMS"].iter().for_each(|word| settings.read(word.as_bytes(), &mut options, "").unwrap());
     settings.parse(text, schema).map_err(|error| error.to_string())
 }

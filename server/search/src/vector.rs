@@ -4,12 +4,12 @@ use std::iter::Sum;
 use std::ops::{AddAssign, Mul, Sub};
 
 use half::{bf16, f16};
-use holdfast_protocol::command_table::arguments::is;
+use holdfast_protocol::command_table::arguments::{OptionReader, is};
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_storage::platform::vectors::with_wide_vectors;
 use holdfast_storage::types::prefetch::prefetch_all;
 
-use crate::options::{Options, unsupported};
+use crate::options::{SearchOptions, unsupported};
 use crate::sketch::{QuerySketch, ROUNDING, add_sketch};
 
 const DIMENSIONS_MAX: usize = 32_768;
@@ -50,8 +50,12 @@ const METRICS: [(&str, Metric); 3] =
 /// A choice, with its name.
 type Named<T> = (&'static str, T);
 
-fn choose<T: Copy>(choices: &[Named<T>], options: &mut Options<'_>, option: &str) -> CommandResult<Named<T>> {
-    let word = options.value(option)?;
+fn choose<T: Copy>(
+    choices: &[Named<T>],
+    options: &mut OptionReader<'_>,
+    option: &str,
+) -> CommandResult<Named<T>> {
+    let word = options.value_of(option)?;
     choices
         .iter()
         .copied()
@@ -79,14 +83,14 @@ pub(crate) enum Vector {
 
 impl Space {
     /// Reads what follows VECTOR in FT.CREATE.
-    pub fn parse(options: &mut Options<'_>) -> CommandResult<Self> {
+    pub fn parse(options: &mut OptionReader<'_>) -> CommandResult<Self> {
         let (algorithm, ()) = choose(&ALGORITHMS, options, "VECTOR")?;
         let mut list = options.list(algorithm)?;
         let mut encoding = None;
         let mut metric = None;
         let mut dimensions = None;
         let mut hints = [16, 200];
-        while let Some(word) = list.next() {
+        while let Some(word) = list.next_word() {
             match &word.to_ascii_uppercase()[..] {
                 b"TYPE" => encoding = Some(choose(&ENCODINGS, &mut list, "TYPE")?),
                 b"DISTANCE_METRIC" => metric = Some(choose(&METRICS, &mut list, "DISTANCE_METRIC")?),

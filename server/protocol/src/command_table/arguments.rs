@@ -129,6 +129,11 @@ pub struct OptionReader<'a> {
 }
 
 impl<'a> OptionReader<'a> {
+    /// Reads all of `arguments` as options.
+    pub fn new(arguments: Arguments<'a>) -> Self {
+        Self::after(arguments, 0)
+    }
+
     /// The options that begin at `arguments[first]`.
     pub fn after(arguments: Arguments<'a>, first: usize) -> Self {
         Self { arguments, next: first }
@@ -154,6 +159,23 @@ impl<'a> OptionReader<'a> {
     /// Number of arguments after the current option.
     pub fn remaining(&self) -> usize {
         self.arguments.len().saturating_sub(self.next)
+    }
+
+    /// The arguments that have not been read yet.
+    pub fn rest(&self) -> Arguments<'a> {
+        self.arguments.get(self.next..).unwrap_or_default()
+    }
+
+    /// Skips the next argument if it is `word`, in upper or lower case. Returns whether it was.
+    pub fn takes(&mut self, word: &str) -> bool {
+        self.rest().first().is_some_and(|first| is(first, word)) && self.next_word().is_some()
+    }
+
+    /// Takes the next `count` arguments. Returns `None` if fewer are left.
+    pub fn next_words(&mut self, count: usize) -> Option<Arguments<'a>> {
+        let words = self.rest().get(..count)?;
+        self.next += count;
+        Some(words)
     }
 
     /// Takes the current option's value, which is the next argument.

@@ -11,7 +11,7 @@ mod plan;
 use std::sync::Arc;
 
 use holdfast_commands::context::CommandResult;
-use holdfast_protocol::command_table::arguments::integer;
+use holdfast_protocol::command_table::arguments::{OptionReader, integer};
 use holdfast_protocol::command_table::errors::CommandError;
 use holdfast_storage::slots::LockedSlots;
 use holdfast_storage::types::ValueRef;
@@ -21,7 +21,7 @@ use crate::context::{SearchContext, no_such_index};
 use crate::cursors::{Cursor, Row, Rows};
 use crate::document::Document;
 use crate::moment::{KEY_STEPS, Moment, Stop};
-use crate::options::{Options, refused_in_known_words, unsupported};
+use crate::options::{SearchOptions, refused_in_known_words, unsupported};
 use crate::query::Work;
 use crate::schema::Schema;
 use crate::search::check_growth;
@@ -35,7 +35,7 @@ const SMALL_CURSOR_BYTES: u64 = 64 << 10;
 pub fn aggregate(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     let arguments = context.call.arguments;
     let schema = context.schema(arguments[1])?.ok_or_else(|| no_such_index(arguments[1]))?;
-    let plan = Plan::parse(arguments[2], Options(&arguments[3..]), &schema)?;
+    let plan = Plan::parse(arguments[2], OptionReader::new(&arguments[3..]), &schema)?;
     let wanted = match plan.steps.first() {
         Some(Step::Limit(skipped, kept)) => skipped.saturating_add(*kept),
         _ => usize::MAX,
@@ -89,8 +89,8 @@ pub fn aggregate(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
 /// # Errors
 /// What a node would answer.
 pub fn check_aggregation(definition: &[&[u8]], arguments: &[&[u8]]) -> CommandResult {
-    let mut options = Options(arguments);
-    Plan::parse(options.value("FT.AGGREGATE")?, options, &Schema::parse("", definition)?).map(drop)
+    let mut options = OptionReader::new(arguments);
+    Plan::parse(options.value_of("FT.AGGREGATE")?, options, &Schema::parse("", definition)?).map(drop)
 }
 
 /// Number of matches, and the rows for the first `wanted`.
@@ -142,12 +142,12 @@ fn load(
 pub fn cursor(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     let arguments = context.call.arguments;
     let now_ms = context.call.data.now_ms();
-    let mut action = Options(&arguments[1..2]);
-    let mut options = Options(&arguments[4..]);
+    let mut action = OptionReader::new(&arguments[1..2]);
+    let mut options = OptionReader::new(&arguments[4..]);
     let number = integer(arguments[3])?;
     let reads = action.takes("READ");
     let count = (reads && options.takes("COUNT")).then(|| options.count("COUNT")).transpose()?;
-    if let Some(word) = options.next().or((!reads && !action.takes("DEL")).then_some(arguments[1])) {
+    if let Some(word) = options.next_word().or((!reads && !action.takes("DEL")).then_some(arguments[1])) {
         return Err(unsupported(word, "in FT.CURSOR"));
     }
     let not_found = || refused_in_known_words(format_args!("Cursor not found, id: {number}"));

@@ -1,11 +1,12 @@
 //! Reads the arguments of FT.AGGREGATE: which fields are loaded from each match, and the steps that follow.
 
+use holdfast_protocol::command_table::arguments::OptionReader;
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 
 use super::expression::Expression;
 use super::steps::{Reducer, Step};
 use crate::cursors::IDLE_MS_MAX;
-use crate::options::{Options, shown, unsupported};
+use crate::options::{SearchOptions, shown, unsupported};
 use crate::property::{PROPERTIES_MAX, Property};
 use crate::query::{Query, Settings};
 use crate::schema::{Flag, Kind, Schema};
@@ -16,12 +17,12 @@ const SORTED_ROWS: usize = 10;
 
 /// A step as it is given. It can be understood only after the query and its parameters, which may come later.
 enum Given<'a> {
-    Load(Options<'a>),
+    Load(OptionReader<'a>),
     Apply(&'a [u8], &'a [u8]),
     Filter(&'a [u8]),
     /// The fields, and for each reducer its function, its arguments and its name.
-    Group(Options<'a>, Vec<(&'a [u8], Options<'a>, Option<&'a str>)>),
-    Sort(Options<'a>, Option<usize>),
+    Group(OptionReader<'a>, Vec<(&'a [u8], OptionReader<'a>, Option<&'a str>)>),
+    Sort(OptionReader<'a>, Option<usize>),
     Limit(usize, usize),
 }
 
@@ -66,27 +67,31 @@ fn merge_sorts_and_limits(given: &mut [Given<'_>]) {
 }
 
 impl<'a> Plan<'a> {
-    pub fn parse(text: &'a [u8], mut options: Options<'a>, schema: &'a Schema) -> CommandResult<Self> {
+    pub fn parse(text: &'a [u8], mut options: OptionReader<'a>, schema: &'a Schema) -> CommandResult<Self> {
         let mut settings = Settings::default();
         let mut given = Vec::new();
         let mut cursor = None;
         let mut loads_all = false;
         let mut has_scores = false;
-        while let Some(word) = options.next() {
+        while let Some(word) = options.next_word() {
             match (&word.to_ascii_uppercase()[..], &mut cursor) {
                 (b"LOAD", _) if options.takes("*") => loads_all = true,
                 (b"LOAD", _) => given.push(Given::Load(options.list("LOAD")?)),
                 (b"ADDSCORES", _) => has_scores = true,
                 (b"APPLY", _) => {
-                    let expression = options.value("APPLY")?;
+                    let expression = options.value_of("APPLY")?;
                     given.push(Given::Apply(expression, options.alias()?.map_or(expression, str::as_bytes)));
                 }
-                (b"FILTER", _) => given.push(Given::Filter(options.value("FILTER")?)),
+                (b"FILTER", _) => given.push(Given::Filter(options.value_of("FILTER")?)),
                 (b"GROUPBY", _) => {
                     let fields = options.list("GROUPBY")?;
                     let mut reducers = Vec::new();
                     while options.takes("REDUCE") {
-                        reducers.push((options.value("REDUCE")?, options.list("REDUCE")?, options.alias()?));
+                        reducers.push((
+                            options.value_of("REDUCE")?,
+                            options.list("REDUCE")?,
+                            options.alias()?,
+                        ));
                     }
                     given.push(Given::Group(fields, reducers));
                 }
@@ -198,7 +203,7 @@ impl<'a> Plan<'a> {
                 return Err(CommandError::err("LOAD must come before GROUPBY"));
             }
             Given::Load(mut list) => {
-                while let Some(name) = list.next().map(without_at) {
+                while let Some(name) = list.next_word().map(without_at) {
                     let shown = list.alias()?.map_or(name, str::as_bytes);
                     match self.columns.iter().position(|own| own == shown) {
                         None => _ = self.load(shown, self.property(name, true)?)?,
@@ -216,7 +221,7 @@ impl<'a> Plan<'a> {
             Given::Limit(skipped, kept) => Step::Limit(skipped, kept),
             Given::Sort(mut list, most) => {
                 let mut columns = Vec::new();
-                while let Some(name) = list.next() {
+                while let Some(name) = list.next_word() {
                     let column = self.input(without_at(name))?;
                     let is_descending = !list.takes("ASC") && list.takes("DESC");
                     if columns.iter().all(|(earlier, _)| *earlier != column) {
@@ -231,10 +236,11 @@ impl<'a> Plan<'a> {
                 Step::Limit(0, most)
             }
             Given::Group(fields, given) => {
-                let mut names = Vec::from_iter(fields.0.iter().map(|name| without_at(name).to_vec()));
+                let mut names = Vec::from_iter(fields.rest().iter().map(|name| without_at(name).to_vec()));
                 let columns = names.iter().map(|name| self.input(name)).collect::<Result<_, _>>()?;
                 let mut reducers = Vec::new();
-                for (function, Options(arguments), name) in given {
+                for (function, arguments, name) in given {
+                    let arguments = arguments.rest();
                     let field = arguments.first().map(|name| without_at(name));
                     let mut column = || self.input(field.unwrap_or_default());
                     reducers.push(match (&function.to_ascii_uppercase()[..], arguments.len()) {

@@ -9,14 +9,14 @@ use std::rc::Rc;
 
 use foldhash::HashMap;
 use holdfast_commands::geo::{position, unit_m};
-use holdfast_protocol::command_table::arguments::is;
+use holdfast_protocol::command_table::arguments::{OptionReader, is};
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_storage::number::{parse_f64, parse_i64};
 
 use super::syntax::{Condition, Pattern, Probe, Query, Words};
 use super::tokens::{Tokens, unescaped};
 use crate::document::normal_tag;
-use crate::options::{Options, shown, unsupported};
+use crate::options::{SearchOptions, shown, unsupported};
 use crate::schema::{Flag, Kind, Schema};
 use crate::words::{is_in_word, lower_case, stem, words};
 
@@ -42,24 +42,24 @@ pub(crate) struct Settings<'a> {
 
 impl<'a> Settings<'a> {
     /// Reads the option `word` and its arguments.
-    pub fn read(&mut self, word: &[u8], options: &mut Options<'a>, command: &str) -> CommandResult {
+    pub fn read(&mut self, word: &[u8], options: &mut OptionReader<'a>, command: &str) -> CommandResult {
         match &word.to_ascii_uppercase()[..] {
             b"VERBATIM" => self.is_verbatim = true,
             b"LANGUAGE" => options.english()?,
             // A search is complete or fails, so a time limit could only make it fail sooner.
             b"TIMEOUT" => _ = options.count("TIMEOUT")?,
-            b"DIALECT" => match options.value("DIALECT")? {
+            b"DIALECT" => match options.value_of("DIALECT")? {
                 dialect @ (b"1" | b"2") => self.is_dialect_2 = dialect == b"2",
                 dialect => {
                     return Err(unsupported(dialect, "as a dialect: only dialects 1 and 2 are supported"));
                 }
             },
-            b"SCORER" => match options.value("SCORER")? {
+            b"SCORER" => match options.value_of("SCORER")? {
                 scorer if is(scorer, "BM25STD") => self.other_scorer = None,
                 scorer if is(scorer, "TFIDF") => self.other_scorer = Some(scorer),
                 scorer => return Err(other_scorer(scorer)),
             },
-            b"PARAMS" => match options.list("PARAMS")?.0.as_chunks() {
+            b"PARAMS" => match options.list("PARAMS")?.rest().as_chunks() {
                 (pairs, []) => self.parameters.extend(pairs.iter().map(|[name, value]| (*name, *value))),
                 _ => return Err(CommandError::err("PARAMS needs pairs of a name and a value")),
             },
