@@ -32,8 +32,9 @@ pub fn write_general(number: f64, digits: usize, out: &mut Vec<u8>) {
     }
     let is_scientific = exponent < -4 || exponent >= digits as i32;
     let whole = if is_scientific { 1 } else { exponent + 1 };
-    let figure =
-        |place: i32| usize::try_from(place).ok().and_then(|place| figures.get(place)).map_or(b'0', |it| *it);
+    let figure = |place: i32| {
+        usize::try_from(place).ok().and_then(|place| figures.get(place)).map_or(b'0', |figure| *figure)
+    };
     out.extend((whole.min(1) - 1..whole).map(figure));
     if whole < figures.len() as i32 {
         out.push(b'.');

@@ -557,8 +557,9 @@ impl Scripts {
     pub fn kill(&self, what: KillTarget, client: u64) -> Result<(), &'static str> {
         let mut result = Err("NOTBUSY No scripts in execution right now.");
         let all = self.running.lock();
-        for running in
-            all.iter().filter(|it| it.client != Some(client) && (it.is_long() || it.ran_ms() > LONG_MS))
+        for running in all
+            .iter()
+            .filter(|script| script.client != Some(client) && (script.is_long() || script.ran_ms() > LONG_MS))
         {
             result = result.or(match (&running.kind, what) {
                 // Loading a library ends by itself.

@@ -26,8 +26,9 @@ fn differences(status: &str) -> Vec<(&str, &str)> {
 fn entry(spec: &CommandSpec, differences: &[(&str, &str)]) -> String {
     let name = spec.name.replace('|', " ").to_uppercase();
     let about = spec.documentation;
-    let words =
-        |text: &str| format!(" {} ", text.replace(|it: char| !it.is_alphanumeric() && it != '-', " "));
+    let words = |text: &str| {
+        format!(" {} ", text.replace(|letter: char| !letter.is_alphanumeric() && letter != '-', " "))
+    };
     let concerns = |&&(place, row): &&(&str, &str)| match place {
         "blocking commands" => spec.has(Flag::Blocking),
         "scripts" if name.starts_with("EVAL") || name.starts_with("FCALL") => true,
@@ -37,13 +38,15 @@ fn entry(spec: &CommandSpec, differences: &[(&str, &str)]) -> String {
         "CLIENT LIST and KILL" if name == "CLIENT KILL" => true,
         _ => {
             words(row).contains(&words(&name))
-                || place.split(", ").any(|it| name.split(' ').next() == Some(it))
+                || place.split(", ").any(|listed| name.split(' ').next() == Some(listed))
         }
     };
-    let places = Vec::from_iter(differences.iter().filter(concerns).map(|it| it.0));
-    let arguments = String::from_iter(about.arguments.iter().map(|it| format!(" {}", syntax(it))));
-    let categories =
-        Vec::from_iter(spec.categories().map(|it| format!("@{}", it.name().trim_start_matches('@'))));
+    let places = Vec::from_iter(differences.iter().filter(concerns).map(|difference| difference.0));
+    let arguments =
+        String::from_iter(about.arguments.iter().map(|argument| format!(" {}", syntax(argument))));
+    let categories = Vec::from_iter(
+        spec.categories().map(|category| format!("@{}", category.name().trim_start_matches('@'))),
+    );
     let mut text = format!("* `{name}{arguments}`\\\n  {} *{}*\n", about.summary, categories.join(" "));
     if !places.is_empty() {
         text += &format!("  [Differs](../status.md#what-differs-from-redis): {}.\n", places.join("; "));

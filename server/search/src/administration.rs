@@ -99,7 +99,7 @@ fn estimated_bytes(DataContext { data, rng, .. }: &mut DataContext<'_, '_>, sche
         });
     }
     // Many terms repeat, so their memory grows by a power of the number of keys (Heaps' law).
-    let [documents, terms] = sample.memory_parts().map(|it| it as f64);
+    let [documents, terms] = sample.memory_parts().map(|bytes| bytes as f64);
     let [(earlier, earlier_terms), _] = term_bytes;
     let power = (terms / earlier_terms.max(1) as f64).log(drawn as f64 / earlier.max(1) as f64);
     let factor = keys as f64 / drawn.max(1) as f64;
@@ -152,7 +152,7 @@ fn keys_of(context: &mut SearchContext<'_, '_, '_>, name: &str) -> CommandResult
     context.call.data.exclude_others();
     let all = Query { condition: Condition::EVERYTHING, nearest: None, distances: Vec::new() };
     context.at_one_moment(&schema, &all, usize::MAX, |moment, _| {
-        Ok(moment.matches().1.map(|it| it.key.clone()).collect())
+        Ok(moment.matches().1.map(|document| document.key.clone()).collect())
     })
 }
 

@@ -126,7 +126,8 @@ impl Cursors {
 
     /// Lets the time of an index's cursors run out.
     pub fn end_those_of(&mut self, schema: &Arc<Schema>) {
-        self.open.values_mut().filter(|(_, it)| Arc::ptr_eq(&it.schema, schema)).for_each(|it| it.0 = 0);
+        let cursors = self.open.values_mut().filter(|(_, cursor)| Arc::ptr_eq(&cursor.schema, schema));
+        cursors.for_each(|(end_ms, _)| *end_ms = 0);
     }
 
     pub fn count(&self, now_ms: u64) -> usize {

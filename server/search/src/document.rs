@@ -229,8 +229,9 @@ impl Reader<'_> {
         }
         self.count(found.iter().map(|value| value.text_bytes()).sum())?;
         let is_null = |value: &JsonRef<'_>| value.kind() == JsonKind::Null;
-        let as_number =
-            |value: JsonRef<'_>| value.as_number().map(|it| it.to_f64()).ok_or("a value is not a number");
+        let as_number = |value: JsonRef<'_>| {
+            value.as_number().map(|number| number.to_f64()).ok_or("a value is not a number")
+        };
         let kind = &self.schema.fields[number].kind;
         if let Kind::Vector(space) = kind {
             let vectors = found.iter().filter(|value| !is_null(value)).map(|array| {

@@ -189,7 +189,9 @@ impl Indexes {
 
     /// Frees the cursors of a request that is going to be run again. Its client never learns their numbers.
     pub fn drop_cursors_of(&self, client: u64, since_ns: u64) {
-        self.drop_cursors(|it, _| it.origin.is_some_and(|(own, at_ns)| own == client && at_ns >= since_ns));
+        self.drop_cursors(|cursor, _| {
+            cursor.origin.is_some_and(|(own, at_ns)| own == client && at_ns >= since_ns)
+        });
     }
 
     fn drop_cursors(&self, goes: impl Fn(&Cursor, u64) -> bool) {
@@ -217,7 +219,7 @@ impl Indexes {
         let before = std::mem::replace(&mut state.definitions, definitions);
         let State { definitions, entries, generations, .. } = state;
         entries.retain(|name, entry| {
-            let [old, new] = [&before, &*definitions].map(|it| it.get(Part::Indexes, name));
+            let [old, new] = [&before, &*definitions].map(|version| version.get(Part::Indexes, name));
             let stays = old.zip(new).is_some_and(|(old, new)| old.is_same(new));
             if !stays {
                 self.cursors.lock().end_those_of(&entry.schema);
@@ -378,14 +380,14 @@ impl Walk {
 
 impl Indexer for Indexes {
     fn publish(&self, changes: &[SlotChanges<'_>], lsn: Option<Lsn>) -> bool {
-        let redefined = changes.iter().find(|it| it.has_definitions).map(|changed| {
+        let redefined = changes.iter().find(|change| change.has_definitions).map(|changed| {
             let mut state = self.state.write();
             self.redefine(&mut state, Definitions::of(changed.slot.keyspace(DatabaseId::INDEXES)));
             state
         });
         let (schemas, mut read) = (self.schemas.load(), Vec::new());
         let [is_replaced, were_shown] =
-            [changes.iter().any(|it| it.is_replaced), changes.iter().any(|it| it.were_shown)];
+            [changes.iter().any(|change| change.is_replaced), changes.iter().any(|change| change.were_shown)];
         let keys = changes.iter().filter(|_| !is_replaced).flat_map(|changed| {
             changed.keys.iter().map(|(order, key)| (*order, &**key, changed.slot.keyspace(DatabaseId::ZERO)))
         });

@@ -95,8 +95,11 @@ fn describe_field(field: &Field) -> Item {
 fn describe(schema: &Schema, entry: &Entry, cursors: usize, now_ms: u64) -> Item {
     let index = &entry.index;
     let zero = || Item::Count(0);
-    let expired =
-        index.table.documents(index.due(now_ms).into_iter()).filter(|(_, it)| !it.is_live(now_ms)).count();
+    let expired = index
+        .table
+        .documents(index.due(now_ms).into_iter())
+        .filter(|(_, document)| !document.is_live(now_ms))
+        .count();
     let documents = index.statistics().documents as usize - expired;
     let (terms, entries) = index.terms_and_entries();
     let [document_bytes, posting_bytes] = index.memory_parts();
@@ -161,8 +164,9 @@ pub fn info(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
         .ok_or_else(|| refused_in_known_words("Unknown index name"))?;
     let now_ms = context.call.data.now_ms();
     let cursors = context.indexes.with_cursors(|cursors| cursors.count(now_ms));
-    let described = context
-        .with_index(&schema, |it| it.check(now_ms).map(|()| describe(&schema, it, cursors, now_ms)))?;
+    let described = context.with_index(&schema, |entry| {
+        entry.check(now_ms).map(|()| describe(&schema, entry, cursors, now_ms))
+    })?;
     described?.write(&mut context.call.reply);
     Ok(())
 }

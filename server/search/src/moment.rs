@@ -138,8 +138,8 @@ impl SearchContext<'_, '_, '_> {
                 state
                     .entries
                     .get(&schema.name)
-                    .filter(|it| it.generation == generation)
-                    .inspect(|it| read(&it.index));
+                    .filter(|entry| entry.generation == generation)
+                    .inspect(|entry| read(&entry.index));
             };
             let Candidates { mut numbers, unchecked } = match earlier.take() {
                 Some((own, numbers, changed)) if own == generation => {

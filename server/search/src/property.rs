@@ -88,7 +88,7 @@ impl Property {
             },
             (Self::SortKey(field), _) => document.sort_key(*field, now_ms).map(Cell::text),
             (Self::Field(name), Some(ValueRef::Hash(hash))) => {
-                hash.at(now_ms).and_then(|it| it.get(name)).map(Cell::text)
+                hash.at(now_ms).and_then(|fields| fields.get(name)).map(Cell::text)
             }
             (Self::Whole, Some(ValueRef::Json(json))) => Some(Cell::text(json.root().to_string().as_bytes())),
             (Self::Path(path), Some(ValueRef::Json(json))) => {

@@ -108,8 +108,11 @@ impl<'a> Request<'a> {
             }
             None => {
                 // A hash has the field already, unless the index calls it by another name.
-                let is_alias =
-                    |name| schema.field(name).is_some_and(|it| schema.fields[it].source.as_bytes() != name);
+                let is_alias = |name| {
+                    schema
+                        .field(name)
+                        .is_some_and(|position| schema.fields[position].source.as_bytes() != name)
+                };
                 let sorted =
                     sorted_by.map(|(name, _)| name).filter(|name| schema.is_of_json || is_alias(*name));
                 names.extend(
@@ -209,7 +212,7 @@ impl<'a> Request<'a> {
             ValueRef::Json(json) if self.is_whole && self.schema.is_of_json => {
                 reply.bulk(b"$");
                 reply.bulk_in_place(json.text_bytes(), |out| {
-                    json.write(&mut |it| out.extend_from_slice(it.as_bytes()))
+                    json.write(&mut |piece| out.extend_from_slice(piece.as_bytes()))
                 });
                 pairs += 1;
             }

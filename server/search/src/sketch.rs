@@ -37,10 +37,13 @@ fn length_of(numbers: impl Iterator<Item = f64>) -> f64 {
 /// Rounds the numbers to integers up to `most`. They are a part of a vector with this length.
 fn round(numbers: &[f64], most: i16, length: f64) -> (Measures, Vec<i16>) {
     let most = f64::from(most);
-    let scale = f64::from((numbers.iter().fold(0.0, |largest, it| it.abs().max(largest)) / most) as f32);
+    let scale =
+        f64::from((numbers.iter().fold(0.0, |largest, number| number.abs().max(largest)) / most) as f32);
     let integer = |number: &f64| (number / scale + 0.5_f64.copysign(*number)).clamp(-most, most) as i16;
     let integers = Vec::from_iter(numbers.iter().map(integer));
-    let error = length_of(numbers.iter().zip(&integers).map(|(number, it)| number - scale * f64::from(*it)));
+    let error = length_of(
+        numbers.iter().zip(&integers).map(|(number, integer)| number - scale * f64::from(*integer)),
+    );
     (Measures { scale, length, error: if length > LENGTH_MAX { f64::INFINITY } else { error } }, integers)
 }
 

@@ -197,7 +197,7 @@ impl Space {
 impl Vector {
     fn numbers(&self) -> Vec<f64> {
         match self {
-            Self::Single(components) => components.iter().map(|it| f64::from(*it)).collect(),
+            Self::Single(components) => components.iter().map(|component| f64::from(*component)).collect(),
             Self::Double(components) => components.to_vec(),
         }
     }
@@ -314,7 +314,8 @@ mod tests {
             vectors
                 .sort_by(|one, other| space.distance(&query, one).total_cmp(&space.distance(&query, other)));
             let (tenth, own) = (space.distance(&query, &vectors[9]), query.query_sketch());
-            let left = vectors.iter().filter(|it| space.least_distance(&own, &sketch(it)) <= tenth).count();
+            let left =
+                vectors.iter().filter(|vector| space.least_distance(&own, &sketch(vector)) <= tenth).count();
             assert!((10..50).contains(&left), "{} with {outlier}: {left}", metric.0);
         }
     }

@@ -132,7 +132,7 @@ impl Analysed {
     /// How many of its words are `word`, or are or have this stem. It is some twenty times as fast as a walk
     /// through [`Self::words`].
     pub fn count(&self, word: &str, stem: Option<&str>) -> usize {
-        if word.contains(|it: char| it.is_ascii_control()) {
+        if word.contains(|letter: char| letter.is_ascii_control()) {
             return 0;
         }
         let is_other =

@@ -82,8 +82,8 @@ impl User {
 
     /// Whether one selector allows the command, and reading every key with this prefix, or also writing it.
     pub fn allows_prefix(&self, subject: &Subject<'_>, prefix: &str, writes: bool) -> bool {
-        let allows = |it: &Selector| {
-            it.allows_prefix(prefix, Access { reads: true, writes }) && check(it, subject).is_ok()
+        let allows = |selector: &Selector| {
+            selector.allows_prefix(prefix, Access { reads: true, writes }) && check(selector, subject).is_ok()
         };
         self.selectors.iter().any(allows)
     }

@@ -192,7 +192,7 @@ mod tests {
         ] {
             let left = allowed(rules);
             let refused =
-                Vec::from_iter(all.split(", ").filter(|name| !left.split(", ").any(|it| it == *name)));
+                Vec::from_iter(all.split(", ").filter(|name| !left.split(", ").any(|kept| kept == *name)));
             assert_eq!(refused.join(", "), expected, "{rules}");
         }
     }

@@ -307,9 +307,9 @@ impl Selector {
             !front.ends_with('\\')
                 && (!front.contains('[') || !front.contains('\\') && front.rfind('[') < front.rfind(']'))
         };
-        self.keys
-            .iter()
-            .any(|it| it.access.covers(wanted) && is_open(&it.text) && it.matches(prefix.as_bytes()))
+        self.keys.iter().any(|pattern| {
+            pattern.access.covers(wanted) && is_open(&pattern.text) && pattern.matches(prefix.as_bytes())
+        })
     }
 
     fn has_all_channels(&self) -> bool {

@@ -137,7 +137,8 @@ impl Sources {
     fn is_requirepass_void(&self, all: &Passwords) -> bool {
         let own = &self.own[DEFAULT];
         let is_valid = |password| all.valid.get(DEFAULT).is_some_and(|valid| valid.contains(password));
-        let mut removed = all.configured.get(DEFAULT).into_iter().flat_map(|it| it.difference(own));
+        let mut removed =
+            all.configured.get(DEFAULT).into_iter().flat_map(|passwords| passwords.difference(own));
         self.has_stored_default()
             && self.files.get(DEFAULT).is_some_and(|line| passwords_in(line).is_superset(own))
             && (!self.requirepass_previous.is_empty() || removed.any(is_valid))
@@ -182,7 +183,8 @@ impl Sources {
             let is_usual = all.reports.is_empty() && all.configured.get(name) == Some(own);
             let lacks = if is_stored(name) {
                 all.is_foreign(name, own)
-                    || name == DEFAULT && all.valid.get(name).is_some_and(|it| it.contains(NOPASS))
+                    || name == DEFAULT
+                        && all.valid.get(name).is_some_and(|passwords| passwords.contains(NOPASS))
             } else {
                 is_usual && !all.agrees_with(name, own)
             };
@@ -314,7 +316,9 @@ impl Users {
         // An empty node has a cluster of its own until it joins another one.
         if registry.nodes.len() > 1 && !sources.has_stored_default() {
             let valid = &registry.users.passwords.valid;
-            let is_valid = |(name, own): &(String, _)| valid.get(name).is_some_and(|it| it.is_superset(own));
+            let is_valid = |(name, own): &(String, _)| {
+                valid.get(name).is_some_and(|passwords| passwords.is_superset(own))
+            };
             sources.spared.extend(sources.own.clone().into_iter().filter(is_valid));
         }
         // The users of a lone node are stored first, or they would retire a new password of its file.
@@ -365,7 +369,8 @@ impl Users {
         let Some(all) = &sources.passwords else {
             return FilePasswords { differ: is_overridden, are_retired: false };
         };
-        let is_retired = |name: &String| sources.own[name].iter().any(|it| all.is_retired(name, it));
+        let is_retired =
+            |name: &String| sources.own[name].iter().any(|password| all.is_retired(name, password));
         let is_on = |name: &str| table.get(name.as_bytes()).is_none_or(|user| user.is_on());
         let differs = |name: &String| {
             table.users.get(name).is_none_or(|own| !all.agrees_with(name, &passwords_in(&own.text)))
@@ -376,7 +381,7 @@ impl Users {
                 || sources.has_password_in_vain(all, is_on)
                 || !sources.has_stored_default()
                     && sources.own.iter().any(|(name, own)| all.would_open(name, own))
-                || all.valid.keys().chain(table.users.keys()).filter(|it| is_on(it)).any(differs),
+                || all.valid.keys().chain(table.users.keys()).filter(|name| is_on(name)).any(differs),
             are_retired: sources.own.keys().any(is_retired),
         }
     }

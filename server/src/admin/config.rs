@@ -85,8 +85,9 @@ pub fn stored(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
         (b"unset", names) if names.len() <= DIRECTIVES.len() => {
             let names = names.iter().map(storable).collect::<CommandResult<Vec<_>>>()?;
             let values = Vec::from_iter(names.iter().filter_map(|name| node.config.value_at_start(name)));
-            let pairs =
-                Vec::from_iter(names.iter().zip(&values).map(|(name, it)| (name.as_bytes(), it.as_bytes())));
+            let pairs = Vec::from_iter(
+                names.iter().zip(&values).map(|(name, value)| (name.as_bytes(), value.as_bytes())),
+            );
             let storing = Storing::begin(node, &names);
             let before = set(node, &pairs, caller(node, context.session), false, false)?;
             return Ok(ok_when(context, storing.end(shared_settings::removal(&names), before)));
@@ -100,7 +101,11 @@ pub fn stored(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 fn list(node: &Node, reply: &mut ReplyWriter<'_>) {
     node.follow_shared_settings();
     let stored = node.stored_settings();
-    let shown = || DIRECTIVES.iter().filter(|it| (it.status, it.secrecy) == (Status::Used, Secrecy::Public));
+    let shown = || {
+        DIRECTIVES
+            .iter()
+            .filter(|directive| (directive.status, directive.secrecy) == (Status::Used, Secrecy::Public))
+    };
     reply.array(shown().count());
     for Directive { name, .. } in shown() {
         let value = node.config.value(name);
@@ -237,8 +242,9 @@ fn stored_names(node: &Node, pairs: &[Pair<'_>], is_for_all: bool) -> CommandRes
     let stored = node.stored_settings();
     // A longer list has a duplicate, and is refused.
     for (name, value) in pairs.iter().take(DIRECTIVES.len()) {
-        let is_plain = |it: &&Directive| {
-            it.changes_at_run_time && (it.status, it.secrecy) == (Status::Used, Secrecy::Public)
+        let is_plain = |directive: &&Directive| {
+            directive.changes_at_run_time
+                && (directive.status, directive.secrecy) == (Status::Used, Secrecy::Public)
         };
         let Some(directive @ &Directive { name, .. }) = directive_of(name).filter(is_plain) else { continue };
         if directive.can_be_stored() && (is_for_all || node.cluster.is_some() && OF_CLUSTER.contains(&name)) {
@@ -308,7 +314,7 @@ fn set(
         }
         let limit = new.client_output_buffer_limit.normal;
         if stores_output_limit
-            && [limit.hard_bytes, limit.soft_bytes].iter().any(|it| (1..64 << 10).contains(it))
+            && [limit.hard_bytes, limit.soft_bytes].iter().any(|bytes| (1..64 << 10).contains(bytes))
         {
             return Err(
                 "a stored limit below 64kb for normal clients would lock out even the client that tries to remove the limit. Use 64kb or more"

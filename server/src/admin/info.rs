@@ -434,7 +434,7 @@ fn safety(node: &Node, text: &mut String) {
         "format_level": node.store.slots().format_level(),
         "format_level_of_directory": node.store.directory().identity().format_level,
         "format_level_newest": holdfast_ids::FormatLevel::newest(),
-        "needs_newer_program": u8::from(node.cluster.as_ref().is_some_and(|it| it.needs_newer_program())),
+        "needs_newer_program": u8::from(node.cluster.as_ref().is_some_and(|cluster| cluster.needs_newer_program())),
         "missing_file": node.missing_file.lock().clone(),
     );
     let standby = upgrade::unready_standby(node).unwrap_or_default();

@@ -44,7 +44,10 @@ pub fn cursor(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 
 /// How far each index is that is being built.
 fn unbuilt_percents(statuses: &[IndexStatus]) -> impl Iterator<Item = usize> {
-    statuses.iter().filter(|it| it.percent_built < 100 && it.problem.is_none()).map(|it| it.percent_built)
+    statuses
+        .iter()
+        .filter(|status| status.percent_built < 100 && status.problem.is_none())
+        .map(|status| status.percent_built)
 }
 
 /// The section `# Modules` of INFO.
@@ -62,7 +65,7 @@ pub fn info_modules(node: &Node, text: &mut String) {
          search_built_percent:{}\r\n",
         statuses.len(),
         node.index_bytes(),
-        statuses.iter().map(|it| it.documents).sum::<u64>(),
+        statuses.iter().map(|status| status.documents).sum::<u64>(),
         unbuilt_percents(&statuses).count(),
         unbuilt_percents(&statuses).min().unwrap_or(100),
     );
@@ -81,7 +84,8 @@ pub fn info_problems(node: &Node, text: &mut String) {
             "restart the node without that setting",
         )
     };
-    if let Some((what, remedy)) = is_off.then(off).or_else(|| statuses.into_iter().find_map(|it| it.problem))
+    if let Some((what, remedy)) =
+        is_off.then(off).or_else(|| statuses.into_iter().find_map(|status| status.problem))
     {
         let what = what.replace(BEFORE_REMEDY, " ").replace(char::is_control, " ");
         _ = write!(text, "{PROBLEM_PREFIX}index:{what}{BEFORE_REMEDY}{remedy}\r\n");

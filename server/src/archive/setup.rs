@@ -27,8 +27,9 @@ impl ArchivedSetup {
             let record = node.users().record();
             let rules = users.rules.get(DEFAULT);
             let mut configured = rules.map(|rules| passwords_in(rules)).unwrap_or_default();
-            configured
-                .retain(|password| record.configured.get(DEFAULT).is_some_and(|it| it.contains(password)));
+            configured.retain(|password| {
+                record.configured.get(DEFAULT).is_some_and(|configured| configured.contains(password))
+            });
             let retired = record.retired.clone();
             let setup = Setup { users: text_of(&users.rules), config: lines, databases, retired, configured };
             (users.version, config.clone(), Arc::new(setup))

@@ -31,7 +31,9 @@ impl Sample {
 
     /// Measures all clients.
     pub fn take(&self, clients: &Clients) {
-        let mut all = Vec::from_iter(clients.all().iter().map(|it| (Arc::downgrade(it), it.memory_bytes())));
+        let mut all = Vec::from_iter(
+            clients.all().iter().map(|client| (Arc::downgrade(client), client.memory_bytes())),
+        );
         let total = all.iter().map(|(_, bytes)| *bytes as u64).sum();
         all.retain(|(_, bytes)| *bytes >= LARGE_BYTES);
         all.sort_by_key(|(_, bytes)| Reverse(*bytes));

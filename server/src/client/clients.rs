@@ -338,7 +338,7 @@ impl ClientInfo {
     /// epoch.
     pub fn recall(&self, is_over: impl Fn(Epoch) -> bool) {
         let recalled =
-            |state: u64| SessionEpoch::epoch_of(state).filter(|it| is_over(*it)).map(|_| state | 1);
+            |state: u64| SessionEpoch::epoch_of(state).filter(|epoch| is_over(*epoch)).map(|_| state | 1);
         if self.service.session_epoch.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, recalled).is_ok() {
             self.wake.send();
         }

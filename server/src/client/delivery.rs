@@ -53,7 +53,8 @@ pub fn advice(clients: &[Arc<ClientInfo>], config: &Config) -> String {
     let mut missing = std::collections::BTreeSet::new();
     for request in clients.iter().filter_map(|client| client.wait.awaited_pop.lock().clone()) {
         for key in request.iter().take(LOOKED_AT_MAX).filter(|key| key.len() <= LOOKED_AT_MAX) {
-            let library = LIBRARIES.iter().find(|own| own.iter().any(|it| glob::matches(it.as_bytes(), key)));
+            let library =
+                LIBRARIES.iter().find(|own| own.iter().any(|pattern| glob::matches(pattern.as_bytes(), key)));
             missing.extend(
                 library.filter(|_| !is_at_least_once(key, config)).into_iter().flat_map(|own| *own).copied(),
             );
@@ -62,8 +63,8 @@ pub fn advice(clients: &[Arc<ClientInfo>], config: &Config) -> String {
     let known = config
         .at_least_once_keys
         .iter()
-        .map(|it| &**it)
-        .filter(|it| !missing.is_empty() && !missing.contains(it));
+        .map(|pattern| &**pattern)
+        .filter(|pattern| !missing.is_empty() && !missing.contains(pattern));
     let word = |pattern: &str| {
         if pattern.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"'".contains(&byte)) {
             pattern.to_owned()

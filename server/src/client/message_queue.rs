@@ -80,7 +80,9 @@ impl MessageQueue {
     pub fn deliver(&mut self, deliver: impl FnOnce(&[Queued], usize)) {
         if !self.undelivered.is_empty() {
             deliver(&self.undelivered, self.hard_bytes);
-            self.unforwarded.extend(self.undelivered.drain(..).filter(|(_, it)| it.forwarded_for.is_some()));
+            self.unforwarded.extend(
+                self.undelivered.drain(..).filter(|(_, publication)| publication.forwarded_for.is_some()),
+            );
             self.undelivered.shrink_to(KEPT);
         }
     }
@@ -131,7 +133,9 @@ mod tests {
         queue.deliver(|all, _| assert_eq!(all.len(), 5));
         for (lsn, era, expected) in [(4, 1, ""), (8, 1, "ab"), (6, 2, "d"), (7, 2, "e")] {
             let mut sent = Vec::new();
-            let waits = queue.forward(ReplyPoint { lsn: Lsn(lsn), era }, era, |it| sent.extend(it.message));
+            let waits = queue.forward(ReplyPoint { lsn: Lsn(lsn), era }, era, |publication| {
+                sent.extend(publication.message)
+            });
             assert_eq!(
                 (&*sent, waits, must_pause(&client)),
                 (expected.as_bytes(), expected != "e", era == 1)

@@ -167,7 +167,8 @@ impl Channels {
             let Publication { published: Published { channel, is_sharded, .. }, skipped_client, .. } =
                 &run[0].1;
             let send = |clients: &[Arc<ClientInfo>], messages: Messages| {
-                let meant = clients.iter().filter(|it| is_meant(it) && Some(it.id) != *skipped_client);
+                let meant =
+                    clients.iter().filter(|client| is_meant(client) && Some(client.id) != *skipped_client);
                 send_to_clients(meant, messages, hard_bytes);
             };
             let patterns: Vec<_> = if *is_sharded { Vec::new() } else { state.matching(channel).collect() };
@@ -223,7 +224,8 @@ fn may_go_together(one: &Publication, next: &Publication) -> bool {
 
 /// Encodes messages of one channel. `args` come before the text of each.
 fn push_messages(args: &[&[u8]], queued: &[Queued]) -> Messages {
-    let mut messages = Messages { point: common_point(queued.iter().map(|it| it.0)), ..Messages::default() };
+    let mut messages =
+        Messages { point: common_point(queued.iter().map(|(point, _)| *point)), ..Messages::default() };
     for (_, Publication { published, .. }) in queued {
         messages.starts.push(messages.bytes.len());
         let mut reply = ReplyWriter::new(&mut messages.bytes, Protocol::Resp3);
@@ -272,7 +274,7 @@ mod tests {
     }
 
     fn deliver(channels: &Channels, messages: &[&Published], hard_bytes: usize) {
-        let mut messages = messages.iter().map(|&it| Publication::local(it.clone())).collect();
+        let mut messages = messages.iter().map(|&message| Publication::local(message.clone())).collect();
         channels.publish(ReplyPoint { lsn: Lsn::ZERO, era: 0 }, &mut messages, hard_bytes);
         channels.deliver();
     }

@@ -51,7 +51,8 @@ pub fn check_announced(config: &Config, host: &str) -> Result<(), String> {
 /// # Errors
 /// When the node listens there now, and would no longer.
 pub fn check_kept(old: &Config, new: &Config, own: &str) -> Result<(), String> {
-    let has_own = |config: &Config| config.bind.iter().any(|it| is_wildcard(it) || host(it) == own);
+    let has_own =
+        |config: &Config| config.bind.iter().any(|address| is_wildcard(address) || host(address) == own);
     if !own.is_empty() && has_own(old) && !has_own(new) {
         return Err(format!(
             "clients and other nodes know this node as {own}: keep that address, or change bind in the file and restart the node"

@@ -121,7 +121,8 @@ pub fn bus_secrets(config: &SharedConfig, users: &Arc<Users>) -> Secrets {
 /// `cluster-secret` and `cluster-secret-previous`.
 fn configured_secrets(config: &Config) -> Secrets {
     let secret = |text: &String| (!text.is_empty()).then(|| text.as_bytes().to_vec());
-    let previous = secret(&config.cluster_secret_previous).filter(|it| it != NO_SECRET.as_bytes());
+    let previous =
+        secret(&config.cluster_secret_previous).filter(|previous| previous != NO_SECRET.as_bytes());
     Secrets { current: secret(&config.cluster_secret), previous, join_password: None }
 }
 

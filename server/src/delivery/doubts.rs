@@ -48,6 +48,10 @@ impl Confirmations {
 
 /// The health of each overdue member, and for how long it has not answered, ms.
 fn silences(view: &View) -> impl Iterator<Item = (Health, u64)> + '_ {
-    let overdue = view.nodes.iter().map(|member| &member.liveness).filter(|it| it.is_overdue(view.taken_ms));
-    overdue.map(|it| (it.health, view.taken_ms - it.ping_sent_ms))
+    let overdue = view
+        .nodes
+        .iter()
+        .map(|member| &member.liveness)
+        .filter(|liveness| liveness.is_overdue(view.taken_ms));
+    overdue.map(|liveness| (liveness.health, view.taken_ms - liveness.ping_sent_ms))
 }

@@ -34,12 +34,14 @@ pub const COMPARED: [&str; 20] = [
 pub fn of_node(node: &Node, nodes: &[Node]) -> Vec<(String, String)> {
     let Some(stats) = &node.stats else { return Vec::new() };
     let mut found = stats.safety.problems.clone();
-    let master =
-        nodes.iter().find(|it| Some(&it.id) == node.master.as_ref()).and_then(|it| it.stats.as_ref());
+    let master = nodes
+        .iter()
+        .find(|other| Some(&other.id) == node.master.as_ref())
+        .and_then(|master| master.stats.as_ref());
     let own = &stats.safety;
-    let theirs = master.map(|it| &it.safety.settings);
+    let theirs = master.map(|stats| &stats.safety.settings);
     for (name, value) in &own.settings {
-        if let Some(other) = theirs.and_then(|all| all.get(name)).filter(|it| *it != value) {
+        if let Some(other) = theirs.and_then(|all| all.get(name)).filter(|other| *other != value) {
             let command = if name.starts_with("tls-") {
                 String::new()
             } else {
@@ -67,10 +69,9 @@ pub fn of_node(node: &Node, nodes: &[Node]) -> Vec<(String, String)> {
             "requirepass or a user in its files does not have the valid password".to_owned(),
             "compare the members' files, correct the wrong ones, and restart. A line `user default` overrides requirepass: keep only one of the two. If the files are right, send ACL SETUSER NAME resetpass >PASSWORD to one member (docs/operations/secret.md)".to_owned(),
         ));
-    } else if master
-        .map(|it| &it.safety.permissions)
-        .is_some_and(|it| *it != own.permissions && it.len() == own.permissions.len())
-    {
+    } else if master.map(|stats| &stats.safety.permissions).is_some_and(|permissions| {
+        *permissions != own.permissions && permissions.len() == own.permissions.len()
+    }) {
         found.push((
             "the users in its files have other permissions than at its master".to_owned(),
             "compare ACL LIST at both, give all members the same users, and finish their restarts".to_owned(),
@@ -96,7 +97,8 @@ pub fn of_node(node: &Node, nodes: &[Node]) -> Vec<(String, String)> {
 pub fn related(nodes: &[Node]) -> Vec<Problem> {
     let all = || nodes.iter().flat_map(|node| &node.stats).map(|stats| &stats.safety);
     let mut kinds = BTreeMap::<&str, BTreeSet<&str>>::new();
-    for (kind, address) in all().flat_map(|own| &own.related).filter_map(|it| it.split_once('@')) {
+    for (kind, address) in all().flat_map(|own| &own.related).filter_map(|relative| relative.split_once('@'))
+    {
         kinds.entry(kind).or_default().insert(address);
     }
     if let Some(own) = all().find(|own| !own.recovered_at.is_empty()) {

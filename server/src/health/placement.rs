@@ -199,7 +199,9 @@ mod tests {
             let [a, b, c] = machines;
             let mut nodes = cluster(&[("m", a, ""), ("r", b, "m"), ("x", c, third_master)]);
             nodes.iter_mut().for_each(|node| (node.votes, node.stats) = (true, Some(Default::default())));
-            let all = Vec::from_iter(super::super::safety::problems(&nodes, 0).into_iter().map(|it| it.what));
+            let all = Vec::from_iter(
+                super::super::safety::problems(&nodes, 0).into_iter().map(|problem| problem.what),
+            );
             Vec::from_iter(all.into_iter().filter(|what| what.starts_with("machine")))
         };
         let voters = "machine a has 2 of 3 voters: without it, no node serves";

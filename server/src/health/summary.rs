@@ -48,7 +48,8 @@ pub fn copies(cluster: &ClusterState) -> String {
         count => format!(", and {count} witnesses"),
     };
     let is_local = |node: &Node| {
-        !node.slots.is_empty() && node.stats.as_ref().is_some_and(|it| it.acknowledges_locally == Some(true))
+        !node.slots.is_empty()
+            && node.stats.as_ref().is_some_and(|stats| stats.acknowledges_locally == Some(true))
     };
     let loss =
         if cluster.nodes.iter().any(is_local) { "; write-ack local: a failover may lose writes" } else { "" };

@@ -24,7 +24,7 @@ fn shown_seconds(fields: &Fields, name: &str) -> Option<u64> {
 }
 
 fn is(fields: &Fields, name: &str, value: &str) -> bool {
-    fields.get(name).is_some_and(|it| it == value)
+    fields.get(name).is_some_and(|actual| actual == value)
 }
 
 /// Whether the master reports that its own process, disk or link makes its writes slow.
@@ -66,7 +66,7 @@ pub fn present(own: &Fields) -> Option<String> {
 
 /// For how long each replica and the master's disk have held writes up in all.
 pub fn past(own: &Fields) -> Option<String> {
-    let of = |it: Fields| Some(format!("{} s for {}", shown_seconds(&it, "waited_ms")?, address(&it)?));
+    let of = |wait: Fields| Some(format!("{} s for {}", shown_seconds(&wait, "waited_ms")?, address(&wait)?));
     let disk = shown_seconds(own, "waited_for_disk_ms").map(|seconds| format!("{seconds} s for its disk"));
     let all: Vec<String> = replicas(own).filter_map(of).chain(disk).collect();
     (!all.is_empty()).then(|| all.join(", "))

@@ -157,7 +157,7 @@ pub async fn watch_files(node: Arc<Node>) {
     for second in 1_u64.. {
         platform::sleep_ms(1000).await;
         let store = node.store.clone();
-        let metadata = node.cluster.as_ref().map(|it| it.metadata_log());
+        let metadata = node.cluster.as_ref().map(|cluster| cluster.metadata_log());
         let is_thorough = before.is_some() || second.is_multiple_of(THOROUGH_EVERY);
         let looked = platform::spawn_blocking(move || {
             let found = store.missing_file(metadata.as_deref(), is_thorough)?;

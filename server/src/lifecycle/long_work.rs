@@ -58,8 +58,12 @@ fn announce(node: &Arc<Node>) -> JoinSet<()> {
 
 /// Ends the scripts that could hold up a stop or a change of the master for minutes.
 fn make_way(node: &Node) {
-    for script in
-        node.lua.scripts.running().iter().filter(|it| it.ran_ms().min(it.earned_ms()) >= AWAITED_MS_MAX)
+    for script in node
+        .lua
+        .scripts
+        .running()
+        .iter()
+        .filter(|script| script.ran_ms().min(script.earned_ms()) >= AWAITED_MS_MAX)
     {
         if !node.store.slots().are_open_to_commands() {
             // It runs on the next master.

@@ -175,7 +175,7 @@ impl Endpoints {
                         .view()
                         .shards
                         .iter()
-                        .all(|it| it.id != node.store.shard_id() || it.slots.is_empty())
+                        .all(|shard| shard.id != node.store.shard_id() || shard.slots.is_empty())
                 });
                 (has_no_slots || node.store.slots().refuses_writes())
                     .then_some(

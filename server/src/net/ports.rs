@@ -110,8 +110,9 @@ pub fn check_places(config: &Config) -> Result<(), String> {
                 other == ip
                     || other.is_ipv4() == ip.is_ipv4() && (other.is_unspecified() || ip.is_unspecified())
             };
-            let other =
-                taken.iter().find(|it| it.1 == *port && overlaps(it.2) && (it.0 != *name || !is_optional));
+            let other = taken.iter().find(|(other_name, other_port, other_ip)| {
+                other_port == port && overlaps(*other_ip) && (other_name != name || !is_optional)
+            });
             if let Some((other, ..)) = other {
                 return Err(format!("{other} and {name} would both listen on {host}:{port}"));
             }

@@ -115,7 +115,7 @@ impl Tls {
         self.bus.replace(has_authority.then(|| settings.build_for_bus(files)).transpose()?);
         self.current.store(Some(for_clients));
         let first = certificates_in(&files.certificate).into_iter().next();
-        Ok(first.and_then(|it| certificate::end_s(&it)).unwrap_or(0))
+        Ok(first.and_then(|first| certificate::end_s(&first)).unwrap_or(0))
     }
 
     /// The configuration for a connection that begins now, on a port that speaks TLS.

@@ -35,7 +35,7 @@ impl Relatives {
     /// Closes or opens this node to writes, as the registry says.
     pub fn follow(&self, registry: &Registry) {
         self.change(|state| {
-            state.successors[0] = registry.fenced_by().map(|it| it.address.clone());
+            state.successors[0] = registry.fenced_by().map(|successor| successor.address.clone());
             state.source = registry.pair_role.is_closed.then(|| registry.pair_role.peer_name.clone());
         });
     }

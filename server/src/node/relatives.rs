@@ -39,7 +39,7 @@ const SEARCH_MS: u64 = 600_000;
 
 /// What another cluster is to this one, as INFO names it; `None` for a stranger, and for this cluster itself.
 fn relation(own: &Introduction, other: &Introduction) -> Option<&'static str> {
-    let descends = |one: &Introduction, from| one.ancestors.iter().any(|it| it.cluster == from);
+    let descends = |one: &Introduction, from| one.ancestors.iter().any(|ancestor| ancestor.cluster == from);
     // The founder's directory from before the others joined.
     let is_founder =
         |one: &Introduction, of: &Introduction| one.is_alone && !of.is_alone && one.version < of.version;
@@ -51,7 +51,7 @@ fn relation(own: &Introduction, other: &Introduction) -> Option<&'static str> {
     } else if descends(own, other.cluster) {
         Some(if other.is_fenced { "fenced" } else { "original" })
     } else {
-        own.ancestors.iter().any(|it| descends(other, it.cluster)).then_some("fork")
+        own.ancestors.iter().any(|ancestor| descends(other, ancestor.cluster)).then_some("fork")
     }
 }
 
@@ -62,9 +62,10 @@ fn successor(
     member: NodeId,
     is_alive: impl Fn(&NodeId) -> bool,
 ) -> Option<Successor> {
-    let survivors = other.ancestors.iter().find(|it| it.cluster == registry.cluster)?.survivors.clone();
+    let survivors =
+        other.ancestors.iter().find(|ancestor| ancestor.cluster == registry.cluster)?.survivors.clone();
     let is_overruled =
-        registry.successor.as_ref().is_some_and(|it| it.cluster == other.cluster && it.is_overruled);
+        registry.successor.as_ref().is_some_and(|known| known.cluster == other.cluster && known.is_overruled);
     (survivors.contains(&member) && !survivors.iter().any(is_alive) && !is_overruled).then(|| Successor {
         cluster: other.cluster,
         survivors,
@@ -74,15 +75,16 @@ fn successor(
 }
 
 fn is_alive(view: &View, member: &NodeId) -> bool {
-    view.node(*member)
-        .is_some_and(|it| it.myself || it.liveness.health == Health::Fine && it.liveness.pong_received_ms > 0)
+    view.node(*member).is_some_and(|member| {
+        member.myself || member.liveness.health == Health::Fine && member.liveness.pong_received_ms > 0
+    })
 }
 
 /// Exchanges introductions. Returns the other node's if it is of a related cluster.
 pub async fn meet(node: &Node, mut connection: BusConnection) -> Option<Introduction> {
     let view = node.cluster.as_ref()?.view();
     let config = node.config.snapshot().clone();
-    let registry = Some(&view.registry).filter(|it| it.is_founded())?;
+    let registry = Some(&view.registry).filter(|registry| registry.is_founded())?;
     let own = Introduction {
         cluster: registry.cluster,
         address: match view.routes.why_not_serving() {
@@ -103,7 +105,7 @@ pub async fn meet(node: &Node, mut connection: BusConnection) -> Option<Introduc
     let met = &mut node.relatives.state.lock().met;
     let before = met.remove(&other.address);
     let relation = relation(&own, &other)?;
-    if before.is_none_or(|it| it.0 != relation) {
+    if before.is_none_or(|(known, _)| known != relation) {
         tracing::warn!(
             address = other.address,
             relation,
@@ -125,16 +127,21 @@ fn addresses(
     let me = view.routes.me;
     let mut all = BTreeMap::from_iter(known.iter().map(|address| (*address, None)));
     let votes = registry.voters.contains(&me);
-    let lost =
-        registry.ancestors.last().into_iter().flat_map(|it| &it.lost).filter(|_| votes && ran_ms < SEARCH_MS);
+    let lost = registry
+        .ancestors
+        .last()
+        .into_iter()
+        .flat_map(|ancestor| &ancestor.lost)
+        .filter(|_| votes && ran_ms < SEARCH_MS);
     let is_taken = |(ip, port): &&(String, u16)| {
-        registry.nodes.values().any(|it| it.address.ip == *ip && it.address.bus_port == *port)
+        registry.nodes.values().any(|record| record.address.ip == *ip && record.address.bus_port == *port)
     };
-    let lost = lost.filter(|it| !is_taken(it));
+    let lost = lost.filter(|address| !is_taken(address));
     all.extend(lost.filter_map(|(ip, port)| Some((SocketAddr::new(ip.parse().ok()?, *port), None))));
     let is_early = ran_ms < EARLY_MS && (votes || registry.serves_slots(me));
-    let silent = view.nodes.iter().filter(|it| is_early || votes && it.liveness.health != Health::Fine);
-    let silent = silent.map(|it| it.record.id).filter(|id| !is_alive(&view, id));
+    let silent =
+        view.nodes.iter().filter(|member| is_early || votes && member.liveness.health != Health::Fine);
+    let silent = silent.map(|member| member.record.id).filter(|id| !is_alive(&view, id));
     all.extend(silent.filter_map(|id| Some((cluster.bus_of(id)?, Some(id)))));
     all.into_iter().collect()
 }
@@ -144,7 +151,7 @@ async fn ask(node: Arc<Node>, address: SocketAddr, member: Option<NodeId>) -> Op
     let cluster = node.cluster.as_ref()?;
     let other = meet(&node, cluster.dial_relative(address).await?).await?;
     let view = cluster.view();
-    let to = member.and_then(|it| successor(&view.registry, &other, it, |id| is_alive(&view, id)));
+    let to = member.and_then(|member| successor(&view.registry, &other, member, |id| is_alive(&view, id)));
     if to.is_some() && view.registry.fenced_by().is_none() {
         // At once, because the metadata group may still be electing its leader.
         node.relatives.change(|state| state.successors[1] = Some(other.address));
@@ -204,7 +211,7 @@ mod tests {
     /// The last of these clusters, each of which was recovered from the one before by the nodes 1 and 2.
     fn of(line: &[u8]) -> Introduction {
         let (survivors, ids) =
-            ([NodeId([1; 20]), NodeId([2; 20])], line.iter().map(|it| ClusterId([*it; 20])));
+            ([NodeId([1; 20]), NodeId([2; 20])], line.iter().map(|byte| ClusterId([*byte; 20])));
         let mut ancestors = Vec::from_iter(ids.map(|cluster| Ancestor {
             cluster,
             survivors: survivors.into(),

@@ -244,7 +244,12 @@ impl Arrivals {
     /// How many subscribers have arrived, and how many the predecessor has announced, if it has.
     pub fn subscribers(&self) -> (u64, Option<u64>) {
         let Awaited { epoch, announced, subscribers } = *self.awaited.lock();
-        (subscribers, announced.filter(|it| Some(Epoch(it.epoch)) == epoch).map(|it| it.subscribers))
+        (
+            subscribers,
+            announced
+                .filter(|announcement| Some(Epoch(announcement.epoch)) == epoch)
+                .map(|announcement| announcement.subscribers),
+        )
     }
 
     /// Lets sessions run in `epoch`. From now on, subscribers that arrive from earlier epochs are too late.

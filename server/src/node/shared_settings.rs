@@ -224,8 +224,10 @@ impl Node {
         let mut stored = self.stored_settings();
         let mut edit = Edit::new();
         for (name, value) in values {
-            let configured = self.config.configured_value(name).filter(|it| *it != value);
-            edit.extend(configured.as_ref().and_then(|it| with_mark(&stored, OVERRIDDEN, name, it)));
+            let configured = self.config.configured_value(name).filter(|configured| *configured != value);
+            edit.extend(
+                configured.as_ref().and_then(|configured| with_mark(&stored, OVERRIDDEN, name, configured)),
+            );
             for earlier in configured.iter().chain([&value]).filter(|_| OF_CLUSTER.contains(&name)) {
                 let Some((key, Some(marks))) = with_mark(&stored, EARLIER, name, earlier) else { continue };
                 Arc::make_mut(&mut stored).insert(key.clone(), marks.clone());
@@ -262,7 +264,8 @@ impl Node {
         if stored == state.applied {
             return;
         }
-        for &Directive { name, .. } in storable().filter(|it| !state.storing.contains(&it.name)) {
+        for &Directive { name, .. } in storable().filter(|directive| !state.storing.contains(&directive.name))
+        {
             if stored.get(name) != state.applied.get(name)
                 && let Some(value) = stored.get(name).cloned().or_else(|| self.config.value_at_start(name))
                 && !self.set_setting(name, &value)
@@ -319,7 +322,7 @@ impl Node {
             } else if stored.get(name) == Some(&own) && !marks(&stored, OVERRIDDEN, name).is_empty() {
                 // The files have caught up. Going back to their old value is an edit, too.
                 edit.insert(format!("{OVERRIDDEN} {name}"), None);
-            } else if let Some(stored) = stored.get(name).filter(|it| **it != own) {
+            } else if let Some(stored) = stored.get(name).filter(|stored| **stored != own) {
                 tracing::warn!(
                     name,
                     configured = own,
@@ -332,8 +335,10 @@ impl Node {
             store(self, edit).await?;
         }
         let stored = self.stored_settings();
-        let edited =
-            storable().map(|it| it.name).filter(|name| self.is_edited_in_vain(&stored, name)).collect();
+        let edited = storable()
+            .map(|directive| directive.name)
+            .filter(|name| self.is_edited_in_vain(&stored, name))
+            .collect();
         self.shared_settings.lock().edited = edited;
         Ok(())
     }

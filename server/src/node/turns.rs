@@ -67,7 +67,8 @@ impl Turns {
     pub fn outdate(&self) -> Vec<(Arc<TurnState>, u64)> {
         fence(SeqCst);
         let mark = |state: &Arc<TurnState>| {
-            let before = state.0.fetch_update(SeqCst, SeqCst, |it| (it & RUNS != 0).then_some(it | OUTDATED));
+            let before =
+                state.0.fetch_update(SeqCst, SeqCst, |flags| (flags & RUNS != 0).then_some(flags | OUTDATED));
             Some((state.clone(), before.ok()? | OUTDATED))
         };
         self.0.lock().iter().filter_map(mark).collect()

@@ -67,7 +67,7 @@ async fn check_members(cluster: &Handle, level: FormatLevel) -> Result<(), Strin
 fn has_notes(node: &Node) -> bool {
     node.cluster.as_ref().map_or(!node.is_replica(), |cluster| {
         let shard = node.store.shard_id();
-        node.store.is_complete() && cluster.view().shards.iter().any(|it| it.id == shard)
+        node.store.is_complete() && cluster.view().shards.iter().any(|listed| listed.id == shard)
     })
 }
 
@@ -97,7 +97,8 @@ fn standby_is_not_ready(id: &str, known_by: &str) -> String {
 
 async fn use_level(node: &Node, level: FormatLevel) -> Result<(), String> {
     let store = node.store.clone();
-    let done = platform::spawn_blocking(move || store.use_format_level(level).map_err(|it| it.to_string()));
+    let done =
+        platform::spawn_blocking(move || store.use_format_level(level).map_err(|error| error.to_string()));
     done.await.map_err(|error| error.to_string())??;
     tracing::info!(%level, "switched this node to another format level");
     Ok(())

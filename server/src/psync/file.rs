@@ -119,7 +119,7 @@ pub fn make_file(
                 let ends =
                     (!returning.is_empty()).then(|| returning.remove(&(database, key.to_vec()))).flatten();
                 let parts = |each: &mut dyn FnMut(ValueRef<'_>) -> io::Result<()>| {
-                    let mut rest = ends.iter().flat_map(|it| &it.ends).map(ValueRef::List);
+                    let mut rest = ends.iter().flat_map(|list| &list.ends).map(ValueRef::List);
                     let mut is_list = false;
                     value.for_each_part(|part| {
                         if matches!(part, ValueRef::List(_)) && !std::mem::replace(&mut is_list, true) {

@@ -364,8 +364,9 @@ impl Case {
 
     /// Fails if the cost grows too fast.
     fn check(self, [small, large]: &mut [Bench; 2]) -> Result<(), String> {
-        let declared =
-            |what: &str| self.spec.documentation.grows_with.iter().filter(|it| **it == what).count();
+        let declared = |what: &str| {
+            self.spec.documentation.grows_with.iter().filter(|dimension| **dimension == what).count()
+        };
         let (size, power) = match self.dimension {
             Dimension::Value if declared("value") > 1 => (20, declared("value")),
             Dimension::Value => (600, declared("value")),

@@ -124,7 +124,9 @@ pub fn bitop(context: &mut DataContext<'_, '_>) -> CommandResult {
     let piece_bytes =
         if length > WHOLE_BYTES_MAX { PIECE_BYTES.max(destination.len()) } else { WHOLE_BYTES_MAX };
     let piece_at = |start: usize| {
-        let parts = sources.iter().map(|it| &it[start.min(it.len())..(start + piece_bytes).min(it.len())]);
+        let parts = sources
+            .iter()
+            .map(|source| &source[start.min(source.len())..(start + piece_bytes).min(source.len())]);
         (start as u64, result(operation, &parts.collect::<Vec<_>>()))
     };
     let pieces: Vec<_> = (0..length).step_by(piece_bytes).map(piece_at).collect();

@@ -63,9 +63,9 @@ fn search(context: &mut DataContext<'_, '_>, variant: SearchVariant) -> CommandR
     let score = |found: &Found<'_>| if with_distances { found.distance_m / unit_m } else { found.score };
     // A stored result needs an order only to find the nearest members.
     let result = if query.count.is_some_and(|count| !query.any && count < set.map_or(0, SortedSet::len)) {
-        gather(data, select(data, found, &query)?.iter().map(|it| (score(it), it.member)))?
+        gather(data, select(data, found, &query)?.iter().map(|hit| (score(hit), hit.member)))?
     } else {
-        gather(data, found.map(|it| (score(&it), it.member)))?
+        gather(data, found.map(|hit| (score(&hit), hit.member)))?
     };
     reply.count(result.store(data, key)?);
     Ok(())

@@ -75,8 +75,8 @@ impl<'t> Changes<'t> {
         let is_apart =
             |other| self.edits.iter().all(|(own, _)| !is_within(own, other) && !is_within(other, own));
         !self.is_empty()
-            && self.text_bytes + earlier.clone().map(|it| it.added_bytes).sum::<usize>() <= BYTES_MAX
-            && earlier.flat_map(|it| &it.edits).map(|(place, _)| place).all(is_apart)
+            && self.text_bytes + earlier.clone().map(|change| change.added_bytes).sum::<usize>() <= BYTES_MAX
+            && earlier.flat_map(|change| &change.edits).map(|(place, _)| place).all(is_apart)
     }
 
     /// Makes the changes in a copy of the document.
@@ -146,7 +146,7 @@ pub(super) fn change_each<'a, 't, R>(
     let mut edits = Vec::new();
     if found.len() > 1 {
         budget_for(root)
-            .spend_on(&Vec::from_iter(found.iter().map(|it| it.value)))
+            .spend_on(&Vec::from_iter(found.iter().map(|hit| hit.value)))
             .map_err(CommandError::err)?;
     }
     for found in found {

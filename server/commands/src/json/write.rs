@@ -153,7 +153,8 @@ fn without_nulls(patch: JsonRef<'_>) -> Cow<'static, Text> {
             return patch.write(&mut |piece| out.push_str(piece));
         }
         out.push('{');
-        for (number, (step, value)) in patch.items().filter(|(_, it)| it.kind() != Kind::Null).enumerate() {
+        for (number, (step, value)) in patch.items().filter(|(_, item)| item.kind() != Kind::Null).enumerate()
+        {
             let Step::Name(name) = step else { unreachable!("it is an object") };
             out.extend([if number > 0 { "," } else { "" }, name, ":"]);
             write(value, out);
@@ -262,7 +263,7 @@ pub fn del(context: &mut DataContext<'_, '_>) -> CommandResult {
             let rest = Text::parse_stored(rest.as_bytes()).expect("it is a part of a document");
             changes.add(steps, Some(container), Edit::Put(Cow::Owned(rest)))?;
         }
-        None => found.iter().try_for_each(|it| changes.add(&it.steps, Some(it.value), Edit::Remove))?,
+        None => found.iter().try_for_each(|hit| changes.add(&hit.steps, Some(hit.value), Edit::Remove))?,
     }
     changes.check_and_make(data, key)
 }
@@ -291,9 +292,9 @@ fn write_without(value: JsonRef<'_>, removed: &[Match<'_>], depth: usize, out: &
     out.push(open);
     let start = out.len();
     for (step, item) in value.items() {
-        let within = &removed[removed.partition_point(|it| it.steps[depth] > step)..];
-        let within = &within[..within.partition_point(|it| it.steps[depth] == step)];
-        if within.first().is_none_or(|it| it.steps.len() > depth + 1) {
+        let within = &removed[removed.partition_point(|removal| removal.steps[depth] > step)..];
+        let within = &within[..within.partition_point(|removal| removal.steps[depth] == step)];
+        if within.first().is_none_or(|removal| removal.steps.len() > depth + 1) {
             out.extend((out.len() > start).then_some(','));
             if let Step::Name(name) = step {
                 out.extend([name, ":"]);

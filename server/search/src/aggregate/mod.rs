@@ -161,7 +161,7 @@ pub fn cursor(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
         .read()
         .entries
         .get(&schema.name)
-        .is_some_and(|it| Arc::ptr_eq(&it.schema, &schema))
+        .is_some_and(|entry| Arc::ptr_eq(&entry.schema, &schema))
     {
         return Err(not_found());
     }

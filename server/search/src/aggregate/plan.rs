@@ -214,10 +214,13 @@ impl<'a> Plan<'a> {
                 }
                 return Ok(());
             }
-            Given::Apply(text, name) => {
-                Step::Apply(Expression::parse(text, settings, &mut |it| self.input(it))?, self.column(name)?)
+            Given::Apply(text, name) => Step::Apply(
+                Expression::parse(text, settings, &mut |field| self.input(field))?,
+                self.column(name)?,
+            ),
+            Given::Filter(text) => {
+                Step::Filter(Expression::parse(text, settings, &mut |field| self.input(field))?)
             }
-            Given::Filter(text) => Step::Filter(Expression::parse(text, settings, &mut |it| self.input(it))?),
             Given::Limit(skipped, kept) => Step::Limit(skipped, kept),
             Given::Sort(mut list, most) => {
                 let mut columns = Vec::new();

@@ -69,7 +69,7 @@ impl Step {
     pub fn run(&self, mut rows: Vec<Row>, width: usize, work: &Work<'_>) -> CommandResult<Vec<Row>> {
         let compared: Vec<usize> = match self {
             Self::Group(columns, reducers) => {
-                columns.iter().copied().chain(reducers.iter().map(|it| it.column())).collect()
+                columns.iter().copied().chain(reducers.iter().map(|reducer| reducer.column())).collect()
             }
             Self::Sort(columns) => columns.iter().map(|(column, _)| *column).collect(),
             Self::Apply(..) | Self::Filter(_) | Self::Limit(..) => Vec::new(),

@@ -164,7 +164,7 @@ impl Finder<'_> {
                 [terms, stems]
                     .iter()
                     .filter(|_| has_stems)
-                    .for_each(|it| it.find(stem.as_bytes(), found, work));
+                    .for_each(|postings| postings.find(stem.as_bytes(), found, work));
             }),
             Words::Phrase(phrase) => {
                 let with_each = phrase.iter().take_while(|_| work.spend(1)).map(|word| {

@@ -91,11 +91,14 @@ impl Index {
         if new.is_none() && numbers.remove(key).is_some() && numbers.len() < numbers.capacity() / 8 {
             numbers.shrink_to_fit();
         }
-        self.watches.get_mut().retain(|watch| watch.upgrade().map(|it| it.lock().insert(number)).is_some());
+        self.watches
+            .get_mut()
+            .retain(|watch| watch.upgrade().map(|changed| changed.lock().insert(number)).is_some());
         let new = new.map(Arc::new);
         let old = self.table.replace(number, new.clone());
         for (position, (field, postings)) in schema.fields.iter().zip(&mut self.fields).enumerate() {
-            let [old, new] = [&old, &new].map(|it| it.as_ref().map(|document| &document.values[position]));
+            let [old, new] =
+                [&old, &new].map(|version| version.as_ref().map(|document| &document.values[position]));
             if old != new && (!field.has(Flag::NoIndex) || field.has(Flag::IndexMissing)) {
                 old.inspect(|value| postings.change(field, number, value, false));
                 new.inspect(|value| postings.change(field, number, value, true));
@@ -130,7 +133,10 @@ impl Index {
 
     /// Number of different words and tags, and of entries that name a document.
     pub fn terms_and_entries(&self) -> (usize, usize) {
-        (self.fields.iter().map(Postings::terms).sum(), self.fields.iter().map(|it| it.entries).sum())
+        (
+            self.fields.iter().map(Postings::terms).sum(),
+            self.fields.iter().map(|postings| postings.entries).sum(),
+        )
     }
 
     /// About how many bytes of memory the documents take, and the rest.

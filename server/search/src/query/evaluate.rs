@@ -123,9 +123,9 @@ impl Evaluator<'_> {
                 Condition::Range(field, range) => matches!(value(field), Value::Numbers(numbers)
                     if self.work.spend(numbers.len()) && numbers.iter().any(|number| range.contains(number))),
                 Condition::Circle(field, center, radius_m) => matches!(value(field), Value::Places(places)
-                    if self.work.spend(8 * places.len()) && places.iter().any(|it| distance_m(*center, *it) <= *radius_m)),
+                    if self.work.spend(8 * places.len()) && places.iter().any(|place| distance_m(*center, *place) <= *radius_m)),
                 Condition::Near(probe, radius) => {
-                    self.distance(probe, document).is_some_and(|it| it <= *radius)
+                    self.distance(probe, document).is_some_and(|distance| distance <= *radius)
                 }
                 Condition::Missing(field) => *value(field) == Value::Missing,
             }

@@ -35,7 +35,7 @@ impl Evaluator<'_> {
         for is_likely in [true, false] {
             ranked.clone_from(&bounds);
             ranked.retain(|least| {
-                limit.is_none_or(|it| *least < it) == is_likely && may_be_near(&found, *least)
+                limit.is_none_or(|bound| *least < bound) == is_likely && may_be_near(&found, *least)
             });
             for (number, &(least, at)) in ranked.iter().enumerate() {
                 let ahead = |steps: usize| Some(documents[ranked.get(number + steps)?.1]);
@@ -64,7 +64,8 @@ impl Evaluator<'_> {
             if let Value::Vectors(vectors, sketches) = &document.values[probe.field]
                 && self.work.spend(vectors.len() + sketches.len() / 128)
             {
-                let each = sketches.chunks(query.other_bytes()).map(|it| space.least_distance(&query, it));
+                let each =
+                    sketches.chunks(query.other_bytes()).map(|sketch| space.least_distance(&query, sketch));
                 bounds.extend(each.reduce(f64::min).map(|least| (ordered(least), at)));
             }
         }

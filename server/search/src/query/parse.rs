@@ -307,7 +307,7 @@ impl<'a> Parser<'_, 'a> {
             return self.phrase(phrase);
         }
         if self.tokens.0.starts_with(b"*")
-            && !self.tokens.0.get(1).is_some_and(|it| is_in_word(*it) || b"\\$".contains(it))
+            && !self.tokens.0.get(1).is_some_and(|byte| is_in_word(*byte) || b"\\$".contains(byte))
         {
             return self.expect("*").map(|()| Some(Condition::EVERYTHING));
         }
@@ -497,8 +497,9 @@ impl<'a> Parser<'_, 'a> {
             ">" => (Excluded(number), Unbounded),
             _ => (Included(number), Included(number)),
         };
-        let condition =
-            self.of_kind(field, "NUMERIC")?.map_or(Condition::NOTHING, |it| Condition::Range(it, range));
+        let condition = self
+            .of_kind(field, "NUMERIC")?
+            .map_or(Condition::NOTHING, |position| Condition::Range(position, range));
         Ok(Some(if sign == "!=" { Condition::Not(condition.into()) } else { condition }))
     }
 

@@ -130,7 +130,7 @@ fn identity(node: &Node) -> State {
     let view = cluster.view();
     let cluster = Id(view.registry.cluster.0);
     let shards = view.shards.iter().map(|shard| Id(shard.id.0));
-    let ancestors = node.ancestors().iter().map(|it| Id(it.0)).collect();
+    let ancestors = node.ancestors().iter().map(|ancestor| Id(ancestor.0)).collect();
     State {
         cluster,
         registry_version: view.registry.version,

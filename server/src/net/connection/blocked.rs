@@ -87,8 +87,10 @@ impl Connection {
         let gets_time = channel.only_lags();
         let info = self.session.info.clone();
         self.submit();
-        self.wait_while(|it| it.has_pops() && !it.awaits_member && !info.service.session_epoch.is_recalled())
-            .await?;
+        self.wait_while(|connection| {
+            connection.has_pops() && !connection.awaits_member && !info.service.session_epoch.is_recalled()
+        })
+        .await?;
         let is_held = |output: &Output| output.awaits_member && !info.service.session_epoch.is_recalled();
         let mut wait_ms = gets_time.then(|| self.worker.node.config.snapshot().slow_replica_wait);
         loop {

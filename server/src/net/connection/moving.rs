@@ -36,7 +36,7 @@ impl Connection {
         let session = &mut self.session;
         match start {
             Start::New(names) => {
-                names.iter().for_each(|it| permission::log_in_by_certificate(node, session, it))
+                names.iter().for_each(|name| permission::log_in_by_certificate(node, session, name))
             }
             Start::Moved(moved) => resume(node, session, *moved).await.map_err(|why| {
                 tracing::debug!(
@@ -123,7 +123,10 @@ fn save(session: &Session) -> MovedSession {
         database: session.database().0,
         name: info.name.get().to_vec().into(),
         library: (library.0.into(), library.1.into()),
-        reply_mode: (0..).zip(REPLY_MODES).find(|(_, it)| *it == session.reply_mode).map_or(0, |it| it.0),
+        reply_mode: (0..)
+            .zip(REPLY_MODES)
+            .find(|(_, mode)| *mode == session.reply_mode)
+            .map_or(0, |(number, _)| number),
         no_touch: session.no_touch,
         no_evict: info.options.no_evict.load(Relaxed),
         transaction: session.transaction.as_ref().map(|transaction| MovedTransaction {
@@ -186,7 +189,7 @@ async fn resume(node: &Node, session: &mut Session, moved: MovedSession) -> Resu
     }
     // The keys that a client has read do not move.
     if let Some(tracker) =
-        node.tracking.of(info.id).filter(|it| is_late || it.mode != TrackingMode::Broadcast)
+        node.tracking.of(info.id).filter(|tracker| is_late || tracker.mode != TrackingMode::Broadcast)
     {
         node.tracking.invalidate_all(&tracker);
     }

@@ -318,7 +318,7 @@ impl Client {
         self.is_reader |= name == Some(for_readers.name.as_bytes());
         let named = [&*topology, &for_readers]
             .into_iter()
-            .find(|it| name.is_none_or(|name| name == it.name.as_bytes()));
+            .find(|topology| name.is_none_or(|name| name == topology.name.as_bytes()));
         match (&*subcommand, named.and_then(|named| self.replies(named))) {
             (b"get-master-addr-by-name", Some(replies)) => replies.address(reply),
             (b"get-master-addr-by-name", None) => reply.null_array(),
@@ -348,7 +348,8 @@ impl Client {
     /// the topology is still the old one.
     fn names_itself_without_lease(&self) -> bool {
         let (topology, me) = (self.topology.borrow(), self.node.store.node_id());
-        topology.master.as_ref().is_some_and(|it| it.id == me && !it.is_down) && !self.cluster.has_lease()
+        topology.master.as_ref().is_some_and(|master| master.id == me && !master.is_down)
+            && !self.cluster.has_lease()
     }
 
     /// SENTINEL FAILOVER needs permission to run FAILOVER, whatever `sentinel-auth` says.
@@ -375,7 +376,8 @@ impl Client {
         outcome.map_err(|error| CommandError::text(error.for_sentinel()))?;
         // Wait for the new topology, so that the client's next query finds the new master.
         let epoch = route_of_set(&self.cluster.view().routes).map_or(0, |route| route.epoch.0);
-        platform::within_ms(ELECTION_WAIT_MS, self.topology.wait_for(|it| it.epoch >= epoch)).await;
+        platform::within_ms(ELECTION_WAIT_MS, self.topology.wait_for(|topology| topology.epoch >= epoch))
+            .await;
         Ok(())
     }
 
@@ -445,7 +447,9 @@ impl Client {
             if self.subscriptions.of(Channel).contains(channel) {
                 push(&[b"message", channel, text]);
             }
-            for pattern in self.subscriptions.of(Pattern).iter().filter(|it| glob::matches(it, channel)) {
+            for pattern in
+                self.subscriptions.of(Pattern).iter().filter(|pattern| glob::matches(pattern, channel))
+            {
                 push(&[b"pmessage", pattern, channel, text]);
             }
         }

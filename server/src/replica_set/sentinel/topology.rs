@@ -123,7 +123,11 @@ impl Topology {
 
     /// The replica set under its second name, for clients that want to read from a replica itself.
     pub fn for_readers(&self) -> Self {
-        let replicas = self.replicas.iter().map(|it| Instance { port: it.own_port, ..it.clone() }).collect();
+        let replicas = self
+            .replicas
+            .iter()
+            .map(|replica| Instance { port: replica.own_port, ..replica.clone() })
+            .collect();
         Self { name: format!("{}-replicas", self.name), replicas, ..self.clone() }
     }
 
@@ -135,7 +139,7 @@ impl Topology {
     /// Whether the topology is in transition, so that a query should wait for a better answer.
     pub fn is_changing(&self) -> bool {
         self.standing == Standing::Behind
-            || self.standing == Standing::Current && self.master.as_ref().is_some_and(|it| it.is_down)
+            || self.standing == Standing::Current && self.master.as_ref().is_some_and(|master| master.is_down)
     }
 
     /// The events for a subscriber that last saw `before`.
@@ -143,8 +147,8 @@ impl Topology {
         let name = &self.name;
         let mut events = Vec::new();
         let Some(master) = &self.master else { return events };
-        let address = |it: &Instance| format!("{} {}", it.host, it.port);
-        let health = |it: &Instance| if it.is_down { "+sdown" } else { "-sdown" };
+        let address = |instance: &Instance| format!("{} {}", instance.host, instance.port);
+        let health = |instance: &Instance| if instance.is_down { "+sdown" } else { "-sdown" };
         let of_master = format!("{name} {}", address(master));
         let old_master = before.master.as_ref().unwrap_or(master);
         let has_switched = address(old_master) != address(master);

@@ -150,7 +150,9 @@ impl Link {
                 };
                 let handled = match message.kind {
                     Kind::Data
-                        if self.channel_of(message).is_none_or(|it| it.on_data(message.body, &frame)) =>
+                        if self
+                            .channel_of(message)
+                            .is_none_or(|channel| channel.on_data(message.body, &frame)) =>
                     {
                         Ok(())
                     }

@@ -83,7 +83,7 @@ impl Links {
         let mut service_route = self.node.service.service_route.subscribe();
         while service_route.changed().await.is_ok() {
             let successor = service_route.borrow_and_update().successor;
-            successor.filter(|it| *it != self.node.store.node_id()).map(|member| self.dialed(member));
+            successor.filter(|member| *member != self.node.store.node_id()).map(|member| self.dialed(member));
         }
     }
 
