@@ -6,6 +6,9 @@ use std::collections::BTreeMap;
 use crate::command_table::{CommandId, CommandSpec, Flag};
 use crate::help::syntax;
 
+/// The heading of the table of differences on the compatibility page.
+const DIFFERENCES_HEADING: &str = "## What differs from Redis";
+
 const HEAD: &str = "# Commands
 
 All commands, by group. Each has its syntax, what it does, and the categories that [permit](users.md) it. Most commands
@@ -15,7 +18,7 @@ rows of [the differences](../status.md#what-differs-from-redis). This page is ge
 
 /// The rows of the table of differences, each with its first cell.
 fn differences(status: &str) -> Vec<(&str, &str)> {
-    let lines = status.lines().skip_while(|line| *line != "## What differs from Redis");
+    let lines = status.lines().skip_while(|line| *line != DIFFERENCES_HEADING);
     let rows = lines.skip_while(|line| !line.starts_with("|-")).skip(1).take_while(|line| !line.is_empty());
     rows.filter_map(|row| {
         Some((row.trim_start_matches(['|', ' ', '[']).split(['|', ']']).next()?.trim(), row))
