@@ -7,6 +7,7 @@ use holdfast_ids::DatabaseId;
 use holdfast_protocol::command_table::errors::{CommandError, RunAgain};
 use holdfast_storage::platform::sabotage::{self, Switch};
 
+use crate::cursors::Origin;
 use crate::definitions::FIRST_SLOT;
 use crate::indexes::{Entry, Indexes, Stage, State};
 use crate::options::{refused_in_known_words, shown};
@@ -31,8 +32,8 @@ pub struct SearchContext<'a, 'c, 's> {
     pub room_bytes: u64,
     /// Bytes of memory that a new index or cursor may take.
     pub free_bytes: u64,
-    /// Within a transaction or script: the client's id, and the time in ns. See [`Indexes::drop_cursors_of`].
-    pub origin: Option<(u64, u64)>,
+    /// Set within a transaction or script. See [`Indexes::drop_cursors_of`].
+    pub origin: Option<Origin>,
     /// When a search gives up.
     pub limit: Limit<'a>,
     /// Checks that the client may read all keys with a prefix, and also write them if the flag is set.

@@ -33,10 +33,19 @@ pub(crate) struct Rows {
     pub shows_missing: bool,
 }
 
+/// Which client's transaction or script has run a search, and when.
+#[derive(Clone, Copy)]
+pub struct Origin {
+    /// The client's id.
+    pub client: u64,
+    /// When the search ran (monotonic clock).
+    pub at_ns: u64,
+}
+
 pub(crate) struct Cursor {
     pub schema: Arc<Schema>,
     /// See [`SearchContext::origin`](crate::SearchContext::origin).
-    pub origin: Option<(u64, u64)>,
+    pub origin: Option<Origin>,
     pub rows: Rows,
     /// Rows in one reply.
     pub count: usize,

@@ -190,7 +190,7 @@ impl Indexes {
     /// Frees the cursors of a request that is going to be run again. Its client never learns their numbers.
     pub fn drop_cursors_of(&self, client: u64, since_ns: u64) {
         self.drop_cursors(|cursor, _| {
-            cursor.origin.is_some_and(|(own, at_ns)| own == client && at_ns >= since_ns)
+            cursor.origin.is_some_and(|origin| origin.client == client && origin.at_ns >= since_ns)
         });
     }
 

@@ -47,6 +47,7 @@ mod info;
 pub use administration::{aliasadd, aliasdel, aliasupdate, create, dropindex};
 pub use aggregate::{aggregate, check_aggregation, cursor};
 pub use context::{SearchContext, SearchHandler};
+pub use cursors::Origin;
 pub use indexes::{IndexStatus, Indexes};
 pub use info::{info, list};
 pub use query::Limit;

@@ -20,10 +20,15 @@ use crate::property::{PROPERTIES_MAX, Property};
 use crate::query::{Query, Settings};
 use crate::schema::Schema;
 
+/// The SORTBY option.
+struct SortBy {
+    property: Property,
+    is_descending: bool,
+}
+
 struct Request<'a> {
     query: Query,
-    /// With whether the greatest comes first.
-    order: Option<(Property, bool)>,
+    order: Option<SortBy>,
     page: Range<usize>,
     has_scores: bool,
     has_contents: bool,
@@ -92,9 +97,12 @@ impl<'a> Request<'a> {
             Some((name, is_descending)) => {
                 let unknown =
                     || CommandError::err(format_args!("Property `{}` not loaded nor in schema", shown(name)));
-                Some((Property::indexed(name, schema, &query)?.ok_or_else(unknown)?, is_descending))
+                let property = Property::indexed(name, schema, &query)?.ok_or_else(unknown)?;
+                Some(SortBy { property, is_descending })
             }
-            None if query.nearest.is_none() && query.condition.has_text() => Some((Property::Score, true)),
+            None if query.nearest.is_none() && query.condition.has_text() => {
+                Some(SortBy { property: Property::Score, is_descending: true })
+            }
             None => None,
         };
         let is_whole = returned.is_none();
@@ -145,7 +153,7 @@ impl<'a> Request<'a> {
         }
         let work = moment.evaluator.work;
         work.afford(self.page.len().min(total), KEY_STEPS)?;
-        let Some((property, is_descending)) = &self.order else {
+        let Some(SortBy { property, is_descending }) = &self.order else {
             return Ok((total, matches.take(self.page.end).skip(self.page.start).collect()));
         };
         work.afford(total, if property.needs_key() { KEY_STEPS } else { DOCUMENT_STEPS })?;

@@ -46,10 +46,19 @@ struct QueueEntry {
     ready_at_ms: Option<u64>,
     /// When it was queued, monotonic clock.
     began_ns: u64,
-    /// Between `serve` and `finish`: its reply, and how many nanoseconds it took to serve it.
-    taken: Mutex<(Vec<u8>, u64)>,
+    /// Passes the result of `serve` to `finish`.
+    taken: Mutex<Taken>,
     /// Receives the popped elements, unless the client's pop is final.
     popped: Option<Popped>,
+}
+
+/// The result of serving a blocked client.
+#[derive(Default)]
+struct Taken {
+    /// The encoded reply.
+    bytes: Vec<u8>,
+    /// How long it took to serve the client.
+    nanoseconds: u64,
 }
 
 impl QueueEntry {
@@ -142,12 +151,12 @@ impl QueuedClient for QueueEntry {
                 reply.error(&error);
             }
         }
-        *self.taken.lock() = (bytes, platform::monotonic_ns().saturating_sub(began_ns));
+        *self.taken.lock() = Taken { bytes, nanoseconds: platform::monotonic_ns().saturating_sub(began_ns) };
         Serving::Taken
     }
 
     fn finish(&self, committed: &Result<Lsn, AppendError>, era: u64) {
-        let (mut bytes, nanoseconds) = std::mem::take(&mut *self.taken.lock());
+        let Taken { mut bytes, nanoseconds } = std::mem::take(&mut *self.taken.lock());
         // Record the cost before answering, so that the command is in the slow log by the time the client has
         // its reply.
         let args = self.args();

@@ -19,10 +19,18 @@ pub enum PauseMode {
     All,
 }
 
+/// What CLIENT PAUSE has asked for.
+#[derive(Clone, Copy, Debug)]
+struct ClientPause {
+    mode: PauseMode,
+    /// When the pause ends (wall clock).
+    until_ms: u64,
+}
+
 #[derive(Default)]
 struct Active {
-    /// The mode of CLIENT PAUSE, and its end time (wall clock, ms).
-    client: Option<(PauseMode, u64)>,
+    /// The pause that CLIENT PAUSE has begun.
+    client: Option<ClientPause>,
     /// A handover holds writes until this time (wall clock, ms).
     handover: Option<u64>,
 }
@@ -41,8 +49,8 @@ impl Pause {
     pub fn pause_clients(&self, mode: PauseMode, until_ms: u64) {
         let mut active = self.active.lock();
         active.client = Some(match active.client {
-            Some((known, until)) => (known.max(mode), until.max(until_ms)),
-            None => (mode, until_ms),
+            Some(known) => ClientPause { mode: known.mode.max(mode), until_ms: known.until_ms.max(until_ms) },
+            None => ClientPause { mode, until_ms },
         });
         self.any.store(true, std::sync::atomic::Ordering::Release);
     }
@@ -73,7 +81,7 @@ impl Pause {
 
     /// What CLIENT PAUSE holds back at this time (wall clock, ms).
     pub fn of_clients(&self, now_ms: u64) -> Option<PauseMode> {
-        self.active.lock().client.filter(|&(_, until)| until > now_ms).map(|(mode, _)| mode)
+        self.active.lock().client.filter(|pause| pause.until_ms > now_ms).map(|pause| pause.mode)
     }
 
     /// Whether a command may have to wait.
@@ -88,10 +96,10 @@ impl Pause {
             return None;
         }
         let mut active = self.active.lock();
-        active.client = active.client.filter(|&(_, until)| until > now_ms);
+        active.client = active.client.filter(|pause| pause.until_ms > now_ms);
         active.handover = active.handover.filter(|&until| until > now_ms);
         let client =
-            active.client.filter(|&(mode, _)| mode == PauseMode::All || writes).map(|(_, until)| until);
+            active.client.filter(|pause| pause.mode == PauseMode::All || writes).map(|pause| pause.until_ms);
         let handover = active.handover.filter(|_| writes);
         let any = active.client.is_some() || active.handover.is_some();
         self.any.store(any, std::sync::atomic::Ordering::Release);

@@ -10,7 +10,7 @@ use holdfast_protocol::command_table::errors::{CommandError, RunAgain};
 use holdfast_protocol::command_table::{Flag, resolve};
 use holdfast_protocol::resp::as_client::write_request;
 use holdfast_protocol::resp::{Protocol, ReplyWriter};
-use holdfast_search::{Limit, SearchContext, SearchHandler};
+use holdfast_search::{Limit, Origin, SearchContext, SearchHandler};
 use holdfast_storage::slots::{Indexer as _, Scratch};
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{oneshot, watch};
@@ -66,7 +66,7 @@ impl Node {
         run: SearchHandler,
     ) -> CommandResult {
         let check_prefix = self.prefix_check(session, call.arguments, call.data.database())?;
-        let origin = (session.info.id, platform::monotonic_ns());
+        let origin = Origin { client: session.info.id, at_ns: platform::monotonic_ns() };
         self.run_search(call, run, Some(origin), Limit::Usual, &check_prefix)
     }
 
@@ -194,7 +194,7 @@ impl Node {
         &self,
         call: &mut DataContext<'_, '_>,
         run: SearchHandler,
-        origin: Option<(u64, u64)>,
+        origin: Option<Origin>,
         limit: Limit<'_>,
         check_prefix: &dyn Fn(&str, bool) -> CommandResult,
     ) -> CommandResult {
@@ -315,7 +315,9 @@ mod tests {
         holdfast_test_support::wait::wait_until("the key to expire", || {
             test.client().call("FT.SEARCH index * LIMIT 0 0").contains('0')
         });
-        for (origin, reply) in [(None, "*1\r\n:0\r\n"), (Some((1, 1)), "*1\r\n:1\r\n")] {
+        for (origin, reply) in
+            [(None, "*1\r\n:0\r\n"), (Some(super::Origin { client: 1, at_ns: 1 }), "*1\r\n:1\r\n")]
+        {
             let (mut scratch, mut bytes) = (super::Scratch::default(), Vec::new());
             let call = &mut super::DataContext {
                 arguments: &["FT.SEARCH", "index", "*", "LIMIT", "0", "0"].map(str::as_bytes),

@@ -25,7 +25,7 @@ use crate::options::{SearchOptions, refused_in_known_words, unsupported};
 use crate::query::Work;
 use crate::schema::Schema;
 use crate::search::check_growth;
-use plan::Plan;
+use plan::{Plan, WithCursor};
 use steps::Step;
 
 /// A cursor with so many bytes of rows is kept also when `maxmemory` is used up.
@@ -54,7 +54,7 @@ pub fn aggregate(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     let mut rows =
         Rows { columns: plan.columns, rows: rows.into_iter(), total, shows_missing: plan.is_grouped };
     let reply = &mut context.call.reply;
-    let Some((count, idle_ms)) = plan.cursor else {
+    let Some(WithCursor { count, idle_ms }) = plan.cursor else {
         rows.write(reply, usize::MAX);
         return Ok(());
     };

@@ -39,8 +39,16 @@ pub(super) struct Plan<'a> {
     /// The most columns at any step.
     pub width: usize,
     pub is_grouped: bool,
-    /// The rows in one reply, and for how many milliseconds the rest is kept.
-    pub cursor: Option<(usize, usize)>,
+    pub cursor: Option<WithCursor>,
+}
+
+/// The WITHCURSOR option.
+#[derive(Clone, Copy)]
+pub(super) struct WithCursor {
+    /// The number of rows in one reply.
+    pub count: usize,
+    /// How long the remaining rows are kept.
+    pub idle_ms: usize,
 }
 
 fn twice(name: &[u8]) -> CommandError {
@@ -104,9 +112,9 @@ impl<'a> Plan<'a> {
                 }
                 (b"LIMIT", _) => given.push(Given::Limit(options.count("LIMIT")?, options.count("LIMIT")?)),
                 (b"WITHCOUNT" | b"WITHOUTCOUNT", _) => {}
-                (b"WITHCURSOR", _) => cursor = Some((1000, IDLE_MS_MAX)),
-                (b"COUNT", Some((count, _))) => *count = options.count("COUNT")?.max(1),
-                (b"MAXIDLE", Some((_, idle_ms))) => {
+                (b"WITHCURSOR", _) => cursor = Some(WithCursor { count: 1000, idle_ms: IDLE_MS_MAX }),
+                (b"COUNT", Some(WithCursor { count, .. })) => *count = options.count("COUNT")?.max(1),
+                (b"MAXIDLE", Some(WithCursor { idle_ms, .. })) => {
                     *idle_ms = options.count("MAXIDLE")?.clamp(1, IDLE_MS_MAX)
                 }
                 _ => settings.read(word, &mut options, "FT.AGGREGATE")?,
