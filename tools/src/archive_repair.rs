@@ -12,6 +12,7 @@ use crate::client::named_node::NamedNode;
 use crate::client::nodes::NodeClient;
 use crate::print::print_line;
 use crate::restore_point::connect_to_masters;
+use crate::wait::{NO_TIMEOUT, wait_until};
 
 /// How long a master may report an error, or not be master. It retries every few seconds.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -63,7 +64,7 @@ pub fn archive(arguments: &ArchiveArguments) -> Result<()> {
 /// Waits for one master's repair. Only errors time out, as reading time grows with the archive's size.
 fn wait(master: &mut NodeClient) -> Result<()> {
     let mut was_well = Instant::now();
-    loop {
+    wait_until(NO_TIMEOUT, Duration::from_millis(100), || {
         let now = Position::ask(master, "POSITION")?;
         let address = &master.address;
         let is_repairing = now.number("repairing") == 1;
@@ -74,7 +75,7 @@ fn wait(master: &mut NodeClient) -> Result<()> {
             print_line(format!(
                 "{address}: the shard's whole archive was read; every moment since {since} can be restored"
             ));
-            return Ok(());
+            return Ok(true);
         }
         if is_repairing && leads && now.text("error").is_empty() {
             was_well = Instant::now();
@@ -83,6 +84,7 @@ fn wait(master: &mut NodeClient) -> Result<()> {
             ensure!(leads, "{address} is no longer the master of its shard: run this command again");
             anyhow::bail!("{address}: {}: {}", now.text("state"), now.text("trouble"));
         }
-        std::thread::sleep(Duration::from_millis(100));
-    }
+        Ok(false)
+    })
+    .map(drop)
 }

@@ -24,6 +24,7 @@ use crate::client::login::Login;
 use crate::client::named_node::NamedNode;
 use crate::client::nodes::{NodeClient, masters, parse_address, writable_node};
 use crate::print::human_bytes;
+use crate::wait::wait_until;
 
 /// How long to wait for the masters' pending uploads before the archive is read as it is.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -145,10 +146,11 @@ pub fn bring_up_to_date(masters: &mut [NodeClient], url: &str) -> Vec<String> {
             master.address,
             asked.text("url")
         );
-        loop {
+        let left = UPLOAD_TIMEOUT.saturating_sub(began.elapsed());
+        let has_uploaded = wait_until(left, Duration::from_millis(20), || {
             let now = Position::ask(master, "POSITION")?;
             if now.number("published_ms") >= asked.number("now_ms") && now.number("reuploading") == 0 {
-                return Ok(());
+                return Ok(true);
             }
             // Tolerate an error at first: it may date from before the storage recovered.
             let has_failed = !now.text("error").is_empty() && began.elapsed() > UPLOAD_TIMEOUT / 10;
@@ -158,9 +160,10 @@ pub fn bring_up_to_date(masters: &mut [NodeClient], url: &str) -> Vec<String> {
                 "{} is not the master of its shard now",
                 master.address
             );
-            ensure!(began.elapsed() < UPLOAD_TIMEOUT, "{} is still uploading", master.address);
-            std::thread::sleep(Duration::from_millis(20));
-        }
+            Ok(false)
+        })?;
+        ensure!(has_uploaded, "{} is still uploading", master.address);
+        Ok(())
     };
     masters
         .iter_mut()

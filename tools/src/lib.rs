@@ -8,6 +8,8 @@
 mod permissions;
 /// Threads, time, connections and output, as far as a simulation replaces them.
 mod runtime;
+/// Waits for a condition, and retries.
+mod wait;
 /// Text for terminals: tables, colours, values as redis-cli prints them.
 mod print;
 /// How the tools talk to servers.

@@ -21,6 +21,7 @@ use crate::client::named_node::NamedNode;
 use crate::client::nodes::{NodeClient, NodeLine};
 use crate::client::probe::is_stopped;
 use crate::print::{Colour, Painter, human_bytes, print_line, table};
+use crate::wait::wait_until;
 
 /// At most this many problems are shown; `--json` has all.
 const PROBLEMS_SHOWN: usize = 10;
@@ -156,12 +157,11 @@ fn is_settling(cluster: &ClusterState) -> bool {
 
 fn show(arguments: &StatusArguments) -> Result<ExitCode> {
     let NamedNode { host, port, login, .. } = &arguments.node;
-    let began = Instant::now();
-    let mut cluster = ask(host, *port, login)?;
-    while is_settling(&cluster) && began.elapsed() < SETTLING_MAX {
-        std::thread::sleep(SETTLING_MAX / 15);
+    let mut cluster = ClusterState::default();
+    wait_until(SETTLING_MAX, SETTLING_MAX / 15, || {
         cluster = ask(host, *port, login)?;
-    }
+        Ok(!is_settling(&cluster))
+    })?;
     if arguments.json {
         print_line(serde_json::to_string(&cluster)?);
     } else {

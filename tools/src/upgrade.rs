@@ -1,7 +1,7 @@
 //! `holdfast upgrade finish`: lets a cluster or a lone node write the formats of its new version.
 
 use std::io::{stdin, stdout};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args, Subcommand};
@@ -9,6 +9,7 @@ use clap::{Args, Subcommand};
 use crate::client::named_node::NamedNode;
 use crate::print::{confirm, print_line};
 use crate::status;
+use crate::wait::wait_until;
 
 /// The node asks each member, and then the metadata group.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -70,14 +71,11 @@ pub fn upgrade(
     let mut client = node.connect()?;
     client.set_answer_timeout(TIMEOUT)?;
     client.call::<()>(&["HF.FINISHUPGRADE"])?;
-    let began = Instant::now();
-    while !levels(node).is_ok_and(|all| all.iter().all(|member| member.1 >= wanted)) {
-        ensure!(
-            began.elapsed() < TIMEOUT,
-            "the upgrade is finished, but not all members have confirmed the new format level. Check them with holdfast status"
-        );
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    let have_confirmed = || Ok(levels(node).is_ok_and(|all| all.iter().all(|member| member.1 >= wanted)));
+    ensure!(
+        wait_until(TIMEOUT, Duration::from_millis(100), have_confirmed)?,
+        "the upgrade is finished, but not all members have confirmed the new format level. Check them with holdfast status"
+    );
     print_line(format!("The upgrade is finished: format level {wanted}."));
     Ok(())
 }

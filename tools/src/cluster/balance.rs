@@ -3,8 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
@@ -21,6 +20,7 @@ use crate::client::login::Login;
 use crate::client::named_node::NamedNode;
 use crate::client::nodes::{NodeClient, NodeLine, parse_address};
 use crate::status;
+use crate::wait::{NO_TIMEOUT, wait_until};
 
 /// Slots per CLUSTER MIGRATESLOTS. The progress bar advances after each.
 const SLOTS_AT_ONCE: usize = 1024;
@@ -178,15 +178,13 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
     };
     // Wait until both nodes agree on the membership: after a FORGET, one may lag for a moment.
     let known_id: String = known.call(&["CLUSTER", "MYID"])?;
-    let began = Instant::now();
-    let has_joined = loop {
+    let mut has_joined = false;
+    wait_until(JOIN_TIMEOUT / 3, POLL_INTERVAL, || {
         let is_listed = is_member(&mut known)?;
         let knows = new.cluster_nodes()?.iter().any(|node| node.id == known_id);
-        if is_listed == knows || began.elapsed() > JOIN_TIMEOUT / 3 {
-            break is_listed && knows;
-        }
-        sleep(POLL_INTERVAL);
-    };
+        has_joined = is_listed && knows;
+        Ok(is_listed == knows)
+    })?;
     if !has_joined {
         ensure!(
             !is_replica_set || new.cluster_nodes()?.iter().all(|line| line.id != id || line.slots.is_empty()),
@@ -205,16 +203,14 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
         let was_alone = known.cluster_nodes()?.len() == 1;
         known.set_answer_timeout(JOIN_TIMEOUT)?;
         known.meet(&mut new)?;
-        let began = Instant::now();
         // The new node must know that it is a member, too: slots can only move to a node that reports itself
         // as a master of this cluster. A lone node without keys is itself the one that joins.
-        while !is_member(&mut known)?
-            || !serves(&mut new, known.cluster_nodes()?.len())?
-            || was_alone && !serves(&mut known, 2)?
-        {
-            ensure!(began.elapsed() < JOIN_TIMEOUT, "{node} has not joined the cluster; its log says why");
-            sleep(POLL_INTERVAL);
-        }
+        let is_serving = wait_until(JOIN_TIMEOUT, POLL_INTERVAL, || {
+            Ok(is_member(&mut known)?
+                && serves(&mut new, known.cluster_nodes()?.len())?
+                && (!was_alone || serves(&mut known, 2)?))
+        })?;
+        ensure!(is_serving, "{node} has not joined the cluster; its log says why");
         writeln!(
             out,
             "{node} is a member of the {}",
@@ -418,7 +414,7 @@ fn move_slots(source: &mut NodeClient, to: &str, slots: &[u16]) -> Result<()> {
     args.extend(["NODE".to_owned(), to.to_owned()]);
     source.call::<()>(&args.iter().map(String::as_str).collect::<Vec<_>>())?;
     let shown = ranges.iter().map(|(first, last)| format!("{first}-{last}")).collect::<Vec<_>>().join(" ");
-    loop {
+    wait_until(NO_TIMEOUT, POLL_INTERVAL, || {
         let migrations: Vec<BTreeMap<String, String>> = source.call(&["CLUSTER", "GETSLOTMIGRATIONS"])?;
         // The newest migration comes first.
         let is_this =
@@ -426,12 +422,12 @@ fn move_slots(source: &mut NodeClient, to: &str, slots: &[u16]) -> Result<()> {
         let this =
             migrations.iter().find(is_this).context("the node does not know of the migration any more")?;
         match this["state"].as_str() {
-            "success" => return Ok(()),
             "failed" => bail!("{}", this["message"]),
             "cancelled" => bail!("the migration was cancelled"),
-            _ => sleep(POLL_INTERVAL),
+            state => Ok(state == "success"),
         }
-    }
+    })
+    .map(drop)
 }
 
 fn masters(known: &mut NodeClient, weights: &[(String, f64)]) -> Result<Vec<Master>> {

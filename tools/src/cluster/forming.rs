@@ -1,6 +1,5 @@
 //! Forms a cluster or a replica set of running nodes, for `holdfast cluster create` and `holdfast up`.
 
-use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -14,6 +13,7 @@ use crate::client::errors::Failure;
 use crate::client::login::Login;
 use crate::client::nodes::{NodeClient, NodeLine, parse_address, parse_nodes};
 use crate::interrupt::check_interrupted;
+use crate::wait;
 
 /// How long one step may take once all nodes answer.
 const STEP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -262,7 +262,8 @@ pub(super) fn wait_until_safe(nodes: &mut [NodeToJoin]) -> Result<ClusterState> 
     }
 }
 
-/// Retries a step on the existing connections. It gives up at once when one is lost: nothing reconnects.
+/// Retries a step on the existing connections. A lost connection fails the step at once, because nothing
+/// reconnects.
 fn step<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     retry(STEP_TIMEOUT, || match attempt() {
         Err(error) if *Failure::of(&error) == Failure::ConnectionLost => {
@@ -272,17 +273,9 @@ fn step<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     })?
 }
 
-/// Tries until it succeeds, the time is up, or `holdfast up` is interrupted.
-pub(super) fn retry<T>(timeout: Duration, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
-    let began = Instant::now();
-    loop {
-        match attempt() {
-            Err(_) if began.elapsed() < timeout && check_interrupted().is_ok() => {
-                sleep(Duration::from_millis(200))
-            }
-            result => return result,
-        }
-    }
+/// Retries after any error, until the timeout expires or `holdfast up` is interrupted.
+pub(super) fn retry<T>(timeout: Duration, attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    wait::retry(timeout, Duration::from_millis(200), |_| check_interrupted().is_ok(), attempt)
 }
 
 #[cfg(test)]

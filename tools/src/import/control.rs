@@ -14,6 +14,7 @@ use super::switch::FINISHED;
 use super::target::{Master, State, Target};
 use crate::client::servers::Servers;
 use crate::print::print_line;
+use crate::wait::wait_until;
 
 /// The name of the control stream, and the values of its position. `REFUSED` is followed by the reason.
 pub(super) const STREAM: &str = "switch";
@@ -74,27 +75,21 @@ pub(super) fn ask_for_switch(target: &Arc<Target>) -> Result<()> {
 
 /// Waits until the running import has finished the switch, and repeats its last lines here.
 fn report_switch(target: &Arc<Target>, first: &mut Master) -> Result<()> {
-    let began = Instant::now();
-    loop {
-        let state = first.change(&["STATE"])?;
-        if !state.at(FINISHED).is_empty() {
-            print_line(state.at(FINISHED));
-            return Ok(());
-        }
-        let failure = state.at(STREAM).strip_prefix(REFUSED);
-        if failure.is_some() || began.elapsed() > FINISH_TIMEOUT {
-            // The import may have been killed before it opened all masters.
-            target.change_all(&["END", state.get("run"), state.get("summary")])?;
-            print_line(format!("switched: {}", state.get("summary")));
-            bail!(
-                "{}",
-                failure.unwrap_or(
-                    "the import has not finished --on-switch: check the output of the import, or start the import again"
-                )
-            );
-        }
-        std::thread::sleep(Duration::from_millis(20));
+    let mut state = State::default();
+    wait_until(FINISH_TIMEOUT, Duration::from_millis(20), || {
+        state = first.change(&["STATE"])?;
+        Ok(!state.at(FINISHED).is_empty() || state.at(STREAM).starts_with(REFUSED))
+    })?;
+    if !state.at(FINISHED).is_empty() {
+        print_line(state.at(FINISHED));
+        return Ok(());
     }
+    // The import may have been killed before it opened all masters.
+    target.change_all(&["END", state.get("run"), state.get("summary")])?;
+    print_line(format!("switched: {}", state.get("summary")));
+    let unfinished =
+        "the import has not finished --on-switch: check the output of the import, or start the import again";
+    bail!("{}", state.at(STREAM).strip_prefix(REFUSED).unwrap_or(unfinished))
 }
 
 /// Opens the target of an import whose source is lost. Returns `false` if it is no import target. `ask` gets

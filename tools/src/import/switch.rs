@@ -22,6 +22,7 @@ use super::sentinels::Sentinels;
 use super::target::{State, Target};
 use crate::client::nodes::{NodeClient, parse_address};
 use crate::client::servers::Servers;
+use crate::wait::wait_until;
 
 /// The requested pause is this much longer than its limit, to cover the fence and the hook.
 const PAUSE_MARGIN: Duration = Duration::from_secs(4);
@@ -166,10 +167,12 @@ impl Switch<'_> {
                 "{} has another role now",
                 master.address
             );
-            while self.live.statuses()[index].applied < Some(offset) {
-                ensure!(Instant::now() < deadline, "the target has not caught up within --max-pause");
-                std::thread::sleep(Duration::from_millis(1));
-            }
+            let left = deadline.saturating_duration_since(Instant::now());
+            let has_caught_up = || Ok(self.live.statuses()[index].applied >= Some(offset));
+            ensure!(
+                wait_until(left, Duration::from_millis(1), has_caught_up)?,
+                "the target has not caught up within --max-pause"
+            );
         }
         Ok(())
     }

@@ -11,22 +11,20 @@ use super::lag::Lag;
 use super::side::{CHANGE_TIMEOUT, Master, Side};
 use crate::print::{Colour, Painter, print_line};
 use crate::runtime::{Instant, sleep};
+use crate::wait::wait_until;
 
 /// How long a request for a switch is valid, and how long a command waits for a master or for the service.
 pub const REQUEST_MS: u64 = 20_000;
 const PATIENCE: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(50);
 
-/// Looks until all masters answer. One of them may be failing over.
+/// Asks the nodes until all masters answer, because one of the masters may be failing over.
 pub fn look_at_all(side: &mut Side) -> Result<()> {
-    let began = Instant::now();
-    loop {
+    wait_until(PATIENCE, POLL, || {
         side.look();
-        match side.check_whole() {
-            Err(_) if side.cluster.is_some() && began.elapsed() < PATIENCE => sleep(POLL),
-            checked => return checked,
-        }
-    }
+        Ok(side.cluster.is_none() || side.check_whole().is_ok())
+    })?;
+    side.check_whole()
 }
 
 fn check_standby(side: &Side) -> Result<()> {

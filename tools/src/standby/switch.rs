@@ -10,7 +10,8 @@ use super::session::Session;
 use super::side::{CHANGE_TIMEOUT, Master, total};
 use super::{rules, setup};
 use crate::print::grouped;
-use crate::runtime::{Instant, sleep};
+use crate::runtime::Instant;
+use crate::wait::wait_until;
 
 /// How long the attempts for one switch have stopped the writes. After a failed attempt that goes on until
 /// the service reaches the source again.
@@ -105,10 +106,16 @@ pub fn attempt(
     source.change(changes.context("a master of the source takes no writes")?, left())?;
     // The answers have the slots as they are now, and none can move any more.
     source.check_whole()?;
-    while !source.masters.iter().all(|it| session.has_all_of(it.state.shard, it.state.end.lsn)) {
-        ensure!(Instant::now() < deadline, "the standby has not caught up within --max-pause");
-        sleep(Duration::from_millis(2));
-    }
+    let has_caught_up =
+        || Ok(source.masters.iter().all(|it| session.has_all_of(it.state.shard, it.state.end.lsn)));
+    ensure!(
+        wait_until(
+            deadline.saturating_duration_since(Instant::now()),
+            Duration::from_millis(2),
+            has_caught_up
+        )?,
+        "the standby has not caught up within --max-pause"
+    );
     let theirs = total(source.masters.iter().filter_map(|it| it.state.survey));
     let ours = standby.survey(left())?;
     ensure!(

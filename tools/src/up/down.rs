@@ -11,6 +11,7 @@ use super::connect::set_login;
 use super::options::kept_password;
 use super::processes::{TIMEOUT, ask_all_to_stop, is_our_node, running_nodes, terminate};
 use crate::print::{counted, print_line};
+use crate::wait::wait_until;
 
 /// Stops the nodes of a cluster that runs in the background.
 ///
@@ -34,12 +35,11 @@ pub(super) fn stop_all(dir: &Path, config: &LocalClusterConfig) -> Result<usize>
             terminate(pid)?;
         }
     }
-    let deadline = Instant::now() + TIMEOUT;
+    let began = Instant::now();
     for (&port, &pid) in &running {
-        while is_our_node(pid, port) {
-            ensure!(Instant::now() < deadline, "the node on port {port} (process {pid}) does not stop");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        let left = TIMEOUT.saturating_sub(began.elapsed());
+        let has_stopped = wait_until(left, Duration::from_millis(20), || Ok(!is_our_node(pid, port)))?;
+        ensure!(has_stopped, "the node on port {port} (process {pid}) does not stop");
     }
     Ok(running.len())
 }

@@ -17,6 +17,7 @@ use super::connect::connect;
 use super::terminal::Progress;
 use crate::client::errors::Failure;
 use crate::interrupt::{INTERRUPTED, check_interrupted};
+use crate::wait::{NO_TIMEOUT, wait_until};
 
 /// How long the cluster may take to serve, and a node to stop.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
@@ -134,12 +135,12 @@ impl LocalNode {
         let mut error_line = None;
         // After `--forget requirepass` the nodes keep their password until all have told the cluster.
         let opens_by = Instant::now() + Duration::from_secs(30);
-        loop {
+        wait_until(NO_TIMEOUT, Duration::from_millis(50), || {
             self.check_alive()?;
             check_interrupted()?;
             let answered =
                 connect(host, self.port).and_then(|mut node| node.call::<String>(&["INFO", "cluster"]));
-            let Err(error) = answered else { return Ok(()) };
+            let Err(error) = answered else { return Ok(true) };
             let failure = Failure::of(&error);
             ensure!(!failure.has_code(&["NOPERM"]), "{error:#}: give --user with all permissions");
             ensure!(
@@ -158,11 +159,12 @@ impl LocalNode {
             if Instant::now() >= deadline {
                 let log = self.log.display();
                 let why =
-                    error_line.map_or_else(|| format!("see {log}"), |line| format!("{log} says:\n  {line}"));
+                    error_line.as_ref().map_or_else(|| format!("see {log}"), |line| format!("{log} says:\n  {line}"));
                 bail!("the node on port {} does not answer; {why}", self.port);
             }
-            std::thread::sleep(Duration::from_millis(50));
-        }
+            Ok(false)
+        })
+        .map(drop)
     }
 }
 
@@ -178,7 +180,7 @@ impl LocalCluster {
         self.nodes.iter_mut().try_for_each(LocalNode::check_alive)
     }
 
-    /// Waits for Ctrl-C. A node that ends by itself is reported, and the others go on.
+    /// Waits for Ctrl-C. A node that ends by itself is reported, and the other nodes keep running.
     pub(super) fn watch(&mut self) -> Result<()> {
         let mut reported = vec![false; self.nodes.len()];
         while !INTERRUPTED.load(Ordering::Acquire) {
@@ -204,17 +206,11 @@ impl LocalCluster {
                 terminate(node.pid())?;
             }
         }
-        let deadline = Instant::now() + TIMEOUT;
+        let began = Instant::now();
         for node in &mut self.nodes {
-            while node.ended()?.is_none() {
-                ensure!(
-                    Instant::now() < deadline,
-                    "the node on port {} does not stop; see {}",
-                    node.port,
-                    node.log.display()
-                );
-                std::thread::sleep(Duration::from_millis(20));
-            }
+            let left = TIMEOUT.saturating_sub(began.elapsed());
+            let has_stopped = wait_until(left, Duration::from_millis(20), || Ok(node.ended()?.is_some()))?;
+            ensure!(has_stopped, "the node on port {} does not stop; see {}", node.port, node.log.display());
         }
         self.nodes.clear();
         Ok(())

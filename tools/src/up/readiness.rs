@@ -1,7 +1,7 @@
 //! Waits until a local cluster serves requests, even if some of its nodes do not answer.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use holdfast_cluster::registry::obstacle::Obstacle;
@@ -15,30 +15,28 @@ use crate::client::nodes::{NodeLine, address_text};
 use crate::cluster::forming::voters_known_to_all;
 use crate::interrupt::check_interrupted;
 use crate::status;
+use crate::wait::wait_until;
 
 /// How long the cluster may take to serve when some nodes do not answer: without them it may never serve.
 const TIMEOUT_WITHOUT_ALL: Duration = Duration::from_secs(20);
 /// How long to wait until the metadata group has its voters.
 const VOTERS_TIMEOUT: Duration = Duration::from_secs(15);
 
-fn wait_for(what: &str, timeout: Duration, mut done: impl FnMut() -> Result<bool>) -> Result<()> {
-    let deadline = Instant::now() + timeout;
-    loop {
+/// Waits until `is_done`, or until the user interrupts. An error of `is_done` counts as "not yet", and is
+/// returned only after the timeout.
+fn wait_for(what: &str, timeout: Duration, mut is_done: impl FnMut() -> Result<bool>) -> Result<()> {
+    let mut last = Ok(false);
+    wait_until(timeout, Duration::from_millis(100), || {
         check_interrupted()?;
-        let last = done();
-        if matches!(last, Ok(true)) {
-            return Ok(());
-        }
-        if Instant::now() > deadline {
-            last?;
-            bail!("timed out after {} s while waiting for {what}", timeout.as_secs());
-        }
-        std::thread::sleep(Duration::from_millis(100));
-    }
+        last = is_done();
+        Ok(matches!(last, Ok(true)))
+    })?;
+    ensure!(last?, "timed out after {} s while waiting for {what}", timeout.as_secs());
+    Ok(())
 }
 
 /// Waits until the metadata group has its voters. While voters are being added, masters stop serving briefly,
-/// which users should not see once `up` has reported success. It gives up without an error after
+/// which users should not see once `up` has reported success. The wait ends without an error after
 /// [`VOTERS_TIMEOUT`]: a cluster with user-defined zones, or one that has lost nodes, may have fewer voters
 /// and still serve.
 fn wait_for_voters(
@@ -49,22 +47,20 @@ fn wait_for_voters(
 ) -> Result<()> {
     let wanted = ports.len().min(VOTERS);
     let wanted = wanted - usize::from(wanted.is_multiple_of(2));
-    let deadline = Instant::now() + VOTERS_TIMEOUT;
-    while Instant::now() < deadline {
+    wait_until(VOTERS_TIMEOUT, Duration::from_millis(200), || {
         check_interrupted()?;
         cluster.check_alive()?;
         let info = |&port: &u16| connect(&config.host, port)?.fields(&["CLUSTER", "INFO"]);
         let voters = voters_known_to_all(&ports.iter().map(info).collect::<Result<Vec<_>>>()?).len();
-        if voters >= wanted {
-            break;
+        if voters < wanted {
+            progress.show(&format!("waiting for voters: {voters} of {wanted}"));
         }
-        progress.show(&format!("waiting for voters: {voters} of {wanted}"));
-        std::thread::sleep(Duration::from_millis(200));
-    }
-    Ok(())
+        Ok(voters >= wanted)
+    })
+    .map(drop)
 }
 
-/// Lets the empty nodes among these join by themselves, and waits until they have.
+/// Turns on `cluster-auto-join` on the empty nodes among `ports`, and waits until they have joined.
 pub(super) fn wait_until_joined(
     config: &LocalClusterConfig,
     ports: &[u16],
@@ -97,7 +93,7 @@ pub(super) fn wait_until_joined(
     Ok(())
 }
 
-/// Takes the nodes that are on their own out of `ports`, and says so.
+/// Removes the nodes that are not members of a cluster from `ports`, and tells the user.
 fn keep_members(config: &LocalClusterConfig, ports: &mut Vec<u16>, progress: &Progress) -> Result<()> {
     for port in ports.extract_if(.., |port| !is_member(&config.host, *port)) {
         progress.print(&format!("the node on port {port} is not a member. To let it join: holdfast down, then holdfast up --replace-lost"));
@@ -106,7 +102,7 @@ fn keep_members(config: &LocalClusterConfig, ports: &mut Vec<u16>, progress: &Pr
     Ok(())
 }
 
-/// Afterwards `ports` has only the nodes that are members.
+/// Waits until the cluster serves and its replicas are in sync. Afterwards `ports` contains only members.
 pub(super) fn wait_until_serves(
     cluster: &mut LocalCluster,
     config: &LocalClusterConfig,
@@ -124,7 +120,8 @@ pub(super) fn wait_until_serves(
     } else {
         (TIMEOUT_WITHOUT_ALL, format!(", without the nodes on {unanswering:?}, which do not answer"))
     };
-    // Twice: a master that was ok early loses its lease if the voters take much longer.
+    // Check each node twice, because a master that was ready early loses its lease if the voters take much
+    // longer.
     for &port in ports.iter().chain(ports) {
         wait_for(&format!("cluster_state:ok on port {port}{without}"), timeout, || {
             cluster.check_alive()?;
