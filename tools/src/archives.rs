@@ -22,7 +22,8 @@ use holdfast_server::platform::time::utc;
 
 use crate::client::login::Login;
 use crate::client::named_node::NamedNode;
-use crate::client::nodes::{NodeClient, masters, parse_address, writable_node};
+use crate::client::nodes::NodeClient;
+use crate::client::servers::{connect_for_writes, masters};
 use crate::print::human_bytes;
 use crate::wait::wait_until;
 
@@ -226,15 +227,13 @@ impl ArchiveOptions {
     pub fn open(&self) -> Result<Archive> {
         let login = self.login();
         let mut address = self.node.address();
-        let ask = |(host, port): (String, u16)| {
-            Position::ask(&mut NodeClient::connect(&host, port, login)?, "POSITION")
-        };
+        let ask = |mut node: NodeClient| Position::ask(&mut node, "POSITION");
         let asked = self.node.data_address().and_then(|found| {
             address = found;
-            let own = ask(parse_address(&address)?)?;
+            let own = ask(NodeClient::at(&address, login)?)?;
             // A witness has no archive, so ask its master.
             Ok(match own.text("url") {
-                "" => writable_node(&address, login).and_then(ask).unwrap_or(own),
+                "" => connect_for_writes(&address, login).and_then(ask).unwrap_or(own),
                 _ => own,
             })
         });

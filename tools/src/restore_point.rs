@@ -17,7 +17,8 @@ use holdfast_server::platform::time::utc;
 
 use crate::archives::{KeyOption, Position, bring_up_to_date};
 use crate::client::named_node::NamedNode;
-use crate::client::nodes::{NodeClient, masters};
+use crate::client::nodes::NodeClient;
+use crate::client::servers::masters;
 use crate::print::print_line;
 
 /// Length of the CLIENT PAUSE, so that writes resume even if this program dies.

@@ -22,7 +22,7 @@ use holdfast_storage::repair::salvage::{
 use holdfast_storage::standby::saved_role;
 
 use crate::client::login::Login;
-use crate::client::nodes::{NodeClient, parse_address};
+use crate::client::nodes::NodeClient;
 use crate::cluster::show;
 use crate::print::quoted;
 
@@ -260,15 +260,10 @@ fn others(dir: &Path, out: &mut dyn Write) -> Result<Option<Vec<OtherMember>>> {
     let Some((shard, shard_config)) = registry.shard_of(identity.node) else { return Ok(Some(Vec::new())) };
     let members =
         registry.nodes.values().filter(|record| record.shard == shard && record.id != identity.node);
-    let other = |record: &NodeRecord| {
-        let address = parse_address(&show::address(record));
-        OtherMember {
-            name: format!("{} ({})", show::address(record), record.id),
-            is_in_sync: shard_config.in_sync.contains(&record.id),
-            answers: address.is_ok_and(|(host, port)| {
-                NodeClient::connect_within(CONNECT_TIMEOUT, &host, port, &Login::default()).is_ok()
-            }),
-        }
+    let other = |record: &NodeRecord| OtherMember {
+        name: format!("{} ({})", show::address(record), record.id),
+        is_in_sync: shard_config.in_sync.contains(&record.id),
+        answers: NodeClient::at_within(CONNECT_TIMEOUT, &show::address(record), &Login::default()).is_ok(),
     };
     Ok(Some(members.map(other).collect()))
 }

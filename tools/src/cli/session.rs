@@ -7,15 +7,16 @@ use redis::Value;
 
 use crate::client::named_node::NamedNode;
 use crate::client::nodes::{NodeClient, address_text, parse_address};
+use crate::client::retry::reconnecting;
 
 /// A command that is redirected more often than this is in a loop.
 const REDIRECTIONS_MAX: usize = 16;
 /// Blocking commands and subscriptions wait for as long as the user does.
 const NO_TIMEOUT: Duration = Duration::from_secs(u32::MAX as u64);
 
-/// The connection, and what a new one must be told again.
+/// The connection, and the state that must be restored on a new connection.
 pub(super) struct Session {
-    /// Its host and port follow MOVED, its database SELECT, and its login AUTH.
+    /// MOVED changes its host and port, SELECT changes its database, and AUTH changes its login.
     node: NamedNode,
     client: Option<NodeClient>,
     /// Between MULTI and EXEC. Another node would run the commands at once, so no redirection is followed.
@@ -30,18 +31,8 @@ impl Session {
     /// # Errors
     /// When the node does not answer, or refuses the login or the database.
     pub(super) fn open(node: NamedNode) -> Result<Self> {
-        let mut session =
-            Self { node, client: None, in_transaction: false, is_watching: false, queued: Vec::new() };
-        session.client = Some(session.connect(&session.node.host, session.node.port)?);
-        Ok(session)
-    }
-
-    fn connect(&self, host: &str, port: u16) -> Result<NodeClient> {
-        let mut client = NodeClient::connect(host, port, &self.node.login)?;
-        if let Some(database) = self.node.database.filter(|database| *database != 0) {
-            client.call::<()>(&["SELECT", &database.to_string()])?;
-        }
-        client.set_answer_timeout(NO_TIMEOUT).map(|()| client)
+        let client = Some(connect(&node, &node.host, node.port)?);
+        Ok(Self { node, client, in_transaction: false, is_watching: false, queued: Vec::new() })
     }
 
     /// The node that gets the next command.
@@ -77,12 +68,8 @@ impl Session {
             let reply = match &mut asked {
                 Some(other) => exchange(other, &request)?,
                 None => {
-                    let kept = self.client.take();
-                    let mut client =
-                        kept.map_or_else(|| self.connect(&self.node.host, self.node.port), Ok)?;
-                    let reply = exchange(&mut client, &request)?;
-                    self.client = Some(client);
-                    reply
+                    let connect = || connect(&self.node, &self.node.host, self.node.port);
+                    reconnecting(&mut self.client, connect, |client| exchange(client, &request))?
                 }
             };
             let redirection = self.redirection(&reply).filter(|_| !self.in_transaction && !self.is_watching);
@@ -90,8 +77,8 @@ impl Session {
                 self.note(&name, words, &reply);
                 return Ok(reply);
             };
-            let mut other =
-                self.connect(&host, port).with_context(|| format!("{} redirects", self.node.address()))?;
+            let mut other = connect(&self.node, &host, port)
+                .with_context(|| format!("{} redirects", self.node.address()))?;
             if is_moved {
                 self.node.host = host;
                 self.node.port = port;
@@ -117,7 +104,7 @@ impl Session {
         received.inspect_err(|_| self.client = None)
     }
 
-    /// Whether a redirection is MOVED rather than ASK, and where it leads.
+    /// Whether a redirection is MOVED rather than ASK, and the host and port that it names.
     fn redirection(&self, reply: &Value) -> Option<(bool, String, u16)> {
         let Value::ServerError(error) = reply else { return None };
         let is_moved = ["ASK", "MOVED"].into_iter().position(|code| code == error.code())? == 1;
@@ -126,7 +113,7 @@ impl Session {
         Some((is_moved, if host.is_empty() { self.node.host.clone() } else { host }, port))
     }
 
-    /// Keeps what a command has changed about the connection.
+    /// Records how a command has changed the connection's state.
     fn note(&mut self, name: &[u8], words: &[Vec<u8>], reply: &Value) {
         let text = |word: &Vec<u8>| String::from_utf8_lossy(word).into_owned();
         match (name, &words[1..], *reply == Value::Okay) {
@@ -161,6 +148,15 @@ impl Session {
             _ => {}
         }
     }
+}
+
+/// Connects to `host` and `port` with the login and the database of `node`.
+fn connect(node: &NamedNode, host: &str, port: u16) -> Result<NodeClient> {
+    let mut client = NodeClient::connect(host, port, &node.login)?;
+    if let Some(database) = node.database.filter(|database| *database != 0) {
+        client.call::<()>(&["SELECT", &database.to_string()])?;
+    }
+    client.set_answer_timeout(NO_TIMEOUT).map(|()| client)
 }
 
 fn exchange(client: &mut NodeClient, request: &[u8]) -> Result<Value> {

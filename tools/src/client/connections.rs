@@ -11,9 +11,9 @@ use redis::{Arg, Cmd, FromRedisValue, RedisError, RedisResult, ServerError, Valu
 use super::errors::{Failure, describe};
 pub(crate) use super::errors::{answer_of, text_of};
 use super::login::Login;
-use super::nodes::{NodeClient, address_text, writable_node};
+use super::nodes::{NodeClient, address_text};
 use super::retry::{is_passing, through_failovers};
-use super::servers::Servers;
+use super::servers::{Servers, connect_for_writes};
 
 /// If a master of the target does not answer a batch within this time, it is considered hung, and may have
 /// been replaced.
@@ -44,20 +44,19 @@ impl Link {
     fn connect(servers: &Servers, database: i64) -> Result<Self> {
         let (address, _) = &servers.masters()?;
         let login = &servers.login;
-        let (host, port) = writable_node(address, login)?;
+        let mut node = connect_for_writes(address, login)?;
         let cannot = || {
             format!(
                 "cannot use database {database} of {address} (`databases` says how many a node has, `cluster-databases` how many a \
                  cluster has)"
             )
         };
-        let mut node = NodeClient::connect(&host, port, login)?;
         // The cluster's client would report a refused database like a node that is down.
         if database != 0 {
             node.call::<()>(&["SELECT", &database.to_string()]).with_context(cannot)?;
         }
         if node.replica_set()?.is_some() || !node.is_in_cluster_mode()? {
-            let mut connection = connect(&host, port, login)?;
+            let mut connection = connect(&node.address, login)?;
             cmd("SELECT").arg(database).query::<()>(&mut connection).map_err(failed).with_context(cannot)?;
             return Ok(Self::Alone(connection));
         }
@@ -198,9 +197,9 @@ impl<'s> Target<'s> {
     }
 }
 
-fn connect(host: &str, port: u16, login: &Login) -> Result<redis::Connection> {
-    let cannot = || format!("cannot connect to {}", address_text(host, port));
-    let client = login.client(&address_text(host, port)).with_context(cannot)?;
+fn connect(address: &str, login: &Login) -> Result<redis::Connection> {
+    let cannot = || format!("cannot connect to {address}");
+    let client = login.client(address).with_context(cannot)?;
     let mut connection = client.get_connection().map_err(failed).with_context(cannot)?;
     if let Some(args) = login.auth_command() {
         cmd(args[0]).arg(&args[1..]).query::<()>(&mut connection).map_err(failed).with_context(cannot)?;
@@ -233,8 +232,8 @@ pub(crate) struct Source {
 
 impl Source {
     pub(crate) fn connect(host: &str, port: u16, login: &Login, is_alone: bool) -> Result<Self> {
-        let connection = connect(host, port, login)?;
-        Ok(Self { connection, address: address_text(host, port), is_alone, refusal: None })
+        let address = address_text(host, port);
+        Ok(Self { connection: connect(&address, login)?, address, is_alone, refusal: None })
     }
 
     /// Runs the commands as one batch.

@@ -13,7 +13,7 @@ pub mod nodes;
 pub(crate) mod named_node;
 /// The servers that an operator has named, and their masters.
 pub(crate) mod servers;
-/// Which errors are transient, and how long a tool retries after them.
+/// Retries after transient errors, and reconnects.
 pub(crate) mod retry;
 /// Connections for batches of commands with keys.
 pub(crate) mod connections;

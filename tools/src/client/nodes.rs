@@ -19,9 +19,6 @@ use crate::runtime;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Reads `host:port`, in which an IPv6 address is written in brackets.
-///
-/// # Errors
-/// When the text is not of this form.
 pub fn parse_address(address: &str) -> Result<(String, u16)> {
     ensure!(
         !address.contains(['/', '@']),
@@ -33,7 +30,8 @@ pub fn parse_address(address: &str) -> Result<(String, u16)> {
     Ok((bare.unwrap_or(host).to_owned(), port.parse().ok().with_context(wrong)?))
 }
 
-/// A connection to one node.
+/// A connection to one node. A method that sends a command fails if the connection fails or if the node
+/// answers with an error, unless its comment says otherwise.
 pub struct NodeClient {
     connection: runtime::Connection,
     host: String,
@@ -52,10 +50,18 @@ impl NodeClient {
         Self::connect_within(ANSWER_TIMEOUT, host, port, login)
     }
 
+    /// Connects to the node at `host:port`.
+    pub(crate) fn at(address: &str, login: &Login) -> Result<Self> {
+        Self::at_within(ANSWER_TIMEOUT, address, login)
+    }
+
+    /// As [`Self::at`], with this timeout for the connection and for each answer.
+    pub(crate) fn at_within(timeout: Duration, address: &str, login: &Login) -> Result<Self> {
+        let (host, port) = parse_address(address)?;
+        Self::connect_within(timeout, &host, port, login)
+    }
+
     /// Connects within this timeout. The same timeout applies to each answer.
-    ///
-    /// # Errors
-    /// As [`Self::connect`].
     pub fn connect_within(timeout: Duration, host: &str, port: u16, login: &Login) -> Result<Self> {
         let address = address_text(host, port);
         let client = login.client(&address)?;
@@ -80,17 +86,11 @@ impl NodeClient {
     }
 
     /// Another connection to the same node.
-    ///
-    /// # Errors
-    /// As [`Self::connect`].
     pub fn connect_again(&self, login: &Login) -> Result<Self> {
         Self::connect(&self.host, self.port, login)
     }
 
     /// Sets how long each answer may take.
-    ///
-    /// # Errors
-    /// When the socket refuses the time limit.
     pub fn set_answer_timeout(&mut self, timeout: Duration) -> Result<()> {
         Ok(self.connection.set_read_timeout(Some(timeout))?)
     }
@@ -104,9 +104,6 @@ impl NodeClient {
     }
 
     /// Sends a command whose last arguments (`payloads`) are binary. Error messages do not quote these.
-    ///
-    /// # Errors
-    /// As [`Self::call`].
     pub fn call_with<T: redis::FromRedisValue>(&mut self, args: &[&str], payloads: &[&[u8]]) -> Result<T> {
         let mut command = redis::cmd(args[0]);
         command.arg(&args[1..]).arg(payloads);
@@ -126,9 +123,6 @@ impl NodeClient {
     }
 
     /// Sends requests that are encoded already, without waiting for their replies.
-    ///
-    /// # Errors
-    /// When the connection fails.
     pub fn send(&mut self, requests: &[u8]) -> Result<()> {
         self.connection.send_packed_command(requests).map_err(|error| self.failed(&error))
     }
@@ -147,9 +141,6 @@ impl NodeClient {
 
     /// Whether the node is set up for a cluster or a replica set, and answers CLUSTER on this port. `false`
     /// on the `service-port` of a replica set, which answers as a lone node.
-    ///
-    /// # Errors
-    /// As [`Self::call`].
     pub fn is_in_cluster_mode(&mut self) -> Result<bool> {
         let info = self.fields(&["INFO", "cluster"])?;
         if !info.contains_key("replica_set") {
@@ -162,17 +153,11 @@ impl NodeClient {
     }
 
     /// The name of the node's replica set, or `None` if the node is not a member of one.
-    ///
-    /// # Errors
-    /// As [`Self::call`].
     pub fn replica_set(&mut self) -> Result<Option<String>> {
         Ok(self.fields(&["INFO", "cluster"])?.remove("replica_set"))
     }
 
     /// The member's own port, if this is its `sentinel-port`.
-    ///
-    /// # Errors
-    /// When the connection fails.
     pub fn port_behind_sentinel(&mut self) -> Result<Option<u16>> {
         Ok(self.server_fields()?.get("member_port").and_then(|port| port.parse().ok()))
     }
@@ -187,9 +172,6 @@ impl NodeClient {
 
     /// Returns this connection, unless it goes to a `sentinel-port` or a `service-port`. In that case,
     /// returns a new connection to the own port of the member that answers there.
-    ///
-    /// # Errors
-    /// As [`Self::connect`] and [`Self::call`].
     pub fn at_own_port(mut self, login: &Login) -> Result<Self> {
         let fields = self.server_fields()?;
         let (host, port) = match (fields.get("member_port"), fields.get("member_address")) {
@@ -223,9 +205,6 @@ impl NodeClient {
     }
 
     /// All nodes of the cluster as this node knows them, with addresses that suit this connection's TLS mode.
-    ///
-    /// # Errors
-    /// As [`Self::call`].
     pub fn cluster_nodes(&mut self) -> Result<Vec<NodeLine>> {
         let mut nodes = parse_nodes(&self.call::<String>(&["CLUSTER", "NODES"])?);
         // A node that no other node has met yet does not know its own address.
@@ -258,9 +237,6 @@ impl NodeClient {
     /// Returns the offset to add to the ports in `lines` in order to reach the nodes in the same way as this
     /// node. The sum may wrap. The offset is 0 unless this connection goes to a `tls-port` and the nodes
     /// announce their plain ports. For the other nodes, the offset is only a guess.
-    ///
-    /// # Errors
-    /// As [`Self::call`].
     pub fn distance_to_tls(&mut self, lines: &[NodeLine]) -> Result<u16> {
         let Some(own) = lines.iter().find(|line| self.uses_tls && line.has("myself")) else { return Ok(0) };
         let is_plain = self.server_fields()?.get("tcp_port") == Some(&own.port.to_string());
@@ -268,9 +244,6 @@ impl NodeClient {
     }
 
     /// Sends INFO or CLUSTER INFO, and returns the `name:value` lines of the reply.
-    ///
-    /// # Errors
-    /// As [`Self::call`].
     pub fn fields(&mut self, args: &[&str]) -> Result<BTreeMap<String, String>> {
         Ok(parse_fields(&self.call::<String>(args)?))
     }
@@ -292,37 +265,6 @@ impl NodeClient {
             found.min_by_key(SocketAddr::is_ipv6).with_context(|| format!("{host} has no address"))?.ip();
         self.call(&["CLUSTER", "MEET", &ip.to_string(), &own.port.to_string(), &own.bus_port.to_string()])
     }
-}
-
-/// The addresses of all nodes that hold keys: the lone node itself, or the masters of its cluster. Also
-/// returns whether it is a cluster.
-///
-/// # Errors
-/// When the node at this address does not answer.
-pub fn masters(address: &str, login: &Login) -> Result<(Vec<(String, u16)>, bool)> {
-    let (host, port) = parse_address(address)?;
-    let mut node = NodeClient::connect(&host, port, login)?;
-    if !node.is_in_cluster_mode()? {
-        return Ok((vec![(host, port)], false));
-    }
-    let masters = node.cluster_nodes()?.into_iter().filter(|node| !node.slots.is_empty());
-    Ok((masters.map(|node| (node.host, node.port)).collect(), true))
-}
-
-/// The master's address if `address` is the own port of a replica set's member, because members do not
-/// redirect clients. Otherwise `address` itself.
-///
-/// # Errors
-/// When the node does not answer, or its replica set has no master.
-pub fn writable_node(address: &str, login: &Login) -> Result<(String, u16)> {
-    let (host, port) = parse_address(address)?;
-    if NodeClient::connect(&host, port, login)?.replica_set()?.is_none() {
-        return Ok((host, port));
-    }
-    let master = masters(address, login)?.0.pop();
-    master.with_context(|| {
-        format!("the replica set of {address} has no master: first run holdfast cluster create")
-    })
 }
 
 /// A command as text, without its passwords.

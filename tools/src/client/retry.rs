@@ -1,12 +1,15 @@
-//! Decides which errors are transient, and how long a tool retries after them.
+//! Decides which errors are transient, retries after them, and replaces connections that have failed.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Result;
 use holdfast_ids::frozen_texts;
 use redis::ServerError;
 
 use super::errors::Failure;
+use super::nodes::NodeClient;
+use crate::runtime::sleep;
+use crate::wait::retry;
 
 /// How long a tool waits for a shard that accepts no writes.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -35,33 +38,39 @@ fn passes(failure: &Failure) -> bool {
 
 /// Retries `work` while it fails because the target has no master. `work` must be safe to repeat.
 pub(crate) fn through_failovers<T>(mut work: impl FnMut() -> Result<T>) -> Result<T> {
-    let mut attempts = None;
-    loop {
-        match work() {
-            Err(why) if passes(Failure::of(&why)) => {
-                attempts.get_or_insert_with(Attempts::begin).pause(why)?
-            }
-            done => return done,
-        }
+    let may_retry = |error: &anyhow::Error| passes(Failure::of(error));
+    match work() {
+        // The timeout starts at the first failure, because the first attempt may have worked for a long time.
+        Err(error) if may_retry(&error) => sleep(PAUSE),
+        result => return result,
     }
+    until_accepted(may_retry, work)
 }
 
-/// The attempts to send one request.
-pub(crate) struct Attempts(Instant);
-
-impl Attempts {
-    pub(crate) fn begin() -> Self {
-        Self(Instant::now())
-    }
-
-    /// Waits before the next attempt. After the timeout, fails with the error of the last attempt.
-    pub(crate) fn pause(&self, why: anyhow::Error) -> Result<()> {
-        if self.0.elapsed() > TIMEOUT {
-            return Err(why.context(format!("the target has accepted no write for {} s", TIMEOUT.as_secs())));
+/// Repeats a request to the target while it fails with an error that `may_retry` accepts. After the timeout,
+/// fails with the error of the last attempt.
+pub(crate) fn until_accepted<T>(
+    may_retry: impl Fn(&anyhow::Error) -> bool,
+    attempt: impl FnMut() -> Result<T>,
+) -> Result<T> {
+    retry(TIMEOUT, PAUSE, &may_retry, attempt).map_err(|error| {
+        if may_retry(&error) {
+            error.context(format!("the target has accepted no write for {} s", TIMEOUT.as_secs()))
+        } else {
+            error
         }
-        std::thread::sleep(PAUSE);
-        Ok(())
-    }
+    })
+}
+
+/// Runs `work` on the `kept` connection, or on a new one if none is kept. After an error the connection is
+/// closed, because a late answer would be mistaken for the answer to the next request.
+pub(crate) fn reconnecting<T>(
+    kept: &mut Option<NodeClient>,
+    connect: impl FnOnce() -> Result<NodeClient>,
+    work: impl FnOnce(&mut NodeClient) -> Result<T>,
+) -> Result<T> {
+    let mut client = kept.take().map_or_else(connect, Ok)?;
+    work(&mut client).inspect(|_| *kept = Some(client))
 }
 
 #[cfg(test)]

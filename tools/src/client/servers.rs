@@ -1,4 +1,4 @@
-//! The servers that `--from`, `--to` or `--into` names, and their masters.
+//! Finds the masters of the servers that `--from`, `--to`, `--into` or `--node` names.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::errors::Failure;
 use super::login::Login;
-use super::nodes::{NodeClient, NodeLine, address_text, masters, parse_address};
+use super::nodes::{NodeClient, NodeLine, address_text, parse_address};
 
 /// Timeout for one server when others could give the same answer.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -53,6 +53,30 @@ pub(crate) fn keyspace(node: &mut NodeClient) -> Result<BTreeMap<u64, BTreeMap<S
         Some((name.strip_prefix("db")?.parse().ok()?, line.split(',').filter_map(stat).collect()))
     };
     Ok(node.fields(&["INFO", "keyspace"])?.into_iter().filter_map(database).collect())
+}
+
+/// The addresses of all nodes that hold keys: the lone node itself, or the masters of its cluster. Also
+/// returns whether it is a cluster.
+pub(crate) fn masters(address: &str, login: &Login) -> Result<(Vec<(String, u16)>, bool)> {
+    let mut node = NodeClient::at(address, login)?;
+    if !node.is_in_cluster_mode()? {
+        return Ok((vec![parse_address(address)?], false));
+    }
+    let masters = node.cluster_nodes()?.into_iter().filter(|node| !node.slots.is_empty());
+    Ok((masters.map(|node| (node.host, node.port)).collect(), true))
+}
+
+/// Connects to `address`. If that is the own port of a replica set's member, connects to the master instead,
+/// because members do not redirect clients.
+pub(crate) fn connect_for_writes(address: &str, login: &Login) -> Result<NodeClient> {
+    let mut node = NodeClient::at(address, login)?;
+    if node.replica_set()?.is_none() {
+        return Ok(node);
+    }
+    let (host, port) = masters(address, login)?.0.pop().with_context(|| {
+        format!("the replica set of {address} has no master: first run holdfast cluster create")
+    })?;
+    NodeClient::connect(&host, port, login)
 }
 
 impl Servers {
@@ -123,9 +147,8 @@ impl Servers {
 
     /// A connection to one of the Sentinels.
     pub fn connect_to_sentinel(&self, address: &str) -> Result<NodeClient> {
-        let (host, port) = parse_address(address)?;
         let (_, login) = self.sentinels.as_ref().context("there are no Sentinels")?;
-        NodeClient::connect_within(LOOK_TIMEOUT, &host, port, login)
+        NodeClient::at_within(LOOK_TIMEOUT, address, login)
     }
 
     /// The server that was named, or the master that the Sentinels name.
@@ -139,8 +162,7 @@ impl Servers {
 
     /// A connection to one of the servers.
     pub fn connect(&self, address: &str) -> Result<NodeClient> {
-        let (host, port) = parse_address(address)?;
-        NodeClient::connect(&host, port, &self.login)
+        NodeClient::at(address, &self.login)
     }
 
     /// Asks the servers in turn until one knows a live master for each slot.

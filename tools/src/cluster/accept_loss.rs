@@ -11,7 +11,7 @@ use holdfast_server::platform::time::utc;
 use holdfast_storage::platform::clock;
 
 use crate::client::login::Login;
-use crate::client::nodes::{NodeClient, NodeLine, parse_address};
+use crate::client::nodes::{NodeClient, NodeLine};
 use crate::print::confirm;
 
 /// CLUSTER FAILOVER answers within ten seconds.
@@ -41,9 +41,8 @@ pub fn accept_loss(
     input: &mut dyn BufRead,
     out: &mut dyn Write,
 ) -> Result<()> {
-    let (host, port) = parse_address(&arguments.node)?;
     let login = &arguments.login;
-    let mut node = NodeClient::connect(&host, port, login)?;
+    let mut node = NodeClient::at(&arguments.node, login)?;
     node.set_answer_timeout(ANSWER_TIMEOUT)?;
     let nodes = node.cluster_nodes()?;
     let own = nodes

@@ -253,8 +253,7 @@ fn copy_functions(source: &mut NodeClient, target: &mut NodeClient) -> Result<()
 
 /// The id of the master at this address.
 fn master_at(known: &mut NodeClient, address: &str, login: &Login) -> Result<String> {
-    let (host, port) = parse_address(address)?;
-    let id: String = NodeClient::connect(&host, port, login)?.call(&["CLUSTER", "MYID"])?;
+    let id: String = NodeClient::at(address, login)?.call(&["CLUSTER", "MYID"])?;
     let is_replica_set = known.replica_set()?.is_some();
     let is_master = |line: &NodeLine| line.master.is_none() && !(is_replica_set && line.slots.is_empty());
     ensure!(

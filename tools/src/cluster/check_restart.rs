@@ -47,9 +47,7 @@ impl Logins {
     /// The login that all these nodes accept, if there is one.
     pub fn for_nodes(&self, addresses: &[String]) -> Login {
         let refuses = |address: &String| {
-            let connected = parse_address(address).and_then(|(host, port)| {
-                NodeClient::connect_within(ANSWER_TIMEOUT, &host, port, &self.login)
-            });
+            let connected = NodeClient::at_within(ANSWER_TIMEOUT, address, &self.login);
             connected.is_err_and(|error| Failure::of(&error).has_code(&["WRONGPASS"]))
         };
         match &self.password_previous {

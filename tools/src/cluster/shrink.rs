@@ -10,7 +10,7 @@ use holdfast_server::health::report::Node;
 use super::check_restart::{Logins, NONE_RUNS, Survey, survey};
 use super::forming::{retry, voters_known_to_all};
 use super::remove::FORGET_TIMEOUT;
-use crate::client::nodes::{NodeClient, parse_address};
+use crate::client::nodes::NodeClient;
 
 /// Arguments of `holdfast cluster shrink`.
 #[derive(Args)]
@@ -34,10 +34,7 @@ pub fn shrink(arguments: &ShrinkArguments, out: &mut dyn Write) -> Result<()> {
         return Ok(writeln!(out, "there are no more members than you named; nothing was changed")?);
     }
     let staying = staying(&before, addresses).context("no member was removed")?;
-    let connect = |address: &String| {
-        let (host, port) = parse_address(address)?;
-        NodeClient::connect(&host, port, login)
-    };
+    let connect = |address: &String| NodeClient::at(address, login);
     let mut clients = addresses.iter().map(connect).collect::<Result<Vec<_>>>()?;
     let is_master = |node: &&Node| !node.slots.is_empty();
     if !staying.iter().any(is_master) {

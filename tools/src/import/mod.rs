@@ -58,10 +58,10 @@ use clap::Args;
 
 use crate::client::connections::{Source, Target};
 use crate::client::login::{Login, SourceLogin};
-use crate::client::nodes::{NodeClient, masters};
+use crate::client::nodes::NodeClient;
 use crate::client::partitioned::{Outcome, copy_parts};
 use crate::client::retry::through_failovers;
-use crate::client::servers::Servers;
+use crate::client::servers::{Servers, masters};
 use crate::print::{counted, print_line};
 use copy::{Copier, Counts};
 use follow::Follow;

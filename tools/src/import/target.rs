@@ -14,24 +14,18 @@ use redis::Value;
 use crate::client::connections::{Limits, text_of};
 use crate::client::errors::Failure;
 use crate::client::nodes::NodeClient;
-use crate::client::retry::{Attempts, is_passing, through_failovers};
+use crate::client::retry::{is_passing, reconnecting, through_failovers, until_accepted};
 use crate::client::servers::{Layout, Servers};
 
-/// It doubles each time that it runs out for the same request: a command on a large key may take long.
+/// The timeout doubles whenever it expires for the same request, because a command on a large key may take
+/// long.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The import in the target cannot be resumed, for this reason. The target is emptied, and the copy begins
 /// again.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub(super) struct StartOver(pub String);
-
-impl std::fmt::Display for StartOver {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for StartOver {}
 
 /// A string that is unique across processes and calls.
 pub(super) fn unique() -> String {
@@ -44,12 +38,12 @@ pub(super) fn unique() -> String {
 pub(super) struct State(BTreeMap<String, String>);
 
 impl State {
-    /// A field; empty if it is missing.
+    /// The value of a field, or an empty string if the field is missing.
     pub fn get(&self, field: &str) -> &str {
         self.0.get(field).map_or("", String::as_str)
     }
 
-    /// How far a stream has come.
+    /// The position that a stream has reached.
     pub fn at(&self, stream: &str) -> &str {
         self.get(&format!("at {stream}"))
     }
@@ -144,6 +138,17 @@ impl Target {
     }
 }
 
+/// The error for a reply with this code and text that a retry would not change.
+fn refusal(code: &str, text: String) -> anyhow::Error {
+    if code == "STALE" {
+        StartOver(text).into()
+    } else if text.contains(frozen_texts::NO_SUCH_DATABASE) || text.contains("SELECT") {
+        anyhow!("{text} (`databases` says how many a node has, `cluster-databases` how many a cluster has)")
+    } else {
+        anyhow!(text)
+    }
+}
+
 /// The connection to one shard's master.
 pub(super) struct Master {
     target: Arc<Target>,
@@ -153,7 +158,7 @@ pub(super) struct Master {
 }
 
 impl Master {
-    /// Sends a request, after the answer to the one before.
+    /// Waits for the answer to the previous request, and then sends this request.
     pub fn send(&mut self, request: Vec<u8>) -> Result<()> {
         self.answer()?;
         self.client.take_if(|client| client.send(&request).is_err());
@@ -164,57 +169,45 @@ impl Master {
     /// Waits for the answer to the last request, resending it if needed. Nil if no request is pending.
     pub fn answer(&mut self) -> Result<Value> {
         let Some(request) = self.unanswered.take() else { return Ok(Value::Nil) };
-        let attempts = Attempts::begin();
         let mut has_failed = false;
-        let target = self.target.clone();
         let mut timeout = ANSWER_TIMEOUT;
-        loop {
-            let why = match self.receive(&request, timeout) {
-                Ok((Value::ServerError(error), address)) => {
-                    let text = format!("{address}: {}", text_of(&error));
-                    target.trouble.lock().take_if(|_| has_failed && !is_passing(&error));
-                    ensure!(error.code() != "STALE", StartOver(text));
-                    let hint = if text.contains(frozen_texts::NO_SUCH_DATABASE) || text.contains("SELECT") {
-                        " (`databases` says how many a node has, `cluster-databases` how many a cluster has)"
-                    } else {
-                        ""
-                    };
-                    ensure!(is_passing(&error), "{text}{hint}");
-                    anyhow!(text)
-                }
-                Ok((answer, _)) => {
-                    target.trouble.lock().take_if(|_| has_failed);
-                    return Ok(answer);
-                }
-                Err(error) => error,
-            };
-            if self.client.is_some() && *Failure::of(&why) == Failure::NoAnswer {
-                timeout = timeout.saturating_mul(2);
-            }
-            self.client = None;
-            has_failed = true;
-            *self.target.trouble.lock() = Some(format!("{why:#}"));
-            attempts.pause(why)?;
-        }
+        let attempt = || {
+            self.receive(&request, &mut timeout).inspect_err(|why| {
+                has_failed = true;
+                *self.target.trouble.lock() = Some(format!("{why:#}"));
+            })
+        };
+        let answer = until_accepted(|_| true, attempt)?;
+        self.target.trouble.lock().take_if(|_| has_failed);
+        answer
     }
 
-    fn receive(&mut self, request: &[u8], timeout: Duration) -> Result<(Value, &str)> {
-        let client = match self.client.take() {
-            Some(client) => client,
-            None => {
-                let layout = self.target.servers.layout()?;
-                ensure!(
-                    layout.owners == self.target.layout.owners,
-                    "the target's masters have other slots than when the import began"
-                );
-                let mut client = self.target.servers.connect(&layout.masters[self.index])?;
-                client.set_answer_timeout(timeout)?;
-                client.send(request)?;
-                client
-            }
+    /// Receives the answer to `request`. If the connection was lost, the request is first resent to the
+    /// shard's current master. An outer error calls for a retry, and an inner error is final.
+    fn receive(&mut self, request: &[u8], timeout: &mut Duration) -> Result<Result<Value>> {
+        let answer_timeout = *timeout;
+        let resend = || {
+            let layout = self.target.servers.layout()?;
+            ensure!(
+                layout.owners == self.target.layout.owners,
+                "the target's masters have other slots than when the import began"
+            );
+            let mut client = self.target.servers.connect(&layout.masters[self.index])?;
+            client.set_answer_timeout(answer_timeout)?;
+            client.send(request).map(|()| client)
         };
-        let client = self.client.insert(client);
-        Ok((client.receive()?, &client.address))
+        reconnecting(&mut self.client, resend, |client| match client.receive() {
+            Ok(Value::ServerError(error)) => {
+                let text = format!("{}: {}", client.address, text_of(&error));
+                ensure!(!is_passing(&error), text);
+                Ok(Err(refusal(error.code(), text)))
+            }
+            Err(error) if *Failure::of(&error) == Failure::NoAnswer => {
+                *timeout = timeout.saturating_mul(2);
+                Err(error)
+            }
+            received => received.map(Ok),
+        })
     }
 
     fn call(&mut self, args: &[&str]) -> Result<Value> {
@@ -235,7 +228,7 @@ impl Master {
             .map(drop)
     }
 
-    /// Changes the position of a stream that has no commands. `false`: it was not at `from`.
+    /// Changes the position of a stream that has no commands. Returns `false` if it was not at `from`.
     pub fn note(&mut self, run: &str, stream: &str, from: &str, to: &str) -> Result<bool> {
         match self.call(&["APPLY", run, stream, from, to]) {
             Err(error) if error.is::<StartOver>() => Ok(false),

@@ -26,10 +26,10 @@ use crate::client::errors::Failure;
 use crate::client::indexes;
 use crate::client::libraries::load_libraries;
 use crate::client::login::Login;
-use crate::client::nodes::{NodeClient, writable_node};
+use crate::client::nodes::NodeClient;
 use crate::client::partitioned::{AT_ONCE, Listed, copy_part, is_occupied, restore_key};
 use crate::client::pieces;
-use crate::client::servers::Servers;
+use crate::client::servers::{Servers, connect_for_writes};
 use crate::print::{counted, grouped, print_line, quoted};
 
 /// A batch has at most this many keys, and about this many bytes.
@@ -100,17 +100,14 @@ struct Sender<'s> {
 }
 
 fn position_at(address: &str, login: &Login) -> Option<Position> {
-    let (host, port) = writable_node(address, login).ok()?;
-    Position::ask(&mut NodeClient::connect(&host, port, login).ok()?, "POSITION").ok()
+    Position::ask(&mut connect_for_writes(address, login).ok()?, "POSITION").ok()
 }
 
 /// Makes this program use the time of the server at `address`, because the clock of the operator's machine
 /// may be wrong. If the server cannot be reached, nothing changes: a later step reports that, if it needs the
 /// server.
 pub(super) fn use_time_of(address: &str, login: &Login) {
-    let connected =
-        writable_node(address, login).and_then(|(host, port)| NodeClient::connect(&host, port, login));
-    let Ok(mut client) = connected else { return };
+    let Ok(mut client) = connect_for_writes(address, login) else { return };
     match client.call::<(i64, i64)>(&["TIME"]) {
         Ok((seconds, microseconds)) => {
             let time_ms = seconds.saturating_mul(1000).saturating_add(microseconds / 1000);

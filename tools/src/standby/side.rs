@@ -12,11 +12,12 @@ use parking_lot::Mutex;
 
 use crate::client::errors::Failure;
 use crate::client::login::Login;
-use crate::client::nodes::{NodeClient, parse_address};
+use crate::client::nodes::NodeClient;
+use crate::client::retry::reconnecting;
 use crate::client::servers::Servers;
 use crate::runtime::{Instant, in_parallel};
 
-/// How long a node may take to connect and to tell its state.
+/// How long a node may take to connect and to report its state.
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a change of a role may take. It waits for replicas and for the disk.
 pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -25,8 +26,7 @@ const IN_NO_CLUSTER: &str = "is in no cluster: first run holdfast cluster create
 
 /// Connects to a node. Each answer may take `timeout`.
 pub fn connect(address: &str, login: &Login, timeout: Duration) -> Result<NodeClient> {
-    let (host, port) = parse_address(address)?;
-    let mut client = NodeClient::connect_within(LOOK_TIMEOUT, &host, port, login)?;
+    let mut client = NodeClient::at_within(LOOK_TIMEOUT, address, login)?;
     client.set_answer_timeout(timeout).map(|()| client)
 }
 
@@ -40,12 +40,12 @@ pub fn ask<T: serde::de::DeserializeOwned>(client: &mut NodeClient, name: &str, 
 pub struct Master {
     pub address: String,
     pub state: State,
-    /// It has read its clock for that state within this time.
+    /// The master read its clock for `state` at some time within this range.
     pub asked: Range<Instant>,
 }
 
 impl Master {
-    /// Whether it takes writes, and why not.
+    /// Whether the master accepts writes, and if not, why.
     pub fn standing(&self) -> Standing {
         self.state.role.standing
     }
@@ -70,10 +70,10 @@ struct Link {
 
 /// A cluster, a replica set or a lone node.
 pub struct Side {
-    /// As the operator has named it, without user and password.
+    /// The cluster as the operator named it, without user and password.
     pub name: String,
     pub login: Login,
-    /// Its id, once it is known. Nodes of other clusters are ignored from then on.
+    /// The cluster's ID, once it is known. Nodes of other clusters are ignored from then on.
     pub cluster: Option<Id>,
     /// The clusters from which it was recovered.
     pub ancestors: Vec<Id>,
@@ -81,7 +81,7 @@ pub struct Side {
     pub masters: Vec<Master>,
     /// The masters without slots.
     pub idle: Vec<Master>,
-    /// All of its shards, also those that have not answered.
+    /// All shards of the cluster, including those that have not answered.
     pub shards: Vec<Id>,
     /// A master of another cluster that has answered, if it was recovered from this one or no node of this
     /// one has answered.
@@ -102,7 +102,7 @@ impl Side {
         );
         let seeds = servers.addresses();
         let Servers { name, login, .. } = servers;
-        // A certificate that cannot be read is no reason to wait.
+        // Fail now if a certificate cannot be read, because retrying would not help.
         login.client(&seeds[0])?;
         let links = seeds.iter().map(|seed| (seed.clone(), Mutex::default())).collect();
         let (masters, idle, shards) = Default::default();
@@ -138,7 +138,7 @@ impl Side {
         self.links.keys().cloned().collect()
     }
 
-    /// Tells it where its nodes were, for when those that were named do not answer.
+    /// Records the addresses of the cluster's nodes, in case the nodes that the operator named do not answer.
     pub fn remember(&mut self, cluster: Id, addresses: &[String]) {
         self.cluster = Some(cluster);
         addresses.iter().for_each(|address| _ = self.links.entry(address.clone()).or_default());
@@ -151,10 +151,11 @@ impl Side {
         work: impl FnOnce(&mut NodeClient, &mut Option<(u64, Vec<String>)>) -> Result<T>,
     ) -> Result<T> {
         let link = &mut *self.links.get(address).context("the node has left its cluster")?.lock();
-        let mut client = link.client.take().map_or_else(|| connect(address, &self.login, timeout), Ok)?;
-        client.set_answer_timeout(timeout)?;
-        // After an error the connection may still get the answer, so it is not used again.
-        work(&mut client, &mut link.members).inspect(|_| link.client = Some(client))
+        let connect = || connect(address, &self.login, timeout);
+        reconnecting(&mut link.client, connect, |client| {
+            client.set_answer_timeout(timeout)?;
+            work(client, &mut link.members)
+        })
     }
 
     fn look_at(&self, address: &str) -> Result<(State, Vec<String>)> {
@@ -303,7 +304,7 @@ impl Side {
         self.change(vec![(0, role, Vec::new())], CHANGE_TIMEOUT)
     }
 
-    /// Has each master look at all of its slots.
+    /// Asks each master to survey all of its slots.
     pub fn survey(&self, timeout: Duration) -> Result<Survey> {
         let surveys = in_parallel(&self.masters, |Master { address, .. }| {
             let state: State =
