@@ -5,6 +5,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
+use holdfast_protocol::node_line::parse_fields;
 use redis::cluster::{ClusterConnection, cluster_pipe};
 use redis::{Arg, Cmd, FromRedisValue, RedisError, RedisResult, ServerError, Value, cmd};
 
@@ -13,7 +14,7 @@ pub(crate) use super::errors::{answer_of, text_of};
 use super::login::Login;
 use super::nodes::{NodeClient, address_text};
 use super::retry::{is_passing, through_failovers};
-use super::servers::{Servers, connect_for_writes};
+use super::servers::{Servers, connect_for_writes, parse_keyspace};
 
 /// If a master of the target does not answer a batch within this time, it is considered hung, and may have
 /// been replaced.
@@ -258,8 +259,7 @@ impl Source {
     /// The databases that have keys.
     pub(crate) fn databases(&mut self) -> Result<Vec<i64>> {
         let (keyspace,): (String,) = self.ask(&[cmd("INFO").arg("keyspace").clone()])?;
-        let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();
-        Ok(keyspace.lines().filter_map(number).collect())
+        Ok(parse_keyspace(parse_fields(&keyspace)).into_keys().map(u64::cast_signed).collect())
     }
 
     pub(crate) fn select(&mut self, database: i64) -> Result<()> {

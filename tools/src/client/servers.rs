@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use holdfast_ids::{SLOT_COUNT, SlotId};
+use holdfast_protocol::node_line::{Fields, parse_parts};
 use parking_lot::Mutex;
 
 use super::errors::Failure;
@@ -46,13 +47,19 @@ impl Layout {
 
 /// The databases that have keys, with the fields of their line in INFO keyspace.
 pub(crate) fn keyspace(node: &mut NodeClient) -> Result<BTreeMap<u64, BTreeMap<String, u64>>> {
-    let stat = |pair: &str| {
-        pair.split_once('=').and_then(|(name, count)| Some((name.to_owned(), count.parse().ok()?)))
-    };
+    node.fields(&["INFO", "keyspace"]).map(parse_keyspace)
+}
+
+/// As [`keyspace`], for a reply that was already received.
+pub(super) fn parse_keyspace(fields: Fields) -> BTreeMap<u64, BTreeMap<String, u64>> {
+    let stat = |(name, count): (String, String)| Some((name, count.parse().ok()?));
     let database = |(name, line): (String, String)| {
-        Some((name.strip_prefix("db")?.parse().ok()?, line.split(',').filter_map(stat).collect()))
+        Some((
+            name.strip_prefix("db")?.parse().ok()?,
+            parse_parts(&line).into_iter().filter_map(stat).collect(),
+        ))
     };
-    Ok(node.fields(&["INFO", "keyspace"])?.into_iter().filter_map(database).collect())
+    fields.into_iter().filter_map(database).collect()
 }
 
 /// The addresses of all nodes that hold keys: the lone node itself, or the masters of its cluster. Also

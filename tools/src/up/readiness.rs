@@ -1,11 +1,11 @@
 //! Waits until a local cluster serves requests, even if some of its nodes do not answer.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use holdfast_cluster::registry::obstacle::Obstacle;
 use holdfast_cluster::registry::voters::VOTERS;
+use holdfast_protocol::node_line::{Fields, parse_parts};
 
 use super::cluster_file::LocalClusterConfig;
 use super::connect::{connect, is_member, login};
@@ -148,7 +148,7 @@ pub(super) fn wait_until_serves(
                 // With `write-ack local` there is no in-sync set, and any replica may take over.
                 return Ok(true);
             }
-            let late = replicas_of(&replication).filter(|replica| !replica.contains("in_sync=1")).count();
+            let late = count_replicas_not_in_sync(&replication);
             if late > 0 {
                 progress.show(&format!("port {port}: {late} replicas are not in sync yet"));
             }
@@ -158,11 +158,10 @@ pub(super) fn wait_until_serves(
     Ok(())
 }
 
-/// What a master's INFO says about each of its replicas.
-fn replicas_of(replication: &BTreeMap<String, String>) -> impl Iterator<Item = &String> {
-    let is_replica = |name: &str| {
-        name.strip_prefix("slave")
-            .is_some_and(|rest| !rest.is_empty() && rest.bytes().all(|b| b.is_ascii_digit()))
-    };
-    replication.iter().filter(move |(name, _)| is_replica(name)).map(|(_, value)| value)
+/// Counts the fields `slaveN` of a master's INFO that do not have `in_sync=1`.
+fn count_replicas_not_in_sync(replication: &Fields) -> usize {
+    let is_replica =
+        |name: &str| name.strip_prefix("slave").is_some_and(|number| number.parse::<u32>().is_ok());
+    let is_in_sync = |parts: &str| parse_parts(parts).get("in_sync").is_some_and(|value| value == "1");
+    replication.iter().filter(|(name, parts)| is_replica(name) && !is_in_sync(parts)).count()
 }

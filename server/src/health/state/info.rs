@@ -1,10 +1,11 @@
-//! The fields of a node's INFO and CLUSTER INFO that decide its state, parsed once. A field that is missing,
+//! The fields of a node's INFO and CLUSTER INFO that describe the node, parsed once. A field that is missing,
 //! for example because the node runs another version, gets the value that raises no alarm.
 
 use std::collections::BTreeMap;
 
 use holdfast_protocol::node_line::{Fields, parse_parts};
 
+use super::stats::keys_of_database;
 use crate::health::node_state::{Absence, NodeState, ReportedCause, WriteStop};
 use crate::health::report::{AfterPowerCut, HANGS_FIELD};
 use crate::health::waits;
@@ -44,6 +45,17 @@ pub(super) struct Info {
     pub is_slow_by_own_fault: bool,
     /// On a master: how each replica relates to the in-sync set, by the replica's ID.
     pub replicas: BTreeMap<String, Membership>,
+    pub zone: Option<String>,
+    /// The address of its `service-port`, while that port is open.
+    pub open_service_address: Option<String>,
+    pub keys: u64,
+    pub written_lsn: Option<u64>,
+    pub durable_lsn: Option<u64>,
+    pub applied_lsn: Option<u64>,
+    pub log_bytes: Option<u64>,
+    pub writes_wait_for: Option<String>,
+    pub present_wait: Option<String>,
+    pub past_waits: Option<String>,
 }
 
 /// How a replica relates to the in-sync set, as its master reports it.
@@ -88,6 +100,18 @@ impl Info {
             is_link_up: text("master_link_status").map(|status| status == "up"),
             is_slow_by_own_fault: waits::are_own_fault(fields),
             replicas: replicas.filter_map(|(_, parts)| parse_replica(&parse_parts(parts), now_s)).collect(),
+            zone: text("cluster_my_zone").map(str::to_owned),
+            open_service_address: text("cluster_my_service_address")
+                .filter(|_| text("service_port_state") == Some("open"))
+                .map(str::to_owned),
+            keys: fields.iter().filter_map(|(name, value)| keys_of_database(name, value)).sum(),
+            written_lsn: number("log_written_lsn"),
+            durable_lsn: number("log_durable_lsn"),
+            applied_lsn: number("slave_repl_offset").or(number("log_written_lsn")),
+            log_bytes: number("log_bytes"),
+            writes_wait_for: text("write_waits_for").map(str::to_owned),
+            present_wait: waits::present(fields),
+            past_waits: waits::past(fields),
         }
     }
 }

@@ -12,11 +12,10 @@ use serde::Serialize;
 
 use super::node_state::NodeState;
 use super::report::{Node, Problem, ReplicaSet, Shard};
-use super::{safety, waits};
+use super::safety;
 use crate::platform;
 pub use reports::{Answer, NoAnswer};
 use reports::{Report, Reports};
-use stats::keys_of_database;
 pub use stats::stats;
 
 /// The state of a cluster, as its nodes report it.
@@ -169,9 +168,8 @@ fn replica_set(info: &Fields, reports: &Reports<'_>) -> Option<ReplicaSet> {
     by_id.sort_by_key(|node| &node.line.id);
     let open_addresses = by_id
         .iter()
-        .filter_map(|node| node.answer.as_ref().ok())
-        .filter(|fields| fields.get("service_port_state").is_some_and(|state| state == "open"))
-        .filter_map(|fields| Some(with_host(fields.get("cluster_my_service_address")?)))
+        .filter_map(|node| node.info.as_ref().ok()?.open_service_address.as_deref())
+        .map(with_host)
         .collect();
     Some(ReplicaSet {
         name,
@@ -217,16 +215,13 @@ fn node(report: &Report<'_>, reports: &Reports<'_>, is_of_replica_set: bool) -> 
     let line = report.line;
     let info = report.info.as_ref().ok().filter(|info| !info.hangs);
     let own = report.answer.as_ref().ok().filter(|_| info.is_some());
-    let number = |name: &str| own?.get(name)?.parse::<u64>().ok();
-    let written_lsn = number("log_written_lsn");
-    let master = line.master.as_ref().and_then(|id| reports.of(id)?.answer.as_ref().ok());
-    let master_end = master.and_then(|master| master.get("log_written_lsn")?.parse::<u64>().ok());
-    let applied_lsn = number("slave_repl_offset").or(written_lsn);
+    let master_end = line.master.as_ref().and_then(|id| reports.of(id)?.info.as_ref().ok()?.written_lsn);
+    let applied_lsn = info.and_then(|info| info.applied_lsn);
     let state = reports.state_of(report);
     Node {
         id: line.id.clone(),
         address: line.address(),
-        machine: own.and_then(|own| own.get("cluster_my_zone")).unwrap_or(&line.host).clone(),
+        machine: info.and_then(|info| info.zone.as_ref()).unwrap_or(&line.host).clone(),
         role: role(line, is_of_replica_set),
         is_of_replica_set,
         is_witness: line.has("witness"),
@@ -244,16 +239,14 @@ fn node(report: &Report<'_>, reports: &Reports<'_>, is_of_replica_set: bool) -> 
         obstacle: reports.nodes.iter().find_map(|other| obstacle_of(&line.id, other.answer.as_ref().ok()?)),
         state,
         stats: own.map(stats),
-        keys: own.map(|own| own.iter().filter_map(|(name, value)| keys_of_database(name, value)).sum()),
-        written_lsn,
-        durable_lsn: number("log_durable_lsn"),
+        keys: info.map(|info| info.keys),
+        written_lsn: info.and_then(|info| info.written_lsn),
+        durable_lsn: info.and_then(|info| info.durable_lsn),
         behind_bytes: master_end.zip(applied_lsn).map(|(end, applied)| end.saturating_sub(applied)),
-        log_bytes: number("log_bytes"),
-        writes_wait_for: own
-            .filter(|_| !line.has("witness"))
-            .and_then(|own| own.get("write_waits_for").cloned()),
-        present_wait: own.and_then(waits::present),
-        past_waits: own.and_then(waits::past),
+        log_bytes: info.and_then(|info| info.log_bytes),
+        writes_wait_for: info.filter(|_| !line.has("witness")).and_then(|info| info.writes_wait_for.clone()),
+        present_wait: info.and_then(|info| info.present_wait.clone()),
+        past_waits: info.and_then(|info| info.past_waits.clone()),
         after_power_cut: info.and_then(|info| info.after_power_cut),
     }
 }
