@@ -156,9 +156,8 @@ async fn conclude(
         registry.slots.owner(slot) == registry.shard_of(to).map(|(shard, _)| shard)
     };
     let began_ms = platform::now_ms();
-    while !is_known() && platform::now_ms().saturating_sub(began_ms) < DECISION_DELAY_MS_MAX {
-        platform::sleep_ms(1).await;
-    }
+    let is_late = || platform::now_ms().saturating_sub(began_ms) >= DECISION_DELAY_MS_MAX;
+    platform::wait_until(1, || is_known() || is_late()).await;
     Ok(Outcome::Done)
 }
 

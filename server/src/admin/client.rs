@@ -195,9 +195,8 @@ fn disconnect(
     Next::reply_later(async move {
         let until_ms = platform::monotonic_ms() + GONE_MS_MAX;
         for client in clients {
-            while node.clients.get(client.id).is_some() && platform::monotonic_ms() < until_ms {
-                platform::sleep_ms(1).await;
-            }
+            let is_over = || node.clients.get(client.id).is_none() || platform::monotonic_ms() >= until_ms;
+            platform::wait_until(1, is_over).await;
         }
         reply
     })

@@ -159,10 +159,5 @@ pub fn return_at_start(node: &Node) {
 /// would be delivered again.
 pub async fn finish(node: &Node) {
     let is_idle = || node.deliveries.is_idle() && node.deliveries.under_way.load(SeqCst) == 0;
-    let done = async {
-        while !is_idle() {
-            platform::sleep_ms(PERIOD_MS).await;
-        }
-    };
-    platform::within_ms(STOP_MS_MAX, done).await;
+    platform::within_ms(STOP_MS_MAX, platform::wait_until(PERIOD_MS, is_idle)).await;
 }

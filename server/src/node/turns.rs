@@ -77,9 +77,7 @@ impl Turns {
     /// Returns when all turns that run now have ended.
     pub async fn outlast(&self) {
         for (state, running) in self.outdate() {
-            while state.0.load(Acquire) == running {
-                platform::sleep_ms(1).await;
-            }
+            platform::wait_until(1, || state.0.load(Acquire) != running).await;
         }
     }
 }

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 pub use holdfast_net::platform::{
     Bound, TcpListener, TcpStream, listen, run_woken_here, set_source_address, spawn, spawn_blocking,
-    spawn_in, within_ms,
+    spawn_in, wait_until, within_ms,
 };
 pub use holdfast_storage::platform::clock::{
     machine_clock_ahead_ms, monotonic_ms, monotonic_ns, monotonic_us, wall_clock_ms, wall_clock_us,

@@ -81,6 +81,14 @@ pub async fn sleep_ms(ms: u64) {
     tokio::time::sleep(Duration::from_millis(ms)).await;
 }
 
+/// Calls `is_done` now, and again every `period_ms` milliseconds, until it returns `true`. To limit the wait,
+/// wrap it in [`within_ms`], or compare a deadline in `is_done`.
+pub async fn wait_until(period_ms: u64, mut is_done: impl FnMut() -> bool) {
+    while !is_done() {
+        sleep_ms(period_ms).await;
+    }
+}
+
 /// The result of `work`, or `None` if it is not done within `ms` milliseconds.
 pub async fn within_ms<T>(ms: u64, work: impl Future<Output = T>) -> Option<T> {
     tokio::time::timeout(Duration::from_millis(ms), work).await.ok()

@@ -202,9 +202,7 @@ impl MigrationContext {
             let view = self.status.view();
             view.registry.cluster == newest.cluster && view.registry.version < newest.version
         };
-        while is_older() {
-            platform::sleep_ms(LOOK_AGAIN_MS).await;
-        }
+        platform::wait_until(LOOK_AGAIN_MS, || !is_older()).await;
     }
 
     /// Waits until the log is committed up to `lsn`. Returns `false` if this node does not lead any more.

@@ -290,11 +290,9 @@ impl Migration {
         let ReplyPoint { lsn, era } = self.shown;
         // If this fails, the position does not move, and the wait below times out.
         let _tried = log.submit(lsn);
-        let is_reached = async {
-            while log.positions().reached(self.node.ack_level()) < lsn && log.positions().era() == era {
-                platform::sleep_ms(CHECK_PERIOD_MS).await;
-            }
-        };
+        let is_reached = platform::wait_until(CHECK_PERIOD_MS, || {
+            log.positions().reached(self.node.ack_level()) >= lsn || log.positions().era() != era
+        });
         let in_time = platform::within_ms(self.request.address.timeout_ms, is_reached).await;
         if in_time.is_none() || log.positions().era() != era {
             let text =

@@ -79,9 +79,7 @@ async fn off_worker<T: Send + 'static>(
 /// Waits at most [`WAIT_MS`] until `is_over`.
 async fn wait(period_ms: u64, is_over: impl Fn() -> bool) {
     let until_ms = platform::monotonic_ms() + WAIT_MS;
-    while !is_over() && platform::monotonic_ms() < until_ms {
-        platform::sleep_ms(period_ms).await;
-    }
+    platform::wait_until(period_ms, move || is_over() || platform::monotonic_ms() >= until_ms).await;
 }
 
 /// Checks that what was read under this version of the log's history is still part of it.

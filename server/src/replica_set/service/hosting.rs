@@ -118,9 +118,7 @@ fn on_message(worker: &Rc<Worker>, link: &Rc<Link>, message: Message<'_>) -> Res
 async fn end_transaction(channel: Rc<Channel>) {
     let client = &channel.client;
     client.service.is_closing.store(true, Ordering::Release);
-    while client.is_in_transaction() && channel.last().is_none() {
-        platform::sleep_ms(1).await;
-    }
+    platform::wait_until(1, || !client.is_in_transaction() || channel.last().is_some()).await;
     channel.send(Kind::Closing, &[]);
 }
 

@@ -239,9 +239,9 @@ async fn open_after_arrivals(node: Arc<Node>, epoch: Epoch) {
             changed.await;
         }
         // Wait for `min-replicas-to-write`, or the first writes would get NOREPLICAS.
-        while node.good_replicas(&node.config.snapshot()).is_some_and(|(good, wanted)| good < wanted) {
-            platform::sleep_ms(1).await;
-        }
+        let has_enough =
+            || node.good_replicas(&node.config.snapshot()).is_none_or(|(good, wanted)| good >= wanted);
+        platform::wait_until(1, has_enough).await;
     };
     let began_ms = platform::monotonic_ms();
     let mut complete = std::pin::pin!(complete);
@@ -279,11 +279,7 @@ pub async fn close_clients(node: &Node) {
     let is_moving = |client: Arc<ClientInfo>| {
         client.service.session_epoch.epoch().is_none() || client.service.session_epoch.is_recalled()
     };
-    let all_moved = async {
-        while of_service_port().any(is_moving) {
-            platform::sleep_ms(CHECK_PERIOD_MS / 10).await;
-        }
-    };
+    let all_moved = platform::wait_until(CHECK_PERIOD_MS / 10, || !of_service_port().any(is_moving));
     platform::within_ms(QUIET_TIMEOUT_MS, all_moved).await;
     node.service.service_route.send_modify(|service_route| service_route.target = ServiceTarget::STOPPING);
     // After a handover, do not close forwarded sessions: the members that forward them recall them.
@@ -298,9 +294,8 @@ pub async fn close_clients(node: &Node) {
                 && !client.service.has_last_job.load(Ordering::Acquire)
         };
         let all_have_last_job = async {
-            while of_service_port().filter(is_to_close).any(awaits_master) {
-                platform::sleep_ms(CHECK_PERIOD_MS / 10).await;
-            }
+            let have_answers = || !of_service_port().filter(is_to_close).any(awaits_master);
+            platform::wait_until(CHECK_PERIOD_MS / 10, have_answers).await;
             let is_hosted = |client: &Arc<ClientInfo>| !client.service.is_forwarded.load(Ordering::Relaxed);
             for client in of_service_port().filter(is_to_close).filter(is_hosted) {
                 hosting::wait_for_last_job(node, &client).await;

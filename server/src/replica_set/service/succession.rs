@@ -43,9 +43,7 @@ async fn try_to_brief(node: &Node, successor: NodeId, epoch: Epoch) -> Result<()
     // Count subscribers as soon as commands stop. They leave as soon as the successor leads, which on a busy
     // node can be earlier. So look at those that are here first, and then at those that have left.
     let count = async {
-        while node.store.slots().are_open_to_commands() {
-            platform::sleep_ms(CHECK_PERIOD_MS).await;
-        }
+        platform::wait_until(CHECK_PERIOD_MS, || !node.store.slots().are_open_to_commands()).await;
         awaited_sessions(node, epoch).await
     };
     let (connection, (departed, subscribers)) = tokio::join!(biased; connect, count);
