@@ -202,12 +202,12 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
     match (&servers, &arguments.dir) {
         (Some(servers), _) if arguments.users => users.restore(setups.latest()?, servers)?,
         (Some(servers), _) => {
-            let terms = into_cluster::Terms {
+            let options = into_cluster::RestoreOptions {
                 replaces: arguments.replace,
                 is_dry: arguments.dry_run,
                 raises_tokens: arguments.raise_tokens,
             };
-            into_cluster::restore(&reading, servers, terms, arguments.list_kept.as_deref())?;
+            into_cluster::restore(&reading, servers, options, arguments.list_kept.as_deref())?;
             // Restore users only into another cluster: in this one, they were deleted on purpose.
             let is_recovered = |into: &String| into_cluster::descends_from(into, login, catalog.cluster);
             if reading.is_all() && target != Some(catalog.cluster) && !arguments.into.iter().any(is_recovered)
@@ -262,8 +262,9 @@ fn from_quarantine(arguments: &RestoreArguments, servers: Option<&Servers>) -> R
     }
     if let Some(servers) = servers {
         let run = |is_dry| {
-            let terms = into_cluster::Terms { replaces: arguments.replace, is_dry, raises_tokens: false };
-            into_cluster::restore(&quarantine, servers, terms, arguments.list_kept.as_deref())
+            let options =
+                into_cluster::RestoreOptions { replaces: arguments.replace, is_dry, raises_tokens: false };
+            into_cluster::restore(&quarantine, servers, options, arguments.list_kept.as_deref())
         };
         if arguments.replace && !arguments.dry_run {
             run(true)?;

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use anyhow::{Result, ensure};
 use clap::Args;
 
-use super::into_cluster::{self, Terms};
+use super::into_cluster::{self, RestoreOptions};
 use super::reading::{Memory, Wanted};
 use super::removed::Accident;
 use crate::accident::{Kind, Place};
@@ -71,6 +71,7 @@ pub fn undo(mut arguments: UndoArguments) -> Result<()> {
     let wanted = Wanted::new(arguments.pattern.as_deref(), &arguments.only);
     let accident =
         Accident::find(catalog, (*kind, places, writer.clone()), wanted, arguments.memory.bytes())?;
-    let terms = Terms { replaces: arguments.replace, is_dry: arguments.dry_run, raises_tokens: false };
-    into_cluster::restore(&accident, &servers, terms, arguments.list_kept.as_deref())
+    let options =
+        RestoreOptions { replaces: arguments.replace, is_dry: arguments.dry_run, raises_tokens: false };
+    into_cluster::restore(&accident, &servers, options, arguments.list_kept.as_deref())
 }
