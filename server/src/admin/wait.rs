@@ -94,8 +94,8 @@ pub fn waitaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 }
 
 /// Returns `reply` once the log is on this node's disk up to `point`, or an error reply if the log has
-/// failed. If the log's era of `point` ends meanwhile, this returns at once, and the connection does not send
-/// the reply.
+/// failed. If the log's reply period of `point` ends meanwhile, this returns at once, and the connection does
+/// not send the reply.
 pub async fn when_durable(
     node: Arc<Node>,
     point: holdfast_storage::log::ReplyPoint,

@@ -155,7 +155,7 @@ impl QueuedClient for QueueEntry {
         Serving::Taken
     }
 
-    fn finish(&self, committed: &Result<Lsn, AppendError>, era: u64) {
+    fn finish(&self, committed: &Result<Lsn, AppendError>, reply_period: u64) {
         let Taken { mut bytes, nanoseconds } = std::mem::take(&mut *self.taken.lock());
         // Record the cost before answering, so that the command is in the slow log by the time the client has
         // its reply.
@@ -170,7 +170,7 @@ impl QueuedClient for QueueEntry {
             ReplyWriter::new(&mut bytes, self.protocol).error(&CommandError::misconf(error));
             Lsn::ZERO
         });
-        self.blocked.answer(Answer { bytes, point: ReplyPoint { lsn, era } });
+        self.blocked.answer(Answer { bytes, point: ReplyPoint { lsn, reply_period } });
     }
 }
 

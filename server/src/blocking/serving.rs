@@ -16,8 +16,8 @@ pub struct Served(Option<Box<ServedClients>>);
 
 struct ServedClients {
     clients: SmallVec<[QueuedClientRef; 1]>,
-    /// The log's era and the wall clock when they were served.
-    era: u64,
+    /// The log's reply period and the wall clock when they were served.
+    reply_period: u64,
     now_ms: u64,
     /// Keys still to be served, because their next client's destination key is in a slot that is not locked.
     left: Vec<DatabaseKey>,
@@ -47,9 +47,9 @@ pub fn commit_and_serve(
 }
 
 fn commit(node: &Node, mut data: LockedSlots<'_>, events: Option<&Recorder>) -> Result<Lsn, AppendError> {
-    let era = data.era();
+    let reply_period = data.reply_period();
     let lsn = data.commit_and_hold()?;
-    if events.is_some_and(|events| node.publish(ReplyPoint { lsn, era }, &mut events.take())) {
+    if events.is_some_and(|events| node.publish(ReplyPoint { lsn, reply_period }, &mut events.take())) {
         drop(data);
         node.channels.deliver();
     }
@@ -59,9 +59,10 @@ fn commit(node: &Node, mut data: LockedSlots<'_>, events: Option<&Recorder>) -> 
 #[cold]
 fn serve_all(data: &mut LockedSlots<'_>, first: DatabaseKey) -> Box<ServedClients> {
     let selected = data.database();
-    let era = data.era();
+    let reply_period = data.reply_period();
     let now_ms = data.now_ms();
-    let mut served = Box::new(ServedClients { clients: SmallVec::new(), era, now_ms, left: Vec::new() });
+    let mut served =
+        Box::new(ServedClients { clients: SmallVec::new(), reply_period, now_ms, left: Vec::new() });
     let mut next = Some(first);
     while let Some(changed) = next {
         data.select(changed.database);
@@ -134,7 +135,7 @@ impl ServedClients {
     }
 
     fn send_answers(self, committed: &Result<Lsn, AppendError>) -> Vec<DatabaseKey> {
-        self.clients.iter().for_each(|client| client.finish(committed, self.era));
+        self.clients.iter().for_each(|client| client.finish(committed, self.reply_period));
         self.left
     }
 }

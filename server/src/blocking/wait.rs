@@ -50,16 +50,22 @@ pub struct BlockedClient {
     timeout_reply: Vec<u8>,
     /// The LSN that `timeout_reply` waits for, because that reply reveals that there was nothing to take.
     shown_lsn: AtomicU64,
-    era: u64,
+    reply_period: u64,
 }
 
 impl BlockedClient {
     /// A blocked client. It gets `timeout_reply` after its timeout. `point` is where the log was when there
     /// was nothing to take.
     pub fn new(timeout_reply: Vec<u8>, point: ReplyPoint) -> Self {
-        let ReplyPoint { lsn, era } = point;
+        let ReplyPoint { lsn, reply_period } = point;
         let shown_lsn = AtomicU64::new(lsn.0);
-        Self { state: Mutex::new(WaitState::Waits), changed: Notify::new(), timeout_reply, shown_lsn, era }
+        Self {
+            state: Mutex::new(WaitState::Waits),
+            changed: Notify::new(),
+            timeout_reply,
+            shown_lsn,
+            reply_period,
+        }
     }
 
     /// Raises the LSN that the reply after a timeout waits for.
@@ -110,7 +116,10 @@ impl BlockedClient {
     fn end(&self, bytes: Vec<u8>) -> Answer {
         Answer {
             bytes,
-            point: ReplyPoint { lsn: Lsn(self.shown_lsn.load(Ordering::Relaxed)), era: self.era },
+            point: ReplyPoint {
+                lsn: Lsn(self.shown_lsn.load(Ordering::Relaxed)),
+                reply_period: self.reply_period,
+            },
         }
     }
 
@@ -187,7 +196,7 @@ impl Unblock for BlockedClient {
 mod tests {
     use super::*;
 
-    const POINT: ReplyPoint = ReplyPoint { lsn: Lsn(7), era: 1 };
+    const POINT: ReplyPoint = ReplyPoint { lsn: Lsn(7), reply_period: 1 };
 
     fn answer(text: &str) -> Answer {
         Answer { bytes: text.into(), point: POINT }

@@ -22,7 +22,8 @@ pub struct Found {
 
 /// The client's end. Dropping it cancels the search.
 pub struct LongSearch {
-    /// The log's era and the number of the slots' reloads before it began. Its result is void in others.
+    /// The log's reply period and the number of the slots' reloads before it began. Its result is void in
+    /// others.
     pub history: (u64, u64),
     /// Gets the result.
     pub found: oneshot::Receiver<Found>,

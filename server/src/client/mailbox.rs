@@ -22,10 +22,14 @@ pub struct Messages {
     pub point: Option<ReplyPoint>,
 }
 
-/// What messages that are sent together wait for: the highest LSN. None is sent if any of their eras is over.
+/// What messages that are sent together wait for: the highest LSN. None is sent if any of their reply periods
+/// is over.
 pub fn common_point(points: impl IntoIterator<Item = ReplyPoint>) -> Option<ReplyPoint> {
     let points = points.into_iter().filter(|point| point.lsn > Lsn::ZERO);
-    points.reduce(|one, other| ReplyPoint { lsn: one.lsn.max(other.lsn), era: one.era.min(other.era) })
+    points.reduce(|one, other| ReplyPoint {
+        lsn: one.lsn.max(other.lsn),
+        reply_period: one.reply_period.min(other.reply_period),
+    })
 }
 
 impl Messages {

@@ -88,21 +88,22 @@ impl MessageQueue {
     }
 
     /// Calls `send` with the delivered messages that are safe now that the log has `reached` this point.
-    /// The log still has the records of all eras from `oldest_kept_era` on. Returns whether other messages
-    /// still wait.
+    /// The log still has the records of all reply periods from `oldest_kept_period` on. Returns whether other
+    /// messages still wait.
     pub fn forward(
         &mut self,
         reached: ReplyPoint,
-        oldest_kept_era: u64,
+        oldest_kept_period: u64,
         mut send: impl FnMut(Published),
     ) -> bool {
         let is_due = |(point, _): &mut Queued| {
-            point.era < oldest_kept_era || point.era <= reached.era && point.lsn <= reached.lsn
+            point.reply_period < oldest_kept_period
+                || point.reply_period <= reached.reply_period && point.lsn <= reached.lsn
         };
         while let Some((point, message)) = self.unforwarded.pop_front_if(is_due) {
             let bytes = message.memory_bytes();
-            // A message of an earlier era may report a change that was rolled back.
-            if point.era >= oldest_kept_era || point.lsn == Lsn::ZERO {
+            // A message of an earlier reply period may report a change that was rolled back.
+            if point.reply_period >= oldest_kept_period || point.lsn == Lsn::ZERO {
                 send(message.published);
             }
             if let Some(publisher) = message.forwarded_for
@@ -124,35 +125,36 @@ mod tests {
     #[test]
     fn other_nodes_get_safe_messages_in_their_order_and_none_that_may_be_rolled_back() {
         let (mut queue, client) = (MessageQueue::default(), Clients::default().unlisted());
-        for (text, lsn, era) in [("a", 5, 1), ("b", 0, 1), ("c", 9, 1), ("d", 0, 1), ("e", 7, 2)] {
+        for (text, lsn, reply_period) in [("a", 5, 1), ("b", 0, 1), ("c", 9, 1), ("d", 0, 1), ("e", 7, 2)] {
             let published = Published { channel: vec![0; 400_000], message: text.into(), is_sharded: false };
             let message =
                 Publication { forwarded_for: Some(client.clone()), ..Publication::local(published) };
-            queue.push(ReplyPoint { lsn: Lsn(lsn), era }, [message].into_iter(), 0);
+            queue.push(ReplyPoint { lsn: Lsn(lsn), reply_period }, [message].into_iter(), 0);
         }
         queue.deliver(|all, _| assert_eq!(all.len(), 5));
-        for (lsn, era, expected) in [(4, 1, ""), (8, 1, "ab"), (6, 2, "d"), (7, 2, "e")] {
+        for (lsn, reply_period, expected) in [(4, 1, ""), (8, 1, "ab"), (6, 2, "d"), (7, 2, "e")] {
             let mut sent = Vec::new();
-            let waits = queue.forward(ReplyPoint { lsn: Lsn(lsn), era }, era, |publication| {
-                sent.extend(publication.message)
-            });
+            let waits =
+                queue.forward(ReplyPoint { lsn: Lsn(lsn), reply_period }, reply_period, |publication| {
+                    sent.extend(publication.message)
+                });
             assert_eq!(
                 (&*sent, waits, must_pause(&client)),
-                (expected.as_bytes(), expected != "e", era == 1)
+                (expected.as_bytes(), expected != "e", reply_period == 1)
             );
         }
     }
 
     #[test]
-    fn a_message_of_an_earlier_era_is_sent_when_it_is_safe_if_the_log_has_kept_its_records() {
+    fn a_message_of_an_earlier_reply_period_is_sent_when_it_is_safe_if_the_log_has_kept_its_records() {
         let (mut queue, client) = (MessageQueue::default(), Clients::default().unlisted());
         let published = Published { channel: vec![], message: vec![], is_sharded: false };
         let message = Publication { forwarded_for: Some(client), ..Publication::local(published) };
-        queue.push(ReplyPoint { lsn: Lsn(5), era: 1 }, [message].into_iter(), 0);
+        queue.push(ReplyPoint { lsn: Lsn(5), reply_period: 1 }, [message].into_iter(), 0);
         queue.deliver(|_, _| {});
         let sent = [4, 5].map(|lsn| {
             let mut is_sent = false;
-            queue.forward(ReplyPoint { lsn: Lsn(lsn), era: 2 }, 1, |_| is_sent = true);
+            queue.forward(ReplyPoint { lsn: Lsn(lsn), reply_period: 2 }, 1, |_| is_sent = true);
             is_sent
         });
         assert_eq!(sent, [false, true]);

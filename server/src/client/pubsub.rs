@@ -140,12 +140,12 @@ impl Channels {
     pub fn deliver_and_forward(
         &self,
         reached: ReplyPoint,
-        oldest_kept_era: u64,
+        oldest_kept_period: u64,
         send: impl FnMut(Published),
     ) -> bool {
         let mut queue = self.queue.lock();
         self.deliver_queued(&mut queue);
-        queue.forward(reached, oldest_kept_era, send)
+        queue.forward(reached, oldest_kept_period, send)
     }
 
     fn deliver_queued(&self, queue: &mut MessageQueue) {
@@ -157,7 +157,7 @@ impl Channels {
     pub fn deliver_from_other_node(&self, published: Published, hard_bytes: usize) {
         let mut queue = self.queue.lock();
         self.deliver_queued(&mut queue);
-        let safe = (ReplyPoint { lsn: Lsn::ZERO, era: 0 }, Publication::local(published));
+        let safe = (ReplyPoint { lsn: Lsn::ZERO, reply_period: 0 }, Publication::local(published));
         self.deliver_to(|client| !client.is_of_service_port, &[safe], hard_bytes);
     }
 
@@ -275,7 +275,7 @@ mod tests {
 
     fn deliver(channels: &Channels, messages: &[&Published], hard_bytes: usize) {
         let mut messages = messages.iter().map(|&message| Publication::local(message.clone())).collect();
-        channels.publish(ReplyPoint { lsn: Lsn::ZERO, era: 0 }, &mut messages, hard_bytes);
+        channels.publish(ReplyPoint { lsn: Lsn::ZERO, reply_period: 0 }, &mut messages, hard_bytes);
         channels.deliver();
     }
 

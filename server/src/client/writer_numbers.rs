@@ -17,9 +17,9 @@ pub struct Grant {
     number: WriterNumber,
     /// When its note was logged, wall clock, ms.
     noted_ms: u64,
-    /// The log's era when the note was logged. In a later era the note may be gone, and another master may
-    /// have used the number.
-    era: u64,
+    /// The log's reply period when the note was logged. In a later reply period the note may be gone, and
+    /// another master may have used the number.
+    reply_period: u64,
 }
 
 /// For each number that has been used, its writer's note, and when that was logged last.
@@ -30,7 +30,9 @@ impl WriterNumbers {
     /// Attributes the changes to this client. Call it after the last change.
     #[inline]
     pub fn sign(&self, data: &mut LockedSlots<'_>, client: &ClientInfo, grant: &mut Grant) {
-        if data.now_ms().wrapping_sub(grant.noted_ms) >= NOTE_LASTS_MS || data.era() != grant.era {
+        if data.now_ms().wrapping_sub(grant.noted_ms) >= NOTE_LASTS_MS
+            || data.reply_period() != grant.reply_period
+        {
             self.renew(data, client, grant);
         }
         data.set_writer(grant.number);
@@ -51,7 +53,7 @@ impl WriterNumbers {
         *grant = Grant {
             number: WriterNumber::for_client(index),
             noted_ms: if index == SHARED { 0 } else { now_ms },
-            era: data.era(),
+            reply_period: data.reply_period(),
         };
     }
 

@@ -110,8 +110,8 @@ async fn release_replies(worker: Rc<Worker>) {
         .await;
         waiter.begin_waiting();
         let sent = worker.gate.flush(store.log(), worker.node.ack_level(), |reached| {
-            let oldest_kept_era = store.log().positions().oldest_era_kept_in(reached.era);
-            worker.node.channels.deliver_and_forward(reached, oldest_kept_era, |published| {
+            let oldest_kept_period = store.log().positions().oldest_period_kept_in(reached.reply_period);
+            worker.node.channels.deliver_and_forward(reached, oldest_kept_period, |published| {
                 worker.node.cluster.as_ref().inspect(|cluster| cluster.publish(published));
             })
         });

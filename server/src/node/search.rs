@@ -80,7 +80,7 @@ impl Node {
         call: &mut DataContext<'_, '_>,
         run: SearchHandler,
     ) -> CommandResult {
-        let history = (call.data.era(), self.store.slots().reloads());
+        let history = (call.data.reply_period(), self.store.slots().reloads());
         session.retry.long_search.take_if(|search| search.history != history);
         let found = match session.retry.long_search.as_mut().map(|search| (search.found.try_recv(), search)) {
             Some((Err(TryRecvError::Empty), _)) => return Err(RunAgain::SearchRunning.into()),

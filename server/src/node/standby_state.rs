@@ -21,8 +21,8 @@ const COPIES_MAX: usize = 4;
 pub struct Attached {
     /// Its client's id.
     pub client: u64,
-    /// The log's era when it attached. In a later era batches may be lost.
-    pub era: u64,
+    /// The log's reply period when it attached. In a later reply period batches may be lost.
+    pub reply_period: u64,
     /// The number of its next batch.
     pub next_batch: i64,
     /// When it was heard last, monotonic clock, ms.

@@ -38,7 +38,7 @@ pub struct Changed<T> {
 impl<T> Changed<T> {
     /// A change whose reply waits for no log.
     pub fn in_registry(value: T) -> Self {
-        Self { value, point: ReplyPoint { lsn: Lsn::ZERO, era: 0 } }
+        Self { value, point: ReplyPoint { lsn: Lsn::ZERO, reply_period: 0 } }
     }
 }
 
@@ -151,9 +151,9 @@ fn append<T>(
         &Mutation::SetString { key: key.into(), value: text.into_bytes().into(), expiry: Expiry::Clear },
     )
     .map_err(CommandError::refused)?;
-    let era = held.era();
+    let reply_period = held.reply_period();
     let lsn = held.commit().map_err(|error| CommandError::misconf(&error))?;
-    Ok(Some(Changed { value, point: ReplyPoint { lsn, era } }))
+    Ok(Some(Changed { value, point: ReplyPoint { lsn, reply_period } }))
 }
 
 impl Node {

@@ -42,7 +42,7 @@ const CHECK_MS: u64 = 50;
 struct Replies {
     bytes: Vec<u8>,
     lsn: Lsn,
-    era: u64,
+    reply_period: u64,
 }
 
 /// The implementation that serves other nodes. It uses only this node's parts.
@@ -152,7 +152,7 @@ impl PartServer {
     async fn run(&self, requests: &[u8]) -> Option<Replies> {
         let mut session = Session::new(self.asker.clone(), Login::for_node());
         session.select(DatabaseId::PARTS);
-        let era = self.node.store.log().positions().era();
+        let reply_period = self.node.store.log().positions().reply_period();
         let mut output = Output::default();
         let mut at = 0;
         self.run_for_a_while(&mut session, requests, &mut at, &mut output)?;
@@ -164,7 +164,7 @@ impl PartServer {
         // Let other ready requests run first, so that one log write covers them all.
         platform::after_ready_tasks().await;
         let (bytes, lsn) = output.take_all();
-        Some(Replies { bytes, lsn, era })
+        Some(Replies { bytes, lsn, reply_period })
     }
 
     fn run_for_a_while(
@@ -221,7 +221,9 @@ impl PartServer {
             let moved = self.log_moved.notified();
             let is_reached = log.positions().reached(self.node.ack_level()) >= replies.lsn
                 || sabotage::is_on(Switch::PartsNotGated);
-            if log.positions().era() != replies.era && replies.lsn > Lsn::ZERO || log.is_poisoned() {
+            if log.positions().reply_period() != replies.reply_period && replies.lsn > Lsn::ZERO
+                || log.is_poisoned()
+            {
                 return false;
             }
             if is_reached {
@@ -316,8 +318,8 @@ mod tests {
     #[test]
     fn replies_are_given_up_when_no_command_waits_for_them_any_more() {
         let test = TestNode::standalone();
-        let era = test.node.store.log().positions().era();
-        let replies = Replies { bytes: Vec::new(), lsn: Lsn(u64::MAX), era };
+        let reply_period = test.node.store.log().positions().reply_period();
+        let replies = Replies { bytes: Vec::new(), lsn: Lsn(u64::MAX), reply_period };
         let server = PartServer::new(test.node.clone());
         let waited = platform::within_ms(20_000, server.is_acknowledged(&replies, 10));
         assert_eq!(block_on(waited), Some(false));

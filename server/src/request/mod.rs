@@ -188,7 +188,7 @@ fn reply_after_other_turns(
         *outcome = Outcome::later(
             std::future::ready(reply),
             call.row(),
-            ReplyPoint { lsn: turn.shown_lsn, era: turn.era },
+            ReplyPoint { lsn: turn.shown_lsn, reply_period: turn.reply_period },
             false,
         );
     }

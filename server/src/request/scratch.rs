@@ -50,8 +50,8 @@ pub(super) struct Turn {
     /// The LSN that the reply waits for when the handler answers with an error: an error shows the state of
     /// the slots, too.
     pub shown_lsn: Lsn,
-    /// The log's era to which `shown_lsn` belongs.
-    pub era: u64,
+    /// The log's reply period to which `shown_lsn` belongs.
+    pub reply_period: u64,
     /// For a request that may block its client: signals changes of this node's role.
     pub roles: Option<Receiver<()>>,
     pub partitioned: Option<Rc<dyn PartitionedSets>>,

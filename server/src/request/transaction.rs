@@ -203,7 +203,7 @@ fn exec_queue(
         && queued.iter().all(is_allowed)
     {
         let reply = cluster::exec::run(node, session, queue, &scratch.rng);
-        let point = ReplyPoint { lsn: Lsn::ZERO, era: node.store.log().positions().era() };
+        let point = ReplyPoint { lsn: Lsn::ZERO, reply_period: node.store.log().positions().reply_period() };
         return Ok(Outcome::later(reply, call.row(), point, false));
     }
     let request = Request { call, queued: &queued, needs: Needs::for_all(node, session, &queued, scratch)? };

@@ -119,7 +119,7 @@ mod simulated {
         let mut period = Some(PERIOD);
         while wait_for_work(&commit, period).await {
             // Records written while the disk works on the sync are not part of that sync.
-            let Some((target, era, delay)) = log.upgrade().map(|log| begin(&log)) else { return };
+            let Some((target, reply_period, delay)) = log.upgrade().map(|log| begin(&log)) else { return };
             // The sync counts as running while the disk takes its time, as a real one does.
             let slow_log = log.upgrade().filter(|_| !delay.is_zero());
             let _running = slow_log.as_ref().map(|log| log.syncing.begin());
@@ -130,7 +130,7 @@ mod simulated {
             }
             wait_while_disk_hangs(&log).await;
             let Some(log) = log.upgrade() else { return };
-            if log.health() == LogHealth::Good && era != log.positions.era() {
+            if log.health() == LogHealth::Good && reply_period != log.positions.reply_period() {
                 // The log was truncated meanwhile, so the records that were to be synced may not exist any
                 // more.
                 period = Some(Duration::ZERO);
@@ -157,7 +157,8 @@ mod simulated {
         }
     }
 
-    /// Returns the target LSN of a sync that begins now, the log's era, and the sync's simulated duration.
+    /// Returns the target LSN of a sync that begins now, the log's reply period, and the sync's simulated
+    /// duration.
     fn begin(log: &Log) -> (Lsn, u64, Duration) {
         log.write_pending();
         let positions = &log.positions;
@@ -165,7 +166,7 @@ mod simulated {
         let disk = crate::platform::simulation::disk::of(&log.directory);
         let more = disk.map_or(Duration::ZERO, |disk| disk.background_delay(&log.directory));
         let delay = if positions.durable_lsn() < target { log.sync_delay() + more } else { Duration::ZERO };
-        (target, positions.era(), delay)
+        (target, positions.reply_period(), delay)
     }
 
     /// Waits until there may be something to sync. Returns `false` when the log has been dropped.

@@ -10,13 +10,13 @@ use crate::platform::sabotage::{self, Switch};
 use crate::platform::sync::{AtomicBool, AtomicU64, AtomicUsize, Ordering, RwLock};
 
 /// The part of the log that a reply or a message depends on. The reply is sent when the log is safe up to
-/// `lsn`, and never once `era` is over ([`Positions::era`]).
+/// `lsn`, and never once `reply_period` is over ([`Positions::reply_period`]).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReplyPoint {
     /// The end of that part.
     pub lsn: Lsn,
-    /// The log's era when the reply was made.
-    pub era: u64,
+    /// The log's reply period when the reply was made.
+    pub reply_period: u64,
 }
 
 /// The position that a reply waits for.
@@ -63,10 +63,10 @@ pub struct Positions {
     durable: AtomicU64,
     commit_limit: RwLock<CommitLimit>,
     lacks_replicas: AtomicBool,
-    era: AtomicU64,
+    reply_period: AtomicU64,
     history_version: AtomicU64,
-    /// The last era that [`Self::drop_waiting_replies_only`] has begun; 0 if there is none.
-    era_with_same_history: AtomicU64,
+    /// The last reply period that [`Self::drop_waiting_replies_only`] has begun; 0 if there is none.
+    period_with_same_history: AtomicU64,
     /// Number of senders that stream the log to a replica.
     streams: AtomicUsize,
     subscribers: RwLock<Vec<Subscriber>>,
@@ -146,8 +146,8 @@ impl Positions {
         self.subscribers.write().push(Box::new(wake));
     }
 
-    /// As [`Self::subscribe`], but a change of position calls `wake` only while the waiter waits. A new era
-    /// or a failure always calls it.
+    /// As [`Self::subscribe`], but a change of position calls `wake` only while the waiter waits. A new reply
+    /// period or a failure always calls it.
     pub fn subscribe_waiter(&self, wake: impl Fn() + Send + Sync + 'static) -> Arc<Waiter> {
         let waiter = Arc::new(Waiter { is_waiting: AtomicBool::new(false), wake: Box::new(wake) });
         self.waiters.write().push(waiter.clone());
@@ -176,10 +176,10 @@ impl Positions {
         self.streams.load(Ordering::Acquire) > 0
     }
 
-    /// The log's era, a counter. A reply that was made in an earlier era is never sent. The era changes with
-    /// [`Self::history_version`], and in [`Self::drop_waiting_replies_only`].
-    pub fn era(&self) -> u64 {
-        self.era.load(Ordering::Acquire)
+    /// The log's reply period, a counter. A reply that was made in an earlier reply period is never sent. The
+    /// reply period changes with [`Self::history_version`], and in [`Self::drop_waiting_replies_only`].
+    pub fn reply_period(&self) -> u64 {
+        self.reply_period.load(Ordering::Acquire)
     }
 
     /// A counter that is incremented when the log is truncated or replaced, and when this node ceases to be
@@ -188,15 +188,19 @@ impl Positions {
         self.history_version.load(Ordering::Acquire)
     }
 
-    /// The oldest era whose records were certainly still in the log in `era`. That is the era before it, if
-    /// only waiting replies were dropped in between.
-    pub fn oldest_era_kept_in(&self, era: u64) -> u64 {
-        if self.era_with_same_history.load(Ordering::Acquire) == era { era.saturating_sub(1) } else { era }
+    /// The oldest reply period whose records were certainly still in the log in `reply_period`. That is the
+    /// reply period before it, if only waiting replies were dropped in between.
+    pub fn oldest_period_kept_in(&self, reply_period: u64) -> u64 {
+        if self.period_with_same_history.load(Ordering::Acquire) == reply_period {
+            reply_period.saturating_sub(1)
+        } else {
+            reply_period
+        }
     }
 
-    /// Whether a reply that depends on `point` must never be sent, because its era is over.
+    /// Whether a reply that depends on `point` must never be sent, because its reply period is over.
     pub fn has_dropped(&self, point: ReplyPoint) -> bool {
-        self.era() != point.era
+        self.reply_period() != point.reply_period
     }
 
     /// Moves the written position, and wakes the code that sends the log to replicas. It wakes no waiting
@@ -228,18 +232,18 @@ impl Positions {
         until_now
     }
 
-    /// Called when this node is no longer the master, and its log may be truncated. Begins a new era, as a
-    /// truncation does, so that waiting replies are never sent.
+    /// Called when this node is no longer the master, and its log may be truncated. Begins a new reply
+    /// period, as a truncation does, so that waiting replies are never sent.
     pub fn drop_waiting_replies(&self) {
         self.history_version.fetch_add(1, Ordering::AcqRel);
-        self.era.fetch_add(1, Ordering::AcqRel);
+        self.reply_period.fetch_add(1, Ordering::AcqRel);
         self.wake_all();
     }
 
-    /// Begins a new era, so that waiting replies are never sent. All records stay in the log.
+    /// Begins a new reply period, so that waiting replies are never sent. All records stay in the log.
     pub fn drop_waiting_replies_only(&self) {
-        let era = self.era.fetch_add(1, Ordering::AcqRel) + 1;
-        self.era_with_same_history.store(era, Ordering::Release);
+        let reply_period = self.reply_period.fetch_add(1, Ordering::AcqRel) + 1;
+        self.period_with_same_history.store(reply_period, Ordering::Release);
         self.wake_all();
     }
 
@@ -259,7 +263,7 @@ impl Positions {
         // Increment the counters first: a thread that sees a new position then also sees that earlier records
         // may be gone.
         self.history_version.fetch_add(1, Ordering::AcqRel);
-        self.era.fetch_add(1, Ordering::AcqRel);
+        self.reply_period.fetch_add(1, Ordering::AcqRel);
         self.written.store(written.0, Ordering::Release);
         self.durable.store(durable.0, Ordering::Release);
         self.wake_all();
@@ -291,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_move_wakes_only_a_waiter_that_waits_and_a_new_era_wakes_every_one() {
+    fn a_move_wakes_only_a_waiter_that_waits_and_a_new_reply_period_wakes_every_one() {
         let positions = Positions::default();
         let woken = Arc::new(AtomicUsize::new(0));
         let waiter = positions.subscribe_waiter({
@@ -335,11 +339,11 @@ mod tests {
     }
 
     #[test]
-    fn the_records_of_an_era_are_kept_only_if_nothing_but_replies_was_dropped() {
+    fn the_records_of_a_reply_period_are_kept_only_if_nothing_but_replies_was_dropped() {
         let positions = Positions::default();
         positions.drop_waiting_replies_only();
-        assert_eq!(positions.oldest_era_kept_in(positions.era()), 0);
+        assert_eq!(positions.oldest_period_kept_in(positions.reply_period()), 0);
         positions.drop_waiting_replies();
-        assert_eq!(positions.oldest_era_kept_in(positions.era()), 2);
+        assert_eq!(positions.oldest_period_kept_in(positions.reply_period()), 2);
     }
 }

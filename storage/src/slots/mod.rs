@@ -102,9 +102,9 @@ pub trait QueuedClient: Send + Sync {
     /// [`Self::finish`].
     fn serve(&self, data: &mut LockedSlots<'_>, key: &[u8]) -> Serving;
 
-    /// Answers the client. `committed` is the result of `LockedSlots::commit`, and `era` is the log's era at
-    /// that time.
-    fn finish(&self, committed: &Result<Lsn, AppendError>, era: u64);
+    /// Answers the client. `committed` is the result of `LockedSlots::commit`, and `reply_period` is the
+    /// log's reply period at that time.
+    fn finish(&self, committed: &Result<Lsn, AppendError>, reply_period: u64);
 }
 
 /// The result of [`QueuedClient::serve`].

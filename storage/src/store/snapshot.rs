@@ -70,7 +70,7 @@ impl Store {
         if held.has_moving() {
             return Err(SnapshotError::Moving);
         }
-        let point = ReplyPoint { lsn: self.log.end().lsn, era: held.era() };
+        let point = ReplyPoint { lsn: self.log.end().lsn, reply_period: held.reply_period() };
         let returning = all.iter().flat_map(|id| in_flight::returning(held.slot(*id))).collect();
         let snapshot = Snapshot { store: self, copies: held.begin_copies(), point, returning };
         drop((held, received));

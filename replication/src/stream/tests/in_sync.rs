@@ -503,13 +503,13 @@ async fn a_write_that_has_waited_too_long_for_the_minimum_gets_no_reply_and_then
     master.replicas.set_members(ids(&[2]), &shard_config(&[1], 2));
     let positions = master.store.log().positions();
     assert!(master.does_write_wait());
-    let (era, history_version) = (positions.era(), positions.history_version());
+    let (reply_period, history_version) = (positions.reply_period(), positions.history_version());
     for now_ms in [0, MINIMUM_WAIT_MS - 1] {
         master.replicas.end_overdue_wait_at(now_ms);
     }
-    assert!(master.committed() < master.end() && positions.era() == era);
+    assert!(master.committed() < master.end() && positions.reply_period() == reply_period);
     master.replicas.end_overdue_wait_at(MINIMUM_WAIT_MS);
-    assert!(master.committed() == master.end() && positions.era() > era);
+    assert!(master.committed() == master.end() && positions.reply_period() > reply_period);
     assert_eq!(positions.history_version(), history_version, "no record was taken back");
     assert!(master.does_write_wait(), "a later write is held again");
 }

@@ -31,7 +31,10 @@ pub fn answer_later(
             Err(error) => reply.error(error),
         };
         let bytes = encoded(protocol, write);
-        Answer { bytes, point: done.map_or(ReplyPoint { lsn: Lsn::ZERO, era: 0 }, |changed| changed.point) }
+        Answer {
+            bytes,
+            point: done.map_or(ReplyPoint { lsn: Lsn::ZERO, reply_period: 0 }, |changed| changed.point),
+        }
     })
 }
 

@@ -287,14 +287,15 @@ impl Migration {
     async fn until_acknowledged(&self) -> CommandResult {
         const CHECK_PERIOD_MS: u64 = 1;
         let log = self.node.store.log();
-        let ReplyPoint { lsn, era } = self.shown;
+        let ReplyPoint { lsn, reply_period } = self.shown;
         // If this fails, the position does not move, and the wait below times out.
         let _tried = log.submit(lsn);
         let is_reached = platform::wait_until(CHECK_PERIOD_MS, || {
-            log.positions().reached(self.node.ack_level()) >= lsn || log.positions().era() != era
+            log.positions().reached(self.node.ack_level()) >= lsn
+                || log.positions().reply_period() != reply_period
         });
         let in_time = platform::within_ms(self.request.address.timeout_ms, is_reached).await;
-        if in_time.is_none() || log.positions().era() != era {
+        if in_time.is_none() || log.positions().reply_period() != reply_period {
             let text =
                 "ERR a recent write to the keys is not acknowledged yet, so nothing was sent. Try again";
             return Err(CommandError::Text(text.into()));
@@ -364,7 +365,7 @@ impl Migration {
         if let Some(events) = &events {
             data.set_listener(events);
         }
-        let era = data.era();
+        let reply_period = data.reply_period();
         let slot = SlotId::from_key(&entry.key);
         if node.cluster.as_ref().is_some_and(|cluster| !matches!(cluster.view().owner(slot), Owner::Me(_))) {
             // The key has moved to another shard with its slot.
@@ -377,7 +378,10 @@ impl Migration {
             let is_gone = has_expired || !entry.has_changed.load(Ordering::Acquire);
             return Ok(is_gone.then(|| data.newest_lsn()));
         }
-        if !data.may_change() || era != self.shown.era || entry.has_changed.load(Ordering::Acquire) {
+        if !data.may_change()
+            || reply_period != self.shown.reply_period
+            || entry.has_changed.load(Ordering::Acquire)
+        {
             return Ok(None);
         }
         node.tracking.begin_request(self.client);

@@ -66,7 +66,7 @@ pub fn owns(node: &Node, slot: SlotId) -> bool {
 pub fn is_attached(node: &Node) -> bool {
     let attached = *node.standby.attached.lock();
     attached.is_some_and(|attached| {
-        attached.era == node.store.log().positions().era()
+        attached.reply_period == node.store.log().positions().reply_period()
             && platform::monotonic_ms() < attached.heard_ms + SILENCE_MS
             && node.clients.get(attached.client).is_some_and(|client| !client.has_left())
     })

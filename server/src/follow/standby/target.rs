@@ -138,7 +138,7 @@ pub fn change(
     let log = node.store.log();
     let (was, is) = (from.standing, to.standing);
     let all: Vec<SlotId> = SlotId::all().collect();
-    let (era, slots, survey) = atomically(node, context.data, &all, |data, notes| {
+    let (reply_period, slots, survey) = atomically(node, context.data, &all, |data, notes| {
         let slots = led_slots(node)?;
         if notes.role != *from {
             return Err(CommandError::text("STALE This node has another role now"));
@@ -172,7 +172,7 @@ pub fn change(
         // What the attached service knows of the notes is outdated.
         node.standby.attached.lock().take_if(|_| is.phase != was.phase || !batch.is_empty());
         let survey = survey(node, &slots, |id, look| look(data.slot(id)));
-        Ok((data.era(), slots, survey))
+        Ok((data.reply_period(), slots, survey))
     })?;
     node.keep_log_for_standbys();
     node.save_standby_role();
@@ -189,7 +189,7 @@ pub fn change(
     let news = news_for_registry(node, &notes);
     let node_later = node.clone();
     let answer = State { survey: Some(survey), ..state(node, slots, notes) };
-    let point = ReplyPoint { lsn: log.end().lsn, era };
+    let point = ReplyPoint { lsn: log.end().lsn, reply_period };
     let protocol = session.protocol;
     let durable =
         when_durable(node.clone(), point, protocol, encoded(protocol, |reply| reply_with(reply, &answer)));
@@ -279,7 +279,8 @@ pub fn attach(node: &Node, session: &Session, context: &mut DataContext<'_, '_>)
         }
         let client = session.info.id;
         let heard_ms = platform::monotonic_ms();
-        *node.standby.attached.lock() = Some(Attached { client, era: data.era(), next_batch: 0, heard_ms });
+        *node.standby.attached.lock() =
+            Some(Attached { client, reply_period: data.reply_period(), next_batch: 0, heard_ms });
         Ok(State { slot_states, ..state(node, slots, notes) })
     })?;
     reply_with(&mut context.reply, &answer);
@@ -298,7 +299,8 @@ fn as_next_batch<T>(
     atomically(node, request, slots, |data, notes| {
         check_following(&notes)?;
         let due = node.standby.attached.lock().filter(|attached| {
-            (attached.client, attached.era, attached.next_batch) == (session.info.id, data.era(), number)
+            (attached.client, attached.reply_period, attached.next_batch)
+                == (session.info.id, data.reply_period(), number)
         });
         let due =
             due.ok_or(CommandError::text("STALE This connection is not attached, or a batch is missing"))?;
@@ -331,7 +333,7 @@ pub fn apply(
     let mut comparisons = Comparisons::default();
     let applied = as_next_batch(node, session, context.data, (number, &slots), |data| {
         steps::apply(data, batch, Some(&mut comparisons)).map_err(refused)?;
-        Ok(data.era())
+        Ok(data.reply_period())
     });
     let answer = |reply: &mut ReplyWriter<'_>, differing: Vec<u16>| {
         if differing.is_empty() { reply.ok() } else { reply_with(reply, &differing) }
@@ -344,7 +346,7 @@ pub fn apply(
     // Also after an error, because the slots save old data until their digests are done.
     let comparing = node.clone();
     let comparing = platform::spawn_blocking(move || comparisons.differing(comparing.store.slots()));
-    let point = ReplyPoint { lsn: node.store.log().end().lsn, era: applied? };
+    let point = ReplyPoint { lsn: node.store.log().end().lsn, reply_period: applied? };
     let protocol = session.protocol;
     node.store.log().submit(point.lsn).map_err(|error| CommandError::misconf(&error))?;
     Ok(Next::answer_later(async move {

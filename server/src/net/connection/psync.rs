@@ -37,8 +37,8 @@ struct PsyncConnection<'c> {
     psync_replica: PsyncReplica,
     /// Positions that were sent, and that the psync replica has not reached yet.
     sent: VecDeque<Place>,
-    /// The log's era when the connection began. Nothing more is sent once it changes.
-    era: u64,
+    /// The log's reply period when the connection began. Nothing more is sent once it changes.
+    reply_period: u64,
 }
 
 impl Connection {
@@ -51,13 +51,13 @@ impl Connection {
         let place = Place { offset: 0, lsn: node.store.log().positions().written_lsn() };
         let psync_replica =
             PsyncReplica { address, id: None, place, is_online: false, heard_ms: platform::monotonic_ms() };
-        let era = node.store.log().positions().era();
+        let reply_period = node.store.log().positions().reply_period();
         let mut psync = PsyncConnection {
             connection: self,
             node: node.clone(),
             psync_replica,
             sent: VecDeque::new(),
-            era,
+            reply_period,
         };
         if !node.psync_replicas.set(client, &psync.psync_replica) {
             return psync.refuse(&format!("this node has {PSYNC_REPLICAS_MAX} psync replicas already")).await;
@@ -269,7 +269,7 @@ impl PsyncConnection<'_> {
         if connection.input_is_over || !connection.may_stay() {
             return Err(disconnected());
         }
-        if self.node.store.log().positions().era() != self.era {
+        if self.node.store.log().positions().reply_period() != self.reply_period {
             return Err(io::Error::other("this node has another role now"));
         }
         if psync_replica.id.is_none() && self.node.store.log().health() == LogHealth::NoSpace {

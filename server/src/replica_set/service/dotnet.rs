@@ -34,7 +34,7 @@ pub(super) async fn announce_master(node: Arc<Node>) {
         };
         let mut messages =
             Vec::from_iter(node.channels.names(Some(CHANNELS), false).into_iter().map(message));
-        if node.publish(ReplyPoint { lsn: Lsn::ZERO, era: 0 }, &mut messages) {
+        if node.publish(ReplyPoint { lsn: Lsn::ZERO, reply_period: 0 }, &mut messages) {
             node.channels.deliver();
         }
     }

@@ -59,8 +59,9 @@ pub struct ReplyGate {
     ended_while_held: Cell<usize>,
     /// Notified by the worker's connections when they submit output, and by the log when a position moves.
     wake: Arc<Notify>,
-    /// The log's era when the held replies were made. The era changes when the log is truncated.
-    era: Cell<u64>,
+    /// The log's reply period when the held replies were made. The reply period changes when the log is
+    /// truncated.
+    reply_period: Cell<u64>,
     /// Spare output buffers, which are lent to connections that have output.
     spares: RefCell<Vec<Vec<u8>>>,
     /// See [`Self::take_writes`].
@@ -86,7 +87,7 @@ impl ReplyGate {
             held_outlets: RefCell::default(),
             ended_while_held: Cell::default(),
             wake: Arc::default(),
-            era: Cell::default(),
+            reply_period: Cell::default(),
             spares: RefCell::default(),
             writes: Cell::default(),
             remote_bytes: Cell::default(),
@@ -99,9 +100,9 @@ impl ReplyGate {
         self.wake.clone()
     }
 
-    /// Records the current era of `log`. From now on, held replies belong to this era.
+    /// Records the current reply period of `log`. From now on, held replies belong to this reply period.
     pub fn follow(&self, log: &Log) {
-        self.era.set(log.positions().era());
+        self.reply_period.set(log.positions().reply_period());
     }
 
     /// Lends a buffer to a connection's output, unless it has one.
@@ -173,10 +174,10 @@ impl ReplyGate {
             }
         }
         let reached = log.positions().reached(level);
-        // Read the era after the position. A truncation raises the era before it moves the positions, so a
-        // position from after a truncation is never paired with the old era.
-        let era = log.positions().era();
-        if self.era.replace(era) != era {
+        // Read the reply period after the position. A truncation raises the reply period before it moves the
+        // positions, so a position from after a truncation is never paired with the old reply period.
+        let reply_period = log.positions().reply_period();
+        if self.reply_period.replace(reply_period) != reply_period {
             // The changes that these replies show were rolled back: this node was no longer the master when
             // it logged them.
             submitted.retain(|outlet| {
@@ -189,7 +190,7 @@ impl ReplyGate {
             self.break_off_held();
         }
         if self.messages_lsn.get().is_some() {
-            self.messages_lsn.set(publish(ReplyPoint { lsn: reached, era }).then_some(Lsn::ZERO));
+            self.messages_lsn.set(publish(ReplyPoint { lsn: reached, reply_period }).then_some(Lsn::ZERO));
         }
         let mut due = self.due.borrow_mut();
         let is_due = |outlet: &Rc<Outlet>| !std::mem::replace(&mut outlet.output.borrow_mut().is_due, true);

@@ -162,18 +162,18 @@ fn the_gate_writes_the_log_for_published_messages_and_follows_it_until_none_wait
 }
 
 #[test]
-fn each_message_waits_for_its_own_lsn_and_none_of_an_earlier_era_is_sent() {
+fn each_message_waits_for_its_own_lsn_and_none_of_an_earlier_reply_period_is_sent() {
     with_rig(|rig| {
-        let (lsns, era) = ([rig.write(), rig.write()], rig.store.log().positions().era());
+        let (lsns, reply_period) = ([rig.write(), rig.write()], rig.store.log().positions().reply_period());
         rig.turn(Lsn::ZERO);
         for lsn in lsns {
-            rig.mail(0, b"m", ReplyPoint { lsn, era });
+            rig.mail(0, b"m", ReplyPoint { lsn, reply_period });
             assert_eq!(rig.turn(Lsn::ZERO).0, 0);
         }
         assert_eq!(lsns.map(|lsn| rig.turn(lsn).0), [1, 1]);
         rig.store.log().positions().drop_waiting_replies();
         rig.turn(lsns[1]);
-        rig.mail(0, b"m", ReplyPoint { lsn: lsns[0], era });
+        rig.mail(0, b"m", ReplyPoint { lsn: lsns[0], reply_period });
         assert!(rig.turn(lsns[1]).0 == 0 && rig.was_woken(0));
     });
 }

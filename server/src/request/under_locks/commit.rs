@@ -54,7 +54,7 @@ impl Run<'_> {
     ) -> Result<Committed, Stop> {
         let Executed { next, served, reply } = executed;
         let blocked = self.queue_if_blocked(&mut data, &next)?;
-        let era = data.era();
+        let reply_period = data.reply_period();
         let as_master = data.may_change();
         let waits_for_disk = matches!(self.request.call.handler, Handler::Durable(_)) && data.has_changes();
         let keys_lsn = if data.has_changes() {
@@ -66,7 +66,7 @@ impl Run<'_> {
         let committed = data.commit_and_hold();
         if let Ok(lsn) = committed {
             // Messages are queued under the locks, so that their order is that of the commands.
-            publish(self.node, self.session, self.output, self.events, ReplyPoint { lsn, era });
+            publish(self.node, self.session, self.output, self.events, ReplyPoint { lsn, reply_period });
         }
         drop(data);
 
@@ -78,8 +78,8 @@ impl Run<'_> {
         }
         let lsn = committed.map_err(|error| CommandError::misconf(&error))?;
         self.turn.shown_lsn = lsn;
-        self.turn.era = era;
-        let point = ReplyPoint { lsn, era };
+        self.turn.reply_period = reply_period;
+        let point = ReplyPoint { lsn, reply_period };
         Ok(Committed::Answered(Answered { next, reply, point, keys_lsn, waits_for_disk, as_master }))
     }
 
@@ -157,7 +157,7 @@ fn hand_over_messages(
     node: &Node,
     session: &mut Session,
     output: &mut Output,
-    ReplyPoint { lsn, era }: ReplyPoint,
+    ReplyPoint { lsn, reply_period }: ReplyPoint,
 ) {
     // Clamp the LSN: after a change of roles the log may end earlier than what the client has seen.
     session.shown_lsn = session.shown_lsn.min(node.store.log().end().lsn.max(lsn));
@@ -165,7 +165,7 @@ fn hand_over_messages(
         .published
         .iter()
         .any(|own| session.subscriptions.hears(&own.published.channel, own.published.is_sharded));
-    if node.publish(ReplyPoint { lsn: session.shown_lsn, era }, &mut session.published) {
+    if node.publish(ReplyPoint { lsn: session.shown_lsn, reply_period }, &mut session.published) {
         output.messages_lsn = Some(session.shown_lsn);
     }
 }

@@ -35,7 +35,7 @@ impl Run<'_> {
         let outcome = match next? {
             Next::Reply => Outcome::Done,
             Next::Close => Outcome::Close,
-            Next::Later(deferred) => return Ok(later(deferred, call, point.era)),
+            Next::Later(deferred) => return Ok(later(deferred, call, point.reply_period)),
             Next::Blocked => unreachable!("the commit has dealt with a blocked command"),
         };
         let is_ungated = sabotage::is_on(Switch::ReadsNotGated) && !needs.writes
@@ -45,7 +45,7 @@ impl Run<'_> {
             witness_execution(self.node, self.session, lsn, as_master);
         }
         if waits_for_disk && !is_ungated {
-            let point = ReplyPoint { lsn, era: point.era };
+            let point = ReplyPoint { lsn, reply_period: point.reply_period };
             return Ok(when_durable(self.node, self.session, call, point, self.output, reply.start));
         }
         // A reply that the client does not want is dropped, however long it is.
@@ -59,11 +59,11 @@ impl Run<'_> {
 
 /// The outcome of a command whose reply is not written yet.
 #[inline(never)]
-fn later(deferred: Deferred, call: &Call<'_>, era: u64) -> Outcome {
+fn later(deferred: Deferred, call: &Call<'_>, reply_period: u64) -> Outcome {
     let ends_with_client = deferred.ends_with_client;
     let reply = Box::pin(async move {
         let DeferredReply { bytes, point } = deferred.reply.await;
-        Answer { bytes, point: point.unwrap_or(ReplyPoint { lsn: Lsn::ZERO, era }) }
+        Answer { bytes, point: point.unwrap_or(ReplyPoint { lsn: Lsn::ZERO, reply_period }) }
     });
     Outcome::Later(LaterReply {
         reply,

@@ -464,15 +464,15 @@ impl LockedSlots<'_> {
         keys.map(lsn_of).max()
     }
 
-    /// The log's era ([`Positions::era`](crate::log::Positions::era)).
-    pub fn era(&self) -> u64 {
-        self.log.positions().era()
+    /// The log's reply period ([`Positions::reply_period`](crate::log::Positions::reply_period)).
+    pub fn reply_period(&self) -> u64 {
+        self.log.positions().reply_period()
     }
 
     /// The point for which a reply that shows the held slots has to wait, when the command has changed
     /// nothing.
     pub fn reply_point(&self) -> crate::log::ReplyPoint {
-        crate::log::ReplyPoint { lsn: self.newest_lsn(), era: self.era() }
+        crate::log::ReplyPoint { lsn: self.newest_lsn(), reply_period: self.reply_period() }
     }
 
     /// A held slot.

@@ -12,12 +12,12 @@ fn a_truncation_removes_later_changes_unless_an_image_has_them() {
     let (at, digest) = (store.log().end().lsn, store.digest());
     set(&store, "kept", "2");
     set(&store, "taken back", "3");
-    let era = store.log().positions().era();
+    let reply_period = store.log().positions().reply_period();
     assert!(store.can_truncate_at(at));
     let reloads = store.slots().reloads();
     let kept = store.truncate_at(at).unwrap();
     assert!(store.slots().were_reloaded_since(reloads));
-    assert!(kept.is_dir() && store.log().positions().era() > era);
+    assert!(kept.is_dir() && store.log().positions().reply_period() > reply_period);
     assert_eq!((store.digest(), store.log().end().lsn), (digest, at));
     set(&store, "kept", "4");
     store.checkpoint().unwrap();

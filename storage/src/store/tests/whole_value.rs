@@ -128,11 +128,11 @@ fn a_pop_comes_back_after_its_reply_was_given_up_but_not_after_its_record_may_ha
     let mut data = store.lock(&slots(), 1, &mut scratch);
     let values = [b"a", b"b"].map(|value| value.to_vec().into()).into_iter().collect();
     data.mutate(&Mutation::ListPush { key: list.into(), end: ListEnd::Right, values }).unwrap();
-    let mut undone_after = |end_era: fn(&Positions)| {
+    let mut undone_after = |end_reply_period: fn(&Positions)| {
         data.expect_pop();
         data.pop_elements(list, ListEnd::Left, 1).unwrap();
         let pop = data.take_pop().unwrap();
-        end_era(store.log().positions());
+        end_reply_period(store.log().positions());
         data.undo(&pop).unwrap()
     };
     assert_eq!(undone_after(Positions::drop_waiting_replies_only), 1);

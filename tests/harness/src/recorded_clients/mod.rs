@@ -204,15 +204,15 @@ impl RecordedClient {
         if self.asks_for_map && self.asked.elapsed() > Duration::from_millis(300) {
             self.fetch_slot_map();
         }
-        let era = self.observed.now() / KEYS_LIVE.as_micros() as u64;
+        let key_set = self.observed.now() / KEYS_LIVE.as_micros() as u64;
         self.number += 1;
         let text = value(format!("{}.{}", self.id, self.number));
         let register = self.rng.u32(..REGISTERS);
-        let register = self.key('r', era, register);
+        let register = self.key('r', key_set, register);
         let counter = self.rng.u32(..COUNTERS);
-        let counter = self.key('c', era, counter);
+        let counter = self.key('c', key_set, counter);
         let appended = self.rng.u32(..APPENDED);
-        let appended = self.key('a', era, appended);
+        let appended = self.key('a', key_set, appended);
         let what =
             if self.only_reads { [0, 0, 0, 12, 15, 19][self.rng.usize(..6)] } else { self.rng.u32(..20) };
         match what {
@@ -224,18 +224,18 @@ impl RecordedClient {
             13..=14 => _ = self.record(&counter, Call::Incr(1)),
             15 => _ = self.record(&appended, Call::Get),
             16 => _ = self.record(&appended, Call::Append(text)),
-            17..=18 => self.add(&self.key('s', era, self.id)),
+            17..=18 => self.add(&self.key('s', key_set, self.id)),
             _ => {
                 let owner = self.rng.u32(..self.count);
-                self.read_set(&self.key('s', era, owner));
+                self.read_set(&self.key('s', key_set, owner));
             }
         }
         // The pace of the load.
         std::thread::sleep(Duration::from_micros(self.rng.u64(500..8_000)));
     }
 
-    fn key(&self, kind: char, era: u64, number: u32) -> Arc<str> {
-        let key = format!("{kind}{era}:{number}");
+    fn key(&self, kind: char, key_set: u64, number: u32) -> Arc<str> {
+        let key = format!("{kind}{key_set}:{number}");
         match self.tags.len() {
             0 => key.into(),
             count => format!("{{{}}}{key}", self.tags[number as usize % count]).into(),

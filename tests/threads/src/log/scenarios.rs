@@ -87,14 +87,17 @@ pub fn a_thread_that_sees_a_position_of_a_new_log_sees_the_truncation() {
     loom::model(|| {
         let positions = Arc::new(Positions::default());
         positions.set_written(Lsn(1));
-        let era = positions.era();
+        let reply_period = positions.reply_period();
         let cutter = {
             let positions = positions.clone();
             thread::spawn(move || positions.restart(Lsn(9), Lsn(9)))
         };
         for level in [AckLevel::Written, AckLevel::Durable] {
             let reached = positions.reached(level);
-            assert!(reached <= Lsn(1) || positions.era() != era, "{reached} of the new log, no truncation");
+            assert!(
+                reached <= Lsn(1) || positions.reply_period() != reply_period,
+                "{reached} of the new log, no truncation"
+            );
         }
         cutter.join().expect("it ends");
     });
