@@ -191,7 +191,7 @@ pub(super) fn role_notes(role: &Role) -> [Mutation<'static>; 2] {
     };
     let closed = |why: String| string(IMPORT_NOTE, format!("{STANDBY_MARK}this node is {why}").into_bytes());
     let peer = role.peer_name.escape_debug();
-    let gate = match role.standing.phase {
+    let write_block = match role.standing.phase {
         _ if role.standing.takes_writes() => {
             Mutation::Delete { key: IMPORT_NOTE.into(), reason: DeleteReason::Command }
         }
@@ -199,7 +199,7 @@ pub(super) fn role_notes(role: &Role) -> [Mutation<'static>; 2] {
         Phase::Following => closed(format!("a standby of {peer}")),
         Phase::Fenced => closed(format!("fenced, because {peer} was promoted")),
     };
-    [string(ROLE, encode(role)), gate]
+    [string(ROLE, encode(role)), write_block]
 }
 
 /// Notes that the node opens now. If it was a standby, its progress stays: that says which writes only the

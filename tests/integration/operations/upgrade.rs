@@ -142,13 +142,13 @@ fn a_master_that_the_standby_has_never_read_does_not_finish_the_upgrade() {
     finish_says(&cluster.nodes[1], "The upgrade is finished");
 }
 
-/// This also shows that the first test depends on the gate.
+/// This also shows that the first test depends on the check of the format level.
 #[test]
-fn without_the_gate_every_old_reader_stops_keeps_its_data_and_asks_for_the_newer_program() {
+fn without_the_level_check_every_old_reader_stops_keeps_its_data_and_asks_for_the_newer_program() {
     let archive = tempfile::tempdir().unwrap();
     let url = format!("file://{}", archive.path().display());
-    let mut set = ReplicaSet::formed(SUITE, "ungated", &["--archive", &url]);
-    let ((mut standby, to), from) = (lone_node("ungated", &[]), set.nodes[0].address().to_string());
+    let mut set = ReplicaSet::formed(SUITE, "unchecked", &["--archive", &url]);
+    let ((mut standby, to), from) = (lone_node("unchecked", &[]), set.nodes[0].address().to_string());
     for member in [1, 0] {
         set.wait_until_settled();
         set.nodes[member]
