@@ -24,9 +24,9 @@ pub mod rdb;
 pub mod slots;
 /// FORMAT: the data directory: file names, lock, and the header that names node and shard.
 pub mod data_dir;
-/// FORMAT: the node's small state, in sled: the index of the images.
+/// FORMAT: the node's small state, in sled: the index of the slot snapshots.
 pub mod node_state;
-/// Checkpoints: slot images, their manifest, the pass that makes them, and loading them.
+/// Checkpoints: slot snapshots, their manifest, the pass that makes them, and loading them.
 pub mod checkpoint;
 /// Finds damage on the disk, and repairs it with the help of the other members of the shard.
 pub mod repair;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use holdfast_harness::cluster::{ClusterUnderTest, Suite};
 use holdfast_harness::cluster_view;
-use holdfast_harness::loop_device::{Frozen, MountedImage};
+use holdfast_harness::loop_device::{Frozen, MountedDisk};
 use holdfast_harness::process::Node;
 use holdfast_test_support::needs::cannot_run;
 use holdfast_test_support::wait::TIMEOUT;
@@ -19,7 +19,7 @@ const OPTIONS: [&str; 2] = ["--wal-segment-size", "8mb"];
 #[test]
 fn timed_a_master_whose_disk_hangs_is_replaced_and_no_acknowledged_write_is_lost() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let disk = MountedImage::create(&directory.path().join("disk"), 512 << 20).unwrap_or_else(cannot_run);
+    let disk = MountedDisk::create(&directory.path().join("disk"), 512 << 20).unwrap_or_else(cannot_run);
     let data = disk.path().join("data");
     std::fs::create_dir(&data).expect("the disk is empty");
     let mut cluster = ClusterUnderTest::lone_nodes(SUITE.with_short_timers(), "hangs", 0, &OPTIONS);

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use holdfast_harness::loop_device::MountedImage;
+use holdfast_harness::loop_device::MountedDisk;
 use holdfast_harness::recoverable_data::{Ack, Acked, RecoverableData};
 use holdfast_harness::zeroed_log::change_boot_id_of_logs;
 use holdfast_test_support::needs::cannot_run;
@@ -84,7 +84,7 @@ impl Drop for Writer {
 fn cut_power(cuts: usize, mode: &str, skip_sync: Option<&str>) -> Vec<String> {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let disk = |number: usize| directory.path().join(format!("disk-{number}"));
-    let mut mounted = MountedImage::create(&disk(0), DISK_SIZE).unwrap_or_else(cannot_run);
+    let mut mounted = MountedDisk::create(&disk(0), DISK_SIZE).unwrap_or_else(cannot_run);
     let mut rng = fastrand::Rng::with_seed(11);
     let mut acked = Acked::default();
     for cut in 1..=cuts {
@@ -102,7 +102,7 @@ fn cut_power(cuts: usize, mode: &str, skip_sync: Option<&str>) -> Vec<String> {
         drop(mounted);
         std::fs::remove_file(disk(cut - 1)).expect("remove the old disk");
 
-        mounted = MountedImage::mount(&disk(cut)).expect("mount the disk after the cut");
+        mounted = MountedDisk::mount(&disk(cut)).expect("mount the disk after the cut");
         change_boot_id_of_logs(&mounted.path().join("node")).expect("the logs can be written");
         let losses = match RecoverableData::recover(&mounted.path().join("node")) {
             Ok(data) => data.losses(&acked),
@@ -126,7 +126,7 @@ fn nothing_acknowledged_as_durable_is_missing_after_a_power_cut() {
 
 /// sled's files are then stale, broken or missing after nearly every cut.
 #[test]
-fn nothing_is_lost_when_the_index_of_the_images_is_never_synced() {
+fn nothing_is_lost_when_the_index_of_the_snapshots_is_never_synced() {
     let losses = cut_power(10, "all", Some("sync:/state"));
     assert!(losses.is_empty(), "{losses:#?}");
 }
@@ -155,7 +155,7 @@ fn the_loss_is_seen_when_the_metadata_log_is_not_synced() {
 }
 
 #[test]
-fn the_loss_is_seen_when_image_files_are_not_synced() {
+fn the_loss_is_seen_when_snapshot_files_are_not_synced() {
     assert_loss_without_syncs_of("sync:/images/", "all");
 }
 

@@ -367,7 +367,7 @@ fn contents(catalog: &Catalog) -> String {
         let span = |(first_ms, last_ms): (u64, u64)| {
             if timeline.id.is_backup {
                 format!(
-                    "slot images taken at {}, which are a backup only if a restore point follows",
+                    "slot snapshots taken at {}, which are a backup only if a restore point follows",
                     utc(first_ms)
                 )
             } else {
@@ -377,7 +377,7 @@ fn contents(catalog: &Catalog) -> String {
         let moments = match timeline.whole_spans(&*catalog.objects) {
             Err(error) => error.to_string(),
             Ok(spans) if spans.is_empty() => {
-                "no point in time can be restored: the slot images are incomplete, or objects are missing"
+                "no point in time can be restored: the slot snapshots are incomplete, or objects are missing"
                     .to_owned()
             }
             Ok(spans) => spans.into_iter().map(span).collect::<Vec<_>>().join(", then objects are MISSING, "),

@@ -1,6 +1,6 @@
 //! `holdfast backup`: an archive that is written once. Each master creates the objects, and this program
 //! stores them. So a folder is local to this machine, and the nodes need no access to the storage. When all
-//! masters have sent their slot images, a restore point fixes the backup's point in time, and the masters
+//! masters have sent their slot snapshots, a restore point fixes the backup's point in time, and the masters
 //! send the log up to that point.
 
 use std::sync::atomic::Ordering::SeqCst;
@@ -42,8 +42,8 @@ pub struct BackupArguments {
 struct Backup {
     objects: Arc<dyn Objects>,
     bar: ProgressBar,
-    /// Number of masters whose images are stored.
-    imaged: AtomicUsize,
+    /// Number of masters whose slot snapshots are stored.
+    snapshotted: AtomicUsize,
     restore_point: OnceLock<(RestorePoint, Instant)>,
     has_failed: AtomicBool,
 }
@@ -100,14 +100,14 @@ fn make(
     let backup = Backup {
         objects,
         bar,
-        imaged: AtomicUsize::new(0),
+        snapshotted: AtomicUsize::new(0),
         restore_point: OnceLock::new(),
         has_failed: AtomicBool::new(false),
     };
     let done = std::thread::scope(|scope| {
         let receive = |master| backup.receive(master).inspect_err(|_| backup.has_failed.store(true, SeqCst));
         let threads: Vec<_> = senders.iter_mut().map(|master| scope.spawn(move || receive(master))).collect();
-        while backup.imaged.load(SeqCst) < masters.len() && !backup.has_failed.load(SeqCst) {
+        while backup.snapshotted.load(SeqCst) < masters.len() && !backup.has_failed.load(SeqCst) {
             std::thread::sleep(Duration::from_millis(10));
         }
         // Reconnect: the nodes' `timeout` may have closed the idle connections.
@@ -172,7 +172,7 @@ impl Backup {
                 Object::Log(log) => end = end.max(log.end),
                 Object::Index(index) => {
                     (shard, end) = (Some((timeline.shard.0, timeline.number)), end.max(index.end));
-                    self.imaged.fetch_add(1, SeqCst);
+                    self.snapshotted.fetch_add(1, SeqCst);
                 }
                 Object::Images(..) | Object::Setup(_) | Object::Complete => {}
             }

@@ -1,5 +1,6 @@
 //! Makes the files that the program creates private to their owner. Nearly all of them hold data: logs, slot
-//! images, backups, archives, spooled imports. The process's umask also covers files that libraries create.
+//! snapshots, backups, archives, spooled imports. The process's umask also covers files that libraries
+//! create.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;

@@ -17,7 +17,7 @@ use holdfast_storage::data_dir::DataDir;
 use holdfast_storage::repair::at_start::{Extent, repair_log};
 use holdfast_storage::repair::member_log::MemberLog;
 use holdfast_storage::repair::salvage::{
-    Keys, Losses, LostImage, LostPlace, RecordsAfterGap, Salvage, SlotWithGap,
+    Keys, Losses, LostPlace, LostSlotSnapshot, RecordsAfterGap, Salvage, SlotWithGap,
 };
 use holdfast_storage::standby::saved_role;
 
@@ -125,7 +125,11 @@ pub fn salvage(arguments: &SalvageArguments, out: &mut dyn Write) -> Result<()> 
             )?;
             return Ok(());
         }
-        let aim = if losses.lose_nothing() { "rebuild the images" } else { "continue without the lost data" };
+        let aim = if losses.lose_nothing() {
+            "rebuild the slot snapshots"
+        } else {
+            "continue without the lost data"
+        };
         writeln!(out, "\nNothing is changed. To {aim}, run this again with --accept-loss.")?;
         if !losses.lose_nothing() && others.iter().any(|other| other.is_in_sync) {
             writeln!(
@@ -219,7 +223,7 @@ fn repair_from_member(dir: &Path, other: &Path, out: &mut dyn Write) -> Result<(
     for kept in &repaired.kept {
         writeln!(out, "The damaged file is kept: {}", kept.display())?;
     }
-    // The other log repairs neither images nor a missing end.
+    // The other log repairs neither slot snapshots nor a missing end.
     ensure!(
         Salvage::examine(dir, threads(), RecordsAfterGap::LeaveOut)?.losses().need_no_salvage(),
         "there is damage that --with does not repair. `holdfast salvage {}`, without --with, shows it",
@@ -282,13 +286,15 @@ fn describe_losses(losses: &Losses, keys: u64) -> String {
         ));
     }
     let rebuilt = |(slot, what)| {
-        format!("damaged: the image of slot {slot}: {what}. The image can be rebuilt from the log")
+        format!("damaged: the snapshot of slot {slot}: {what}. The snapshot can be rebuilt from the log")
     };
     lines.extend(losses.rebuilt.iter().take(LINES_MAX).map(rebuilt));
     lines.extend(and_more(losses.rebuilt.len(), "slots that can be rebuilt"));
-    lines.extend(losses.images.iter().take(LINES_MAX).map(|(slot, image)| lost_image(*slot, image)));
-    lines.extend(and_more(losses.images.len(), "slots whose image is damaged"));
-    if let Some(what) = &losses.unknown_images {
+    lines.extend(
+        losses.snapshots.iter().take(LINES_MAX).map(|(slot, snapshot)| lost_snapshot(*slot, snapshot)),
+    );
+    lines.extend(and_more(losses.snapshots.len(), "slots whose snapshot is damaged"));
+    if let Some(what) = &losses.unknown_snapshots {
         lines.push(format!("LOST: {what}. It is unknown which slots are rolled back or empty"));
     }
     lines.extend(losses.places.iter().take(LINES_MAX).map(lost_place));
@@ -309,13 +315,13 @@ fn describe_losses(losses: &Losses, keys: u64) -> String {
     let lost = losses.places.iter().flat_map(|place| &place.slots);
     let touched: BTreeSet<SlotId> = lost
         .chain(losses.slots.keys())
-        .chain(losses.images.keys())
+        .chain(losses.snapshots.keys())
         .chain(&losses.doubtful)
         .copied()
         .collect();
     let is_open = losses.places.iter().any(|place| !place.all_slots_known);
     lines.push(match (touched.len(), is_open) {
-        (count, _) if losses.unknown_images.is_some() => format!(
+        (count, _) if losses.unknown_snapshots.is_some() => format!(
             "Slots that are known to lose writes: {count} of 16384. Any other slot may also be empty or out of date. {keys} keys are left."
         ),
         (0, false) => format!("Nothing is lost. {keys} keys are there."),
@@ -357,10 +363,10 @@ fn lost_place(place: &LostPlace) -> String {
     )
 }
 
-fn lost_image(slot: SlotId, image: &LostImage) -> String {
+fn lost_snapshot(slot: SlotId, snapshot: &LostSlotSnapshot) -> String {
     format!(
         "LOST: slot {slot} as of its newest checkpoint, {} keys: {}. The log does not reach back far enough to rebuild it.",
-        image.keys, image.what
+        snapshot.keys, snapshot.what
     )
 }
 
@@ -390,8 +396,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn images_of_unknown_slots_are_a_loss() {
-        let losses = Losses { unknown_images: Some("a file is gone".into()), ..Losses::default() };
+    fn snapshots_of_unknown_slots_are_a_loss() {
+        let losses = Losses { unknown_snapshots: Some("a file is gone".into()), ..Losses::default() };
         assert!(!describe_losses(&losses, 1).contains("Nothing is lost"));
     }
 }

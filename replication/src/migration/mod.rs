@@ -4,7 +4,7 @@
 //!
 //! | step | done by | if a master fails during the step |
 //! |---|---|---|
-//! | The slot images are sent, then the slots' log records. | source → target, which logs them | The migration ends, and the target discards what it received. |
+//! | The slot snapshots are sent, then the slots' log records. | source → target, which logs them | The migration ends, and the target discards what it received. |
 //! | The slots are closed, and the last records are sent. | source | The same as above. |
 //! | Everything received is committed at the target. | target | The same as above. |
 //! | [`MoveSlots`](holdfast_cluster::Change::MoveSlots) is applied. It is valid while both shard configs are unchanged. | metadata group | The change either takes effect or is void. |

@@ -1,10 +1,10 @@
-//! Answers another member that asks for log bytes or a slot image. This node reads the bytes from its files
-//! and verifies them. It sends nothing from beyond the point where the two logs diverge.
+//! Answers another member that asks for log bytes or a slot snapshot. This node reads the bytes from its
+//! files and verifies them. It sends nothing from beyond the point where the two logs diverge.
 
 use holdfast_ids::{Epoch, Lsn, ShardId};
 use holdfast_net::wire::log_stream::Message;
 use holdfast_storage::log::{ReadError, record_length};
-use holdfast_storage::store::{ReplaceImageError, Store};
+use holdfast_storage::store::{ReplaceSlotSnapshotError, Store};
 
 use super::question::{LogDescription, Wanted};
 use crate::log_span::common_point;
@@ -37,9 +37,9 @@ pub enum AnswerError {
     /// This node's log was truncated while the answer was prepared, so it may not be the same log any more.
     #[error("this node's log was truncated meanwhile")]
     Truncated,
-    /// The image cannot be made.
+    /// The slot snapshot cannot be made.
     #[error(transparent)]
-    Image(#[from] ReplaceImageError),
+    SlotSnapshot(#[from] ReplaceSlotSnapshotError),
 }
 
 /// Answers a question from this node's log. `leads` is the epoch at which this node leads the shard, if it
@@ -63,8 +63,8 @@ pub fn answer(
     let same = common.unwrap_or(Lsn::ZERO);
     let from = match wanted {
         Wanted::Records(from) => from,
-        Wanted::Image(slot) => {
-            let chunks = store.past_image(slot, same)?;
+        Wanted::SlotSnapshot(slot) => {
+            let chunks = store.past_snapshot(slot, same)?;
             let epoch = mine.span.end.epoch.0;
             if log.positions().history_version() != history_version {
                 return Err(AnswerError::Truncated);

@@ -34,8 +34,8 @@ const AGAIN_MS: u64 = 1000;
 /// After this long without the bytes, the node logs an error that asks an operator to act.
 const TIMEOUT_MS: u64 = 15_000;
 
-/// With more damaged images than this, a full copy is made.
-const REPLACED_IMAGES_MAX: usize = 64;
+/// With more damaged slot snapshots than this, a full copy is made.
+const REPLACED_SNAPSHOTS_MAX: usize = 64;
 
 /// Called with a status text while the start waits, for the program that supervises this node.
 pub type SetStatus<'a> = &'a dyn Fn(&str);
@@ -81,8 +81,8 @@ pub fn open_without_repair(root: &Path, config: &StoreConfig) -> Result<(Arc<Sto
 }
 
 /// Opens the store as [`open_without_repair`] does. If the data are damaged and the shard has other members,
-/// they help first: a damaged log is repaired in place, and a few damaged images are replaced. If images
-/// remain damaged, the store is opened so that all data are copied from a master.
+/// they help first: a damaged log is repaired in place, and a few damaged slot snapshots are replaced. If
+/// snapshots remain damaged, the store is opened so that all data are copied from a master.
 ///
 /// # Errors
 /// As [`Store::open`]. Damage is an error only when the shard has no other member, or when the repair failed.
@@ -100,7 +100,7 @@ pub fn open_store(
         let error = match open_without_repair(root, config) {
             Ok((store, restart)) => {
                 store.note_repaired_at_start(&repaired);
-                replaced.into_iter().for_each(|damage| store.note_images_replaced(damage));
+                replaced.into_iter().for_each(|damage| store.note_snapshots_replaced(damage));
                 return Ok((store, restart));
             }
             Err(error) => error,
@@ -126,23 +126,23 @@ pub fn open_store(
         tracing::warn!(%error, "requesting a copy from another member of the shard before serving: this node's data are damaged");
         let error = match damage {
             Damage::Log => error,
-            Damage::Images => match Store::open_damaged(root, config.clone(), &error) {
+            Damage::SlotSnapshots => match Store::open_damaged(root, config.clone(), &error) {
                 Ok((store, restart)) => {
-                    // After any other error it is not known which images the node should have.
+                    // After any other error it is not known which slot snapshots the node should have.
                     if matches!(error, StoreError::Load(LoadError::File(_))) && replaced.is_none() {
-                        match replace_images(&store, &shard) {
+                        match replace_snapshots(&store, &shard) {
                             Ok(()) => {
                                 replaced = Some(error.to_string());
                                 continue;
                             }
                             Err(why) => {
-                                tracing::info!(why, "the damaged images cannot be fetched one by one")
+                                tracing::info!(why, "the damaged slot snapshots cannot be fetched one by one")
                             }
                         }
                     }
                     store.note_repaired_at_start(&repaired);
                     tracing::warn!(
-                        "slot images are damaged: this node serves nothing until it has copied everything from \
+                        "slot snapshots are damaged: this node serves nothing until it has copied everything from \
                          another member of its shard"
                     );
                     return Ok((store, restart));
@@ -153,9 +153,9 @@ pub fn open_store(
             },
         };
         let extent = match damage {
-            Damage::Log => Extent::BehindImages,
-            // The log may be all that is left of a slot whose image is damaged.
-            Damage::Images => Extent::WholeLog,
+            Damage::Log => Extent::BehindSlotSnapshots,
+            // The log may be all that is left of a slot whose snapshot is damaged.
+            Damage::SlotSnapshots => Extent::WholeLog,
         };
         match repair_with_members(root, extent, &shard, set_status) {
             Ok(places) => repaired.extend(places),
@@ -200,11 +200,12 @@ fn known_shard(
     Ok(Some(KnownShard { me, epoch: shard_config.epoch, others: others.collect() }))
 }
 
-/// Replaces each damaged image by another member's. Waits for no member: a full copy works in every case.
-fn replace_images(store: &Store, shard: &KnownShard) -> Result<(), String> {
-    let damaged = store.damaged_images(REPLACED_IMAGES_MAX + 1);
-    if damaged.len() > REPLACED_IMAGES_MAX {
-        return Err(format!("more than {REPLACED_IMAGES_MAX} slot images are damaged"));
+/// Replaces each damaged slot snapshot by another member's. Waits for no member: a full copy works in every
+/// case.
+fn replace_snapshots(store: &Store, shard: &KnownShard) -> Result<(), String> {
+    let damaged = store.damaged_snapshots(REPLACED_SNAPSHOTS_MAX + 1);
+    if damaged.len() > REPLACED_SNAPSHOTS_MAX {
+        return Err(format!("more than {REPLACED_SNAPSHOTS_MAX} slot snapshots are damaged"));
     }
     let runtime = platform::runtime().map_err(|error| error.to_string())?;
     let description = LogDescription::of(store);
@@ -215,8 +216,8 @@ fn replace_images(store: &Store, shard: &KnownShard) -> Result<(), String> {
             let bus = bus.ok_or(PeerError::UnknownAddress)?;
             let mut connection = LogByteConnection::dial(&shard.me, *node, bus).await?;
             while let Some(&slot) = damaged.peek() {
-                store.replace_image(slot, &connection.image(&description, slot).await?)?;
-                tracing::warn!(%slot, member = %node, "a damaged slot image was replaced by another member's");
+                store.replace_slot_snapshot(slot, &connection.snapshot(&description, slot).await?)?;
+                tracing::warn!(%slot, member = %node, "a damaged slot snapshot was replaced by another member's");
                 damaged.next();
             }
             Ok::<(), Box<dyn std::error::Error>>(())
@@ -265,7 +266,7 @@ fn repair_with_members(
                     Abandoned::Everything => {
                         tracing::warn!(
                             from_lsn = from.0,
-                            "copying all data from the shard's master: no member has the lost bytes of the log, and the slot images contain later changes"
+                            "copying all data from the shard's master: no member has the lost bytes of the log, and the slot snapshots contain later changes"
                         );
                         return Ok(Vec::new());
                     }

@@ -1,4 +1,4 @@
-//! The connection on which a node asks another member of its shard for log bytes or a slot image.
+//! The connection on which a node asks another member of its shard for log bytes or a slot snapshot.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -72,16 +72,16 @@ impl LogByteConnection {
         }
     }
 
-    /// The chunks of an image of a slot that the described log reaches.
+    /// The chunks of a snapshot of a slot that the described log reaches.
     ///
     /// # Errors
     /// As [`Self::records`].
-    pub async fn image(
+    pub async fn snapshot(
         &mut self,
         description: &LogDescription,
         slot: SlotId,
     ) -> Result<Vec<Vec<u8>>, LogByteError> {
-        self.connection.writer.send(&description.ask_for(Wanted::Image(slot)).encode()?).await?;
+        self.connection.writer.send(&description.ask_for(Wanted::SlotSnapshot(slot)).encode()?).await?;
         let mut chunks = Vec::new();
         loop {
             match Message::decode(&next_body(&mut self.connection.reader, ANSWER_MS).await?)? {

@@ -1,4 +1,4 @@
-//! The request for log bytes or a slot image that a node sends to another member of its shard. The request
+//! The request for log bytes or a slot snapshot that a node sends to another member of its shard. The request
 //! describes the asking node's own log.
 
 use holdfast_ids::{Epoch, LogPoint, Lsn, ShardId, SlotId};
@@ -12,8 +12,8 @@ use crate::log_span::LogSpan;
 pub enum Wanted {
     /// The records from this LSN on.
     Records(Lsn),
-    /// An image of this slot.
-    Image(SlotId),
+    /// A snapshot of this slot.
+    SlotSnapshot(SlotId),
 }
 
 /// What a node knows of its own damaged log.
@@ -48,7 +48,7 @@ impl LogDescription {
             Wanted::Records(Lsn(from)) => {
                 Message::AskLog { shard, history, first_lsn, end_epoch, end_lsn, from }
             }
-            Wanted::Image(slot) => {
+            Wanted::SlotSnapshot(slot) => {
                 Message::AskImage { shard, history, first_lsn, end_epoch, end_lsn, slot: slot.number() }
             }
         }
@@ -58,7 +58,7 @@ impl LogDescription {
     pub fn read(question: Message) -> Option<(Self, Wanted)> {
         let wanted = match question {
             Message::AskLog { from, .. } => Wanted::Records(Lsn(from)),
-            Message::AskImage { slot, .. } => Wanted::Image(SlotId::new(slot)?),
+            Message::AskImage { slot, .. } => Wanted::SlotSnapshot(SlotId::new(slot)?),
             _ => return None,
         };
         let (Message::AskLog { shard, history, first_lsn, end_epoch, end_lsn, .. }

@@ -1,21 +1,21 @@
-//! Runs at the replica: receives a full copy. Slot images are loaded into the slots, and their bytes are
-//! written unchanged to image files. The log begins at the LSN at which the copy began. The images are taken
-//! at different times, so the data is consistent only once the log has reached the newest image.
+//! Runs at the replica: receives a full copy. Slot snapshots are loaded into the slots, and their bytes are
+//! written unchanged to snapshot files. The log begins at the LSN at which the copy began. The snapshots are
+//! taken at different times, so the data is consistent only once the log has reached the newest snapshot.
 
 use holdfast_ids::{Epoch, Lsn, SLOT_COUNT, ShardId};
 use holdfast_net::wire::log_stream::CopyProgress;
-use holdfast_storage::checkpoint::receive::ImageReceiver;
+use holdfast_storage::checkpoint::receive::SlotSnapshotReceiver;
 use holdfast_storage::log::{AppendError, EpochHistory};
 use holdfast_storage::store::{CopyError, Store, StoreError};
 
-/// At most this many bytes of images may be unsynced. Beyond that they are synced before the next image is
-/// received.
+/// At most this many bytes of slot snapshots may be unsynced. Beyond that they are synced before the next
+/// snapshot is received.
 const PENDING_BYTES_MAX: u64 = 256 << 20;
 
 /// Why a copy cannot continue.
 #[derive(Debug, thiserror::Error)]
 pub enum CopyInError {
-    /// An image is invalid, or cannot be stored.
+    /// A slot snapshot is invalid, or cannot be stored.
     #[error(transparent)]
     Copy(#[from] CopyError),
     /// The data directory cannot be changed.
@@ -26,8 +26,8 @@ pub enum CopyInError {
     Log(#[from] AppendError),
 }
 
-/// Whether the images go beyond the point where this log diverges from the master's. Images hold only
-/// committed records, so in that case the shard has lost acknowledged writes.
+/// Whether the slot snapshots go beyond the point where this log diverges from the master's. Snapshots hold
+/// only committed records, so in that case the shard has lost acknowledged writes.
 fn has_given_up_changes(store: &Store, history: &EpochHistory) -> bool {
     let own_epoch = store.log().epoch();
     let next_epoch = history.iter().find(|(epoch, _)| *epoch > own_epoch);
@@ -39,11 +39,11 @@ pub struct CopyIn {
     epoch: Epoch,
     start_lsn: Lsn,
     next_slot: u16,
-    /// Bytes of all images that have arrived.
+    /// Bytes of all slot snapshots that have arrived.
     received_bytes: u64,
-    receiver: ImageReceiver,
+    receiver: SlotSnapshotReceiver,
     newest: Lsn,
-    has_all_images: bool,
+    has_all_snapshots: bool,
 }
 
 impl CopyIn {
@@ -62,7 +62,7 @@ impl CopyIn {
             store.quarantine_given_up_data()?;
         }
         store.restart_as_empty_member(store.node_id(), shard, start_lsn, history)?;
-        let receiver = store.image_receiver();
+        let receiver = store.snapshot_receiver();
         Ok(Self {
             epoch,
             start_lsn,
@@ -70,21 +70,21 @@ impl CopyIn {
             received_bytes: 0,
             receiver,
             newest: start_lsn,
-            has_all_images: false,
+            has_all_snapshots: false,
         })
     }
 
-    /// Where the copy can be continued after an interruption. `None` when all images are here: then only the
-    /// log has to follow, as usual.
+    /// Where the copy can be continued after an interruption. `None` when all slot snapshots are here: then
+    /// only the log has to follow, as usual.
     pub fn progress(&self) -> Option<CopyProgress> {
-        (!self.has_all_images).then_some(CopyProgress {
+        (!self.has_all_snapshots).then_some(CopyProgress {
             epoch: self.epoch.0,
             start_lsn: self.start_lsn.0,
             next_slot: self.next_slot,
         })
     }
 
-    /// Bytes of images received, and an estimate of the missing bytes that assumes slots of equal size.
+    /// Bytes of snapshots received, and an estimate of the missing bytes that assumes slots of equal size.
     pub fn received_and_missing_bytes(&self) -> (u64, u64) {
         let received = u64::from(self.next_slot) + 1;
         let missing = u64::from(SLOT_COUNT - self.next_slot);
@@ -98,24 +98,24 @@ impl CopyIn {
 
     /// Whether the master continues this copy exactly where it was interrupted.
     pub fn is_continued_by(&self, start_lsn: Lsn, resume_slot: u16) -> bool {
-        !self.has_all_images
+        !self.has_all_snapshots
             && self.start_lsn == start_lsn
             && self.next_slot == resume_slot
             && resume_slot > 0
     }
 
-    /// The connection broke: drops the image that had arrived only in part.
-    pub fn drop_partial_image(&mut self) {
-        self.receiver.abandon_image();
+    /// The connection broke: drops the slot snapshot that had arrived only in part.
+    pub fn drop_partial_snapshot(&mut self) {
+        self.receiver.abandon_snapshot();
     }
 
-    /// Receives a chunk of an image. May wait for the disk.
+    /// Receives a chunk of a slot snapshot. May wait for the disk.
     ///
     /// # Errors
     /// When the chunk is damaged or out of place, or cannot be stored.
     pub fn receive_chunk(&mut self, store: &Store, chunk: &[u8]) -> Result<(), CopyInError> {
         self.received_bytes += chunk.len() as u64;
-        let received = store.receive_image(&mut self.receiver, chunk)?;
+        let received = store.receive_snapshot(&mut self.receiver, chunk)?;
         if received.last {
             debug_assert!(
                 received.slot.number() >= self.next_slot,
@@ -130,20 +130,20 @@ impl CopyIn {
         Ok(())
     }
 
-    /// Notes that all images have arrived, and makes them durable. May wait for the disk.
+    /// Notes that all slot snapshots have arrived, and makes them durable. May wait for the disk.
     ///
     /// # Errors
     /// When they cannot be made durable.
-    pub fn end_images(&mut self, store: &Store) -> Result<(), CopyInError> {
-        store.finish_images(&mut self.receiver)?;
+    pub fn end_snapshots(&mut self, store: &Store) -> Result<(), CopyInError> {
+        store.finish_snapshots(&mut self.receiver)?;
         self.next_slot = SLOT_COUNT;
-        self.has_all_images = true;
+        self.has_all_snapshots = true;
         Ok(())
     }
 
-    /// Whether the log, which now ends at `written`, has reached the newest image.
+    /// Whether the log, which now ends at `written`, has reached the newest slot snapshot.
     pub fn is_complete_at(&self, written: Lsn) -> bool {
-        self.has_all_images && written >= self.newest
+        self.has_all_snapshots && written >= self.newest
     }
 
     /// Syncs the log, and then durably marks the data as complete. May wait for the disk.
@@ -151,7 +151,7 @@ impl CopyIn {
     /// # Errors
     /// When that cannot be made durable.
     pub fn complete(self, store: &Store) -> Result<(), CopyInError> {
-        debug_assert!(self.is_complete_at(store.log().end().lsn), "the log has reached every image");
+        debug_assert!(self.is_complete_at(store.log().end().lsn), "the log has reached every slot snapshot");
         store.log().sync()?;
         store.mark_complete()?;
         Ok(())

@@ -99,9 +99,9 @@ pub enum RoleError {
     /// The data cannot be replaced.
     #[error(transparent)]
     Rebuild(#[from] RebuildError),
-    /// The slot images are damaged.
+    /// The slot snapshots are damaged.
     #[error(
-        "this node's slot images are damaged: this node cannot become master until it has copied them from another member"
+        "this node's slot snapshots are damaged: this node cannot become master until it has copied them from another member"
     )]
     Damaged,
     /// The task that did the work has failed.

@@ -22,7 +22,7 @@ use holdfast_net::platform::{self, SharedReadHalf, SharedWriteHalf};
 use holdfast_net::wire::body::BodyError;
 use holdfast_net::wire::hello::Connection;
 use holdfast_net::wire::log_stream::{CopyProgress, Message};
-use holdfast_storage::checkpoint::image_format::{ChunkHeader, Compression, ImageBuilder};
+use holdfast_storage::checkpoint::slot_snapshot_format::{ChunkHeader, Compression, SlotSnapshotBuilder};
 use holdfast_storage::log::{Cursor, Log, ReadError};
 use holdfast_storage::platform::locks::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, Notify, mpsc, watch};
@@ -36,7 +36,8 @@ use crate::repair::source::LogByteSource;
 
 /// Approximate size limit of the log bytes in one message.
 const CHUNK_BYTES: usize = 256 << 10;
-/// At most this many chunks of a slot's image, of about a megabyte each, wait for the replica to take them.
+/// At most this many chunks of a slot's snapshot, of about a megabyte each, wait for the replica to take
+/// them.
 const PIECES_AHEAD_MAX: usize = 2;
 /// If a replica is further behind than this, the log may have to be read from the disk. That is done on
 /// another thread.
@@ -76,8 +77,8 @@ enum SendError {
     Damaged { fault: ReadError, why: String },
     #[error("the log was truncated")]
     Truncated,
-    #[error("an image could not be made: {0}")]
-    Image(String),
+    #[error("a slot snapshot could not be made: {0}")]
+    SlotSnapshot(String),
     #[error("{0}")]
     Refused(String),
 }
@@ -237,7 +238,8 @@ impl Sender {
         self.member.store.log().positions().history_version()
     }
 
-    /// Sends another member the bytes that are damaged in its log or images, as far as this node has them.
+    /// Sends another member the bytes that are damaged in its log or slot snapshots, as far as this node has
+    /// them.
     async fn serve_log_bytes(
         &self,
         peer: NodeId,
@@ -254,14 +256,14 @@ impl Sender {
             let leads = leads.map(|leads| leads.epoch);
             let work = move || Ok::<_, BodyError>(answer(&store, leads, Message::decode(&question)?));
             let answered = platform::spawn_blocking(work).await;
-            match answered.map_err(|error| SendError::Image(error.to_string()))?? {
+            match answered.map_err(|error| SendError::SlotSnapshot(error.to_string()))?? {
                 Ok(messages) => {
                     for message in messages {
                         writer.send(&message.encode()?).await?;
                     }
                 }
                 Err(error) => {
-                    tracing::info!(member = %peer, %error, "a member asked for damaged bytes of its log or images, and this node does not have them");
+                    tracing::info!(member = %peer, %error, "a member asked for damaged bytes of its log or slot snapshots, and this node does not have them");
                     writer.send(&Message::Refused { reason: error.to_string() }.encode()?).await?;
                     return Err(SendError::Answered);
                 }
@@ -329,11 +331,11 @@ impl Drop for StreamingGuard<'_> {
     }
 }
 
-/// What the replica gets next: the log from an LSN on, or images.
+/// What the replica gets next: the log from an LSN on, or slot snapshots.
 #[derive(Clone, Copy)]
 enum StartPoint {
     Log(Lsn),
-    Images { first_slot: u16, start_lsn: Lsn },
+    SlotSnapshots { first_slot: u16, start_lsn: Lsn },
 }
 
 impl Stream {
@@ -434,7 +436,7 @@ impl Stream {
             resume_slot: first_slot,
         };
         self.send(writer, &begins).await?;
-        Ok((connection, StartPoint::Images { first_slot, start_lsn }))
+        Ok((connection, StartPoint::SlotSnapshots { first_slot, start_lsn }))
     }
 
     async fn heartbeat(&self, writer: &mut Writer) -> Result<(), SendError> {
@@ -449,8 +451,8 @@ impl Stream {
     ) -> Result<std::convert::Infallible, SendError> {
         let at = match from {
             StartPoint::Log(at) => at,
-            StartPoint::Images { first_slot, start_lsn } => {
-                self.send_images(first_slot, writer).await?;
+            StartPoint::SlotSnapshots { first_slot, start_lsn } => {
+                self.send_snapshots(first_slot, writer).await?;
                 // Tells the replica at once that it has everything, even if the log is idle.
                 self.heartbeat(writer).await?;
                 start_lsn
@@ -524,33 +526,34 @@ impl Stream {
         let mut moved = std::mem::take(cursor);
         let work = move || (moved.read(&log, written, CHUNK_BYTES).map(drop), moved);
         let read;
-        (read, *cursor) =
-            platform::spawn_blocking(work).await.map_err(|error| SendError::Image(error.to_string()))?;
+        (read, *cursor) = platform::spawn_blocking(work)
+            .await
+            .map_err(|error| SendError::SlotSnapshot(error.to_string()))?;
         Ok(read?)
     }
 
-    /// Sends an image of each slot. The images are taken at different times; replaying the log from before
-    /// the first image then makes all slots consistent.
-    async fn send_images(&self, first_slot: u16, writer: &mut Writer) -> Result<(), SendError> {
+    /// Sends a snapshot of each slot. The snapshots are taken at different times; replaying the log from
+    /// before the first snapshot then makes all slots consistent.
+    async fn send_snapshots(&self, first_slot: u16, writer: &mut Writer) -> Result<(), SendError> {
         let epoch = self.mastership.epoch.0;
-        let mut builder = ImageBuilder::new(Compression::Lz4);
+        let mut builder = SlotSnapshotBuilder::new(Compression::Lz4);
         let store = self.sender.member.store.clone();
         let slots = SlotId::all().skip(usize::from(first_slot));
         let found = platform::spawn_blocking(move || store.slots().with_records(slots)).await;
-        for slot in found.map_err(|error| SendError::Image(error.to_string()))? {
+        for slot in found.map_err(|error| SendError::SlotSnapshot(error.to_string()))? {
             let store = self.sender.member.store.clone();
             let (pieces, mut made) = mpsc::channel(PIECES_AHEAD_MAX);
             let work = move || {
                 let send = &mut |piece| matches!(platform::block_on(pieces.send(piece)), Ok(Ok(())));
-                let sent = store.send_image(slot, &mut builder, send);
+                let sent = store.send_snapshot(slot, &mut builder, send);
                 (builder, sent)
             };
             let work = platform::spawn_blocking(work);
             while let Some(piece) = made.recv().await {
                 self.send_chunks(&piece, writer).await?;
             }
-            let (back, sent) = work.await.map_err(|error| SendError::Image(error.to_string()))?;
-            sent.map_err(|error| SendError::Image(error.to_string()))?;
+            let (back, sent) = work.await.map_err(|error| SendError::SlotSnapshot(error.to_string()))?;
+            sent.map_err(|error| SendError::SlotSnapshot(error.to_string()))?;
             builder = back;
         }
         self.send(writer, &Message::CopyEnds { epoch }).await
@@ -560,7 +563,8 @@ impl Stream {
         let epoch = self.mastership.epoch.0;
         let mut rest = piece;
         while !rest.is_empty() {
-            let header = ChunkHeader::decode(rest).map_err(|error| SendError::Image(error.to_string()))?;
+            let header =
+                ChunkHeader::decode(rest).map_err(|error| SendError::SlotSnapshot(error.to_string()))?;
             let (chunk, after) = rest.split_at(header.chunk_length() as usize);
             self.send(writer, &Message::Image { epoch, bytes: chunk.to_vec() }).await?;
             rest = after;

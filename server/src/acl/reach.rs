@@ -13,7 +13,8 @@ use holdfast_protocol::resp::Arguments;
 /// The rules that allow reading all keys, and reading and changing them.
 pub(super) const READ_KEYS: &str = "%R~*";
 pub(super) const ALL_KEYS: &str = "~*";
-/// The log and the slots' images also hold the functions, and the users with the hashes of their passwords.
+/// The log and the slots' snapshots also hold the functions, and the users with the hashes of their
+/// passwords.
 const COPY: &[&str] = &[READ_KEYS, "+function|dump", "+acl|list"];
 
 /// When the audit log has a command. The number says how many of its words are shown; the others may be data.

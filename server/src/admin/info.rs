@@ -320,7 +320,7 @@ fn persistence(node: &Node, text: &mut String) {
         "aof_last_bgrewrite_status": "ok",
         "aof_last_write_status": if matches!(health, LogHealth::Good) { "ok" } else { "err" },
         "aof_current_size": stats.bytes,
-        "aof_base_size": node.store.manifest().image_bytes(),
+        "aof_base_size": node.store.manifest().snapshot_bytes(),
         "aof_buffer_length": stats.unwritten_bytes,
         "aof_pending_bio_fsync": u8::from(is_sync_due),
         "aof_delayed_fsync": stats.slow_fsyncs,

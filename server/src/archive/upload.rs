@@ -55,7 +55,9 @@ pub fn role(node: &dyn Host) -> Role {
     let is_in_use = match view.stats.slots_assigned {
         0 => false,
         _ if store.slots().key_count() > 0 => true,
-        _ if slots.is_empty() => store.changes_since_checkpoint() > 0 || store.manifest().image_bytes() > 0,
+        _ if slots.is_empty() => {
+            store.changes_since_checkpoint() > 0 || store.manifest().snapshot_bytes() > 0
+        }
         assigned => assigned == usize::from(SLOT_COUNT),
     };
     // A shard without slots has no lease, but must still upload the last records of slots that have left.
@@ -326,7 +328,7 @@ impl Objects for ToClient {
     }
 }
 
-/// Begins a backup: the images of all slots, their index, and the log until the receiver is dropped.
+/// Begins a backup: the snapshots of all slots, their index, and the log until the receiver is dropped.
 ///
 /// # Errors
 /// When another backup is being made, or no thread can be started.

@@ -3,9 +3,9 @@
 use crate::config::Config;
 use crate::platform;
 
-/// File descriptors reserved for the node itself: for the next segment of its log, for images, and for the
-/// bus with all connections that may be in their handshake at once. A log that cannot open its next segment
-/// has failed for good.
+/// File descriptors reserved for the node itself: for the next segment of its log, for slot snapshots, and
+/// for the bus with all connections that may be in their handshake at once. A log that cannot open its next
+/// segment has failed for good.
 pub const OWN_FILES: u64 = 512;
 
 /// File descriptors for `sentinel-port`: half of `maxclients`, on top of those for clients.

@@ -124,7 +124,7 @@ pub struct NodeStats {
     pub refused_nodes: u64,
     /// Nodes that may not have its new secret or password yet.
     pub nodes_with_old_secret: u64,
-    /// Bytes of its log and its images on the disk.
+    /// Bytes of its log and its slot snapshots on the disk.
     pub disk_used_bytes: u64,
     /// Connected clients.
     pub clients: u64,

@@ -276,7 +276,7 @@ fn archive(node: &Node, nodes: &[Node]) -> Found {
         "behind" if node.master.is_some() => format!("it does not reach the archive{why}"),
         "behind" => format!("the archive is {} s behind{why}, {used} of {max} backlog used", own.behind_s),
         "gap" => format!(
-            "the present moment cannot be restored, until the archive has the images of all slots{why}"
+            "the present moment cannot be restored, until the archive has the snapshots of all slots{why}"
         ),
         "starting" => "it has not looked at the archive yet".to_owned(),
         "damaged" => format!("the present moment may not be restorable from the archive{why}"),

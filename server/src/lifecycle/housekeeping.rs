@@ -34,7 +34,7 @@ const EXPIRY_BEHIND_REST_MS: u64 = 25;
 const BUILDING_REST_MS: u64 = 2;
 /// How often `scrub-rate` is checked while there is nothing to do.
 const SCRUB_PERIOD_MS: u64 = 1000;
-/// Least pause after a pass of the scrub through all log and images.
+/// Least pause after a pass of the scrub through all log and slot snapshots.
 const SCRUB_PAUSE_MS: u64 = 10_000;
 /// Passes begin no more often than if they had this many bytes to read: at the default rate, once in 17
 /// minutes. Otherwise a small node would read the same files all day.
@@ -148,8 +148,8 @@ pub async fn once_a_second(node: Arc<Node>) {
     }
 }
 
-/// Notices deleted files. A checkpoint makes up for images and older log; without the others the node stops
-/// taking writes.
+/// Notices deleted files. A checkpoint makes up for slot snapshots and older log; without the others the node
+/// stops taking writes.
 pub async fn watch_files(node: Arc<Node>) {
     const THOROUGH_EVERY: u64 = 10;
     let mut before = None;
@@ -162,7 +162,7 @@ pub async fn watch_files(node: Arc<Node>) {
         let looked = platform::spawn_blocking(move || {
             let found = store.missing_file(metadata.as_deref(), is_thorough)?;
             if let Some(MissingFile::Replaceable(_)) = found {
-                store.forget_missing_images()?;
+                store.forget_missing_snapshots()?;
             }
             Ok(found)
         });
@@ -230,7 +230,7 @@ fn keep_to_maxmemory(node: &Node) {
     }
 }
 
-/// Reads log and images at `scrub-rate` to find damage, again and again.
+/// Reads log and slot snapshots at `scrub-rate` to find damage, again and again.
 pub async fn scrub(node: Arc<Node>) {
     let mut rest_ms = SCRUB_PERIOD_MS;
     // The rate of the last pass, and when the next one begins unless the rate is changed.

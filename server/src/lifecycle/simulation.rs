@@ -67,7 +67,7 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
     opened(&store);
     tracing::info!(
         node = %store.node_id(),
-        image_keys = restart.image_keys,
+        image_keys = restart.snapshot_keys,
         keys = store.slots().key_count(),
         records = restart.records,
         torn = ?restart.recovery.torn,

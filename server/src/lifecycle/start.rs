@@ -163,7 +163,7 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     tracing::info!(
         node = %store.node_id(),
         keys = store.slots().key_count(),
-        image_keys = restart.image_keys,
+        image_keys = restart.snapshot_keys,
         records = restart.records,
         end_lsn = restart.recovery.end.0,
         took_ms = restart.took_ms,
@@ -250,7 +250,7 @@ fn refusal_text(config: &Config, error: &StoreError) -> String {
             "{error}. The node does not start with this damage. `holdfast salvage {}` says what would be lost without these bytes, and lets the node continue with the remaining data. If another member of the shard is in sync, that member still holds the affected data",
             root.display()
         ),
-        Some(Damage::Images) => format!(
+        Some(Damage::SlotSnapshots) => format!(
             "{error}. The node does not start with this damage. If another member of the shard has the data, move this node's directory away, start it empty \
              and add it as a replica. Otherwise `holdfast salvage {}` says what the log can restore and what is lost, and lets the node continue with the restored data",
             root.display()

@@ -105,8 +105,12 @@ fn why_not_in_role(view: &View, state: RoleState) -> Option<Wait> {
     let Some(me) = view.myself() else { return other("waiting to join the cluster") };
     if state.is_damaged {
         return other(match me.replica_of {
-            None => "its slot images are damaged or outdated: waiting for an in-sync member to become master",
-            Some(_) => "its slot images are damaged or outdated: waiting to copy everything from its master",
+            None => {
+                "its slot snapshots are damaged or outdated: waiting for an in-sync member to become master"
+            }
+            Some(_) => {
+                "its slot snapshots are damaged or outdated: waiting to copy everything from its master"
+            }
         });
     }
     let is_idle = me.slots.is_empty() && view.stats.slots_assigned > 0 && !me.record.address.is_witness();

@@ -44,7 +44,7 @@ impl Node {
     /// Tells the store how much log to retain for standbys. Replicas retain it too, for a failover.
     pub fn keep_log_for_standbys(&self) {
         let log = self.store.log();
-        // A standby whose log is gone gets images instead.
+        // A standby whose log is gone gets slot snapshots instead.
         let needed = self.standby_notes().needs.into_values().map(|needs| Lsn(needs.lsn));
         let from = needed.filter(|lsn| *lsn >= log.first_lsn()).min();
         // Ignore an error from the disk here: the next write will report it.

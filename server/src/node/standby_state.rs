@@ -46,7 +46,8 @@ pub struct StandbyState {
     pub tokens: Mutex<(i64, u64)>,
     /// Limits the threads that read the log.
     pub threads: Arc<Semaphore>,
-    /// Limits the threads that make images. They wait for their clients, each with up to three answers.
+    /// Limits the threads that make slot snapshots. They wait for their clients, each with up to three
+    /// answers.
     pub copying: Arc<Semaphore>,
     setup_changes: AtomicU64,
 }

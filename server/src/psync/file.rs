@@ -12,7 +12,7 @@ use holdfast_storage::is_note;
 use holdfast_storage::log::ReplyPoint;
 use holdfast_storage::rdb::Dialect;
 use holdfast_storage::rdb::file::{Checksum, PartWriter};
-use holdfast_storage::store::{SnapshotError, Store, TemporaryFile};
+use holdfast_storage::store::{DatasetSnapshotError, Store, TemporaryFile};
 use holdfast_storage::types::ValueRef;
 
 use super::commands::{BYTES_MAX, Commands, PARTITIONED, UNREADABLE};
@@ -48,7 +48,9 @@ impl Write for Output<'_> {
         if !(self.is_wanted)() {
             return Err(io::Error::other("the client has left"));
         }
-        self.file.append(self.store, bytes).map_err(|error| io::Error::other(SnapshotError::File(error)))?;
+        self.file
+            .append(self.store, bytes)
+            .map_err(|error| io::Error::other(DatasetSnapshotError::File(error)))?;
         Ok(bytes.len())
     }
 
@@ -68,8 +70,8 @@ pub fn make_file(
 ) -> Result<File, Box<dyn std::error::Error + Send + Sync>> {
     let store = &**node.store();
     let new_file = || {
-        let file = store.temporary_file().map_err(SnapshotError::File)?;
-        Ok::<_, SnapshotError>(Output { store, file, is_wanted: &is_wanted })
+        let file = store.temporary_file().map_err(DatasetSnapshotError::File)?;
+        Ok::<_, DatasetSnapshotError>(Output { store, file, is_wanted: &is_wanted })
     };
     let mut writer = PartWriter::new(
         new_file()?,
@@ -81,7 +83,7 @@ pub fn make_file(
     );
     let mut commands = new_file()?;
     let mut completing = Commands::up_to(BYTES_MAX);
-    let mut snapshot = store.snapshot()?;
+    let mut snapshot = store.dataset_snapshot()?;
     let point = snapshot.point;
     let mut returning = std::mem::take(&mut snapshot.returning);
     // A replica's lists must be the master's. It gets an element in flight if that returns.

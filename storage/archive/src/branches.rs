@@ -28,7 +28,7 @@ impl Timeline {
 
 /// The heads among these timelines of one shard, from old to new.
 pub fn heads<'s>(timelines: impl IntoIterator<Item = &'s Timeline>) -> Vec<&'s Timeline> {
-    // A timeline with only images is left over from an interrupted deletion.
+    // A timeline with only slot snapshots is left over from an interrupted deletion.
     let counts = |timeline: &&Timeline| {
         timeline.complete.is_some() || !timeline.chunks.is_empty() || !timeline.indexes.is_empty()
     };

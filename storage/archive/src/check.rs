@@ -9,7 +9,7 @@ use holdfast_ids::Lsn;
 use holdfast_storage::log::{EpochHistory, is_forgotten};
 
 use crate::branches::heads;
-use crate::contents::{Complete, ImageObject, Tip, epoch_before};
+use crate::contents::{Complete, SlotSnapshotObject, Tip, epoch_before};
 use crate::error::{Result, damaged, if_valid};
 use crate::names::{IndexName, Object, SetupName, TimelineId};
 use crate::objects::Objects;
@@ -39,7 +39,7 @@ pub struct Check {
     pub(crate) archived: Lsn,
     pub(crate) history: EpochHistory,
     /// The newest index.
-    pub(crate) index: (IndexName, Vec<ImageObject>),
+    pub(crate) index: (IndexName, Vec<SlotSnapshotObject>),
     pub(crate) now_ms: u64,
     pub(crate) prunes: bool,
     /// The operator requested this check, so all objects are read.
@@ -68,8 +68,8 @@ pub struct Findings {
     pub(crate) unreadable: Vec<String>,
     /// Log of this timeline that is missing.
     pub(crate) holes: Vec<(Lsn, Lsn)>,
-    /// The images of the newest index that are missing.
-    pub(crate) lost_images: Vec<ImageObject>,
+    /// The slot snapshots of the newest index that are missing.
+    pub(crate) lost_snapshots: Vec<SlotSnapshotObject>,
     /// The newest stored setup, and whether the setup that the master wrote last is missing.
     pub(crate) setup: Option<SetupName>,
     pub(crate) lacks_setup: bool,
@@ -183,11 +183,12 @@ impl Check {
         Ok(garbled.into_iter().rev().take(GARBLED_MAX).collect())
     }
 
-    /// Reads as much as the budget allows. It rotates between the newest images, the log since them, and
-    /// everything else, so two thirds go to objects that the newest moment needs.
+    /// Reads as much as the budget allows. It rotates between the newest slot snapshots, the log since them,
+    /// and everything else, so two thirds go to objects that the newest moment needs.
     fn read_some(&mut self, timelines: &[Timeline]) -> Result<Garbled> {
-        let (newest, images) = &self.index;
-        let of_index = images.iter().map(|object| Item::Images(*object)).chain([Item::Index(*newest)]);
+        let (newest, snapshots) = &self.index;
+        let of_index =
+            snapshots.iter().map(|object| Item::SlotSnapshots(*object)).chain([Item::Index(*newest)]);
         let mut kinds = [of_index.map(|item| (self.own, item)).collect(), Vec::new(), Vec::new()];
         for timeline in timelines {
             let logs = timeline.chunks.iter().map(|chunk| (chunk.end, Item::Log(chunk.name)));
@@ -210,8 +211,8 @@ impl Check {
             let items = &kinds[memory.turn as usize % kinds.len()];
             let round = memory.turn as usize / kinds.len();
             let (id, mut item) = items[round % items.len()];
-            // Only an older index has the checksums of its images, so check one of those images whenever the
-            // index is read.
+            // Only an older index has the checksums of its slot snapshots, so check one of those snapshots
+            // whenever the index is read.
             if let Item::Index(name) = item
                 && (id, name) != (self.own, *newest)
                 && let Some(index) =
@@ -220,7 +221,7 @@ impl Check {
                 memory.requests = memory.requests.saturating_sub(1);
                 let chosen = (round / items.len()).checked_rem(index.objects.len());
                 let Some(chosen) = chosen else { continue };
-                item = Item::Images(index.objects[chosen]);
+                item = Item::SlotSnapshots(index.objects[chosen]);
             }
             if read.insert((id, item)) {
                 memory.bytes -= item.bytes() as i64;
@@ -231,7 +232,7 @@ impl Check {
     }
 
     fn find_damage(&self, timeline: &Timeline, found: &mut Findings) {
-        let (name, images) = &self.index;
+        let (name, snapshots) = &self.index;
         // Without `archive-keep`, a bucket rule may delete the oldest log.
         let oldest = match self.complete.keep_ms {
             Some(_) => timeline.indexes.iter().map(|index| index.from).min(),
@@ -245,9 +246,10 @@ impl Check {
         }
         found.setup = timeline.setups.last().copied();
         found.lacks_setup = timeline.lacks_newest_setup();
-        found.lost_images = images.iter().copied().filter(|object| !timeline.has_images(object)).collect();
+        found.lost_snapshots =
+            snapshots.iter().copied().filter(|object| !timeline.has_snapshots(object)).collect();
         let lost = if timeline.all_indexes.contains(name) {
-            found.lost_images.first().map(|object| object.name(&self.own))
+            found.lost_snapshots.first().map(|object| object.name(&self.own))
         } else {
             Some(self.own.name(Object::Index(*name)))
         };

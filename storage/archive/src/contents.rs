@@ -1,5 +1,5 @@
-//! FORMAT: the contents of the objects. Images are chunks in the format of `image_format/mod.rs`, back to
-//! back.
+//! FORMAT: the contents of the objects. Snapshots are chunks in the format of `slot_snapshot_format/mod.rs`,
+//! back to back.
 //!
 //! ```text
 //! log                    an LZ4 frame around a segment file without a seal; `lz4 -d` makes a file for `holdfast wal`
@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 
 use holdfast_ids::{Epoch, Lsn, ShardId};
-use holdfast_storage::checkpoint::image_format::{ChunkHeader, ImageError};
+use holdfast_storage::checkpoint::slot_snapshot_format::{ChunkHeader, SlotSnapshotError};
 use holdfast_storage::log::format::{HeaderFault, RecordFault, SegmentHeader, Watermark, decode_record};
 use holdfast_storage::log::{
     EpochHistory, MORE_FOLLOWS, RecordView, SEGMENT_HEADER_SIZE, view_checked_record,
@@ -28,22 +28,22 @@ const VERSION: u8 = 1;
 /// A shard's id.
 pub type ShardBytes = [u8; 20];
 
-/// Where the image of each slot is. A slot without a row has had no record.
+/// Where the snapshot of each slot is. A slot without a row has had no record.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Index {
-    /// The objects with images.
-    pub objects: Vec<ImageObject>,
+    /// The objects with slot snapshots.
+    pub objects: Vec<SlotSnapshotObject>,
     /// The slots, ascending.
     pub rows: Vec<Row>,
-    /// The first and the last slot of each range that the shard had when the image upload pass began.
+    /// The first and the last slot of each range that the shard had when the snapshot upload pass began.
     pub owned: Vec<(u16, u16)>,
     /// When the pass began, ms since 1970.
     pub began_ms: u64,
 }
 
-/// An object with images.
+/// An object with slot snapshots.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub struct ImageObject {
+pub struct SlotSnapshotObject {
     /// The numbers in the object's name: `from`, pass and counter (see `names.rs`).
     pub numbers: (u64, u64, u64),
     /// Its size.
@@ -52,7 +52,7 @@ pub struct ImageObject {
     pub crc: u32,
 }
 
-impl ImageObject {
+impl SlotSnapshotObject {
     /// Checks all its bytes.
     pub(crate) fn check(&self, name: &str, bytes: &[u8]) -> Result<()> {
         if (bytes.len() as u64, crc32fast::hash(bytes)) != (self.bytes, self.crc) {
@@ -60,7 +60,7 @@ impl ImageObject {
         }
         // One program wrote the whole object, so its first chunk has the version of all.
         match ChunkHeader::decode(bytes) {
-            Err(ImageError::Newer { .. }) => Err(ArchiveError::Newer(name.to_owned())),
+            Err(SlotSnapshotError::Newer { .. }) => Err(ArchiveError::Newer(name.to_owned())),
             _ => Ok(()),
         }
     }
@@ -77,22 +77,22 @@ impl ImageObject {
     }
 }
 
-/// The image of one slot.
+/// The snapshot of one slot.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Row {
     /// The slot.
     pub slot: u16,
-    /// The slot sequence of the newest record that the image includes.
+    /// The slot sequence of the newest record that the snapshot includes.
     pub sequence: u64,
     /// Bytes of its keys and values without compression.
     pub raw_bytes: u64,
     /// Its chunks, in their order.
-    pub parts: Vec<ImagePart>,
+    pub parts: Vec<SlotSnapshotPart>,
 }
 
-/// Whole chunks of an image.
+/// Whole chunks of a slot snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct ImagePart {
+pub struct SlotSnapshotPart {
     /// An index into [`Index::objects`].
     pub object: usize,
     /// Where they begin in that object.
@@ -238,7 +238,7 @@ impl Index {
         self.rows.binary_search_by_key(&slot, |row| row.slot).ok().map(|at| &self.rows[at])
     }
 
-    /// Bytes of all images as they are stored.
+    /// Bytes of all slot snapshots as they are stored.
     pub fn stored_bytes(&self) -> u64 {
         self.rows.iter().flat_map(|row| &row.parts).map(|part| u64::from(part.bytes)).sum()
     }
@@ -340,9 +340,9 @@ mod tests {
             slot: 7,
             sequence: 8,
             raw_bytes: 9,
-            parts: vec![ImagePart { object: 0, offset: 10, bytes: 11 }],
+            parts: vec![SlotSnapshotPart { object: 0, offset: 10, bytes: 11 }],
         };
-        let objects = vec![ImageObject { numbers: (1, 2, 3), bytes: 400, crc: 5 }];
+        let objects = vec![SlotSnapshotObject { numbers: (1, 2, 3), bytes: 400, crc: 5 }];
         let index = Index { objects, rows: vec![row], owned: vec![(0, 99)], began_ms: 12 };
         let complete = Complete {
             lsn: 1,

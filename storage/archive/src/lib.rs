@@ -1,6 +1,6 @@
-//! The archive: masters copy their log and slot images to a folder or to S3, and any past point in time can
-//! be restored from these copies. docs/design/decisions/0019-the-archive.md explains the design. The modules
-//! are listed in layer order, lowest first.
+//! The archive: masters copy their log and slot snapshots to a folder or to S3, and any past point in time
+//! can be restored from these copies. docs/design/decisions/0019-the-archive.md explains the design. The
+//! modules are listed in layer order, lowest first.
 
 /// Errors of the archive.
 mod error;

@@ -5,15 +5,15 @@
 //! <cluster>/complete/<shard>-<timeline>                            the only object whose contents change
 //! <cluster>/restore-points/<name>                                  a restore point
 //! <cluster>/<shard>/<timeline>/log/<epoch>-<first>-<end>-<ms>.lz4  records of one epoch; ms: the latest of their times
-//! <cluster>/<shard>/<timeline>/images/<from>-<pass>-<number>.img   slot images, made for an index
-//! <cluster>/<shard>/<timeline>/index/<end>-<from>-<epoch>-<ms>     where each slot's image is
+//! <cluster>/<shard>/<timeline>/images/<from>-<pass>-<number>.img   slot snapshots, made for an index
+//! <cluster>/<shard>/<timeline>/index/<end>-<from>-<epoch>-<ms>     where each slot's snapshot is
 //! <cluster>/<shard>/<timeline>/setup/<number>-<ms>                 users and configuration; numbers have no gaps
 //!
 //! cluster   the cluster's id; of a node without a cluster, the id of its shard
 //! timeline  when it began, ms since 1970, or one more than the timeline before; of a backup with `backup-` before it
 //! ms        of a log object that ends inside a long group of records, with `-open` after it
 //! pass      when the pass for that index began, ms since 1970, and six random digits
-//! from      the images lack only records from this LSN on
+//! from      the snapshots lack only records from this LSN on
 //! end       they have no record beyond this LSN; epoch is that of the record before it
 //! ```
 
@@ -58,9 +58,9 @@ pub struct LogName {
 /// The name of an index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct IndexName {
-    /// Its images have no record beyond this LSN.
+    /// Its slot snapshots have no record beyond this LSN.
     pub end: Lsn,
-    /// Its images include all records before this LSN, so replay starts here.
+    /// Its slot snapshots include all records before this LSN, so replay starts here.
     pub from: Lsn,
     /// The epoch of the record before `end`.
     pub epoch: Epoch,
@@ -84,7 +84,7 @@ pub enum Object {
     Log(LogName),
     /// An index.
     Index(IndexName),
-    /// Images: `from` of the index for which they were made, the number of that pass, and a counter.
+    /// Slot snapshots: `from` of the index for which they were made, the number of that pass, and a counter.
     Images(Lsn, u64, u64),
     /// The users and the configuration.
     Setup(SetupName),
@@ -97,7 +97,7 @@ fn numbers<const N: usize>(text: &str) -> Option<[u64; N]> {
 }
 
 impl TimelineId {
-    /// The folder of its log, images and indexes.
+    /// The folder of its log, slot snapshots and indexes.
     pub fn folder(&self) -> String {
         let kind = if self.is_backup { BACKUP } else { "" };
         format!("{}/{}/{kind}{:013}", self.cluster, self.shard, self.number)

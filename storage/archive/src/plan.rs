@@ -1,5 +1,5 @@
 //! Finds the *cut*, which is the position in a shard's log at which a restore ends, and the index of slot
-//! images from which the restore can reach the cut. Within a shard, the restored point in time is exact.
+//! snapshots from which the restore can reach the cut. Within a shard, the restored point in time is exact.
 //! Across shards, a restore to a time is exact only up to the clock skew between their masters.
 
 use holdfast_ids::{Epoch, Lsn, ShardId};
@@ -50,7 +50,7 @@ pub enum PlanError {
 pub struct Cut {
     /// The timeline.
     pub timeline: TimelineId,
-    /// The index of the images from which the replay starts.
+    /// The index of the slot snapshots from which the replay starts.
     pub index: Index,
     /// The log to replay, from the index up to the cut.
     pub log: Vec<Chunk>,

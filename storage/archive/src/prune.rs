@@ -13,8 +13,8 @@ use crate::names::{self, Object, PASSES_PER_MS, TimelineId};
 use crate::objects::Objects;
 use crate::timeline::{CLOCKS_DIFFER_MS_MAX, ShardListing, Timeline};
 
-/// Number of oldest indexes whose images are kept. An index reuses images only from its predecessor, but when
-/// two masters have overlapped, either one's index may be that predecessor.
+/// Number of oldest indexes whose slot snapshots are kept. An index reuses snapshots only from its
+/// predecessor, but when two masters have overlapped, either one's index may be that predecessor.
 const INDEXES_READ: usize = 3;
 
 /// What a pass has done.
@@ -161,7 +161,7 @@ fn older_objects(
     let mut named = BTreeSet::new();
     let mut read = 0;
     let mut began_ms = None;
-    for &name in kept.iter().filter(|_| !sabotage::is_on(Switch::NeededImagesDeleted)) {
+    for &name in kept.iter().filter(|_| !sabotage::is_on(Switch::NeededSlotSnapshotsDeleted)) {
         if read >= INDEXES_READ && name.from > from {
             break;
         }
@@ -171,12 +171,12 @@ fn older_objects(
             read += 1;
         }
     }
-    if read == 0 && !sabotage::is_on(Switch::NeededImagesDeleted) {
+    if read == 0 && !sabotage::is_on(Switch::NeededSlotSnapshotsDeleted) {
         return Ok(Vec::new());
     }
     let is_unneeded = |object: &Object| match *object {
         Object::Index(name) => name < kept[0],
-        // Compare the pass time too: in a shard without writes, all images have the same LSN.
+        // Compare the pass time too: in a shard without writes, all slot snapshots have the same LSN.
         Object::Images(made_from, pass, number) => {
             (made_from, pass / PASSES_PER_MS) < (from, began_ms.unwrap_or_default())
                 && !named.contains(&(made_from.0, pass, number))

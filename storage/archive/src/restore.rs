@@ -1,12 +1,14 @@
-//! Rebuilds the slots as of a point in time. It loads each shard's slot images and replays the shard's log up
-//! to the cut (the position of that point in the log), with the same code that a restart uses. A slot that
+//! Rebuilds the slots as of a point in time. It loads each shard's slot snapshots and replays the shard's log
+//! up to the cut (the position of that point in the log), with the same code that a restart uses. A slot that
 //! migrated near the cut may then be in two shards, or in none. `Ownership` decides which copy is restored.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use holdfast_ids::{DatabaseId, SLOT_COUNT, ShardId, SlotId, TokenBase};
-use holdfast_storage::checkpoint::image_format::{ChunkHeader, ImageDecoder, ImageError};
+use holdfast_storage::checkpoint::slot_snapshot_format::{
+    ChunkHeader, SlotSnapshotDecoder, SlotSnapshotError,
+};
 use holdfast_storage::log::{RecordKind, RecordView};
 use holdfast_storage::migration::changes_keys;
 use holdfast_storage::mutation::{Fragment, Mutation, decode_body};
@@ -18,7 +20,7 @@ use holdfast_storage::types::ValueRef;
 use holdfast_storage::{MOVING, MigrationNote, is_note};
 
 use crate::catalog::Catalog;
-use crate::contents::{ImagePart, Index};
+use crate::contents::{Index, SlotSnapshotPart};
 use crate::error::{ArchiveError, Result, damaged, if_valid, newer_or_damaged};
 use crate::names::{Object, TimelineId};
 use crate::objects::Objects;
@@ -27,7 +29,7 @@ use crate::platform::ReadAhead;
 use crate::records::Records;
 use crate::timeline::{CLOCKS_DIFFER_MS_MAX, Timeline};
 
-/// Estimated bytes of memory per byte of uncompressed image or log.
+/// Estimated bytes of memory per byte of uncompressed slot snapshot or log.
 const MEMORY_PER_BYTE: u64 = 2;
 
 /// Some slots as they were at a moment.
@@ -77,7 +79,7 @@ impl Traced {
         let writer = WriterNumber::of(&record.header);
         let at_ms = record.header.wall_clock_ms;
         if writer == WriterNumber::MOVED_AWAY {
-            // If the image is newer than this record, it has none of the keys that left.
+            // If the slot snapshot is newer than this record, it has none of the keys that left.
             let has_keys = record.header.sequence > self.data.sequence()
                 && !sabotage::is_on(Switch::MovedSlotNotRestored);
             // A target that is left out may have changed the keys since. The claim stays, without keys, so
@@ -123,9 +125,9 @@ pub fn rounds(cuts: &[Cut], slots: &[SlotId], memory_bytes: u64) -> Vec<Vec<Slot
     let mut rounds = vec![Vec::new()];
     let mut taken = 0;
     for &slot in slots {
-        let imaged: u64 =
+        let snapshotted: u64 =
             cuts.iter().filter_map(|cut| cut.index.row(slot.number())).map(|row| row.raw_bytes).sum();
-        let bytes = MEMORY_PER_BYTE * (imaged + log_bytes / u64::from(SLOT_COUNT));
+        let bytes = MEMORY_PER_BYTE * (snapshotted + log_bytes / u64::from(SLOT_COUNT));
         if taken > 0 && taken + bytes > memory_bytes {
             rounds.push(Vec::new());
             taken = 0;
@@ -142,11 +144,11 @@ fn log_bytes(cut: &Cut) -> u64 {
 
 /// How many bytes [`restore`] will report for these slots.
 pub fn bytes_to_read(cuts: &[Cut], slots: &[SlotId]) -> u64 {
-    let images = |cut: &Cut| {
+    let snapshots = |cut: &Cut| {
         let parts = slots.iter().filter_map(|slot| cut.index.row(slot.number())).flat_map(|row| &row.parts);
         parts.map(|part| u64::from(part.bytes)).sum::<u64>()
     };
-    cuts.iter().map(|cut| images(cut) + log_bytes(cut)).sum()
+    cuts.iter().map(|cut| snapshots(cut) + log_bytes(cut)).sum()
 }
 
 /// Restores these slots, which must be ascending. `advance` gets the bytes that were read since its last
@@ -276,7 +278,7 @@ fn replay(
         traced.push(Traced { owned_ms: is_owned.then_some(cut.index.began_ms), ..Traced::default() });
         places[slot.index()] = Some(place);
     }
-    load_images(objects, cut.timeline, &cut.index, slots, advance, &mut |place, data| {
+    load_snapshots(objects, cut.timeline, &cut.index, slots, advance, &mut |place, data| {
         traced[place].data = data;
         Ok(())
     })?;
@@ -301,8 +303,8 @@ fn replay(
     Ok(traced)
 }
 
-/// For each slot that has an image, calls `each` with the slot's index in `slots` and its data.
-fn load_images(
+/// For each slot that has a snapshot, calls `each` with the slot's index in `slots` and its data.
+fn load_snapshots(
     objects: &Arc<dyn Objects>,
     timeline: TimelineId,
     index: &Index,
@@ -310,8 +312,8 @@ fn load_images(
     advance: &mut dyn FnMut(u64),
     each: &mut dyn FnMut(usize, Slot) -> Result<()>,
 ) -> Result<()> {
-    // Sorted in the order of writing, so that the parts of an image follow each other.
-    let mut wanted: BTreeMap<_, Vec<(ImagePart, usize, u64)>> = BTreeMap::new();
+    // Sorted in the order of writing, so that the parts of a slot snapshot follow each other.
+    let mut wanted: BTreeMap<_, Vec<(SlotSnapshotPart, usize, u64)>> = BTreeMap::new();
     for (place, row) in
         slots.iter().enumerate().filter_map(|(place, slot)| Some((place, index.row(slot.number())?)))
     {
@@ -332,14 +334,14 @@ fn load_images(
         let name = object.name(&timeline);
         coming.push(end - first, move || {
             let bytes = objects.read(&name, Some(first..end))?;
-            // Each chunk has its own CRC, but another writer's image of the slot would pass that check.
+            // Each chunk has its own CRC, but another writer's snapshot of the slot would pass that check.
             if end - first == object.bytes {
                 object.check(&name, &bytes)?;
             }
             Ok((bytes, name, parts))
         });
     }
-    let mut decoder = ImageDecoder::new();
+    let mut decoder = SlotSnapshotDecoder::new();
     let mut data = Slot::default();
     let mut name = String::new();
     while let Some((bytes, object, parts)) = coming.pop()? {
@@ -347,19 +349,19 @@ fn load_images(
         for &(part, place, sequence) in &parts {
             let at = (part.offset - parts[0].0.offset) as usize;
             let wrong = |what: &dyn std::fmt::Display| {
-                damaged(&name, format!("the image of slot {}: {what}", slots[place]))
+                damaged(&name, format!("the snapshot of slot {}: {what}", slots[place]))
             };
             let mut chunks = bytes
                 .get(at..at + part.bytes as usize)
-                .ok_or_else(|| wrong(&"the object ends before the end of this image"))?;
+                .ok_or_else(|| wrong(&"the object ends before the end of this slot snapshot"))?;
             while !chunks.is_empty() {
                 let ChunkHeader { stamp, index: number, .. } =
                     ChunkHeader::decode(chunks).map_err(|error| match error {
-                        ImageError::Newer { .. } => ArchiveError::Newer(name.clone()),
+                        SlotSnapshotError::Newer { .. } => ArchiveError::Newer(name.clone()),
                         _ => wrong(&error),
                     })?;
                 if (stamp.shard, stamp.slot, stamp.sequence.0) != (timeline.shard, slots[place], sequence) {
-                    return Err(wrong(&"the image is not the one that the index names"));
+                    return Err(wrong(&"the slot snapshot is not the one that the index names"));
                 }
                 if number == 0 {
                     data.begin_load(stamp.sequence, stamp.lsn);
@@ -388,7 +390,11 @@ fn load_images(
             advance(part.bytes.into());
         }
     }
-    if decoder.stamp().is_some() { Err(damaged(&name, "its last image is not complete")) } else { Ok(()) }
+    if decoder.stamp().is_some() {
+        Err(damaged(&name, "its last slot snapshot is not complete"))
+    } else {
+        Ok(())
+    }
 }
 
 /// A trial restore from a timeline's second newest index to its newest.
@@ -413,8 +419,8 @@ impl Rehearsal {
         Ok(Some(Self { cut, newer: timeline.read_index(&*catalog.objects, newer)?, name }))
     }
 
-    /// Rebuilds these slots from the older images and the log, and compares them with the newer images, which
-    /// the master has made from its memory. Returns how many it has compared.
+    /// Rebuilds these slots from the older snapshots and the log, and compares them with the newer snapshots,
+    /// which the master has made from its memory. Returns how many it has compared.
     ///
     /// # Errors
     /// The first difference, and as [`restore`].
@@ -426,23 +432,31 @@ impl Rehearsal {
     ) -> Result<u64> {
         let replayed = replay(objects, &self.cut, slots, Some(&self.newer), advance)?;
         let mut compared = 0;
-        load_images(objects, self.cut.timeline, &self.newer, slots, &mut |_| (), &mut |place, image| {
-            let data = &replayed[place].data;
-            let slot = slots[place];
-            compared += 1;
-            // An older image from another master may be ahead of the newer one, and cannot be compared.
-            let is_same = data.sequence() > image.sequence()
-                || (data.sequence(), data.digest()) == (image.sequence(), image.digest());
-            let differs = || -> ArchiveError {
-                damaged(
-                    &self.name,
-                    format!(
-                        "the image of slot {slot} does not match the result of replaying the log onto the older image"
-                    ),
-                )
-            };
-            is_same.then_some(()).ok_or_else(differs)
-        })?;
+        load_snapshots(
+            objects,
+            self.cut.timeline,
+            &self.newer,
+            slots,
+            &mut |_| (),
+            &mut |place, snapshot| {
+                let data = &replayed[place].data;
+                let slot = slots[place];
+                compared += 1;
+                // An older slot snapshot from another master may be ahead of the newer one, and cannot be
+                // compared.
+                let is_same = data.sequence() > snapshot.sequence()
+                    || (data.sequence(), data.digest()) == (snapshot.sequence(), snapshot.digest());
+                let differs = || -> ArchiveError {
+                    damaged(
+                        &self.name,
+                        format!(
+                            "the snapshot of slot {slot} does not match the result of replaying the log onto the older slot snapshot"
+                        ),
+                    )
+                };
+                is_same.then_some(()).ok_or_else(differs)
+            },
+        )?;
         Ok(compared)
     }
 }

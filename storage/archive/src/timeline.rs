@@ -1,4 +1,4 @@
-//! A timeline is an unbroken run of a shard's log, with its indexes of slot images. A master begins a new
+//! A timeline is an unbroken run of a shard's log, with its indexes of slot snapshots. A master begins a new
 //! timeline when it cannot continue the last one, either because it has already released log that the archive
 //! lacks, or because its log differs from the archived log.
 //!
@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use holdfast_ids::{ClusterId, Epoch, Lsn, ShardId};
 use holdfast_storage::platform::sabotage::{self, Switch};
 
-use crate::contents::{self, Complete, ImageObject, Index};
+use crate::contents::{self, Complete, Index, SlotSnapshotObject};
 use crate::error::{ArchiveError, Result, damaged, if_valid};
 use crate::names::{self, IndexName, LogName, Object, SetupName, TimelineId};
 use crate::objects::{Listed, Objects};
@@ -56,7 +56,7 @@ pub struct Timeline {
     /// This field and the next three hold the names of all listed objects, by kind.
     pub(crate) logs: BTreeSet<LogName>,
     pub(crate) all_indexes: BTreeSet<IndexName>,
-    pub(crate) images: BTreeMap<(u64, u64, u64), u64>,
+    pub(crate) snapshots: BTreeMap<(u64, u64, u64), u64>,
     pub(crate) setups: BTreeSet<SetupName>,
 }
 
@@ -129,9 +129,10 @@ impl Timeline {
     /// missing objects.
     pub(crate) fn objects(&self) -> impl Iterator<Item = Object> {
         let indexes = self.all_indexes.iter().map(|name| Object::Index(*name));
-        let images = self.images.keys().map(|&(from, pass, number)| Object::Images(Lsn(from), pass, number));
+        let snapshots =
+            self.snapshots.keys().map(|&(from, pass, number)| Object::Images(Lsn(from), pass, number));
         let logs = self.logs.iter().map(|name| Object::Log(*name));
-        indexes.chain(images).chain(logs).chain(self.setups.iter().map(|name| Object::Setup(*name)))
+        indexes.chain(snapshots).chain(logs).chain(self.setups.iter().map(|name| Object::Setup(*name)))
     }
 
     /// Treats these objects as missing.
@@ -141,7 +142,9 @@ impl Timeline {
             has_changed |= match object {
                 Object::Log(name) => self.logs.remove(&name),
                 Object::Index(name) => self.all_indexes.remove(&name),
-                Object::Images(from, pass, number) => self.images.remove(&(from.0, pass, number)).is_some(),
+                Object::Images(from, pass, number) => {
+                    self.snapshots.remove(&(from.0, pass, number)).is_some()
+                }
                 Object::Setup(name) => self.setups.remove(&name),
                 Object::Complete => false,
             };
@@ -163,7 +166,7 @@ impl Timeline {
         match object {
             Object::Log(name) => drop(self.logs.insert(name)),
             Object::Index(name) => drop(self.all_indexes.insert(name)),
-            Object::Images(from, pass, number) => drop(self.images.insert((from.0, pass, number), bytes)),
+            Object::Images(from, pass, number) => drop(self.snapshots.insert((from.0, pass, number), bytes)),
             Object::Setup(name) => drop(self.setups.insert(name)),
             Object::Complete => {}
         }
@@ -362,16 +365,16 @@ impl Timeline {
     }
 
     /// Whether the listing has `object`, with the expected size.
-    pub(crate) fn has_images(&self, object: &ImageObject) -> bool {
-        self.images.get(&object.numbers) == Some(&object.bytes)
+    pub(crate) fn has_snapshots(&self, object: &SlotSnapshotObject) -> bool {
+        self.snapshots.get(&object.numbers) == Some(&object.bytes)
     }
 
-    /// Checks that the listing has all image objects of `index`.
+    /// Checks that the listing has all slot snapshot objects of `index`.
     ///
     /// # Errors
     /// The first object that is missing, or has another size.
-    pub fn check_images(&self, index: &Index) -> Result<()> {
-        match index.objects.iter().find(|object| !self.has_images(object)) {
+    pub fn check_slot_snapshots(&self, index: &Index) -> Result<()> {
+        match index.objects.iter().find(|object| !self.has_snapshots(object)) {
             Some(object) => Err(damaged(
                 &object.name(&self.id),
                 format!("the object is missing, was found garbled, or is not {} bytes long", object.bytes),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use holdfast_ids::Lsn;
 
-use crate::contents::{self, Complete, ImageObject, Index, LogChunk, Row, Tip};
+use crate::contents::{self, Complete, Index, LogChunk, Row, SlotSnapshotObject, Tip};
 use crate::error::{ArchiveError, Result, damaged, if_valid};
 use crate::names::{IndexName, LogName, Object, SetupName, TimelineId};
 use crate::objects::Objects;
@@ -24,7 +24,7 @@ pub(crate) enum Item {
     /// Two chunks of one epoch that overlap. The second does not begin before the first.
     Overlap(LogName, LogName),
     Index(IndexName),
-    Images(ImageObject),
+    SlotSnapshots(SlotSnapshotObject),
     Setup(SetupName),
 }
 
@@ -34,7 +34,7 @@ impl Item {
         match self {
             Self::Log(name) | Self::Overlap(_, name) => name.end.since(name.first),
             Self::Index(_) => 300 << 10,
-            Self::Images(object) => object.bytes,
+            Self::SlotSnapshots(object) => object.bytes,
             Self::Setup(_) => 4 << 10,
         }
     }
@@ -51,7 +51,7 @@ impl Item {
             Self::Index(index) => {
                 with(id.name(Object::Index(index)), &|name, bytes| Index::decode(name, bytes).map(drop))
             }
-            Self::Images(object) => with(object.name(&id), &|name, bytes| object.check(name, bytes)),
+            Self::SlotSnapshots(object) => with(object.name(&id), &|name, bytes| object.check(name, bytes)),
             Self::Setup(setup) => with(id.name(Object::Setup(setup)), &|name, bytes| {
                 contents::decode::<Setup>(name, bytes).map(drop)
             }),
@@ -77,9 +77,9 @@ fn is_same_log(objects: &dyn Objects, id: TimelineId, one: LogName, other: LogNa
     Ok(earlier.from(other.first).iter().zip(later.from(other.first)).all(|(one, other)| one == other))
 }
 
-/// Caches, for each timeline, an index whose images were all present, and its image objects. The next check
-/// then need not read that index.
-pub(crate) type KnownIndexes = BTreeMap<TimelineId, (IndexName, Vec<ImageObject>)>;
+/// Caches, for each timeline, an index whose slot snapshots were all present, and its snapshot objects. The
+/// next check then need not read that index.
+pub(crate) type KnownIndexes = BTreeMap<TimelineId, (IndexName, Vec<SlotSnapshotObject>)>;
 
 impl Complete {
     /// The earliest moment that should be restorable at `now_ms`, given `keep_ms` and accepted losses.
@@ -125,16 +125,16 @@ impl Timeline {
         Ok(())
     }
 
-    /// Reads an index. If images are missing, takes them from the later index that the master made when it
+    /// Reads an index. If snapshots are missing, takes them from the later index that the master made when it
     /// noticed the loss. This works only for slots that had no record between the two indexes.
     ///
     /// # Errors
-    /// When the index is damaged, or still lacks images.
+    /// When the index is damaged, or still lacks snapshots.
     pub fn whole_index(&self, objects: &dyn Objects, name: IndexName) -> Result<Index> {
         let mut index = self.read_index(objects, name)?;
-        let Err(failure) = self.check_images(&index) else { return Ok(index) };
+        let Err(failure) = self.check_slot_snapshots(&index) else { return Ok(index) };
         let later = &self.indexes[self.indexes.partition_point(|other| *other <= name)..];
-        while let Some(&lost) = index.objects.iter().find(|object| !self.has_images(object)) {
+        while let Some(&lost) = index.objects.iter().find(|object| !self.has_snapshots(object)) {
             match self.first_without(objects, later, &lost)? {
                 Some(lender) => self.borrow(&mut index, &lender, &lost),
                 None => return Err(failure),
@@ -152,7 +152,7 @@ impl Timeline {
         &self,
         objects: &dyn Objects,
         mut indexes: &[IndexName],
-        lost: &ImageObject,
+        lost: &SlotSnapshotObject,
     ) -> Result<Option<Index>> {
         let mut found = None;
         while let Some(&middle) = indexes.get(indexes.len() / 2) {
@@ -170,12 +170,12 @@ impl Timeline {
 
     /// Replaces rows whose objects are missing by the rows of `lender`, if those hold the same state of the
     /// slot.
-    fn borrow(&self, index: &mut Index, lender: &Index, lost: &ImageObject) {
+    fn borrow(&self, index: &mut Index, lender: &Index, lost: &SlotSnapshotObject) {
         let mut rows = Vec::with_capacity(index.rows.len());
         for row in &index.rows {
-            let is_whole = row.parts.iter().all(|part| self.has_images(&index.objects[part.object]));
+            let is_whole = row.parts.iter().all(|part| self.has_snapshots(&index.objects[part.object]));
             // Accept only existing or newer objects, so that the loop in `whole_index` terminates.
-            let is_better = |object: &ImageObject| self.has_images(object) || object > lost;
+            let is_better = |object: &SlotSnapshotObject| self.has_snapshots(object) || object > lost;
             let is_usable = |other: &&Row| {
                 !is_whole
                     && other.sequence == row.sequence
@@ -197,7 +197,8 @@ impl Timeline {
         index.objects = objects;
     }
 
-    /// As [`Self::spans`], without the moments whose images are missing. It reads indexes, but no images.
+    /// As [`Self::spans`], without the moments whose slot snapshots are missing. It reads indexes, but no
+    /// snapshots.
     ///
     /// # Errors
     /// When the storage does not answer.
@@ -210,7 +211,7 @@ impl Timeline {
         failure.map_or(Ok(spans), Err)
     }
 
-    /// The time from which every moment can be restored, ms since 1970. Reads indexes, but no images.
+    /// The time from which every moment can be restored, ms since 1970. Reads indexes, but no slot snapshots.
     pub(crate) fn whole_since_ms(
         &self,
         objects: &dyn Objects,
@@ -233,8 +234,8 @@ impl Timeline {
         known: &mut KnownIndexes,
     ) -> Result<Option<u64>> {
         for &name in indexes {
-            let is_known = known.get(&self.id).is_some_and(|(own, images)| {
-                *own == name && images.iter().all(|object| self.has_images(object))
+            let is_known = known.get(&self.id).is_some_and(|(own, snapshots)| {
+                *own == name && snapshots.iter().all(|object| self.has_snapshots(object))
             });
             if !is_known {
                 let Some(index) = if_valid(self.whole_index(objects, name))? else { continue };
@@ -288,8 +289,8 @@ impl Timeline {
         for &name in &self.indexes {
             match if_valid(self.read_index(&**objects, name))? {
                 Some(index) => {
-                    let listed = index.objects.into_iter().filter(|object| self.has_images(object));
-                    items.extend(listed.map(Item::Images));
+                    let listed = index.objects.into_iter().filter(|object| self.has_snapshots(object));
+                    items.extend(listed.map(Item::SlotSnapshots));
                 }
                 None => drop(items.insert(Item::Index(name))),
             }

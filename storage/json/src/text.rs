@@ -1,5 +1,5 @@
-//! FORMAT: the compact text of a JSON value (RFC 8259), as it is in memory, in the log and in images. Equal
-//! values with the same order of members have equal texts.
+//! FORMAT: the compact text of a JSON value (RFC 8259), as it is in memory, in the log and in slot snapshots.
+//! Equal values with the same order of members have equal texts.
 //!
 //! ```text
 //! space   = none outside of strings
@@ -62,7 +62,7 @@ impl Text {
         Self::read(bytes, BYTES_MAX)
     }
 
-    /// As [`Self::parse`], for a text from a log or an image. It may have any size.
+    /// As [`Self::parse`], for a text from a log or a slot snapshot. It may have any size.
     ///
     /// # Errors
     /// When it is not JSON, or is nested too deep.

@@ -4,9 +4,9 @@
 //! * `Keyspace::detach` takes a value away just before a mutation replaces it, for a copy of the slot;
 //! * a value that is renamed into another slot moves by reference (`slots/moved_values.rs`).
 //!
-//! Loading a slot image fills a keyspace without mutations. Applying is deterministic: the same mutation on
-//! the same contents gives the same contents, whatever their encoding in memory. A mutation that contradicts
-//! the state is an error and changes nothing.
+//! Loading a slot snapshot fills a keyspace without mutations. Applying is deterministic: the same mutation
+//! on the same contents gives the same contents, whatever their encoding in memory. A mutation that
+//! contradicts the state is an error and changes nothing.
 
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 

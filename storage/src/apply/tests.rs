@@ -203,8 +203,8 @@ fn any_mutation() -> impl Strategy<Value = Mutation<'static>> {
     ]
 }
 
-/// The same keys after they were encoded as in a slot image and decoded again.
-fn through_an_image(keys: &Keyspace) -> Keyspace {
+/// The same keys after they were encoded as in a slot snapshot and decoded again.
+fn through_a_snapshot(keys: &Keyspace) -> Keyspace {
     let mut loaded = Keyspace::default();
     keys.for_each(|key, value, expiry| {
         let mut bytes = Vec::new();
@@ -217,17 +217,17 @@ fn through_an_image(keys: &Keyspace) -> Keyspace {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(if cfg!(miri) { 2 } else { 192 }))]
-    /// Checks live state, replay, and a reload through an image at a random step: same results, same
+    /// Checks live state, replay, and a reload through a slot snapshot at a random step: same results, same
     /// refusals, exact counts.
     #[test]
-    fn live_data_replay_and_image_give_the_same_state(
-        mutations in prop::collection::vec(any_mutation(), 1..60), image_after in 0..60usize
+    fn live_data_replay_and_snapshot_give_the_same_state(
+        mutations in prop::collection::vec(any_mutation(), 1..60), snapshot_after in 0..60usize
     ) {
         let (mut live, mut other, mut body) =
             (Keyspace::default(), Keyspace::default(), BodyBuilder::default());
         for (step, mutation) in mutations.iter().enumerate() {
-            if step == image_after {
-                other = through_an_image(&other);
+            if step == snapshot_after {
+                other = through_a_snapshot(&other);
             }
             let digest = live.digest();
             let applied = apply(&mut live, mutation);
@@ -241,7 +241,7 @@ proptest! {
         let mut replayed = Keyspace::default();
         replay(&mut replayed, body.finish());
         prop_assert_eq!(replayed.digest(), live.digest());
-        prop_assert_eq!(through_an_image(&live).digest(), live.digest());
+        prop_assert_eq!(through_a_snapshot(&live).digest(), live.digest());
         let (mut volatile, mut memory, mut fields) = (0, 0, 0);
         for entry in live.keys.iter() {
             volatile += usize::from(entry.expires_at_ms().is_some());

@@ -1,49 +1,50 @@
-//! Loads slot images: either those of all slots on several threads, or the image of one slot. Every chunk is
-//! verified before its entries are used, and each image must be exactly the one that the manifest names.
+//! Loads slot snapshots: either those of all slots on several threads, or the snapshot of one slot. Every
+//! chunk is verified before its entries are used, and each snapshot must be exactly the one that the manifest
+//! names.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use holdfast_ids::SlotId;
 
-use crate::checkpoint::image_files::{ImageFile, ImageFileError};
-use crate::checkpoint::image_format::{Entry, ImageDecoder, ImageStamp};
 use crate::checkpoint::manifest::Manifest;
-use crate::node_state::{ImageOf, ImageRow};
+use crate::checkpoint::slot_snapshot_files::{SlotSnapshotFile, SlotSnapshotFileError};
+use crate::checkpoint::slot_snapshot_format::{Entry, SlotSnapshotDecoder, SlotSnapshotStamp};
+use crate::node_state::{SlotSnapshotOf, SlotSnapshotRow};
 use crate::platform::locks::Mutex;
 use crate::platform::threads;
 use crate::types::value_format;
 
-/// Receives the loaded images. The calls for one slot come from one thread, in order; different slots may be
-/// loaded by different threads.
-pub trait ImageVisitor: Sync {
-    /// Called at the start of a slot's image, which has `keys` keys. Discard anything loaded for the slot
+/// Receives the loaded snapshots. The calls for one slot come from one thread, in order; different slots may
+/// be loaded by different threads.
+pub trait SlotSnapshotVisitor: Sync {
+    /// Called at the start of a slot's snapshot, which has `keys` keys. Discard anything loaded for the slot
     /// before.
-    fn on_image(&self, stamp: &ImageStamp, keys: u64);
+    fn on_snapshot(&self, stamp: &SlotSnapshotStamp, keys: u64);
 
-    /// One key of the image.
+    /// One key of the slot snapshot.
     ///
     /// # Errors
     /// When the visitor cannot use the value; loading ends then.
-    fn on_entry(&self, stamp: &ImageStamp, entry: Entry<'_>) -> Result<(), String>;
+    fn on_entry(&self, stamp: &SlotSnapshotStamp, entry: Entry<'_>) -> Result<(), String>;
 
-    /// The slot's image is complete.
-    fn on_end(&self, _stamp: &ImageStamp) {}
+    /// The slot's snapshot is complete.
+    fn on_end(&self, _stamp: &SlotSnapshotStamp) {}
 }
 
 /// Why loading ended early. Some slots may have been loaded then, others not.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// A file cannot be read, or an image in it is damaged.
+    /// A file cannot be read, or a slot snapshot in it is damaged.
     #[error(transparent)]
-    File(#[from] ImageFileError),
-    /// The image is undamaged, but the visitor refused a value.
-    #[error("image of {of} in {path} at offset {offset}: key {key:?}: {reason}")]
+    File(#[from] SlotSnapshotFileError),
+    /// The slot snapshot is undamaged, but the visitor refused a value.
+    #[error("snapshot of {of} in {path} at offset {offset}: key {key:?}: {reason}")]
     Entry {
-        /// The slot of the image.
-        of: ImageOf,
-        /// The image file.
+        /// The slot of the snapshot.
+        of: SlotSnapshotOf,
+        /// The slot snapshot file.
         path: String,
-        /// Where the image begins.
+        /// Where the slot snapshot begins.
         offset: u64,
         /// The key, with special bytes escaped.
         key: String,
@@ -53,12 +54,12 @@ pub enum LoadError {
         is_newer: bool,
     },
     /// A thread could not be started.
-    #[error("start a thread to load images: {0}")]
+    #[error("start a thread to load slot snapshots: {0}")]
     Thread(std::io::Error),
 }
 
 impl LoadError {
-    /// Whether a later version has written the image. That is no damage.
+    /// Whether a later version has written the slot snapshot. That is no damage.
     pub fn is_newer(&self) -> bool {
         match self {
             Self::File(error) => error.is_newer(),
@@ -71,22 +72,22 @@ impl LoadError {
 /// Stats of a load.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct LoadReport {
-    /// Number of slots with an image.
+    /// Number of slots with a snapshot.
     pub slots: u64,
-    /// Number of keys in these images.
+    /// Number of keys in these slot snapshots.
     pub keys: u64,
     /// Number of bytes read.
     pub bytes: u64,
 }
 
-/// Loads the images of all slots on `threads` threads.
+/// Loads the snapshots of all slots on `threads` threads.
 ///
 /// # Errors
-/// At the first image that is damaged, or has a value that the visitor refuses.
+/// At the first snapshot that is damaged, or has a value that the visitor refuses.
 pub fn load_all(
     manifest: &Manifest,
     threads: usize,
-    visitor: &impl ImageVisitor,
+    visitor: &impl SlotSnapshotVisitor,
 ) -> Result<LoadReport, LoadError> {
     load_some(manifest, |_| true, threads, visitor)
 }
@@ -96,10 +97,10 @@ pub(crate) fn load_some(
     manifest: &Manifest,
     is_wanted: impl Fn(SlotId) -> bool,
     threads: usize,
-    visitor: &impl ImageVisitor,
+    visitor: &impl SlotSnapshotVisitor,
 ) -> Result<LoadReport, LoadError> {
-    let mut rows: Vec<(ImageOf, ImageRow)> = manifest.rows().rows.into_iter().collect();
-    rows.retain(|(ImageOf::Slot(id), _)| is_wanted(*id));
+    let mut rows: Vec<(SlotSnapshotOf, SlotSnapshotRow)> = manifest.rows().rows.into_iter().collect();
+    rows.retain(|(SlotSnapshotOf::Slot(id), _)| is_wanted(*id));
     // In the order on disk, so that all threads together read the files from front to back.
     rows.sort_unstable_by_key(|(_, row)| (row.file, row.offset));
     let next = AtomicUsize::new(0);
@@ -129,11 +130,15 @@ pub(crate) fn load_some(
     }
 }
 
-/// Loads the newest image of one slot; `false` when it has none.
+/// Loads the newest snapshot of one slot; `false` when it has none.
 ///
 /// # Errors
-/// When the image is damaged, or the visitor refuses a value.
-pub fn load_one(manifest: &Manifest, of: ImageOf, visitor: &impl ImageVisitor) -> Result<bool, LoadError> {
+/// When the snapshot is damaged, or the visitor refuses a value.
+pub fn load_one(
+    manifest: &Manifest,
+    of: SlotSnapshotOf,
+    visitor: &impl SlotSnapshotVisitor,
+) -> Result<bool, LoadError> {
     match manifest.row(of) {
         None => Ok(false),
         Some(row) => Loader::default().load(manifest, of, &row, visitor).map(|()| true),
@@ -142,8 +147,8 @@ pub fn load_one(manifest: &Manifest, of: ImageOf, visitor: &impl ImageVisitor) -
 
 #[derive(Default)]
 struct Loader {
-    file: Option<(u64, ImageFile)>,
-    decoder: ImageDecoder,
+    file: Option<(u64, SlotSnapshotFile)>,
+    decoder: SlotSnapshotDecoder,
     chunk: Vec<u8>,
     report: LoadReport,
 }
@@ -152,13 +157,13 @@ impl Loader {
     fn load(
         &mut self,
         manifest: &Manifest,
-        of: ImageOf,
-        row: &ImageRow,
-        visitor: &impl ImageVisitor,
+        of: SlotSnapshotOf,
+        row: &SlotSnapshotRow,
+        visitor: &impl SlotSnapshotVisitor,
     ) -> Result<(), LoadError> {
         let file = match self.file.take() {
             Some((number, file)) if number == row.file => file,
-            _ => ImageFile::open(manifest.directory(), row.file)?,
+            _ => SlotSnapshotFile::open(manifest.directory(), row.file)?,
         };
         self.decoder.restart();
         let mut offset = row.offset;
@@ -167,7 +172,7 @@ impl Loader {
             let damaged = |source| file.damaged(offset, Some(of), source);
             row.check_chunk(of, index, &header).map_err(damaged)?;
             if index == 0 {
-                visitor.on_image(&header.stamp, row.keys);
+                visitor.on_snapshot(&header.stamp, row.keys);
             }
             let mut refused = None;
             self.decoder

@@ -1,69 +1,79 @@
-//! Stores slot images from another node (a full copy, a migrated slot, a backup) in this node's image files.
-//! Each chunk is verified and stored unchanged. If the copy is interrupted, images that are already durable
-//! need not be sent again.
+//! Stores slot snapshots from another node (a full copy, a migrated slot, a backup) in this node's snapshot
+//! files. Each chunk is verified and stored unchanged. If the copy is interrupted, snapshots that are already
+//! durable need not be sent again.
 //!
-//! Unlike a checkpoint pass, this module does not check that the log covers the images, because the caller
+//! Unlike a checkpoint pass, this module does not check that the log covers the snapshots, because the caller
 //! starts a log that continues from them.
 
 use std::sync::Arc;
 
-use crate::checkpoint::image_files::{ImageFileError, ImageFileWriter};
-use crate::checkpoint::image_format::{Entry, ImageDecoder, ImageError, ImageStamp};
 use crate::checkpoint::manifest::{Manifest, ManifestError};
-use crate::node_state::{ImageOf, ImageRow};
+use crate::checkpoint::slot_snapshot_files::{SlotSnapshotFileError, SlotSnapshotFileWriter};
+use crate::checkpoint::slot_snapshot_format::{
+    Entry, SlotSnapshotDecoder, SlotSnapshotError, SlotSnapshotStamp,
+};
+use crate::node_state::{SlotSnapshotOf, SlotSnapshotRow};
 
-/// Why an image was not accepted.
+/// Why a slot snapshot was not accepted.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
-    /// The chunk is damaged or out of order. The partly received image is dropped; earlier images stay.
-    #[error("received image{}: {source}", of.map(|of| format!(" of {of}")).unwrap_or_default())]
+    /// The chunk is damaged or out of order. The partly received slot snapshot is dropped; earlier snapshots
+    /// stay.
+    #[error("received slot snapshot{}: {source}", of.map(|of| format!(" of {of}")).unwrap_or_default())]
     Chunk {
-        /// The slot of the image, when it is known.
-        of: Option<ImageOf>,
+        /// The slot of the snapshot, when it is known.
+        of: Option<SlotSnapshotOf>,
         /// The fault in the chunk.
-        source: ImageError,
+        source: SlotSnapshotError,
     },
-    /// The images could not be stored. Those since the last [`ImageReceiver::make_durable`] are lost.
+    /// The snapshots could not be stored. Those since the last [`SlotSnapshotReceiver::make_durable`] are
+    /// lost.
     #[error(transparent)]
-    File(#[from] ImageFileError),
+    File(#[from] SlotSnapshotFileError),
     /// The manifest could not be made durable.
     #[error(transparent)]
     Manifest(#[from] ManifestError),
 }
 
-/// Receives images, one after the other.
-pub struct ImageReceiver {
+/// Receives slot snapshots, one after the other.
+pub struct SlotSnapshotReceiver {
     manifest: Arc<Manifest>,
-    decoder: ImageDecoder,
-    file: Option<ImageFileWriter>,
-    rows: Vec<(ImageOf, ImageRow)>,
-    /// Where the complete images in the file end, and the one that is being received begins.
+    decoder: SlotSnapshotDecoder,
+    file: Option<SlotSnapshotFileWriter>,
+    rows: Vec<(SlotSnapshotOf, SlotSnapshotRow)>,
+    /// Where the complete slot snapshots in the file end, and the one that is being received begins.
     complete_bytes: u64,
 }
 
-impl ImageReceiver {
-    /// A receiver that adds the images to `manifest`.
+impl SlotSnapshotReceiver {
+    /// A receiver that adds the slot snapshots to `manifest`.
     pub fn new(manifest: Arc<Manifest>) -> Self {
-        Self { manifest, decoder: ImageDecoder::new(), file: None, rows: Vec::new(), complete_bytes: 0 }
+        Self {
+            manifest,
+            decoder: SlotSnapshotDecoder::new(),
+            file: None,
+            rows: Vec::new(),
+            complete_bytes: 0,
+        }
     }
 
     /// Bytes that were received and are not durable yet.
     pub fn pending_bytes(&self) -> u64 {
-        self.file.as_ref().map_or(0, ImageFileWriter::len)
+        self.file.as_ref().map_or(0, SlotSnapshotFileWriter::len)
     }
 
-    /// Accepts exactly one chunk and calls `on_entry` with its entries. Returns the image's slot when this
-    /// was the last chunk of the image, else `None`.
+    /// Accepts exactly one chunk and calls `on_entry` with its entries. Returns the snapshot's slot when this
+    /// was the last chunk of the snapshot, else `None`.
     ///
     /// # Errors
-    /// When the chunk is not the next one of its image, or cannot be stored. The entries of this image that
-    /// `on_entry` got are void then.
+    /// When the chunk is not the next one of its snapshot, or cannot be stored. The entries of this snapshot
+    /// that `on_entry` got are void then.
     pub fn push_chunk(
         &mut self,
         chunk: &[u8],
-        on_entry: impl FnMut(&ImageStamp, Entry<'_>),
-    ) -> Result<Option<ImageOf>, ReceiveError> {
-        // Created before the decoder accepts anything: an image that lacks its first chunk must not be
+        on_entry: impl FnMut(&SlotSnapshotStamp, Entry<'_>),
+    ) -> Result<Option<SlotSnapshotOf>, ReceiveError> {
+        // Created before the decoder accepts anything: a slot snapshot that lacks its first chunk must not be
         // stored.
         if self.file.is_none() {
             let file = self.manifest.create_file()?;
@@ -73,9 +83,9 @@ impl ImageReceiver {
         let header = match self.decoder.push_chunk(chunk, on_entry) {
             Ok(header) if header.chunk_length() == chunk.len() as u64 => header,
             outcome => {
-                let of = self.decoder.stamp().map(ImageStamp::of);
-                self.abandon_image();
-                let source = outcome.err().unwrap_or(ImageError::Order("bytes follow the chunk"));
+                let of = self.decoder.stamp().map(SlotSnapshotStamp::of);
+                self.abandon_snapshot();
+                let source = outcome.err().unwrap_or(SlotSnapshotError::Order("bytes follow the chunk"));
                 return Err(ReceiveError::Chunk { of, source });
             }
         };
@@ -92,14 +102,15 @@ impl ImageReceiver {
         let of = header.stamp.of();
         let begin = self.complete_bytes;
         let end = file.len();
-        self.rows.push((of, ImageRow::new(&header.stamp, file.number(), begin, end - begin, header.keys)));
+        self.rows
+            .push((of, SlotSnapshotRow::new(&header.stamp, file.number(), begin, end - begin, header.keys)));
         self.complete_bytes = end;
         self.decoder.restart();
         Ok(Some(of))
     }
 
-    /// Drops the image that is not complete, because the sender begins it anew, or has disconnected.
-    pub fn abandon_image(&mut self) {
+    /// Drops the slot snapshot that is not complete, because the sender begins it anew, or has disconnected.
+    pub fn abandon_snapshot(&mut self) {
         if self.decoder.stamp().is_some() {
             self.decoder.restart();
             if let Some(file) = &mut self.file {
@@ -108,12 +119,12 @@ impl ImageReceiver {
         }
     }
 
-    /// Makes all complete images durable, and drops an incomplete one.
+    /// Makes all complete slot snapshots durable, and drops an incomplete one.
     ///
     /// # Errors
     /// When they cannot be made durable.
     pub fn make_durable(&mut self) -> Result<(), ReceiveError> {
-        self.abandon_image();
+        self.abandon_snapshot();
         let rows = std::mem::take(&mut self.rows);
         if let Some(mut file) = self.file.take()
             && !rows.is_empty()
@@ -132,16 +143,16 @@ mod tests {
     use holdfast_ids::{Epoch, Lsn, ShardId, SlotId, SlotSequence};
 
     use super::*;
-    use crate::checkpoint::image_format::{
-        CHUNK_RAW_TARGET, ChunkHeader, Compression, ImageBuilder, ImageKind,
-    };
     use crate::checkpoint::manifest;
+    use crate::checkpoint::slot_snapshot_format::{
+        CHUNK_RAW_TARGET, ChunkHeader, Compression, SlotSnapshotBuilder, SlotSnapshotKind,
+    };
     use crate::data_dir::DataDir;
 
     fn chunks(slot: u16, size: usize) -> Vec<Vec<u8>> {
-        let mut builder = ImageBuilder::new(Compression::None);
-        builder.begin(ImageStamp {
-            kind: ImageKind::Slot,
+        let mut builder = SlotSnapshotBuilder::new(Compression::None);
+        builder.begin(SlotSnapshotStamp {
+            kind: SlotSnapshotKind::Slot,
             shard: ShardId([7; 20]),
             slot: SlotId::new(slot).unwrap(),
             epoch: Epoch(1),
@@ -150,53 +161,54 @@ mod tests {
             value_version: 1,
         });
         builder.push(b"key", None, &vec![slot as u8; size]);
-        let (_, mut image, _) = builder.finish();
+        let (_, mut snapshot, _) = builder.finish();
         let mut chunks = Vec::new();
-        while !image.is_empty() {
-            let (chunk, rest) = image.split_at(ChunkHeader::decode(image).unwrap().chunk_length() as usize);
+        while !snapshot.is_empty() {
+            let (chunk, rest) =
+                snapshot.split_at(ChunkHeader::decode(snapshot).unwrap().chunk_length() as usize);
             chunks.push(chunk.to_vec());
-            image = rest;
+            snapshot = rest;
         }
         chunks
     }
 
-    fn receive(receiver: &mut ImageReceiver, chunks: &[Vec<u8>]) -> Option<ImageOf> {
+    fn receive(receiver: &mut SlotSnapshotReceiver, chunks: &[Vec<u8>]) -> Option<SlotSnapshotOf> {
         chunks.iter().map(|chunk| receiver.push_chunk(chunk, |_, _| {}).unwrap()).last().flatten()
     }
 
     #[test]
-    fn complete_images_survive_an_interrupted_copy() {
+    fn complete_snapshots_survive_an_interrupted_copy() {
         let temp = tempfile::tempdir().unwrap();
         let dir = std::sync::Arc::new(DataDir::open_or_create(temp.path(), None).unwrap());
         let open = Arc::new(Manifest::open(dir.clone()).unwrap());
         let (one, two, three) = (chunks(1, 10), chunks(2, 3 * CHUNK_RAW_TARGET), chunks(3, 10));
-        let mut receiver = ImageReceiver::new(open.clone());
-        assert_eq!(receive(&mut receiver, &one), Some(ImageOf::Slot(SlotId::new(1).unwrap())));
+        let mut receiver = SlotSnapshotReceiver::new(open.clone());
+        assert_eq!(receive(&mut receiver, &one), Some(SlotSnapshotOf::Slot(SlotId::new(1).unwrap())));
         assert_eq!(receive(&mut receiver, &two[..2]), None);
         assert!(receiver.pending_bytes() > 2 << 20);
         receiver.make_durable().unwrap();
         let slots = |manifest: &Manifest| manifest.rows().rows.into_keys().collect::<Vec<_>>();
-        assert_eq!(slots(&open), [ImageOf::Slot(SlotId::new(1).unwrap())]);
-        // The remaining images; one of them is interrupted and begun anew in the middle of the file.
+        assert_eq!(slots(&open), [SlotSnapshotOf::Slot(SlotId::new(1).unwrap())]);
+        // The remaining slot snapshots; one of them is interrupted and begun anew in the middle of the file.
         receive(&mut receiver, &three);
         receive(&mut receiver, &two[..1]);
-        receiver.abandon_image();
+        receiver.abandon_snapshot();
         receive(&mut receiver, &two);
         receiver.make_durable().unwrap();
         let rows = open.rows();
         assert_eq!(rows.rows.len(), 3);
         drop((receiver, open));
         assert_eq!(Manifest::open(dir.clone()).unwrap().rows(), rows);
-        assert_eq!(manifest::scan(&dir.images(), 1).unwrap().rows, rows.rows);
+        assert_eq!(manifest::scan(&dir.snapshots(), 1).unwrap().rows, rows.rows);
     }
 
     #[test]
-    fn a_refused_first_chunk_leaves_the_images_before_it() {
+    fn a_refused_first_chunk_leaves_the_snapshots_before_it() {
         let temp = tempfile::tempdir().unwrap();
         let dir = std::sync::Arc::new(DataDir::open_or_create(temp.path(), None).unwrap());
         let open = Arc::new(Manifest::open(dir.clone()).unwrap());
         let (one, two) = (chunks(1, 10), chunks(2, 3 * CHUNK_RAW_TARGET));
-        let mut receiver = ImageReceiver::new(open.clone());
+        let mut receiver = SlotSnapshotReceiver::new(open.clone());
         receive(&mut receiver, &one);
         let mut longer = two[0].clone();
         longer.push(0);
@@ -206,16 +218,16 @@ mod tests {
         receive(&mut receiver, &two);
         receiver.make_durable().unwrap();
         assert_eq!(open.rows().rows.len(), 2);
-        assert_eq!(manifest::scan(&dir.images(), 1).unwrap().rows, open.rows().rows);
+        assert_eq!(manifest::scan(&dir.snapshots(), 1).unwrap().rows, open.rows().rows);
     }
 
     #[test]
-    fn a_damaged_or_foreign_chunk_discards_only_its_image() {
+    fn a_damaged_or_foreign_chunk_discards_only_its_snapshot() {
         let temp = tempfile::tempdir().unwrap();
         let dir = std::sync::Arc::new(DataDir::open_or_create(temp.path(), None).unwrap());
         let open = Arc::new(Manifest::open(dir.clone()).unwrap());
         let (one, two) = (chunks(1, 10), chunks(2, 3 * CHUNK_RAW_TARGET));
-        let mut receiver = ImageReceiver::new(open.clone());
+        let mut receiver = SlotSnapshotReceiver::new(open.clone());
         receive(&mut receiver, &one);
         let mut damaged = two[1].clone();
         damaged[500] ^= 1;
@@ -228,7 +240,7 @@ mod tests {
         }
         receive(&mut receiver, &two);
         receiver.make_durable().unwrap();
-        assert_eq!(manifest::scan(&dir.images(), 1).unwrap().rows, open.rows().rows);
+        assert_eq!(manifest::scan(&dir.snapshots(), 1).unwrap().rows, open.rows().rows);
         assert_eq!(open.rows().rows.len(), 2);
     }
 }

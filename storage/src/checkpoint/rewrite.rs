@@ -1,12 +1,12 @@
-//! Compacts image files that hold mostly superseded slot images. The images that are still the newest of
-//! their slots are copied byte for byte into new files, and the old files are removed. Compaction runs at the
-//! end of a checkpoint pass, never during one.
+//! Compacts snapshot files that hold mostly superseded slot snapshots. The snapshots that are still the
+//! newest of their slots are copied byte for byte into new files, and the old files are removed. Compaction
+//! runs at the end of a checkpoint pass, never during one.
 
 use std::collections::BTreeMap;
 
-use crate::checkpoint::image_files::ImageFile;
 use crate::checkpoint::manifest::{FileUsage, Manifest, ManifestError};
-use crate::node_state::{ImageOf, ImageRow};
+use crate::checkpoint::slot_snapshot_files::SlotSnapshotFile;
+use crate::node_state::{SlotSnapshotOf, SlotSnapshotRow};
 
 /// Chooses the files to rewrite: those with less than half of their bytes in use, and, when there are more
 /// than 16 small ones, all files below a sixteenth of the usual size.
@@ -26,7 +26,7 @@ pub fn choose(usage: &BTreeMap<u64, FileUsage>, file_size: u64) -> Vec<u64> {
 /// Rewrites the files that [`choose`] selects, and returns their number.
 ///
 /// # Errors
-/// When an image is damaged (the error names file, offset and slot) or the new file cannot be made durable.
+/// When a snapshot is damaged (the error names file, offset and slot) or the new file cannot be made durable.
 /// The old files stay then.
 pub fn run(manifest: &Manifest, file_size: u64) -> Result<u64, ManifestError> {
     rewrite(manifest, &choose(&manifest.usage()?, file_size), file_size)
@@ -52,12 +52,12 @@ pub(crate) fn rewrite(manifest: &Manifest, chosen: &[u64], file_size: u64) -> Re
 /// Moves as many of `rows` as one file takes, and returns their number.
 fn move_some(
     manifest: &Manifest,
-    rows: &[(ImageOf, ImageRow)],
+    rows: &[(SlotSnapshotOf, SlotSnapshotRow)],
     file_size: u64,
 ) -> Result<usize, ManifestError> {
     let mut writer = manifest.create_file()?;
-    let mut source: Option<(u64, ImageFile)> = None;
-    let mut moved: Vec<(ImageOf, ImageRow)> = Vec::new();
+    let mut source: Option<(u64, SlotSnapshotFile)> = None;
+    let mut moved: Vec<(SlotSnapshotOf, SlotSnapshotRow)> = Vec::new();
     let mut chunk = Vec::new();
     for (of, row) in rows {
         if writer.len() >= file_size {
@@ -65,11 +65,11 @@ fn move_some(
         }
         let file = match source.take() {
             Some((number, file)) if number == row.file => file,
-            _ => ImageFile::open(manifest.directory(), row.file)?,
+            _ => SlotSnapshotFile::open(manifest.directory(), row.file)?,
         };
         let offset = writer.len();
         file.for_each_chunk(*of, row, &mut chunk, |bytes| writer.append(bytes))?;
-        moved.push((*of, ImageRow { file: writer.number(), offset, ..*row }));
+        moved.push((*of, SlotSnapshotRow { file: writer.number(), offset, ..*row }));
         source = Some((row.file, file));
     }
     let number = writer.number();

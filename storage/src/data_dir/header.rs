@@ -5,18 +5,18 @@
 //!  +0  8 bytes magic "HFNODE\0\0"     +8 u16 format level: the directory has nothing of a higher one
 //!  +10 u8 1: the node has been in a metadata group, so an empty metadata/ is a loss; 0: not yet, or not known
 //!  +11 u8 1: the node has begun a log, so an empty wal/ is a loss; 0: not yet, or not known
-//!  +12 u16 images/ has images of at least this many slots; 0: not known
+//!  +12 u16 images/ has snapshots of at least this many slots; 0: not known
 //!  +14 u8 1: all that the node has acknowledged is on its disk, whatever the boot id says; +15 1 byte zero
 //!  +16 20 bytes node id               +36 20 bytes shard id
 //!  +56 u64 incarnation                +64 16 bytes boot id of the machine when the log was last known to be complete;
 //!                                     all 0xff: the node stopped with everything on its disk
 //!                                     all 0xfe: the log was begun anew, and has not caught up since
-//!  +80 u64 images from: image files with a lower number are void, whatever the manifest says
-//!  +88 u64 covered lsn: every record of the shard's log below it is in the image files; the log may begin there
+//!  +80 u64 snapshots from: snapshot files with a lower number are void, whatever the manifest says
+//!  +88 u64 covered lsn: every record of the shard's log below it is in the snapshot files; the log may begin there
 //!  +96 u32 1: incomplete, the data must be copied from a master; 2: outdated, the cluster knows a later start of this node than
 //!     these data are from; 0: complete
 //!  +100 15 × u64 the starts before this one, newest first, back to the last that the cluster is known to have recorded; 0: none
-//!  +220 u64 the numbers of the files with the newest images, one for each slot, add up to at least this
+//!  +220 u64 the numbers of the files with the newest snapshots, one for each slot, add up to at least this
 //!  +228 u32 crc32 of bytes 0..228
 //! ```
 //!
@@ -39,14 +39,14 @@ const MAGIC_AT: Range<usize> = 0..8;
 const VERSION: Range<usize> = MAGIC_AT.end..MAGIC_AT.end + 2;
 const IN_GROUP: usize = VERSION.end;
 const HAS_LOG: usize = IN_GROUP + 1;
-const IMAGED: Range<usize> = HAS_LOG + 1..HAS_LOG + 3;
-const SYNCED: usize = IMAGED.end;
-const NODE: Range<usize> = IMAGED.end + 2..IMAGED.end + 22;
+const SNAPSHOTTED: Range<usize> = HAS_LOG + 1..HAS_LOG + 3;
+const SYNCED: usize = SNAPSHOTTED.end;
+const NODE: Range<usize> = SNAPSHOTTED.end + 2..SNAPSHOTTED.end + 22;
 const SHARD: Range<usize> = NODE.end..NODE.end + 20;
 const INCARNATION: Range<usize> = SHARD.end..SHARD.end + 8;
 const BOOT: Range<usize> = INCARNATION.end..INCARNATION.end + 16;
-const IMAGES_FROM: Range<usize> = BOOT.end..BOOT.end + 8;
-const COVERED: Range<usize> = IMAGES_FROM.end..IMAGES_FROM.end + 8;
+const SNAPSHOTS_FROM: Range<usize> = BOOT.end..BOOT.end + 8;
+const COVERED: Range<usize> = SNAPSHOTS_FROM.end..SNAPSHOTS_FROM.end + 8;
 const INCOMPLETE: Range<usize> = COVERED.end..COVERED.end + 4;
 const EARLIER: Range<usize> = INCOMPLETE.end..INCOMPLETE.end + 8 * EARLIER_STARTS;
 const FILE_SUM: Range<usize> = EARLIER.end..EARLIER.end + 8;
@@ -72,12 +72,12 @@ pub struct Identity {
     /// [`super::DataDir::mark_log_complete`]. Other starts do not change it: a process may end before its
     /// node has caught up after a power cut, and the next start must still see that the log may lack its end.
     pub boot: BootId,
-    /// The lowest number of a valid image file.
-    pub images_from: u64,
-    /// Every record of the shard's log below this LSN is in the image files.
+    /// The lowest number of a valid slot snapshot file.
+    pub snapshots_from: u64,
+    /// Every record of the shard's log below this LSN is in the slot snapshot files.
     pub covered_lsn: Lsn,
-    /// Log and images are not the shard's complete data, because a copy from a master was begun and not
-    /// finished.
+    /// Log and slot snapshots are not the shard's complete data, because a copy from a master was begun and
+    /// not finished.
     pub incomplete: bool,
     /// The cluster has recorded a later incarnation of this node than the one that wrote this directory, so
     /// the data may lack acknowledged writes. They are kept until a copy from a master replaces them.
@@ -91,25 +91,25 @@ pub struct Identity {
     pub has_log: bool,
     /// All that the node has acknowledged is on its disk, so a power cut has taken none of it.
     pub synced: bool,
-    /// A lower bound for the images that exist.
-    pub images: ImageTally,
+    /// A lower bound for the slot snapshots that exist.
+    pub snapshots: SlotSnapshotTally,
     /// Only a program that knows this level opens the directory.
     pub format_level: FormatLevel,
 }
 
-/// A summary of the newest images of all slots. A newer image is in a file with a higher number, so both
-/// numbers only grow, until all images are void. If the manifest's tally is lower than the header's, the
-/// manifest is stale. If the tally of the image files is lower, files were lost.
+/// A summary of the newest snapshots of all slots. A newer snapshot is in a file with a higher number, so
+/// both numbers only grow, until all snapshots are void. If the manifest's tally is lower than the header's,
+/// the manifest is stale. If the tally of the snapshot files is lower, files were lost.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct ImageTally {
-    /// Number of slots with an image.
+pub struct SlotSnapshotTally {
+    /// Number of slots with a snapshot.
     pub slots: u16,
-    /// The sum, over these slots, of the number of the file with the slot's newest image.
+    /// The sum, over these slots, of the number of the file with the slot's newest snapshot.
     pub file_sum: u64,
 }
 
-impl ImageTally {
-    /// Whether this tally is at least `noted`, as it is for the same images or newer ones.
+impl SlotSnapshotTally {
+    /// Whether this tally is at least `noted`, as it is for the same slot snapshots or newer ones.
     pub fn reaches(self, noted: Self) -> bool {
         self.slots >= noted.slots && self.file_sum >= noted.file_sum
     }
@@ -252,13 +252,13 @@ pub(super) fn encode_header(identity: &Identity) -> [u8; HEADER_SIZE] {
     bytes[IN_GROUP] = u8::from(identity.in_group);
     bytes[HAS_LOG] = u8::from(identity.has_log);
     bytes[SYNCED] = u8::from(identity.synced);
-    bytes[IMAGED].copy_from_slice(&identity.images.slots.to_le_bytes());
-    bytes[FILE_SUM].copy_from_slice(&identity.images.file_sum.to_le_bytes());
+    bytes[SNAPSHOTTED].copy_from_slice(&identity.snapshots.slots.to_le_bytes());
+    bytes[FILE_SUM].copy_from_slice(&identity.snapshots.file_sum.to_le_bytes());
     bytes[NODE].copy_from_slice(&identity.node.0);
     bytes[SHARD].copy_from_slice(&identity.shard.0);
     bytes[INCARNATION].copy_from_slice(&identity.incarnation.0.to_le_bytes());
     bytes[BOOT].copy_from_slice(&identity.boot.0);
-    bytes[IMAGES_FROM].copy_from_slice(&identity.images_from.to_le_bytes());
+    bytes[SNAPSHOTS_FROM].copy_from_slice(&identity.snapshots_from.to_le_bytes());
     bytes[COVERED].copy_from_slice(&identity.covered_lsn.0.to_le_bytes());
     let state =
         if identity.incomplete { INCOMPLETE_DATA } else { u32::from(identity.outdated) * OUTDATED_DATA };
@@ -300,7 +300,7 @@ fn decode_header(path: &Path, bytes: &[u8]) -> Result<Identity, DataDirError> {
         shard: ShardId(field(bytes, SHARD)),
         incarnation: Incarnation(u64::from_le_bytes(field(bytes, INCARNATION))),
         boot: BootId(field(bytes, BOOT)),
-        images_from: u64::from_le_bytes(field(bytes, IMAGES_FROM)),
+        snapshots_from: u64::from_le_bytes(field(bytes, SNAPSHOTS_FROM)),
         covered_lsn: Lsn(u64::from_le_bytes(field(bytes, COVERED))),
         incomplete: u32::from_le_bytes(field(bytes, INCOMPLETE)) == INCOMPLETE_DATA,
         outdated: u32::from_le_bytes(field(bytes, INCOMPLETE)) == OUTDATED_DATA,
@@ -311,8 +311,8 @@ fn decode_header(path: &Path, bytes: &[u8]) -> Result<Identity, DataDirError> {
         in_group: bytes[IN_GROUP] != 0,
         has_log: bytes[HAS_LOG] != 0,
         synced: bytes[SYNCED] != 0,
-        images: ImageTally {
-            slots: u16::from_le_bytes(field(bytes, IMAGED)),
+        snapshots: SlotSnapshotTally {
+            slots: u16::from_le_bytes(field(bytes, SNAPSHOTTED)),
             file_sum: u64::from_le_bytes(field(bytes, FILE_SUM)),
         },
     })
@@ -355,7 +355,7 @@ mod tests {
             shard: ShardId([0xbb; 20]),
             incarnation: Incarnation(3),
             boot: BootId([0xcc; 16]),
-            images_from: 4,
+            snapshots_from: 4,
             covered_lsn: Lsn(5),
             incomplete: false,
             outdated: false,
@@ -363,7 +363,7 @@ mod tests {
             in_group: false,
             has_log: false,
             synced: false,
-            images: ImageTally::default(),
+            snapshots: SlotSnapshotTally::default(),
             format_level: FormatLevel::FIRST,
         };
         let mut golden = b"HFNODE\0\0\x01\0\0\0\0\0\0\0".to_vec();
@@ -376,9 +376,9 @@ mod tests {
         golden.extend(crc32fast::hash(&golden).to_le_bytes());
         assert_eq!(encode_header(&identity).as_slice(), golden);
         assert_eq!(decode_header(Path::new("node"), &golden).unwrap(), identity);
-        let images = ImageTally { slots: 0x0102, file_sum: 0x0304 };
+        let snapshots = SlotSnapshotTally { slots: 0x0102, file_sum: 0x0304 };
         let incomplete =
-            Identity { incomplete: true, in_group: true, has_log: true, synced: true, images, ..identity };
+            Identity { incomplete: true, in_group: true, has_log: true, synced: true, snapshots, ..identity };
         golden[10..15].copy_from_slice(&[1, 1, 2, 1, 1]);
         golden[220..222].copy_from_slice(&[4, 3]);
         golden[INCOMPLETE].copy_from_slice(&[1, 0, 0, 0]);

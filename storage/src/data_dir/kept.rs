@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use super::header::{DataDirError, io_error, write_header};
-use super::{DataDir, IMAGES, WAL};
+use super::{DataDir, SNAPSHOTS, WAL};
 use crate::log::truncate::unused_directory;
 use crate::platform::files;
 
@@ -19,15 +19,15 @@ const PROBE: &str = "probe";
 pub struct KeptDirectory(PathBuf);
 
 impl DataDir {
-    /// Makes a data directory in `quarantine/` that belongs to the same node. The caller then moves images
-    /// and log there with `take_images` and `take_log`.
+    /// Makes a data directory in `quarantine/` that belongs to the same node. The caller then moves slot
+    /// snapshots and log there with `take_snapshots` and `take_log`.
     ///
     /// # Errors
-    /// When it cannot be written, or the images are on a file system of their own, so that they cannot be
+    /// When it cannot be written, or the snapshots are on a file system of their own, so that they cannot be
     /// moved there. Nothing is changed then.
     pub fn begin_kept(&self) -> Result<KeptDirectory, DataDirError> {
         let quarantined = self.quarantine_dir();
-        let probe = self.images().join(PROBE);
+        let probe = self.snapshots().join(PROBE);
         let moved = quarantined.join(PROBE);
         files::create_dir_all(&probe).map_err(io_error("create", &probe))?;
         files::rename(&probe, &moved).map_err(io_error("move", &probe))?;
@@ -45,13 +45,13 @@ impl KeptDirectory {
         &self.0
     }
 
-    /// Moves all images of `directory` into this quarantined directory.
+    /// Moves all slot snapshots of `directory` into this quarantined directory.
     ///
     /// # Errors
     /// When they cannot be moved.
-    pub fn take_images(&self, directory: &DataDir) -> Result<(), DataDirError> {
-        let from = directory.images();
-        move_durably(&from, &self.0.join(IMAGES))?;
+    pub fn take_snapshots(&self, directory: &DataDir) -> Result<(), DataDirError> {
+        let from = directory.snapshots();
+        move_durably(&from, &self.0.join(SNAPSHOTS))?;
         files::create_dir_all(&from).map_err(io_error("create", &from))?;
         files::sync_directory(directory.root()).map_err(io_error("sync", directory.root()))
     }

@@ -4,8 +4,8 @@
 //! LOCK         locked (flock) by the one process that uses the directory; holds its pid
 //! node         the header, see header.rs: version, identity, incarnation
 //! wal/         segments of the shard's log
-//! images/      image files: checkpoints of slots
-//! state/       node_state/mod.rs (sled): where the images are; rebuilt from images/ when it is stale or broken
+//! images/      snapshot files: checkpoints of slots
+//! state/       node_state/mod.rs (sled): where the snapshots are; rebuilt from images/ when it is stale or broken
 //! metadata/    the metadata group's Raft log
 //! quarantine/   quarantined data, moved here instead of deleted: truncated log tails, broken states
 //! standby-role only in a pair of clusters: see standby/saved_role.rs
@@ -36,7 +36,7 @@ use crate::log::reserve;
 use crate::platform::locks::Mutex;
 use crate::platform::sabotage::{self, Switch};
 use crate::platform::{files, machine, random, threads};
-pub use header::{DataDirError, EarlierStarts, Identity, ImageTally};
+pub use header::{DataDirError, EarlierStarts, Identity, SlotSnapshotTally};
 use header::{HEADER_FILE, encode_header, io_error, read_header, write_header};
 pub use kept::KeptDirectory;
 
@@ -57,7 +57,7 @@ const EMPTIED: BootId = BootId([0xfe; 16]);
 
 const LOCK_FILE: &str = "LOCK";
 const WAL: &str = "wal";
-const IMAGES: &str = "images";
+const SNAPSHOTS: &str = "images";
 const STATE: &str = "state";
 const METADATA: &str = "metadata";
 const FORK_FILE: &str = "FORKED";
@@ -107,7 +107,7 @@ impl DataDir {
             }
             _ => {}
         }
-        for name in [WAL, IMAGES, METADATA, QUARANTINE] {
+        for name in [WAL, SNAPSHOTS, METADATA, QUARANTINE] {
             let path = root.join(name);
             files::create_dir_all(&path).map_err(io_error("create", &path))?;
             // A copy of the directory may have other permissions. `root` may be shared, as `.` or `/tmp` is.
@@ -122,7 +122,7 @@ impl DataDir {
                 shard: ShardId(random_id()?),
                 incarnation: Incarnation::ZERO,
                 boot: BootId::default(),
-                images_from: 1,
+                snapshots_from: 1,
                 covered_lsn: Lsn::ZERO,
                 incomplete: false,
                 outdated: false,
@@ -130,7 +130,7 @@ impl DataDir {
                 in_group: false,
                 has_log: false,
                 synced: false,
-                images: ImageTally::default(),
+                snapshots: SlotSnapshotTally::default(),
                 // The node may be about to join a cluster whose upgrade is not finished.
                 format_level: FormatLevel::FIRST,
             },
@@ -237,9 +237,9 @@ impl DataDir {
         self.root.join(WAL)
     }
 
-    /// Path of the image files.
-    pub fn images(&self) -> PathBuf {
-        self.root.join(IMAGES)
+    /// Path of the slot snapshot files.
+    pub fn snapshots(&self) -> PathBuf {
+        self.root.join(SNAPSHOTS)
     }
 
     /// Path of the node's small state.
@@ -281,7 +281,7 @@ impl DataDir {
 
     /// Reassigns the directory to another node or shard (CLUSTER RESET HARD, joining a shard), durably. Its
     /// data are marked incomplete until [`DataDir::mark_complete`], its log until
-    /// [`DataDir::mark_log_complete`]. The caller has already removed the old log and images.
+    /// [`DataDir::mark_log_complete`]. The caller has already removed the old log and slot snapshots.
     ///
     /// # Errors
     /// When the header cannot be written.
@@ -300,7 +300,7 @@ impl DataDir {
         })
     }
 
-    /// Notes durably that log and images are the shard's complete data.
+    /// Notes durably that log and slot snapshots are the shard's complete data.
     ///
     /// # Errors
     /// When the header cannot be written.
@@ -494,32 +494,32 @@ impl DataDir {
         Ok(())
     }
 
-    /// Makes all image files with a number below `first` void, durably, whatever happens to them or to the
-    /// manifest later. The part of the log that they covered is no longer covered.
+    /// Makes all slot snapshot files with a number below `first` void, durably, whatever happens to them or
+    /// to the manifest later. The part of the log that they covered is no longer covered.
     ///
     /// # Errors
     /// When the header cannot be written.
-    pub fn void_images_below(&self, first: u64) -> Result<(), DataDirError> {
+    pub fn void_snapshots_below(&self, first: u64) -> Result<(), DataDirError> {
         self.change(|identity| {
-            identity.images_from = identity.images_from.max(first);
+            identity.snapshots_from = identity.snapshots_from.max(first);
             identity.covered_lsn = Lsn::ZERO;
-            identity.images = ImageTally::default();
+            identity.snapshots = SlotSnapshotTally::default();
         })
     }
 
-    /// Notes that every record of the shard's log below `lsn` is durable in these `images`. The noted LSN
+    /// Notes that every record of the shard's log below `lsn` is durable in these `snapshots`. The noted LSN
     /// never decreases.
     ///
     /// # Errors
     /// When the header cannot be written; the log below `lsn` must be kept then.
-    pub fn raise_covered_lsn(&self, lsn: Lsn, images: ImageTally) -> Result<(), DataDirError> {
+    pub fn raise_covered_lsn(&self, lsn: Lsn, snapshots: SlotSnapshotTally) -> Result<(), DataDirError> {
         let noted = self.identity();
-        if lsn <= noted.covered_lsn && images == noted.images {
+        if lsn <= noted.covered_lsn && snapshots == noted.snapshots {
             return Ok(());
         }
         self.change(|identity| {
             identity.covered_lsn = identity.covered_lsn.max(lsn);
-            identity.images = images;
+            identity.snapshots = snapshots;
         })
     }
 
@@ -594,7 +594,7 @@ fn refuse_data_of_redis(root: &Path) -> Result<(), DataDirError> {
 /// Refuses a directory that has data but no header: the header is lost, and the node must not start as a new
 /// one.
 fn refuse_data_without_header(root: &Path) -> Result<(), DataDirError> {
-    for name in [WAL, IMAGES, METADATA] {
+    for name in [WAL, SNAPSHOTS, METADATA] {
         let found = root.join(name);
         match files::list(&found) {
             Ok(names) if names.is_empty() => {}

@@ -66,7 +66,7 @@ fn every_start_takes_the_next_incarnation_and_keeps_the_identity() {
     assert_eq!(second.previous, Some(was));
     assert!(second.is_same_boot());
     assert!(
-        [second.wal(), second.images(), second.metadata(), second.quarantine_dir()]
+        [second.wal(), second.snapshots(), second.metadata(), second.quarantine_dir()]
             .iter()
             .all(|path| path.is_dir())
     );
@@ -150,15 +150,15 @@ fn a_changed_identity_survives() {
     let dir = tempfile::tempdir().unwrap();
     let data = DataDir::open_or_create(dir.path(), None).unwrap();
     data.reset_identity(NodeId([1; 20]), ShardId([2; 20])).unwrap();
-    data.raise_covered_lsn(Lsn(9), ImageTally { slots: 1, file_sum: 7 }).unwrap();
+    data.raise_covered_lsn(Lsn(9), SlotSnapshotTally { slots: 1, file_sum: 7 }).unwrap();
     data.set_in_group().unwrap();
-    data.void_images_below(7).unwrap();
+    data.void_snapshots_below(7).unwrap();
     assert_eq!(data.identity().covered_lsn, Lsn::ZERO);
-    data.void_images_below(5).unwrap();
-    data.raise_covered_lsn(Lsn(3), ImageTally { slots: 1, file_sum: 7 }).unwrap();
-    data.raise_covered_lsn(Lsn(2), ImageTally { slots: 1, file_sum: 7 }).unwrap();
+    data.void_snapshots_below(5).unwrap();
+    data.raise_covered_lsn(Lsn(3), SlotSnapshotTally { slots: 1, file_sum: 7 }).unwrap();
+    data.raise_covered_lsn(Lsn(2), SlotSnapshotTally { slots: 1, file_sum: 7 }).unwrap();
     let changed = data.identity();
-    assert_eq!((changed.node, changed.shard, changed.images_from), (NodeId([1; 20]), ShardId([2; 20]), 7));
+    assert_eq!((changed.node, changed.shard, changed.snapshots_from), (NodeId([1; 20]), ShardId([2; 20]), 7));
     drop(data);
     let again = DataDir::open_or_create(dir.path(), Some(NodeId([1; 20]))).unwrap().identity();
     let earlier = EarlierStarts::only(changed.incarnation);

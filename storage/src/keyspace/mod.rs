@@ -429,8 +429,8 @@ impl Keyspace {
         is_other
     }
 
-    /// Loads a key of an image, with its value in the value format, and replaces what the key held. With
-    /// `is_more` the value is a further part that is added to what the key holds.
+    /// Loads a key of a slot snapshot, with its value in the value format, and replaces what the key held.
+    /// With `is_more` the value is a further part that is added to what the key holds.
     pub(crate) fn load(
         &mut self,
         key: &[u8],
@@ -559,7 +559,7 @@ fn expiry_after(expiry: Expiry, before: Option<u64>) -> Option<u64> {
     }
 }
 
-/// Limits an expiry time to the range that the log's format can express and that images can tell from
+/// Limits an expiry time to the range that the log's format can express and that slot snapshots can tell from
 /// "never". So a key has the same expiry live and after a replay.
 pub(crate) fn expiry_as_logged(at_ms: u64) -> u64 {
     at_ms.clamp(1, i64::MAX as u64)

@@ -1,9 +1,9 @@
-//! Quarantines the beginning of a log when that part has damage or a gap, but slot images cover all of it
+//! Quarantines the beginning of a log when that part has damage or a gap, but slot snapshots cover all of it
 //! (row J of `recovery/rows.rs`). No data is lost, but a replica that still needs records from this part gets
 //! a full copy.
 //!
 //! If the damage reaches into the segment that contains the first record that is still needed, the needed
-//! records are copied into a new segment, which begins where the images end. Once the new segment has its
+//! records are copied into a new segment, which begins where the snapshots end. Once the new segment has its
 //! final file name, the next start continues from that segment, regardless of what is left of the older
 //! files. So an interruption does no harm.
 
@@ -63,7 +63,7 @@ pub(super) fn give_up_beginning(directory: &Path, found: &mut FoundLog) -> io::R
         damage = why,
         begins_at_lsn = begins_at.0,
         quarantine = %quarantined.display(),
-        "quarantining a damaged part of the log: nothing is lost, because the slot images contain the same changes. The log now begins after the damaged part"
+        "quarantining a damaged part of the log: nothing is lost, because the slot snapshots contain the same changes. The log now begins after the damaged part"
     );
     Ok(())
 }

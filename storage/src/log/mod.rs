@@ -73,7 +73,7 @@ mod read_slots;
 mod sealed_segments;
 /// Truncates and replaces the log; keeps the removed parts.
 pub(crate) mod truncate;
-/// Quarantines a damaged beginning of the log if slot images cover it.
+/// Quarantines a damaged beginning of the log if slot snapshots cover it.
 mod give_up;
 /// Opens a log.
 mod open;

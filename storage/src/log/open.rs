@@ -42,8 +42,8 @@ pub struct Recovery {
     pub quarantine: Option<PathBuf>,
     /// The log has just been created.
     pub is_new: bool,
-    /// Describes the damage for which the log's beginning, covered by slot images, was quarantined; `None` if
-    /// there was none.
+    /// Describes the damage for which the log's beginning, covered by slot snapshots, was quarantined; `None`
+    /// if there was none.
     pub given_up: Option<String>,
 }
 
@@ -79,10 +79,10 @@ impl Log {
         Self::open_with(directory, owner, config, start_if_new, from, LogPoint::default(), visitor)
     }
 
-    /// As [`Self::open`], when slot images cover the log below `covered.lsn`. `covered.epoch` is the epoch in
-    /// which the newest image was made. Records from `covered` on are passed to `visitor`, perhaps twice. If
-    /// older ones are damaged or missing, the log is opened without them, and their segments are quarantined.
-    /// All images must have been loaded: without them, the log may be all that is left.
+    /// As [`Self::open`], when slot snapshots cover the log below `covered.lsn`. `covered.epoch` is the epoch
+    /// in which the newest snapshot was made. Records from `covered` on are passed to `visitor`, perhaps
+    /// twice. If older ones are damaged or missing, the log is opened without them, and their segments are
+    /// quarantined. All snapshots must have been loaded: without them, the log may be all that is left.
     ///
     /// # Errors
     /// As [`Self::open`], for the log from `covered` on.

@@ -28,7 +28,7 @@ pub fn open_segments(directory: &Path) -> Result<FoundLog, OpenError> {
     open_covered(directory, Lsn::ZERO)
 }
 
-/// As [`open_segments`], when slot images cover the log below `covered`.
+/// As [`open_segments`], when slot snapshots cover the log below `covered`.
 fn open_covered(directory: &Path, covered: Lsn) -> Result<FoundLog, OpenError> {
     let covered = LogPoint { lsn: covered, ..LogPoint::default() };
     let boot = machine::boot_id_of_log(directory);
@@ -72,7 +72,7 @@ pub fn read(directory: &Path, from: Lsn, visitor: &mut dyn RecordVisitor) -> Res
     read_all(open_segments(directory)?, from, visitor)
 }
 
-/// Whether a node can start with this log when slot images hold everything below `covered`.
+/// Whether a node can start with this log when slot snapshots hold everything below `covered`.
 ///
 /// # Errors
 /// When more of the log is damaged or missing: the error names the first such place.

@@ -5,7 +5,7 @@ use holdfast_ids::Lsn;
 /// Everything that needs a part of the log.
 #[derive(Clone, Debug, Default)]
 pub struct LogUsers {
-    /// Checkpoint images contain everything below this LSN.
+    /// Checkpoint slot snapshots contain everything below this LSN.
     pub checkpoint_lsn: Lsn,
     /// Where each running full copy began. The copy needs the log from there on.
     pub copies: Vec<Lsn>,

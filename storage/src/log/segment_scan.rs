@@ -318,8 +318,8 @@ impl<'s> SegmentScan<'s> {
         Ok(Some(beginning))
     }
 
-    /// Goes on after a fault in a part that slot images hold: at the next valid record or, without one, where
-    /// the images end. Returns the LSN of that place, at which a new scan can begin.
+    /// Goes on after a fault in a part that slot snapshots hold: at the next valid record or, without one,
+    /// where the snapshots end. Returns the LSN of that place, at which a new scan can begin.
     ///
     /// # Errors
     /// When the operating system reports an error.

@@ -1,5 +1,5 @@
 //! The storage side of a slot migration between two shards, on one node. Incoming data is written as records
-//! of this shard's log, like any other change, so that replicas, restarts and slot images need no special
+//! of this shard's log, like any other change, so that replicas, restarts and slot snapshots need no special
 //! handling. Data that has moved to the other shard is deleted in the same way.
 //!
 //! This module does not decide who owns a slot. It makes sure that clients neither see nor change a slot
@@ -16,7 +16,7 @@ use std::time::Duration;
 use holdfast_ids::{DatabaseId, Lsn, ShardId, SlotId, SlotSequence};
 
 use crate::apply::ApplyError;
-use crate::checkpoint::image_format::{Entry, ImageDecoder, ImageError};
+use crate::checkpoint::slot_snapshot_format::{Entry, SlotSnapshotDecoder, SlotSnapshotError};
 use crate::log::AppendError;
 use crate::mutation::{DecodeError, DeleteReason, Expiry, Fragment, Mutation, decode_body};
 use crate::platform::clock;
@@ -60,9 +60,9 @@ pub enum MigrationError {
     /// Keys that may be the only copy cannot be written to `quarantine/`.
     #[error("the old keys of slots that have moved away cannot be quarantined: {0}")]
     Quarantine(std::io::Error),
-    /// The received bytes are not an image.
-    #[error("image of a slot: {0}")]
-    Image(#[from] ImageError),
+    /// The received bytes are not a slot snapshot.
+    #[error("snapshot of a slot: {0}")]
+    SlotSnapshot(#[from] SlotSnapshotError),
     /// The slot was not announced.
     #[error("received data for slot {0}, which is not part of this migration")]
     Unannounced(SlotId),
@@ -146,7 +146,7 @@ pub struct IncomingSlots {
     /// The notes say [`MigrationNote::Whole`], so the data that are here survive if this shard gets the
     /// slots.
     is_kept: bool,
-    decoder: ImageDecoder,
+    decoder: SlotSnapshotDecoder,
     scratch: Scratch,
 }
 
@@ -164,7 +164,7 @@ impl IncomingSlots {
         slots: &[SlotId],
         is_theirs: &dyn Fn(SlotId) -> bool,
     ) -> Result<Self, MigrationError> {
-        let decoder = ImageDecoder::new();
+        let decoder = SlotSnapshotDecoder::new();
         let scratch = Scratch::default();
         let mut arrival = Self { from, newest: BTreeMap::new(), is_kept: false, decoder, scratch };
         for &slot in slots {
@@ -208,19 +208,19 @@ impl IncomingSlots {
         self.newest.keys().copied()
     }
 
-    /// Loads a chunk of a slot's image.
+    /// Loads a chunk of a slot's snapshot.
     ///
     /// # Errors
     /// When the chunk is damaged, out of order, or cannot be written.
-    pub fn take_image(&mut self, store: &Store, chunk: &[u8]) -> Result<(), MigrationError> {
-        let header = crate::checkpoint::image_format::ChunkHeader::decode(chunk)?;
+    pub fn take_snapshot(&mut self, store: &Store, chunk: &[u8]) -> Result<(), MigrationError> {
+        let header = crate::checkpoint::slot_snapshot_format::ChunkHeader::decode(chunk)?;
         let slot = header.stamp.slot;
         let sequence = header.stamp.sequence;
         if !self.newest.contains_key(&slot) {
             return Err(MigrationError::Unannounced(slot));
         }
         if header.index == 0 {
-            // The image may begin anew, because the slot was emptied while the image was made.
+            // The snapshot may begin anew, because the slot was emptied while the snapshot was made.
             self.decoder.restart();
         }
         let decoder = &mut self.decoder;
@@ -244,7 +244,8 @@ impl IncomingSlots {
         Ok(())
     }
 
-    /// Applies the body of a record of the source shard's log. Skips a record that the slot's image covers.
+    /// Applies the body of a record of the source shard's log. Skips a record that the slot's snapshot
+    /// covers.
     ///
     /// # Errors
     /// When the record does not follow directly on the slot's newest one, or cannot be written.
@@ -616,7 +617,7 @@ fn load(set: &mut LockedSlots<'_>, slot: SlotId, entry: Entry<'_>) -> Result<(),
     apply_mutation(set, slot, &restoring(entry))
 }
 
-/// The mutation that loads an entry of an image.
+/// The mutation that loads an entry of a slot snapshot.
 pub fn restoring(entry: Entry<'_>) -> Mutation<'_> {
     let key = entry.key.into();
     let value = entry.value.into();

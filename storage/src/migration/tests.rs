@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Barrier};
 
 use super::*;
-use crate::checkpoint::image_format::{ChunkHeader, Compression, ImageBuilder};
+use crate::checkpoint::slot_snapshot_format::{ChunkHeader, Compression, SlotSnapshotBuilder};
 use crate::log::format::view_checked_record;
 use crate::slots::ChangeObserver;
 use crate::store::StoreConfig;
@@ -35,18 +35,18 @@ fn token(store: &Store) -> i64 {
     store.lock(&[slot()], 1, &mut Scratch::default()).fencing_token(KEY).unwrap()
 }
 
-fn send_image(from: &Store, to: &Store, arrival: &mut IncomingSlots) {
-    let mut builder = ImageBuilder::new(Compression::Lz4);
+fn send_snapshot(from: &Store, to: &Store, arrival: &mut IncomingSlots) {
+    let mut builder = SlotSnapshotBuilder::new(Compression::Lz4);
     let take = &mut |piece: Vec<u8>| {
         let mut rest = piece.as_slice();
         while !rest.is_empty() {
             let length = ChunkHeader::decode(rest).unwrap().chunk_length() as usize;
-            arrival.take_image(to, &rest[..length]).unwrap();
+            arrival.take_snapshot(to, &rest[..length]).unwrap();
             rest = &rest[length..];
         }
         true
     };
-    from.send_image(slot(), &mut builder, take).unwrap();
+    from.send_snapshot(slot(), &mut builder, take).unwrap();
 }
 
 /// Sends the slot's records from `at` on; returns the end of the log.
@@ -115,7 +115,7 @@ fn parts_of_partitioned_sets_move_with_their_slot_and_flushall_leaves_them() {
     assert_eq!((has(&from), from.slots().key_count()), ([true, true, false], 1), "the node is not empty");
     let departure = OutgoingSlots::begin(&from, TO, vec![slot()]).unwrap().0;
     let mut arrival = begin_arrival(&to).unwrap();
-    send_image(&from, &to, &mut arrival);
+    send_snapshot(&from, &to, &mut arrival);
     arrival.complete(&to, &departure.close(&from).unwrap().1).unwrap();
     arrival.open(&to);
     departure.end(&from, &|_| true).unwrap();
@@ -135,8 +135,8 @@ fn a_moved_slot_has_the_writes_made_meanwhile_and_its_old_shard_deletes_it() {
     let mut arrival = begin_arrival(&to).unwrap();
     assert!(matches!(begin_arrival(&to), Err(MigrationError::Busy(_))));
     let start = from.log().end().lsn;
-    push(&from, KEY, b"before the image");
-    send_image(&from, &to, &mut arrival);
+    push(&from, KEY, b"before the slot snapshot");
+    send_snapshot(&from, &to, &mut arrival);
     push(&from, KEY, b"after it");
     assert_eq!(to.slots().key_count(), 0, "clients see keys of a slot that is coming in");
     let at = send_records(&from, start, &to, &mut arrival);
@@ -183,7 +183,7 @@ fn a_late_offer_deletes_nothing_of_a_slot_that_has_arrived_meanwhile() {
     push(&from, KEY, b"value");
     let departure = OutgoingSlots::begin(&from, TO, vec![slot()]).unwrap().0;
     let mut arrival = begin_arrival(&to).unwrap();
-    send_image(&from, &to, &mut arrival);
+    send_snapshot(&from, &to, &mut arrival);
     arrival.complete(&to, &departure.close(&from).unwrap().1).unwrap();
     assert!(matches!(begin_arrival(&to), Err(MigrationError::Busy(_))));
     arrival.open(&to);
@@ -223,7 +223,7 @@ fn a_replica_shows_the_keys_of_a_slot_only_when_the_slot_belongs_to_its_master()
     push(&from, KEY, b"value");
     let departure = OutgoingSlots::begin(&from, TO, vec![slot()]).unwrap().0;
     let mut arrival = begin_arrival(&to).unwrap();
-    send_image(&from, &to, &mut arrival);
+    send_snapshot(&from, &to, &mut arrival);
     assert_eq!(shown(), (0, 0));
     arrival.complete(&to, &departure.close(&from).unwrap().1).unwrap();
     assert_eq!(shown(), (0, 0));
@@ -239,7 +239,7 @@ fn keys_that_came_in_stay_hidden_on_a_master_that_is_replaced_during_the_migrati
     let [from, to] = directories.each_ref().map(|directory| open(directory.path()));
     push(&from, KEY, b"value");
     let mut arrival = begin_arrival(&to).unwrap();
-    send_image(&from, &to, &mut arrival);
+    send_snapshot(&from, &to, &mut arrival);
     to.slots().close_to_commands();
     assert!(matches!(arrival.give_up(&to), Err(MigrationError::NotMaster)));
     assert_eq!(to.slots().key_count(), 0);
@@ -280,7 +280,7 @@ fn a_replica_reports_changes_also_before_the_end_of_a_migration_has_reached_it()
     push(&from, KEY, b"value");
     let departure = OutgoingSlots::begin(&from, TO, vec![slot()]).unwrap().0;
     let mut arrival = begin_arrival(&to).unwrap();
-    send_image(&from, &to, &mut arrival);
+    send_snapshot(&from, &to, &mut arrival);
     assert!(newly_reported() > 0, "a client may have cached that the key is missing");
     arrival.complete(&to, &departure.close(&from).unwrap().1).unwrap();
     arrival.open(&to);
@@ -294,7 +294,7 @@ fn received_data_of_a_slot_that_did_not_move_are_deleted_also_after_a_restart() 
     let (from, to) = (open(one.path()), open(two.path()));
     push(&from, KEY, b"value");
     let mut arrival = begin_arrival(&to).unwrap();
-    send_image(&from, &to, &mut arrival);
+    send_snapshot(&from, &to, &mut arrival);
     let next = SlotSequence(from.slots().with(slot(), |slot| slot.sequence()).0 + 2);
     assert!(matches!(arrival.take_record(&to, slot(), next, &[]), Err(MigrationError::Gap { .. })));
     to.log().write_up_to(to.log().end().lsn).unwrap();
@@ -321,7 +321,7 @@ fn a_power_cut_after_nearly_complete_loses_only_the_latest_writes() {
     push(&from, KEY, b"old");
     let (departure, _) = OutgoingSlots::begin(&from, TO, vec![slot()]).unwrap();
     let mut arrival = begin_arrival(&to).unwrap();
-    send_image(&from, &to, &mut arrival);
+    send_snapshot(&from, &to, &mut arrival);
     let given = token(&from);
     arrival.nearly_complete(&to, &departure.tokens(&from)).unwrap();
     to.log().write_up_to(to.log().end().lsn).unwrap();

@@ -166,7 +166,7 @@ mutations! {
         Rename { from: Bin<'a>, to: Bin<'a> } = 7,
         /// Copies the value and expiry of `from` to `to`. Both are keys of the record's slot.
         Copy { from: Bin<'a>, to: Bin<'a> } = 8,
-        /// Sets the key to this value (in the value format of slot images), whatever it held before.
+        /// Sets the key to this value (in the value format of slot snapshots), whatever it held before.
         Restore { key: Bin<'a>, value: Bin<'a>, expiry: Expiry } = 9,
         /// Deletes all of the slot's keys in the current database.
         FlushSlot = 10,
@@ -198,7 +198,7 @@ mutations! {
         Database { database: DatabaseId } = 23,
         /// Swaps what two databases hold in the slot.
         SwapDatabases { one: DatabaseId, other: DatabaseId } = 24,
-        /// Adds these further items to the key's value (in the value format of slot images).
+        /// Adds these further items to the key's value (in the value format of slot snapshots).
         RestoreMore { key: Bin<'a>, value: Bin<'a> } = 25,
         /// Appends this entry to the stream; creates the stream when it is missing.
         StreamAdd { key: Bin<'a>, id: StreamId, fields: SmallList<(Bin<'a>, Bin<'a>)> } = 26,

@@ -1,7 +1,7 @@
 //! FORMAT: the node's small state, kept in sled; no other module uses sled. It has rows that say where each
-//! slot's image is (`image_rows.rs`). It is an index and never the only copy of anything: at every start it
-//! is checked against the directory's header and the image files, and rebuilt from these files when it is
-//! stale, broken or missing (`manifest/mod.rs`).
+//! slot's snapshot is (`slot_snapshot_rows.rs`). It is an index and never the only copy of anything: at every
+//! start it is checked against the directory's header and the snapshot files, and rebuilt from these files
+//! when it is stale, broken or missing (`manifest/mod.rs`).
 //!
 //! Known faults of sled 0.34, and what follows from them:
 //! * Its flush is not durable. This module syncs sled's file after each flush, which spares most starts the
@@ -18,13 +18,13 @@ use std::time::Duration;
 use crate::platform::simulation;
 use crate::platform::{files, panics, threads};
 
-/// FORMAT: the rows that say where each slot's image is.
-mod image_rows;
+/// FORMAT: the rows that say where each slot's snapshot is.
+mod slot_snapshot_rows;
 #[cfg(feature = "simulation")]
 mod simulated;
 
-pub use image_rows::{ImageOf, ImageRow, ImageRows, NODE_STATE_FORMAT_VERSION};
-use image_rows::{groups_of, numbers};
+pub use slot_snapshot_rows::{NODE_STATE_FORMAT_VERSION, SlotSnapshotOf, SlotSnapshotRow, SlotSnapshotRows};
+use slot_snapshot_rows::{groups_of, numbers};
 
 use crate::platform::locks::Mutex;
 
@@ -60,7 +60,7 @@ pub enum NodeStateError {
 struct Trees {
     path: PathBuf,
     db: sled::Db,
-    images: sled::Tree,
+    snapshots: sled::Tree,
 }
 
 type Job = Box<dyn FnOnce(&Trees) + Send>;
@@ -77,13 +77,13 @@ pub struct NodeState {
 }
 
 impl NodeState {
-    /// Opens the state in directory `path`, creating it when missing, and reads its image rows.
+    /// Opens the state in directory `path`, creating it when missing, and reads its slot snapshot rows.
     ///
     /// # Errors
     /// When sled fails, panics, or takes longer than a minute, or when the rows differ from those that were
-    /// last written. Nothing is lost, because the image files have the same data: quarantine the directory
+    /// last written. Nothing is lost, because the snapshot files have the same data: quarantine the directory
     /// (the failed state may still be open), open again, and write the rows anew.
-    pub fn open(path: &Path) -> Result<(Self, ImageRows), NodeStateError> {
+    pub fn open(path: &Path) -> Result<(Self, SlotSnapshotRows), NodeStateError> {
         #[cfg(feature = "simulation")]
         if simulation::disk::of(path).is_some() {
             return Self::open_simulated(path);
@@ -112,9 +112,9 @@ impl NodeState {
     }
 
     #[cfg(feature = "simulation")]
-    fn open_simulated(path: &Path) -> Result<(Self, ImageRows), NodeStateError> {
+    fn open_simulated(path: &Path) -> Result<(Self, SlotSnapshotRows), NodeStateError> {
         let simulated = simulated::Rows::open(path).map_err(|error| failed(path, "open", error))?;
-        let rows = read_images(path, simulated.entries().map(Ok))?;
+        let rows = read_snapshots(path, simulated.entries().map(Ok))?;
         let state = Self {
             path: path.to_owned(),
             jobs: Mutex::default(),
@@ -148,17 +148,17 @@ impl NodeState {
     ///
     /// # Errors
     /// When the rows cannot be written; the state then answers every call with this error.
-    pub fn put_images(
+    pub fn put_snapshots(
         &self,
-        all: &ImageRows,
-        changed: impl IntoIterator<Item = ImageOf>,
+        all: &SlotSnapshotRows,
+        changed: impl IntoIterator<Item = SlotSnapshotOf>,
     ) -> Result<(), NodeStateError> {
         #[cfg(feature = "simulation")]
         if let Some(rows) = &self.simulated {
             let record = |group: u16| (group.to_be_bytes().to_vec(), all.encode_group(group));
             let stamp = (STAMP_KEY.to_vec(), Some(all.stamp().to_vec()));
             let changes = groups_of(changed).into_iter().map(record).chain([stamp]);
-            return self.run_simulated("write image rows", rows, |rows| rows.put(changes));
+            return self.run_simulated("write slot snapshot rows", rows, |rows| rows.put(changes));
         }
         let mut batch = sled::Batch::default();
         for group in groups_of(changed) {
@@ -168,8 +168,8 @@ impl NodeState {
             }
         }
         batch.insert(STAMP_KEY, all.stamp().as_slice());
-        self.run("write image rows", move |trees| {
-            trees.images.apply_batch(batch)?;
+        self.run("write slot snapshot rows", move |trees| {
+            trees.snapshots.apply_batch(batch)?;
             trees.flush()
         })
     }
@@ -254,7 +254,11 @@ fn failed(path: &Path, action: &'static str, reason: impl ToString) -> NodeState
 }
 
 /// Body of sled's thread: opens the state, then runs jobs until the channel closes.
-fn serve(path: &Path, opened: &mpsc::Sender<Result<ImageRows, NodeStateError>>, inbox: &mpsc::Receiver<Job>) {
+fn serve(
+    path: &Path,
+    opened: &mpsc::Sender<Result<SlotSnapshotRows, NodeStateError>>,
+    inbox: &mpsc::Receiver<Job>,
+) {
     panics::survive_on_this_thread();
     let trees = catch_unwind(AssertUnwindSafe(|| Trees::open(path)))
         .unwrap_or_else(|panic| Err(failed(path, "open", Failure::from(panic).0)));
@@ -293,7 +297,7 @@ fn wait_for_lock(path: &Path) -> std::io::Result<()> {
 }
 
 impl Trees {
-    fn open(path: &Path) -> Result<(Self, ImageRows), NodeStateError> {
+    fn open(path: &Path) -> Result<(Self, SlotSnapshotRows), NodeStateError> {
         let of_sled = |error: sled::Error| failed(path, "open", error);
         wait_for_lock(path).map_err(|error| failed(path, "lock", error))?;
         let db = sled::Config::new()
@@ -304,11 +308,11 @@ impl Trees {
             .flush_every_ms(None)
             .open()
             .map_err(of_sled)?;
-        let images = db.open_tree("images").map_err(of_sled)?;
-        let trees = Self { path: path.to_owned(), db, images };
+        let snapshots = db.open_tree("images").map_err(of_sled)?;
+        let trees = Self { path: path.to_owned(), db, snapshots };
         trees.flush().map_err(|Failure(reason)| failed(path, "sync", reason))?;
         trees.sync_directory().map_err(|Failure(reason)| failed(path, "sync the directory", reason))?;
-        let rows = read_images(path, trees.images.iter().map(|row| row.map_err(of_sled)))?;
+        let rows = read_snapshots(path, trees.snapshots.iter().map(|row| row.map_err(of_sled)))?;
         Ok((trees, rows))
     }
 
@@ -330,13 +334,13 @@ impl Trees {
     }
 }
 
-/// Decodes the image rows from the entries of the tree, and checks them against their stamp.
-fn read_images<B: AsRef<[u8]>>(
+/// Decodes the slot snapshot rows from the entries of the tree, and checks them against their stamp.
+fn read_snapshots<B: AsRef<[u8]>>(
     path: &Path,
     entries: impl Iterator<Item = Result<(B, B), NodeStateError>>,
-) -> Result<ImageRows, NodeStateError> {
+) -> Result<SlotSnapshotRows, NodeStateError> {
     let inconsistent = |what| NodeStateError::Inconsistent { path: path.to_owned(), what };
-    let mut found = ImageRows::default();
+    let mut found = SlotSnapshotRows::default();
     let mut stamp = None;
     for entry in entries {
         let (key, value) = entry?;
@@ -345,21 +349,21 @@ fn read_images<B: AsRef<[u8]>>(
             continue;
         }
         if found.take_group(key.as_ref(), value.as_ref()).is_none() {
-            return Err(inconsistent("image rows cannot be read, or are of another version"));
+            return Err(inconsistent("slot snapshot rows cannot be read, or are of another version"));
         }
     }
     let Some(stamp) = stamp else {
         return if found.rows.is_empty() {
             Ok(found)
         } else {
-            Err(inconsistent("the stamp of the image rows is missing"))
+            Err(inconsistent("the stamp of the slot snapshot rows is missing"))
         };
     };
     let mut fields = numbers(stamp.as_ref().get(1..).unwrap_or_default());
     found.newest_file = fields.next().unwrap_or_default();
     found.generation = fields.next().unwrap_or_default();
     if found.stamp() != stamp.as_ref() {
-        return Err(inconsistent("the image rows do not match their stamp"));
+        return Err(inconsistent("the slot snapshot rows do not match their stamp"));
     }
     Ok(found)
 }

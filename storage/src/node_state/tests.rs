@@ -8,31 +8,39 @@ use holdfast_test_support::samples;
 
 use super::*;
 
-fn slot(number: u16) -> ImageOf {
-    ImageOf::Slot(SlotId::new(number).unwrap())
+fn slot(number: u16) -> SlotSnapshotOf {
+    SlotSnapshotOf::Slot(SlotId::new(number).unwrap())
 }
 
-fn row(file: u64, offset: u64) -> ImageRow {
-    ImageRow { file, offset, length: 100, epoch: Epoch(2), sequence: SlotSequence(5), lsn: Lsn(6), keys: 7 }
+fn row(file: u64, offset: u64) -> SlotSnapshotRow {
+    SlotSnapshotRow {
+        file,
+        offset,
+        length: 100,
+        epoch: Epoch(2),
+        sequence: SlotSequence(5),
+        lsn: Lsn(6),
+        keys: 7,
+    }
 }
 
-fn rows(count: u16) -> ImageRows {
+fn rows(count: u16) -> SlotSnapshotRows {
     let mut rows: BTreeMap<_, _> = (0..count).map(|n| (slot(n), row(1, u64::from(n) * 100))).collect();
     rows.insert(slot(16_383), row(2, 64));
-    ImageRows { rows, newest_file: 2, generation: 1 }
+    SlotSnapshotRows { rows, newest_file: 2, generation: 1 }
 }
 
-fn state_with(path: &Path, all: &ImageRows) {
+fn state_with(path: &Path, all: &SlotSnapshotRows) {
     let (state, found) = NodeState::open(path).unwrap();
-    assert_eq!(found, ImageRows::default());
-    state.put_images(all, all.rows.keys().copied()).unwrap();
+    assert_eq!(found, SlotSnapshotRows::default());
+    state.put_snapshots(all, all.rows.keys().copied()).unwrap();
 }
 
 #[test]
 fn records_have_the_bytes_of_the_samples() {
     let all = rows(2);
     let groups = [0, 127].map(|group: u16| (group, all.encode_group(group).unwrap()));
-    let mut read = ImageRows { rows: BTreeMap::new(), ..all };
+    let mut read = SlotSnapshotRows { rows: BTreeMap::new(), ..all };
     groups.iter().for_each(|(group, bytes)| read.take_group(&group.to_be_bytes(), bytes).unwrap());
     assert_eq!(read, all);
     let mut written = vec![("stamp".to_owned(), all.stamp().to_vec())];
@@ -52,7 +60,7 @@ fn rows_come_back_after_reopening() {
     all.rows.remove(&slot(17));
     all.rows.insert(slot(18), row(3, 64));
     (all.newest_file, all.generation) = (3, 2);
-    state.put_images(&all, [slot(17), slot(18)]).unwrap();
+    state.put_snapshots(&all, [slot(17), slot(18)]).unwrap();
     drop(state);
     assert_eq!(NodeState::open(&path).unwrap().1, all);
 }
@@ -97,7 +105,7 @@ fn sled_panicking_at_open_is_an_error() {
     // sled may also take the damaged file for an empty state. It never returns other rows than those that
     // were written.
     if let Ok((_, found)) = outcome {
-        assert_eq!(found, ImageRows::default());
+        assert_eq!(found, SlotSnapshotRows::default());
     }
 }
 
@@ -107,5 +115,5 @@ fn after_a_panic_every_call_returns_the_same_error() {
     let (state, _) = NodeState::open(&dir.path().join("state")).unwrap();
     let error = state.run::<()>("try", |_| panic!("as sled does")).unwrap_err();
     assert!(error.to_string().ends_with("try: sled panicked: as sled does"), "{error}");
-    assert_eq!(state.put_images(&rows(1), []).unwrap_err().to_string(), error.to_string());
+    assert_eq!(state.put_snapshots(&rows(1), []).unwrap_err().to_string(), error.to_string());
 }

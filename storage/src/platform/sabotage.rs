@@ -47,9 +47,9 @@ pub enum Switch {
     FenceIgnored,
     /// Every start of a node counts as its first.
     IncarnationIgnored,
-    /// Slot images may contain records that are not committed, and the log is truncated although images
+    /// Slot snapshots may contain records that are not committed, and the log is truncated although snapshots
     /// contain records of the removed part.
-    TruncatedBelowImages,
+    TruncatedBelowSlotSnapshots,
     /// A master that begins an epoch adds replicas to the in-sync set that lack records acknowledged in
     /// earlier epochs.
     EarlierEpochsForgotten,
@@ -82,7 +82,7 @@ pub enum Switch {
     ReleasedBeforeSettled,
     /// A master gives away its last replica, to a master that has none.
     BarrierIgnored,
-    /// A checkpoint treats records that were written while it ran as covered by its images.
+    /// A checkpoint treats records that were written while it ran as covered by its slot snapshots.
     CoveredPastDirty,
     /// A checkpoint leaves out slots that are coming in from another shard, and counts their records as
     /// covered.
@@ -122,7 +122,7 @@ pub enum Switch {
     /// before their arrival.
     MovedSlotNotRestored,
     /// Archive objects are deleted although a retained index refers to them.
-    NeededImagesDeleted,
+    NeededSlotSnapshotsDeleted,
     /// A member that is not the master runs the reads of a client of `service-port`.
     ServiceReadsOnReplica,
     /// A session leaves its master before its replies are sent.

@@ -1,5 +1,5 @@
 //! Repairs the log of a node that found damage below the durable watermark at startup. Another member of the
-//! shard provides the lost bytes, which are verified before they are written back. Damaged slot images are
+//! shard provides the lost bytes, which are verified before they are written back. Damaged slot snapshots are
 //! handled by [`Store::open_damaged`].
 //!
 //! [`Store::open_damaged`]: crate::store::Store::open_damaged
@@ -30,9 +30,9 @@ pub enum RepairLogError {
 pub enum Extent {
     /// All of it.
     WholeLog,
-    /// Only damage that no slot image covers. If all images can be read, a start does not need the covered
-    /// records.
-    BehindImages,
+    /// Only damage that no slot snapshot covers. If all snapshots can be read, a start does not need the
+    /// covered records.
+    BehindSlotSnapshots,
 }
 
 /// What [`abandon_tail()`] has given up.
@@ -40,8 +40,8 @@ pub enum Extent {
 pub enum Abandoned {
     /// The end of the log. Holds the path of a copy of the damaged file.
     Tail(Option<PathBuf>),
-    /// All data, because slot images contain changes from the abandoned tail. The next start quarantines the
-    /// log, and everything is copied from the shard's master.
+    /// All data, because slot snapshots contain changes from the abandoned tail. The next start quarantines
+    /// the log, and everything is copied from the shard's master.
     Everything,
 }
 
@@ -54,9 +54,9 @@ pub enum Abandoned {
 pub fn abandon_tail(root: &Path, from: Lsn, damaged: Lsn) -> Result<Abandoned, RepairLogError> {
     let directory = DataDir::open_offline(root)?;
     let from = abandon_tail::end_before(&directory.wal(), directory.identity().shard, from)?;
-    if are_images_ahead(&directory, from) {
-        // The log must not end before its images do, or no start would succeed. So mark all data for a full
-        // copy instead.
+    if are_snapshots_ahead(&directory, from) {
+        // The log must not end before its slot snapshots do, or no start would succeed. So mark all data for
+        // a full copy instead.
         let of = directory.identity();
         directory.reset_identity(of.node, of.shard)?;
         return Ok(Abandoned::Everything);
@@ -68,11 +68,11 @@ pub fn abandon_tail(root: &Path, from: Lsn, damaged: Lsn) -> Result<Abandoned, R
     Ok(Abandoned::Tail(kept))
 }
 
-/// Whether slot images hold changes from `from` on, or cannot be read.
-fn are_images_ahead(directory: &DataDir, from: Lsn) -> bool {
+/// Whether slot snapshots hold changes from `from` on, or cannot be read.
+fn are_snapshots_ahead(directory: &DataDir, from: Lsn) -> bool {
     let of = directory.identity();
-    let images = manifest::scan(&directory.images(), of.images_from);
-    of.covered_lsn > from || !images.is_ok_and(|found| found.rows.values().all(|row| row.lsn <= from))
+    let snapshots = manifest::scan(&directory.snapshots(), of.snapshots_from);
+    of.covered_lsn > from || !snapshots.is_ok_and(|found| found.rows.values().all(|row| row.lsn <= from))
 }
 
 /// Repairs the log of a data directory that no process has open. When its newest durable watermark is lost,
@@ -90,7 +90,7 @@ pub fn repair_log(
     let identity = directory.identity();
     let covered = match extent {
         Extent::WholeLog => Lsn::ZERO,
-        Extent::BehindImages => identity.covered_lsn,
+        Extent::BehindSlotSnapshots => identity.covered_lsn,
     };
     let repaired = repair_closed_log(&directory.wal(), identity.shard, covered, from)?;
     if repaired.watermark_is_lost {
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn images_that_hold_changes_of_the_abandoned_tail_are_given_up_with_it() {
+    fn snapshots_that_hold_changes_of_the_abandoned_tail_are_given_up_with_it() {
         let root = tempfile::tempdir().unwrap();
         let store = open(root.path());
         let (same, end) = (set(&store, b"kept"), set(&store, b"lost"));
@@ -185,7 +185,7 @@ mod tests {
             drop(store);
             let mut damaged = vec![second];
             if is_damaged_before {
-                // Images hold this record, so its damage is not repaired.
+                // Slot snapshots hold this record, so its damage is not repaired.
                 damaged.push(Lsn::ZERO);
             }
             damage(root.path(), &damaged);
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_waits_for_no_records_that_images_hold() {
+    fn a_start_waits_for_no_records_that_snapshots_hold() {
         let root = tempfile::tempdir().unwrap();
         let store = open(root.path());
         let covered = set(&store, b"old");
@@ -211,7 +211,7 @@ mod tests {
             if from == covered { Ok(new.clone()) } else { Err("these records were released".into()) }
         };
         assert!(repair_log(root.path(), Extent::WholeLog, &mut other).is_err());
-        let repaired = repair_log(root.path(), Extent::BehindImages, &mut other).unwrap();
+        let repaired = repair_log(root.path(), Extent::BehindSlotSnapshots, &mut other).unwrap();
         assert_eq!(repaired.places.len(), 1);
         let store = open(root.path());
         assert_eq!((store.log().end().lsn, store.slots().key_count()), (end, 2));

@@ -3,11 +3,11 @@
 //!
 //! | damage | found by | repair |
 //! |---|---|---|
-//! | in a full segment of a running node | the [`scrub`], which repeatedly reads all full segments and slot images, or a sender that needs the segment for a replica | [`open_log`] writes a complete new segment, with the lost bytes from another member. |
-//! | in a slot image of a running node | the [`scrub`] | The next checkpoint makes new images from memory. |
-//! | in the log, at startup, in a part that slot images cover | `Log::open_covered` | The part is quarantined, which loses no data. |
+//! | in a full segment of a running node | the [`scrub`], which repeatedly reads all full segments and slot snapshots, or a sender that needs the segment for a replica | [`open_log`] writes a complete new segment, with the lost bytes from another member. |
+//! | in a slot snapshot of a running node | the [`scrub`] | The next checkpoint makes new snapshots from memory. |
+//! | in the log, at startup, in a part that slot snapshots cover | `Log::open_covered` | The part is quarantined, which loses no data. |
 //! | in the rest of the log, at startup | `Log::open`, when bytes below the durable watermark are not what was written | [`at_start`] fetches the lost records from other members, before the node serves anything. |
-//! | in a slot image, or its file is lost, at startup | `Store::open` | With `Store::open_damaged`, the node cannot be master, and copies everything from its master. |
+//! | in a slot snapshot, or its file is lost, at startup | `Store::open` | With `Store::open_damaged`, the node cannot be master, and copies everything from its master. |
 //! | in the log, at startup, where the shard's master holds different records | the same | [`abandon_tail`] discards the end of the log, because this node was replaced as master before any member had received those records. |
 //! | no member holds the bytes | all of these | An operator decides. [`salvage`] reports what would be lost, and lets the node continue with the rest. |
 //!
@@ -32,8 +32,8 @@ pub mod sources;
 mod kept_copy;
 /// Looks for damage in a full segment of an open log.
 pub(crate) mod check_segment;
-/// Looks for damage in image files.
-pub(crate) mod check_images;
+/// Looks for damage in slot snapshot files.
+pub(crate) mod check_slot_snapshots;
 /// Repairs a full segment of an open log.
 pub(crate) mod open_log;
 /// Begins a new log in place of a damaged one.

@@ -1,21 +1,21 @@
 //! The background scrub, which slowly reads everything that otherwise only a restart would read: sealed
-//! segments and slot images. The scrub reports damage and repairs it, from memory or with bytes from another
-//! member of the shard.
+//! segments and slot snapshots. The scrub reports damage and repairs it, from memory or with bytes from
+//! another member of the shard.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use holdfast_ids::{Lsn, SlotId};
 
-use super::check_images::{check_file, check_image};
 use super::check_segment::check_slice;
+use super::check_slot_snapshots::{check_file, check_snapshot};
 use super::damage::SegmentDamage;
 use super::open_log::repair_segment;
 use super::sources::ByteSource;
-use crate::checkpoint::image_files::{ChunkPlace, ImageFileError};
 use crate::checkpoint::manifest::Manifest;
+use crate::checkpoint::slot_snapshot_files::{ChunkPlace, SlotSnapshotFileError};
 use crate::log::Log;
 use crate::log::segment::SealedSegment;
-use crate::node_state::{ImageOf, ImageRow};
+use crate::node_state::{SlotSnapshotOf, SlotSnapshotRow};
 use crate::platform::clock;
 
 /// Stats of the scrub for INFO.
@@ -47,16 +47,16 @@ pub struct ScrubStats {
 #[derive(Debug)]
 enum FilePart {
     Segment { segment: SealedSegment, next: Lsn, damage: Vec<SegmentDamage> },
-    ImageFile { number: u64 },
-    Image { of: ImageOf, row: ImageRow, next: ChunkPlace },
+    SlotSnapshotFile { number: u64 },
+    SlotSnapshot { of: SlotSnapshotOf, row: SlotSnapshotRow, next: ChunkPlace },
 }
 
 impl FilePart {
     fn bytes(&self) -> u64 {
         match self {
             Self::Segment { segment, next, .. } => segment.end_lsn.since(*next),
-            Self::ImageFile { .. } => 0,
-            Self::Image { row, next, .. } => row.offset + row.length - next.offset,
+            Self::SlotSnapshotFile { .. } => 0,
+            Self::SlotSnapshot { row, next, .. } => row.offset + row.length - next.offset,
         }
     }
 }
@@ -66,9 +66,9 @@ impl FilePart {
 pub struct Scrub {
     left: VecDeque<FilePart>,
     began_at_ms: u64,
-    /// Numbers of the image files that have damage.
+    /// Numbers of the slot snapshot files that have damage.
     damaged_files: BTreeSet<u64>,
-    image_faults: u64,
+    snapshot_faults: u64,
     unrepaired: u64,
     stats: ScrubStats,
 }
@@ -78,8 +78,8 @@ pub struct Scrub {
 pub struct Step {
     /// Number of bytes verified; the caller waits accordingly before the next step.
     pub bytes: u64,
-    /// All slots with images in damaged files. The caller has to make new images of them.
-    pub slots_to_reimage: Vec<SlotId>,
+    /// All slots with snapshots in damaged files. The caller has to make new snapshots of them.
+    pub slots_to_resnapshot: Vec<SlotId>,
     /// The pass is complete.
     pub pass_done: bool,
 }
@@ -109,12 +109,12 @@ impl Scrub {
                 FilePart::Segment { segment, next, damage } => {
                     self.check_segment(log, segment, next, damage, max_bytes - step.bytes, from)
                 }
-                FilePart::ImageFile { number } => {
-                    self.note_image(number, check_file(manifest, number));
+                FilePart::SlotSnapshotFile { number } => {
+                    self.note_snapshot(number, check_file(manifest, number));
                     0
                 }
-                FilePart::Image { of, row, next } => {
-                    self.check_image(manifest, of, row, next, max_bytes - step.bytes)
+                FilePart::SlotSnapshot { of, row, next } => {
+                    self.check_snapshot(manifest, of, row, next, max_bytes - step.bytes)
                 }
             };
         }
@@ -122,34 +122,34 @@ impl Scrub {
         self.stats.bytes_left = self.left.iter().map(FilePart::bytes).sum();
         if self.left.is_empty() {
             step.pass_done = true;
-            let damaged = |row: &ImageRow| self.damaged_files.contains(&row.file);
+            let damaged = |row: &SlotSnapshotRow| self.damaged_files.contains(&row.file);
             let rows = manifest.rows().rows.into_iter().filter(|(_, row)| damaged(row));
-            step.slots_to_reimage = rows.map(|(ImageOf::Slot(slot), _)| slot).collect();
+            step.slots_to_resnapshot = rows.map(|(SlotSnapshotOf::Slot(slot), _)| slot).collect();
             self.end_pass();
-            if step.slots_to_reimage.is_empty() && self.image_faults > 0 {
-                // A checkpoint has replaced the damaged images meanwhile.
-                self.note_reimaged(Ok(()));
+            if step.slots_to_resnapshot.is_empty() && self.snapshot_faults > 0 {
+                // A checkpoint has replaced the damaged slot snapshots meanwhile.
+                self.note_resnapshotted(Ok(()));
             }
         }
         step
     }
 
-    /// Reports whether new images of [`Step::slots_to_reimage`] were made.
-    pub fn note_reimaged(&mut self, result: Result<(), String>) {
-        let faults = std::mem::take(&mut self.image_faults);
+    /// Reports whether new snapshots of [`Step::slots_to_resnapshot`] were made.
+    pub fn note_resnapshotted(&mut self, result: Result<(), String>) {
+        let faults = std::mem::take(&mut self.snapshot_faults);
         match result {
             Ok(()) => {
                 self.stats.repaired += faults;
                 self.stats.unrepaired -= faults.min(self.stats.unrepaired);
                 tracing::warn!(
                     places = faults,
-                    "damaged slot images were replaced by new ones made from memory"
+                    "damaged slot snapshots were replaced by new ones made from memory"
                 );
             }
             Err(reason) => tracing::error!(
                 reason,
                 places = faults,
-                "damaged slot images could not be replaced; the scrub will retry. DO NOT stop this node until the images are \
+                "damaged slot snapshots could not be replaced; the scrub will retry. DO NOT stop this node until the slot snapshots are \
                  replaced or a replica is in sync: the node's next start would find the damage"
             ),
         }
@@ -165,27 +165,27 @@ impl Scrub {
         }
     }
 
-    /// Counts damage of which the start has left nothing to repair: it has replaced an image, or discarded a
-    /// part of the log that images cover.
+    /// Counts damage of which the start has left nothing to repair: it has replaced a slot snapshot, or
+    /// discarded a part of the log that snapshots cover.
     pub fn note_overcome(&mut self, damage: String) {
         self.stats.found += 1;
         self.stats.repaired += 1;
         self.stats.last_damage = damage;
     }
 
-    /// Counts damaged images that were found at the start and are not replaced yet.
-    pub fn note_damaged_images(&mut self, what: String) {
+    /// Counts damaged slot snapshots that were found at the start and are not replaced yet.
+    pub fn note_damaged_snapshots(&mut self, what: String) {
         self.stats.found += 1;
         self.stats.unrepaired += 1;
         self.stats.last_damage = what;
     }
 
-    /// Counts the damaged images as repaired, because their data were copied from another member of the
-    /// shard.
-    pub fn note_images_copied(&mut self) {
+    /// Counts the damaged slot snapshots as repaired, because their data were copied from another member of
+    /// the shard.
+    pub fn note_snapshots_copied(&mut self) {
         self.stats.repaired += 1;
         self.stats.unrepaired = self.stats.unrepaired.saturating_sub(1);
-        tracing::warn!("damaged or outdated slot images were replaced by another member's data");
+        tracing::warn!("damaged or outdated slot snapshots were replaced by another member's data");
     }
 
     /// Verifies a whole segment at once and repairs it, because a reader found damage in it, or suspects it.
@@ -222,13 +222,13 @@ impl Scrub {
         let mut file = None;
         for (of, row) in rows {
             if file.replace(row.file) != Some(row.file) {
-                self.left.push_back(FilePart::ImageFile { number: row.file });
+                self.left.push_back(FilePart::SlotSnapshotFile { number: row.file });
             }
-            self.left.push_back(FilePart::Image { of, row, next: ChunkPlace::first_of(&row) });
+            self.left.push_back(FilePart::SlotSnapshot { of, row, next: ChunkPlace::first_of(&row) });
         }
         self.began_at_ms = clock::monotonic_ms();
         self.damaged_files.clear();
-        self.image_faults = 0;
+        self.snapshot_faults = 0;
         self.unrepaired = 0;
         self.stats.running = true;
         self.stats.pass_bytes = 0;
@@ -240,7 +240,7 @@ impl Scrub {
         stats.passes += 1;
         stats.last_pass_at_ms = clock::wall_clock_ms();
         stats.last_pass_took_ms = clock::monotonic_ms().saturating_sub(self.began_at_ms);
-        stats.unrepaired = self.unrepaired + self.image_faults;
+        stats.unrepaired = self.unrepaired + self.snapshot_faults;
     }
 
     fn check_segment(
@@ -309,31 +309,31 @@ impl Scrub {
         }
     }
 
-    fn check_image(
+    fn check_snapshot(
         &mut self,
         manifest: &Manifest,
-        of: ImageOf,
-        row: ImageRow,
+        of: SlotSnapshotOf,
+        row: SlotSnapshotRow,
         from: ChunkPlace,
         max_bytes: u64,
     ) -> u64 {
-        match check_image(manifest, of, &row, from, max_bytes) {
+        match check_snapshot(manifest, of, &row, from, max_bytes) {
             Ok(Some(next)) => {
-                self.left.push_front(FilePart::Image { of, row, next });
+                self.left.push_front(FilePart::SlotSnapshot { of, row, next });
                 next.offset - from.offset
             }
             ended => {
-                self.note_image(row.file, ended.map(drop));
+                self.note_snapshot(row.file, ended.map(drop));
                 row.offset + row.length - from.offset
             }
         }
     }
 
-    fn note_image(&mut self, file: u64, checked: Result<(), ImageFileError>) {
+    fn note_snapshot(&mut self, file: u64, checked: Result<(), SlotSnapshotFileError>) {
         let Err(error) = checked else { return };
-        tracing::warn!(damage = %error, "the scrub found damage in a slot image; the data in memory are not affected");
+        tracing::warn!(damage = %error, "the scrub found damage in a slot snapshot; the data in memory are not affected");
         self.stats.found += 1;
-        self.image_faults += 1;
+        self.snapshot_faults += 1;
         self.stats.last_damage = error.to_string();
         self.damaged_files.insert(file);
     }

@@ -1,5 +1,5 @@
 //! Begins a new log in place of a closed one, at an LSN that no member's log has reached. The old segments
-//! are kept as evidence. All data that is to survive must be in slot images before this module is called.
+//! are kept as evidence. All data that is to survive must be in slot snapshots before this module is called.
 //!
 //! The new segment is created before the first old segment is moved. Until the last old segment has been
 //! moved, a starting node finds that records are missing between the old and the new segments, and refuses to

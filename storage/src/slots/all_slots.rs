@@ -155,13 +155,13 @@ impl Slots {
 
     /// See [`Slot::begin_load`].
     pub(crate) fn begin_load(&self, id: SlotId, sequence: SlotSequence, newest_lsn: Lsn) {
-        // The image may lack keys because of deletions that are not committed yet.
+        // The slot snapshot may lack keys because of deletions that are not committed yet.
         self.totals.emptied_lsn.fetch_max(newest_lsn.0, Ordering::Relaxed);
         self.with(id, |slot| slot.begin_load(sequence, newest_lsn));
     }
 
-    /// Locks one slot to load an image into it. Pass `is_whole` with the image's last part: only then are the
-    /// slot's keys added to the totals.
+    /// Locks one slot to load a snapshot into it. Pass `is_whole` with the snapshot's last part: only then
+    /// are the slot's keys added to the totals.
     pub(crate) fn load<R>(&self, id: SlotId, is_whole: bool, work: impl FnOnce(&mut Slot) -> R) -> R {
         let mut slot = self.slots[id.index()].lock();
         // Update the totals only for the first and the last part, to keep loading a key cheap.
@@ -614,12 +614,12 @@ impl Slots {
     }
 
     /// Empties the slots that have a record beyond `lsn`, at which the log was truncated, and returns them in
-    /// ascending order. Each comes with [`Slot::unimaged_from`] as it was.
+    /// ascending order. Each comes with [`Slot::unsnapshotted_from`] as it was.
     pub(crate) fn clear_beyond(&self, lsn: Lsn) -> Vec<(SlotId, Option<Lsn>)> {
         let clear = |id: SlotId, slot: &mut Slot| {
             // A copy of several slots is as of one LSN, which may be gone.
             slot.end_copies();
-            let cleared = (slot.newest_lsn > lsn).then(|| (id, slot.unimaged_from()))?;
+            let cleared = (slot.newest_lsn > lsn).then(|| (id, slot.unsnapshotted_from()))?;
             slot.begin_load(SlotSequence::ZERO, Lsn::ZERO);
             Some(cleared)
         };

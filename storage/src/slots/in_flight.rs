@@ -1,6 +1,6 @@
 //! FORMAT: elements in flight (`at-least-once-keys`). They are ordinary data of [`DatabaseId::IN_FLIGHT`], so
-//! replicas, images, migrations, the archive and a standby carry them. A hash with the name of the list has a
-//! field for each element.
+//! replicas, snapshots, migrations, the archive and a standby carry them. A hash with the name of the list
+//! has a field for each element.
 //!
 //! ```text
 //! field = database u8 | end u8: 0 left, 1 right | holder u32 | issuer u32 | number u64      big-endian

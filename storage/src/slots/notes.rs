@@ -1,6 +1,6 @@
 //! FORMAT: the notes that a slot has while it migrates between shards, and afterwards. A note is a string in
 //! [`DatabaseId::SYSTEM`], with a name that no function library can have. So notes are in the log, on the
-//! replicas and in the images, and a successor of the master can continue a migration.
+//! replicas and in the snapshots, and a successor of the master can continue a migration.
 //!
 //! ```text
 //! :moving   "out " shard        the slot is migrating to that shard; its keys here are deleted when that shard owns it

@@ -40,9 +40,9 @@ pub struct Slot {
     pub(super) sequence: SlotSequence,
     /// End of the slot's newest record. A reply that shows the slot's state waits for this LSN.
     pub(super) newest_lsn: Lsn,
-    /// A lower bound for the start of the oldest record that no checkpoint image covers, plus one. `None`
-    /// while an image covers everything.
-    unimaged_from: Option<NonZeroU64>,
+    /// A lower bound for the start of the oldest record that no checkpoint slot snapshot covers, plus one.
+    /// `None` while a snapshot covers everything.
+    unsnapshotted_from: Option<NonZeroU64>,
     pub(super) migration_phase: MigrationPhase,
     /// Whether the slot's note decides if its keys are hidden. False only when this node, as master, has just
     /// taken the slot over and has not deleted the note yet.
@@ -55,7 +55,7 @@ pub struct Slot {
     pub(super) has_next_expiry: bool,
     /// Exists while reads meet uncommitted changes of the slot.
     pub(super) recent_changes: Option<Box<RecentChanges>>,
-    /// An image is being loaded; until it is complete, the totals do not count its keys.
+    /// A slot snapshot is being loaded; until it is complete, the totals do not count its keys.
     pub(super) is_loading: bool,
     /// Copies of the slot that are being made, step by step.
     copies: SlotCopies,
@@ -198,20 +198,20 @@ impl Slot {
         self.newest_lsn
     }
 
-    /// Whether the slot has records that no checkpoint image covers.
+    /// Whether the slot has records that no checkpoint snapshot covers.
     pub fn is_dirty(&self) -> bool {
-        self.unimaged_from.is_some()
+        self.unsnapshotted_from.is_some()
     }
 
-    /// Every record of the slot below this LSN is in a checkpoint image; `None` when all are.
-    pub fn unimaged_from(&self) -> Option<Lsn> {
-        self.unimaged_from.map(|above| Lsn(above.get() - 1))
+    /// Every record of the slot below this LSN is in a checkpoint snapshot; `None` when all are.
+    pub fn unsnapshotted_from(&self) -> Option<Lsn> {
+        self.unsnapshotted_from.map(|above| Lsn(above.get() - 1))
     }
 
     /// Notes that the slot has a record that begins at `lsn`, or above it.
     #[inline]
     pub(super) fn note_record_from(&mut self, lsn: Lsn) {
-        self.unimaged_from = self.unimaged_from.or(NonZeroU64::new(lsn.0.saturating_add(1)));
+        self.unsnapshotted_from = self.unsnapshotted_from.or(NonZeroU64::new(lsn.0.saturating_add(1)));
     }
 
     /// Bytes of memory of the slot's keys and values.
@@ -236,8 +236,8 @@ impl Slot {
         }
     }
 
-    /// Counts the slot's keys in `totals`, as they are now. Keys that clients do not see, and those of an
-    /// image that is being loaded, do not count.
+    /// Counts the slot's keys in `totals`, as they are now. Keys that clients do not see, and those of a
+    /// snapshot that is being loaded, do not count.
     pub(super) fn recount_keys(&mut self, id: SlotId, totals: &Totals) {
         let are_counted = !self.is_loading && !self.is_hidden();
         let lsn = self.newest_lsn;
@@ -271,7 +271,7 @@ impl Slot {
         system.keys.memory_bytes().try_into().ok().filter(|_| is_lone)
     }
 
-    /// By how many bytes the slot has grown since the last call. An image counts once it is loaded, and a
+    /// By how many bytes the slot has grown since the last call. A snapshot counts once it is loaded, and a
     /// value once all its pieces are there.
     pub(super) fn recount_bytes(&mut self) -> i64 {
         let bytes = if self.is_loading {
@@ -295,30 +295,30 @@ impl Slot {
         each.fold(0, u64::wrapping_add)
     }
 
-    /// The slot's newest image is damaged: the next checkpoint makes a new one.
-    pub fn mark_not_imaged(&mut self) {
-        self.unimaged_from = None;
+    /// The slot's newest snapshot is damaged: the next checkpoint makes a new one.
+    pub fn mark_not_snapshotted(&mut self) {
+        self.unsnapshotted_from = None;
         self.note_record_from(Lsn::ZERO);
     }
 
-    /// An image as of `sequence` is durable. The slot's later records begin at `lsn`, or above it.
-    pub fn mark_imaged(&mut self, sequence: SlotSequence, lsn: Lsn) {
+    /// A snapshot as of `sequence` is durable. The slot's later records begin at `lsn`, or above it.
+    pub fn mark_snapshotted(&mut self, sequence: SlotSequence, lsn: Lsn) {
         debug_assert!(sequence <= self.sequence);
-        self.unimaged_from = None;
+        self.unsnapshotted_from = None;
         if sequence < self.sequence {
             self.note_record_from(lsn);
         }
     }
 
-    /// Replaces the slot's state by an image as of `sequence`. All keys are removed; the image's keys follow
-    /// by [`Self::load_entry`].
+    /// Replaces the slot's state by a snapshot as of `sequence`. All keys are removed; the snapshot's keys
+    /// follow by [`Self::load_entry`].
     pub fn begin_load(&mut self, sequence: SlotSequence, newest_lsn: Lsn) {
         self.note_replaced(!self.keyspace(DatabaseId::INDEXES).is_empty());
         self.lone_note_bytes = 0;
         self.has_system_change |= !self.keyspace(DatabaseId::SYSTEM).is_empty();
         self.databases_mut().for_each(|database| database.keys = Keyspace::default());
         self.sequence = sequence;
-        self.unimaged_from = None;
+        self.unsnapshotted_from = None;
         self.newest_lsn = newest_lsn;
         self.copies.clear();
         self.joiner = Joiner::default();
@@ -337,8 +337,8 @@ impl Slot {
         }
     }
 
-    /// Loads one key of an image. `value` is in the value format; with `is_more` it is a further part of the
-    /// key's value.
+    /// Loads one key of a slot snapshot. `value` is in the value format; with `is_more` it is a further part
+    /// of the key's value.
     ///
     /// # Errors
     /// When `value` cannot be decoded.
@@ -452,7 +452,7 @@ impl Slot {
         self.copies.end(copy);
     }
 
-    /// Applies a mutation that loads a part of an image. Not for commands: it makes no record.
+    /// Applies a mutation that loads a part of a slot snapshot. Not for commands: it makes no record.
     pub fn load(&mut self, mutation: &Mutation<'_>) -> Result<(), ApplyError> {
         apply(&mut self.first.keys, mutation).map(|_| ())
     }

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use holdfast_ids::{DatabaseId, SlotId};
 
-use crate::checkpoint::slot_images::{COPY_STEP_BYTES, COPY_WHOLE_BYTES};
+use crate::checkpoint::slot_snapshots::{COPY_STEP_BYTES, COPY_WHOLE_BYTES};
 use crate::slots::copy::CopyNumber;
 use crate::slots::{Slot, Slots};
 use crate::types::digest::Mix;

@@ -260,16 +260,17 @@ pub struct ShardProgress {
     pub moment_ms: u64,
     /// The age of that moment when this was stored, ms. It is measured with a monotonic clock.
     pub age_ms: u64,
-    /// It has the effect of all records up to here. That is before `position` while slots wait for images.
+    /// It has the effect of all records up to here. That is before `position` while slots wait for snapshots.
     pub complete: Position,
-    /// Images have replaced only some of its slots, so transactions over several slots may be there in part.
+    /// Snapshots have replaced only some of its slots, so transactions over several slots may be there in
+    /// part.
     pub is_mixed: bool,
     /// Bytes of log after `position`, when the shard was last heard.
     pub behind_bytes: u64,
     /// Number of slots that it has from this shard.
     pub slots: u16,
-    /// Its images may have the effect of records up to here, which can be beyond `position`.
-    pub imaged: Position,
+    /// Its slot snapshots may have the effect of records up to here, which can be beyond `position`.
+    pub snapshotted: Position,
     /// The end of the last transaction that has changed slots both of this master and of another one.
     pub spread_lsn: u64,
 }
@@ -344,9 +345,9 @@ impl Progress {
 pub struct Origin {
     /// The shard.
     pub shard: Id,
-    /// The slot's image has that shard's records below this LSN.
-    pub image_lsn: u64,
-    /// A fencing token of the slot from the time of its image or its migration. Tokens grow from owner to
+    /// The slot's snapshot has that shard's records below this LSN.
+    pub snapshot_lsn: u64,
+    /// A fencing token of the slot from the time of its snapshot or its migration. Tokens grow from owner to
     /// owner, so they order the migrations in the logs of different shards.
     pub token: i64,
     /// Whether the shard's further records continue these data.
@@ -545,7 +546,7 @@ pub enum ReadReply {
 /// A part of the answer to HF.STANDBY COPY.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Piece {
-    /// Chunks of a slot's image. The image may begin anew.
+    /// Chunks of a slot's snapshot. The snapshot may begin anew.
     Image(#[serde(with = "serde_bytes")] Vec<u8>),
     /// The slot is complete.
     End {
@@ -553,7 +554,7 @@ pub enum Piece {
         slot: u16,
         /// See [`Origin::token`].
         token: i64,
-        /// Set if the slot is empty, and so had no image: see [`Origin::image_lsn`].
+        /// Set if the slot is empty, and so had no snapshot: see [`Origin::snapshot_lsn`].
         empty_at_lsn: Option<u64>,
     },
 }
@@ -561,11 +562,11 @@ pub enum Piece {
 /// The answer to HF.STANDBY COPY.
 #[derive(Default, Debug, Serialize, Deserialize)]
 pub struct Copied {
-    /// Images. A slot that the shard does not serve gets no [`Piece::End`].
+    /// Snapshots. A slot that the shard does not serve gets no [`Piece::End`].
     pub pieces: Vec<Piece>,
     /// How many of the wanted slots were dealt with; `None`: more pieces follow.
     pub done: Option<usize>,
-    /// The images have the effect of no record after this.
+    /// The slot snapshots have the effect of no record after this.
     pub end: Position,
 }
 
@@ -604,7 +605,7 @@ mod tests {
             is_mixed,
             behind_bytes: 6,
             slots: 1,
-            imaged: position,
+            snapshotted: position,
             spread_lsn: 700,
         };
         let shards = [(id, shard)].into();
@@ -622,7 +623,7 @@ mod tests {
             equal_ms: 4,
             loss_epoch: Some(3),
         };
-        let origin = Some(Origin { shard: id, image_lsn: 800, token: 9, link: Link::Lost });
+        let origin = Some(Origin { shard: id, snapshot_lsn: 800, token: 9, link: Link::Lost });
         let slot = SlotState { origin, arriving: [(id, Arrival { from: id, token: Some(11) })].into() };
         let mut steps = Vec::new();
         (0..).map_while(Step::of).for_each(|step| step.push(&mut steps, 0x102, &[b"a", b"b"]));

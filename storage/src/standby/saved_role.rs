@@ -55,14 +55,15 @@ pub fn put_back(salvage: &Salvage) -> io::Result<()> {
         let mut changes = Vec::from_iter(role_notes(&saved).into_iter().filter(|_| is_older));
         let role = if is_older { saved } else { own };
         if role.standing.phase == Phase::Following {
-            let origin = Some(Origin { shard: Id::default(), image_lsn: 0, token: 0, link: Link::Differs });
+            let origin =
+                Some(Origin { shard: Id::default(), snapshot_lsn: 0, token: 0, link: Link::Differs });
             let state = encode(&SlotState { origin, ..SlotState::default() });
             let is_unknown =
                 |id: &SlotId| states.get(&id.number()).is_none_or(|state| state.origin.is_none());
             changes.extend(with_keys.into_iter().filter(is_unknown).map(|id| slot_note(id, state.clone())));
         }
         changes.iter().try_for_each(|note| {
-            slot.mark_not_imaged();
+            slot.mark_not_snapshotted();
             slot.replay_mutation(DatabaseId::SYSTEM, note).map(drop).map_err(io::Error::other)
         })
     })

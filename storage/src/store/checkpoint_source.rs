@@ -1,5 +1,5 @@
-//! What a checkpoint pass needs from the store: the changed slots, and the guarantee that a slot image covers
-//! no record that a failover could truncate.
+//! What a checkpoint pass needs from the store: the changed slots, and the guarantee that a slot snapshot
+//! covers no record that a failover could truncate.
 
 use std::cell::{Cell, OnceCell};
 use std::time::Duration;
@@ -7,12 +7,12 @@ use std::time::Duration;
 use holdfast_ids::{Lsn, SlotId};
 
 use super::state::{Store, StoreConfig};
-use crate::checkpoint::image_files::ImageFileError;
-use crate::checkpoint::image_format::ImageBuilder;
 use crate::checkpoint::pass::{SlotSource, StoreChunks};
-use crate::checkpoint::slot_images::SlotImages;
+use crate::checkpoint::slot_snapshot_files::SlotSnapshotFileError;
+use crate::checkpoint::slot_snapshot_format::SlotSnapshotBuilder;
+use crate::checkpoint::slot_snapshots::SlotSnapshots;
 use crate::log::LogHealth;
-use crate::node_state::ImageRow;
+use crate::node_state::SlotSnapshotRow;
 use crate::platform::sabotage::{self, Switch};
 use crate::platform::{clock, files, threads};
 use crate::slots::{MigrationPhase, Slot};
@@ -23,7 +23,7 @@ pub(super) struct Source<'s> {
     /// How many times the log had been truncated or replaced when the pass began; see
     /// [`Positions::history_version`](crate::log::Positions::history_version).
     history_version: u64,
-    /// Whether images wait until the in-sync replicas have the log that they cover.
+    /// Whether slot snapshots wait until the in-sync replicas have the log that they cover.
     must_be_committed: bool,
     /// [`Store::log_bytes_per_checkpoint`], computed at the first use.
     log_bytes: OnceCell<u64>,
@@ -52,7 +52,7 @@ impl<'s> Source<'s> {
         }
     }
 
-    /// A source whose images do not wait for in-sync replicas.
+    /// A source whose slot snapshots do not wait for in-sync replicas.
     pub(super) fn uncommitted(store: &'s Store) -> Self {
         Self { must_be_committed: false, ..Self::new(store) }
     }
@@ -62,10 +62,10 @@ impl<'s> Source<'s> {
         self.has_met_failover.get()
     }
 
-    /// Waits until the log up to `lsn` is committed. An image must not cover records that a failover can
-    /// truncate, because the whole data would then have to be copied from the new master.
+    /// Waits until the log up to `lsn` is committed. A slot snapshot must not cover records that a failover
+    /// can truncate, because the whole data would then have to be copied from the new master.
     fn wait_until_committed(&self, lsn: Lsn) -> Result<(), String> {
-        if sabotage::is_on(Switch::TruncatedBelowImages) {
+        if sabotage::is_on(Switch::TruncatedBelowSlotSnapshots) {
             return Ok(());
         }
         let positions = self.store.log.positions();
@@ -78,8 +78,8 @@ impl<'s> Source<'s> {
                 COMMIT_MS_MAX + uncommitted_bytes / SLOWEST_BYTES_PER_MS
             }
         };
-        // In a simulated world the caller may be unable to wait. Images can then cover too much; this is
-        // found when the log is truncated.
+        // In a simulated world the caller may be unable to wait. Slot snapshots can then cover too much; this
+        // is found when the log is truncated.
         while threads::may_sleep() && positions.committed_lsn() < lsn {
             if positions.history_version() != self.history_version {
                 break;
@@ -105,12 +105,13 @@ impl<'s> Source<'s> {
     pub(super) fn copy_slot_to<E>(
         &self,
         id: SlotId,
-        image: &mut ImageBuilder,
-        store: &mut dyn FnMut(&mut ImageBuilder) -> Result<(), E>,
+        snapshot: &mut SlotSnapshotBuilder,
+        store: &mut dyn FnMut(&mut SlotSnapshotBuilder) -> Result<(), E>,
     ) -> Result<(), E> {
         let epoch = || self.store.log.epoch();
-        let images = SlotImages { slots: &self.store.slots, shard: self.store.shard_id(), epoch: &epoch };
-        images.copy(id, image, store)
+        let snapshots =
+            SlotSnapshots { slots: &self.store.slots, shard: self.store.shard_id(), epoch: &epoch };
+        snapshots.copy(id, snapshot, store)
     }
 }
 
@@ -136,12 +137,12 @@ impl SlotSource for Source<'_> {
         let is_left_out = |slot: &Slot| {
             sabotage::is_on(Switch::CoveredPastArrival) && slot.migration_phase() == MigrationPhase::Arriving
         };
-        let needs_image = |slot: &Slot| slot.is_dirty() && !is_left_out(slot);
+        let needs_snapshot = |slot: &Slot| slot.is_dirty() && !is_left_out(slot);
         let mut dirty: Vec<SlotId> =
-            SlotId::all().filter(|&id| self.store.slots.with(id, |slot| needs_image(slot))).collect();
+            SlotId::all().filter(|&id| self.store.slots.with(id, |slot| needs_snapshot(slot))).collect();
         if self.stage_bytes().is_some() {
             // Slots that pin the oldest part of the log come first.
-            dirty.sort_by_cached_key(|&id| self.store.slots.with(id, |slot| slot.unimaged_from()));
+            dirty.sort_by_cached_key(|&id| self.store.slots.with(id, |slot| slot.unsnapshotted_from()));
         }
         dirty
     }
@@ -151,8 +152,8 @@ impl SlotSource for Source<'_> {
     }
 
     fn covered_without(&self, missing: &[SlotId]) -> Lsn {
-        let unimaged_from = |&id: &SlotId| self.store.slots.with(id, |slot| slot.unimaged_from());
-        missing.iter().filter_map(unimaged_from).min().unwrap_or(Lsn(u64::MAX))
+        let unsnapshotted_from = |&id: &SlotId| self.store.slots.with(id, |slot| slot.unsnapshotted_from());
+        missing.iter().filter_map(unsnapshotted_from).min().unwrap_or(Lsn(u64::MAX))
     }
 
     fn on_covered(&self, covered: Lsn) {
@@ -162,10 +163,10 @@ impl SlotSource for Source<'_> {
     fn copy_slot(
         &self,
         id: SlotId,
-        image: &mut ImageBuilder,
+        snapshot: &mut SlotSnapshotBuilder,
         store: StoreChunks<'_>,
-    ) -> Result<(), ImageFileError> {
-        self.copy_slot_to(id, image, store)
+    ) -> Result<(), SlotSnapshotFileError> {
+        self.copy_slot_to(id, snapshot, store)
     }
 
     fn has_disk_space(&self) -> Result<(), String> {
@@ -195,7 +196,7 @@ impl SlotSource for Source<'_> {
         if self.must_be_committed { self.wait_until_committed(lsn) } else { Ok(()) }
     }
 
-    fn on_imaged(&self, id: SlotId, row: &ImageRow) {
-        self.store.slots.with(id, |slot| slot.mark_imaged(row.sequence, row.lsn));
+    fn on_snapshotted(&self, id: SlotId, row: &SlotSnapshotRow) {
+        self.store.slots.with(id, |slot| slot.mark_snapshotted(row.sequence, row.lsn));
     }
 }

@@ -26,9 +26,9 @@ pub struct CheckpointStats {
     pub last_at_ms: u64,
     /// Duration of the newest checkpoint.
     pub last_took_ms: u64,
-    /// Everything in the log below this LSN is in images.
+    /// Everything in the log below this LSN is in slot snapshots.
     pub covered_lsn: Lsn,
-    /// Bytes of log that images do not cover.
+    /// Bytes of log that slot snapshots do not cover.
     pub log_bytes_since: u64,
     /// How many checkpoints were completed since the start.
     pub completed: u64,
@@ -37,8 +37,8 @@ pub struct CheckpointStats {
 }
 
 impl Store {
-    /// Makes a checkpoint: images of all slots that have changed. Then removes the log below them, except for
-    /// what replicas need.
+    /// Makes a checkpoint: snapshots of all slots that have changed. Then removes the log below them, except
+    /// for what replicas need.
     ///
     /// # Errors
     /// When a checkpoint is running already, or something cannot be made durable. Nothing is removed from the
@@ -144,7 +144,8 @@ impl Store {
     }
 
     /// The first LSN that the archive lacks, and how many bytes are kept for it at most. That is less than
-    /// `archive-backlog` when the disk is needed for the log and the images of the next two checkpoints.
+    /// `archive-backlog` when the disk is needed for the log and the slot snapshots of the next two
+    /// checkpoints.
     pub fn kept_for_archive(&self) -> (Option<Lsn>, u64) {
         let needed = *self.needed_by_archive.lock();
         self.within_disk(needed.from, needed.backlog_bytes)
@@ -218,8 +219,8 @@ impl Store {
                 || log_bytes() > configured && log_bytes() > self.log_bytes_per_checkpoint())
     }
 
-    /// Free bytes on the log's disk, and how many of them the next checkpoint needs if it has to write images
-    /// of all data.
+    /// Free bytes on the log's disk, and how many of them the next checkpoint needs if it has to write slot
+    /// snapshots of all data.
     ///
     /// # Errors
     /// When the operating system does not say how much is free.
@@ -228,8 +229,8 @@ impl Store {
         Ok((free_bytes, self.slots.memory_bytes() + self.bytes_kept_for_log()))
     }
 
-    /// Bytes that a checkpoint leaves free for the log's next segment: the size of all images, or of the
-    /// segment, whichever is less.
+    /// Bytes that a checkpoint leaves free for the log's next segment: the size of all slot snapshots, or of
+    /// the segment, whichever is less.
     pub(super) fn bytes_kept_for_log(&self) -> u64 {
         self.log.segment_size().min(self.slots.memory_bytes() + (1 << 20))
     }
@@ -240,11 +241,11 @@ impl Store {
 
     /// Number of records with changes since the newest complete checkpoint began.
     pub fn changes_since_checkpoint(&self) -> u64 {
-        let imaged = self.changes_at_checkpoint.load(Ordering::Relaxed);
-        self.changes().saturating_sub(imaged)
+        let snapshotted = self.changes_at_checkpoint.load(Ordering::Relaxed);
+        self.changes().saturating_sub(snapshotted)
     }
 
-    /// Number of keys that images and log brought back at the start.
+    /// Number of keys that slot snapshots and log brought back at the start.
     pub fn keys_at_start(&self) -> u64 {
         self.keys_at_start
     }

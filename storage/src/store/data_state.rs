@@ -9,11 +9,11 @@ pub(super) enum DataState {
     Complete,
     /// A copy of a master's data has begun, or has to begin.
     Copying,
-    /// Either the start found damaged images, so the slots are empty although the log is not; or the data are
-    /// outdated: they predate the node's last start and may lack acknowledged writes. The node must act
+    /// Either the start found damaged snapshots, so the slots are empty although the log is not; or the data
+    /// are outdated: they predate the node's last start and may lack acknowledged writes. The node must act
     /// neither as master nor as replica.
     Damaged,
-    /// As `Copying`; the copy replaces damaged images.
+    /// As `Copying`; the copy replaces damaged slot snapshots.
     ReplacingDamaged,
 }
 

@@ -1,5 +1,5 @@
 //! Makes writes wait when the log grows faster than checkpoints free it. A checkpoint needs disk space for
-//! its slot images before it can free log. If writes used up that space, no checkpoint could ever free
+//! its slot snapshots before it can free log. If writes used up that space, no checkpoint could ever free
 //! anything again.
 
 use std::sync::atomic::Ordering;
@@ -36,7 +36,7 @@ impl Store {
             tracing::info!(
                 free_bytes = of_disk.free,
                 log_bytes = of_disk.log,
-                image_bytes = of_disk.images,
+                image_bytes = of_disk.snapshots,
                 "the log has grown faster than checkpoints free it: writes wait for a checkpoint, which needs the rest of the disk"
             );
         }
@@ -71,7 +71,7 @@ impl Store {
         let progress = self.checkpointer.progress();
         let (slots, done) = progress.slots();
         let all = self.slots.memory_bytes();
-        let images = if progress.is_running() && slots > 0 {
+        let snapshots = if progress.is_running() && slots > 0 {
             (u128::from(all) * u128::from(slots.saturating_sub(done)) / u128::from(slots)) as u64
         } else {
             all
@@ -80,7 +80,7 @@ impl Store {
             // A disk that cannot report its free space has another problem, which the next write will report.
             free: files::free_bytes(self.log.directory()).unwrap_or(u64::MAX),
             log: self.log.positions().written_lsn().since(self.manifest().covered_lsn()),
-            images,
+            snapshots,
             segment: self.log.segment_size(),
         }
     }

@@ -9,8 +9,8 @@ pub(super) struct DiskUse {
     pub(super) free: u64,
     /// Log that the running or the next checkpoint makes superfluous.
     pub(super) log: u64,
-    /// Upper bound for the additional space that images need until that checkpoint ends.
-    pub(super) images: u64,
+    /// Upper bound for the additional space that slot snapshots need until that checkpoint ends.
+    pub(super) snapshots: u64,
     /// Size of a segment of the log.
     pub(super) segment: u64,
 }
@@ -27,17 +27,17 @@ pub(super) enum Decision {
 }
 
 impl DiskUse {
-    /// The free space needed so that writes do not wait: enough for the images, the log's next segment, and
-    /// writes in flight.
+    /// The free space needed so that writes do not wait: enough for the slot snapshots, the log's next
+    /// segment, and writes in flight.
     pub(super) fn wanted(&self) -> u64 {
-        self.images + 2 * self.segment
+        self.snapshots + 2 * self.segment
     }
 
     /// `has_failed`: the newest checkpoint has failed, and the next one is not due yet.
     pub(super) fn decide(&self, has_failed: bool) -> Decision {
-        // A checkpoint may rewrite all images, so it must free enough to be worth it. Otherwise every write
-        // on a small disk would wait for one.
-        let is_worth_it = self.log > self.segment.max(self.images / 4);
+        // A checkpoint may rewrite all slot snapshots, so it must free enough to be worth it. Otherwise every
+        // write on a small disk would wait for one.
+        let is_worth_it = self.log > self.segment.max(self.snapshots / 4);
         match self.free < self.wanted() && is_worth_it {
             false => Decision::Run,
             true if has_failed => Decision::Refuse,
@@ -62,12 +62,12 @@ mod tests {
 
     const MB: u64 = 1 << 20;
 
-    fn disk(free: u64, log: u64, images: u64) -> DiskUse {
-        DiskUse { free: free * MB, log: log * MB, images: images * MB, segment: 64 * MB }
+    fn disk(free: u64, log: u64, snapshots: u64) -> DiskUse {
+        DiskUse { free: free * MB, log: log * MB, snapshots: snapshots * MB, segment: 64 * MB }
     }
 
     #[test]
-    fn writes_wait_before_the_space_for_the_next_images_is_touched() {
+    fn writes_wait_before_the_space_for_the_next_snapshots_is_touched() {
         assert_eq!(disk(729, 2000, 600).decide(false), Decision::Run);
         assert_eq!(disk(727, 2000, 600).decide(false), Decision::Wait);
         // As the checkpoint proceeds, it needs less.

@@ -1,6 +1,6 @@
 //! Erases the bytes of deleted values from the node's own disk. Without this, on a node with few writes, the
 //! bytes can remain indefinitely in the log, in segments that wait to be overwritten, and in outdated slot
-//! images.
+//! snapshots.
 
 use std::io;
 use std::path::Path;
@@ -8,7 +8,7 @@ use std::path::Path;
 use holdfast_ids::Lsn;
 
 use super::state::Store;
-use crate::checkpoint::{image_files, rewrite};
+use crate::checkpoint::{rewrite, slot_snapshot_files};
 use crate::log::{ReadError, view_checked_record};
 use crate::platform::{clock, files};
 
@@ -19,7 +19,7 @@ impl Store {
     /// that the archive lacks. This may take as long as a checkpoint.
     ///
     /// # Errors
-    /// When the log cannot be read, or the checkpoint or the new image files cannot be made.
+    /// When the log cannot be read, or the checkpoint or the new slot snapshot files cannot be made.
     pub fn erase_deleted(&self, keep_ms: u64) -> io::Result<()> {
         self.erase_older(keep_ms / 3, clock::wall_clock_ms())
     }
@@ -65,7 +65,9 @@ impl Store {
         let manifest = self.manifest();
         let mut outdated = Vec::new();
         for (number, usage) in manifest.usage().map_err(io::Error::other)? {
-            if usage.live < usage.length && is_old(&image_files::path_of(manifest.directory(), number))? {
+            if usage.live < usage.length
+                && is_old(&slot_snapshot_files::path_of(manifest.directory(), number))?
+            {
                 outdated.push(number);
             }
         }
@@ -126,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replaced_value_leaves_log_and_images_and_an_absent_replica_delays_that_only_for_a_while() {
+    fn a_replaced_value_leaves_log_and_snapshots_and_an_absent_replica_delays_that_only_for_a_while() {
         let directory = tempfile::tempdir().unwrap();
         let mut config = StoreConfig { load_threads: 1, ..StoreConfig::default() };
         config.log.segment_size = 1 << 20;

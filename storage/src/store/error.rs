@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use holdfast_ids::Lsn;
 
-use crate::checkpoint::image_files::ImageFileError;
 use crate::checkpoint::load::LoadError;
 use crate::checkpoint::manifest::ManifestError;
 use crate::checkpoint::pass::PassError;
+use crate::checkpoint::slot_snapshot_files::SlotSnapshotFileError;
 use crate::data_dir::DataDirError;
 use crate::log::format::HeaderFault;
 use crate::log::{AppendError, OpenError};
@@ -19,10 +19,10 @@ pub enum StoreError {
     /// The data directory cannot be used.
     #[error(transparent)]
     Directory(#[from] DataDirError),
-    /// The index of the images cannot be used.
+    /// The index of the slot snapshots cannot be used.
     #[error(transparent)]
     Manifest(#[from] ManifestError),
-    /// The images cannot be loaded.
+    /// The slot snapshots cannot be loaded.
     #[error(transparent)]
     Load(#[from] LoadError),
     /// The log cannot be opened.
@@ -44,7 +44,7 @@ pub enum StoreError {
     },
     /// The newest part of the log is missing.
     #[error(
-        "the log in {path} ends at LSN {end}, but the slot images hold changes up to LSN {imaged}: the log's newest part is \
+        "the log in {path} ends at LSN {end}, but the slot snapshots hold changes up to LSN {snapshotted}: the log's newest part is \
          missing. Restore the missing segments; or, if another node has the data, move the node's whole directory away, \
          start the node empty and add it as a new replica",
         path = path.display()
@@ -54,10 +54,10 @@ pub enum StoreError {
         path: PathBuf,
         /// The end of the log.
         end: Lsn,
-        /// The newest LSN that the images cover.
-        imaged: Lsn,
+        /// The newest LSN that the slot snapshots cover.
+        snapshotted: Lsn,
     },
-    /// Images of the slots could not be made.
+    /// Snapshots of the slots could not be made.
     #[error(transparent)]
     Checkpoint(#[from] PassError),
     /// A thread could not be started.
@@ -70,9 +70,9 @@ pub enum StoreError {
 pub enum Damage {
     /// The log is damaged: use [`crate::repair::at_start::repair_log`].
     Log,
-    /// Slot images are damaged, missing or cut, or a valid log does not fit them: use
+    /// Slot snapshots are damaged, missing or cut, or a valid log does not fit them: use
     /// [`super::Store::open_damaged`].
-    Images,
+    SlotSnapshots,
 }
 
 impl StoreError {
@@ -82,17 +82,19 @@ impl StoreError {
             Self::Load(error) if error.is_newer() => None,
             Self::Log(OpenError::Corrupt { .. })
             | Self::Log(OpenError::Header { source: HeaderFault::Damaged(_), .. }) => Some(Damage::Log),
-            Self::Load(LoadError::File(ImageFileError::Header { .. } | ImageFileError::Image { .. }))
+            Self::Load(LoadError::File(
+                SlotSnapshotFileError::Header { .. } | SlotSnapshotFileError::SlotSnapshot { .. },
+            ))
             | Self::Manifest(
-                ManifestError::ImagesLost { .. }
+                ManifestError::SlotSnapshotsLost { .. }
                 | ManifestError::Rebuild {
-                    source: ImageFileError::Header { .. } | ImageFileError::Image { .. },
+                    source: SlotSnapshotFileError::Header { .. } | SlotSnapshotFileError::SlotSnapshot { .. },
                 },
-            ) => Some(Damage::Images),
+            ) => Some(Damage::SlotSnapshots),
             Self::Log(OpenError::Visitor { source, .. }) => match source.downcast_ref::<ReplayError>() {
                 Some(error) if error.is_newer() => None,
                 None | Some(ReplayError::Body { .. } | ReplayError::Unreadable { .. }) => None,
-                Some(ReplayError::Gap { .. } | ReplayError::Apply { .. }) => Some(Damage::Images),
+                Some(ReplayError::Gap { .. } | ReplayError::Apply { .. }) => Some(Damage::SlotSnapshots),
             },
             _ => None,
         }

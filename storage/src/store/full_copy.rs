@@ -7,24 +7,26 @@ use super::data_state::DataState;
 use super::error::StoreError;
 use super::state::Store;
 use crate::apply::ApplyError;
-use crate::checkpoint::image_format::{ChunkHeader, ImageBuilder, ImageError, ImageKind};
 use crate::checkpoint::manifest::ManifestError;
-use crate::checkpoint::receive::{ImageReceiver, ReceiveError};
-use crate::checkpoint::slot_images::load_entry;
+use crate::checkpoint::receive::{ReceiveError, SlotSnapshotReceiver};
+use crate::checkpoint::slot_snapshot_format::{
+    ChunkHeader, SlotSnapshotBuilder, SlotSnapshotError, SlotSnapshotKind,
+};
+use crate::checkpoint::slot_snapshots::load_entry;
 use crate::data_dir::DataDirError;
 use crate::log::{AppendError, EpochHistory};
 use crate::platform::threads;
 use crate::repair::scrub::Scrub;
 use crate::repair::start_over::was_started_over;
 
-/// Describes a chunk that [`Store::receive_image`] has loaded.
+/// Describes a chunk that [`Store::receive_snapshot`] has loaded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ReceivedImage {
+pub struct ReceivedSlotSnapshot {
     /// The chunk's slot.
     pub slot: SlotId,
-    /// End of the newest record in the slot's image.
+    /// End of the newest record in the slot's snapshot.
     pub lsn: Lsn,
-    /// This was the last chunk of the slot's image.
+    /// This was the last chunk of the slot's snapshot.
     pub last: bool,
 }
 
@@ -32,10 +34,10 @@ pub struct ReceivedImage {
 #[derive(Debug, thiserror::Error)]
 pub enum CopyError {
     /// The received bytes are not a chunk.
-    #[error("received image: {0}")]
-    Header(#[source] ImageError),
+    #[error("received slot snapshot: {0}")]
+    Header(#[source] SlotSnapshotError),
     /// The chunk belongs to another shard.
-    #[error("received image of slot {slot} is of shard {shard}, which is not this node's")]
+    #[error("received snapshot of slot {slot} is of shard {shard}, which is not this node's")]
     Foreign {
         /// The slot.
         slot: SlotId,
@@ -46,21 +48,21 @@ pub enum CopyError {
     #[error(transparent)]
     Receive(#[from] ReceiveError),
     /// An entry of the chunk cannot be loaded.
-    #[error("received image of slot {slot}: {source}")]
+    #[error("received snapshot of slot {slot}: {source}")]
     Entry {
         /// The slot.
         slot: SlotId,
         /// Why it cannot be loaded.
         source: ApplyError,
     },
-    /// The index of the images cannot be written.
+    /// The index of the slot snapshots cannot be written.
     #[error(transparent)]
     Manifest(#[from] ManifestError),
 }
 
-/// Why a slot's image was not sent completely.
+/// Why a slot's snapshot was not sent completely.
 #[derive(Debug, thiserror::Error)]
-pub enum SendImageError {
+pub enum SendSlotSnapshotError {
     /// The log does not have all changes that the slot holds.
     #[error(transparent)]
     Log(#[from] AppendError),
@@ -70,22 +72,22 @@ pub enum SendImageError {
 }
 
 impl Store {
-    /// Makes an image of one slot as of now, for a replica's full copy. Gives it to `send` in pieces of whole
-    /// chunks as they are made, so that neither node has to wait for the whole image of a large slot. `send`
-    /// returns whether the receiver wants more. When the slot is emptied meanwhile, its image begins anew
-    /// with the first chunk.
+    /// Makes a snapshot of one slot as of now, for a replica's full copy. Gives it to `send` in pieces of
+    /// whole chunks as they are made, so that neither node has to wait for the whole snapshot of a large
+    /// slot. `send` returns whether the receiver wants more. When the slot is emptied meanwhile, its snapshot
+    /// begins anew with the first chunk.
     ///
     /// # Errors
     /// When the log has failed: the slot may then hold changes that the log does not have, and no other node
     /// may see these. When `send` returned `false`.
-    pub fn send_image(
+    pub fn send_snapshot(
         &self,
         slot: SlotId,
-        builder: &mut ImageBuilder,
+        builder: &mut SlotSnapshotBuilder,
         send: &mut dyn FnMut(Vec<u8>) -> bool,
-    ) -> Result<(), SendImageError> {
-        let mut send_chunks = |image: &mut ImageBuilder| {
-            let (is_first, chunks) = image.take_chunks();
+    ) -> Result<(), SendSlotSnapshotError> {
+        let mut send_chunks = |snapshot: &mut SlotSnapshotBuilder| {
+            let (is_first, chunks) = snapshot.take_chunks();
             if chunks.is_empty() {
                 return Ok(());
             }
@@ -95,11 +97,11 @@ impl Store {
                 self.log.write_up_to(self.slots.with(slot, |slot| slot.newest_lsn()))?;
                 self.check_log()?;
             }
-            if send(chunks) { Ok(()) } else { Err(SendImageError::Unwanted) }
+            if send(chunks) { Ok(()) } else { Err(SendSlotSnapshotError::Unwanted) }
         };
-        Source::new(self).copy_slot_to(slot, builder, &mut |image| {
-            image.pack();
-            send_chunks(image)
+        Source::new(self).copy_slot_to(slot, builder, &mut |snapshot| {
+            snapshot.pack();
+            send_chunks(snapshot)
         })?;
         builder.finish();
         send_chunks(builder)
@@ -125,9 +127,9 @@ impl Store {
         self.start_over(node, shard, first_lsn, history, keeps_all)
     }
 
-    /// As [`Store::restart_as_empty_member`], when the images hold committed changes that the shard has given
-    /// up. The data are quarantined as a data directory of their own: the log alone may not have these
-    /// changes any more.
+    /// As [`Store::restart_as_empty_member`], when the slot snapshots hold committed changes that the shard
+    /// has given up. The data are quarantined as a data directory of their own: the log alone may not have
+    /// these changes any more.
     ///
     /// # Errors
     /// As [`Store::restart_as_empty_member`].
@@ -161,7 +163,7 @@ impl Store {
         self.state.change(DataState::Complete, DataState::Copying);
         threads::yield_in_simulation();
         if let Some(kept) = &kept {
-            kept.take_images(&self.directory)?;
+            kept.take_snapshots(&self.directory)?;
         }
         self.manifest().void_all()?;
         received.waiting.clear();
@@ -198,29 +200,29 @@ impl Store {
         self.log.epoch() == Epoch::ZERO && was_started_over(self.log.end().lsn)
     }
 
-    /// A receiver for the images of a full copy, to be used with [`Store::receive_image`].
-    pub fn image_receiver(&self) -> ImageReceiver {
-        ImageReceiver::new(self.manifest().clone())
+    /// A receiver for the slot snapshots of a full copy, to be used with [`Store::receive_snapshot`].
+    pub fn snapshot_receiver(&self) -> SlotSnapshotReceiver {
+        SlotSnapshotReceiver::new(self.manifest().clone())
     }
 
-    /// Loads the next chunk of a full copy into its slot and stores it in the image file.
+    /// Loads the next chunk of a full copy into its slot and stores it in the snapshot file.
     ///
     /// # Errors
-    /// When the chunk is damaged, of another shard, or cannot be stored. The slot is incomplete then; images
-    /// received before it stay valid.
-    pub fn receive_image(
+    /// When the chunk is damaged, of another shard, or cannot be stored. The slot is incomplete then;
+    /// snapshots received before it stay valid.
+    pub fn receive_snapshot(
         &self,
-        receiver: &mut ImageReceiver,
+        receiver: &mut SlotSnapshotReceiver,
         chunk: &[u8],
-    ) -> Result<ReceivedImage, CopyError> {
+    ) -> Result<ReceivedSlotSnapshot, CopyError> {
         let header = ChunkHeader::decode(chunk).map_err(CopyError::Header)?;
         let stamp = header.stamp;
-        if stamp.kind != ImageKind::Slot || stamp.shard != self.shard_id() {
+        if stamp.kind != SlotSnapshotKind::Slot || stamp.shard != self.shard_id() {
             return Err(CopyError::Foreign { slot: stamp.slot, shard: stamp.shard });
         }
         if header.index == 0 {
-            // The sender may begin an image anew, because the slot was emptied meanwhile.
-            receiver.abandon_image();
+            // The sender may begin a snapshot anew, because the slot was emptied meanwhile.
+            receiver.abandon_snapshot();
             self.slots.begin_load(stamp.slot, stamp.sequence, stamp.lsn);
         }
         let mut failed = None;
@@ -230,47 +232,48 @@ impl Store {
         })?;
         match failed {
             Some(source) => Err(CopyError::Entry { slot: stamp.slot, source }),
-            None => Ok(ReceivedImage { slot: stamp.slot, lsn: stamp.lsn, last: header.last }),
+            None => Ok(ReceivedSlotSnapshot { slot: stamp.slot, lsn: stamp.lsn, last: header.last }),
         }
     }
 
-    /// Ends the images of a full copy: makes them durable, and notes that they cover everything below the
-    /// log's beginning. The data are complete once the log reaches the newest image's LSN.
+    /// Ends the slot snapshots of a full copy: makes them durable, and notes that they cover everything below
+    /// the log's beginning. The data are complete once the log reaches the newest snapshot's LSN.
     ///
     /// # Errors
     /// When they cannot be made durable.
-    pub fn finish_images(&self, receiver: &mut ImageReceiver) -> Result<(), CopyError> {
+    pub fn finish_snapshots(&self, receiver: &mut SlotSnapshotReceiver) -> Result<(), CopyError> {
         receiver.make_durable()?;
         self.manifest().raise_covered_lsn(self.log.first_lsn())?;
         self.slots.notify_replaced();
         Ok(())
     }
 
-    /// Notes durably that log and images have the shard's complete data: there was nothing to copy, or the
-    /// copy is complete.
+    /// Notes durably that log and slot snapshots have the shard's complete data: there was nothing to copy,
+    /// or the copy is complete.
     ///
     /// # Errors
     /// When the note cannot be made durable.
     ///
     /// # Panics
-    /// When the images were damaged and have not been replaced. That is a bug: a node with such data must act
-    /// neither as master nor as replica.
+    /// When the snapshots were damaged and have not been replaced. That is a bug: a node with such data must
+    /// act neither as master nor as replica.
     pub fn mark_complete(&self) -> Result<(), StoreError> {
-        assert!(!self.is_damaged(), "images are damaged, so the data cannot be marked as complete");
+        assert!(!self.is_damaged(), "slot snapshots are damaged, so the data cannot be marked as complete");
         self.directory.mark_complete()?;
         if self.state.replace(DataState::Complete) == DataState::ReplacingDamaged {
-            self.with_scrub(Scrub::note_images_copied);
+            self.with_scrub(Scrub::note_snapshots_copied);
         }
         Ok(())
     }
 
     /// Makes the data of an unfinished copy this node's complete data, durably, because the node is to become
-    /// the master with them. Some of the received images are only in memory, and all of them are ahead of the
-    /// log. So new images are made of all slots, and the log begins anew after the newest record that any
-    /// slot has. After a crash before the end, the next start removes everything.
+    /// the master with them. Some of the received snapshots are only in memory, and all of them are ahead of
+    /// the log. So new snapshots are made of all slots, and the log begins anew after the newest record that
+    /// any slot has. After a crash before the end, the next start removes everything.
     ///
     /// # Errors
-    /// When the directory cannot be changed or the images cannot be made. The data count as incomplete then.
+    /// When the directory cannot be changed or the snapshots cannot be made. The data count as incomplete
+    /// then.
     pub fn keep_unfinished_copy(&self) -> Result<(), StoreError> {
         {
             let _maintaining = self.maintaining.lock();
@@ -284,7 +287,7 @@ impl Store {
             let newest = SlotId::all().map(|id| {
                 self.slots.with(id, |slot| {
                     if slot.sequence() > SlotSequence::ZERO {
-                        slot.mark_not_imaged();
+                        slot.mark_not_snapshotted();
                     }
                     slot.newest_lsn()
                 })

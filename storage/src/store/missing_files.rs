@@ -8,9 +8,9 @@ use std::path::PathBuf;
 use holdfast_ids::SlotId;
 
 use super::state::Store;
-use crate::checkpoint::image_files;
+use crate::checkpoint::slot_snapshot_files;
 use crate::log::Log;
-use crate::node_state::ImageOf;
+use crate::node_state::SlotSnapshotOf;
 use crate::platform::files;
 
 /// A file that the next start would miss.
@@ -18,7 +18,7 @@ use crate::platform::files;
 pub enum MissingFile {
     /// The directory is of no use without it.
     Vital(PathBuf),
-    /// A checkpoint after [`Store::forget_missing_images`] makes up for it.
+    /// A checkpoint after [`Store::forget_missing_snapshots`] makes up for it.
     Replaceable(PathBuf),
 }
 
@@ -29,9 +29,9 @@ fn lost_active_segment(log: &Log) -> io::Result<Option<PathBuf>> {
 }
 
 impl Store {
-    /// Looks for a missing file; with `is_thorough` also among the older segments and the images. It may name
-    /// one that the node is just replacing, so believe only a result that repeats. `metadata` is a member's
-    /// log of its metadata group.
+    /// Looks for a missing file; with `is_thorough` also among the older segments and the slot snapshots. It
+    /// may name one that the node is just replacing, so believe only a result that repeats. `metadata` is a
+    /// member's log of its metadata group.
     ///
     /// # Errors
     /// When the disk does not tell.
@@ -45,8 +45,8 @@ impl Store {
         if !directory.is_header_as_written()? {
             return Ok(Some(MissingFile::Vital(directory.header())));
         }
-        if !files::exists(&directory.images())? {
-            return Ok(Some(MissingFile::Vital(directory.images())));
+        if !files::exists(&directory.snapshots())? {
+            return Ok(Some(MissingFile::Vital(directory.snapshots())));
         }
         if !is_thorough || !self.is_complete() {
             return Ok(None);
@@ -59,12 +59,12 @@ impl Store {
                 return Ok(Some(MissingFile::Replaceable(segment.path)));
             }
         }
-        let path = |(_, file)| image_files::path_of(&directory.images(), file);
-        Ok(self.missing_images()?.pop().map(path).map(MissingFile::Replaceable))
+        let path = |(_, file)| slot_snapshot_files::path_of(&directory.snapshots(), file);
+        Ok(self.missing_snapshots()?.pop().map(path).map(MissingFile::Replaceable))
     }
 
-    /// The slots whose images are gone, each with the number of its file.
-    fn missing_images(&self) -> io::Result<Vec<(SlotId, u64)>> {
+    /// The slots whose snapshots are gone, each with the number of its file.
+    fn missing_snapshots(&self) -> io::Result<Vec<(SlotId, u64)>> {
         let rows = self.manifest().rows().rows;
         let mut ends = BTreeMap::new();
         for row in rows.values() {
@@ -73,23 +73,24 @@ impl Store {
         }
         let mut missing = BTreeSet::new();
         for (file, end) in ends {
-            let length = match files::open_read(&image_files::path_of(&self.directory.images(), file)) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
-                opened => opened?.len()?,
-            };
+            let length =
+                match files::open_read(&slot_snapshot_files::path_of(&self.directory.snapshots(), file)) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
+                    opened => opened?.len()?,
+                };
             missing.extend((length < end).then_some(file));
         }
-        let all = rows.into_iter().map(|(ImageOf::Slot(slot), row)| (slot, row.file));
+        let all = rows.into_iter().map(|(SlotSnapshotOf::Slot(slot), row)| (slot, row.file));
         Ok(all.filter(|(_, file)| missing.contains(file)).collect())
     }
 
-    /// Has the next checkpoint make new images of the slots whose files are gone.
+    /// Has the next checkpoint make new snapshots of the slots whose files are gone.
     ///
     /// # Errors
     /// When the disk does not tell which these are.
-    pub fn forget_missing_images(&self) -> io::Result<()> {
-        for (slot, _) in self.missing_images()? {
-            self.slots.with(slot, |slot| slot.mark_not_imaged());
+    pub fn forget_missing_snapshots(&self) -> io::Result<()> {
+        for (slot, _) in self.missing_snapshots()? {
+            self.slots.with(slot, |slot| slot.mark_not_snapshotted());
         }
         Ok(())
     }

@@ -37,24 +37,24 @@ mod repair;
 mod missing_files;
 /// Full copies of a master's data.
 mod full_copy;
-/// Replaces a damaged image by another member's.
-mod replace_image;
+/// Replaces a damaged slot snapshot by another member's.
+mod replace_slot_snapshot;
 /// All data as of one moment.
-mod snapshot;
+mod dataset_snapshot;
 /// Opens the data of a directory.
 mod open;
 /// Writes keys into a new data directory.
 mod new_directory;
 
 pub use checkpoints::CheckpointStats;
+pub use dataset_snapshot::{DatasetSnapshot, DatasetSnapshotError, SnapshotValue, TemporaryFile};
 pub use error::{Damage, StoreError};
-pub use full_copy::{CopyError, ReceivedImage, SendImageError};
+pub use full_copy::{CopyError, ReceivedSlotSnapshot, SendSlotSnapshotError};
 pub use missing_files::MissingFile;
 pub use new_directory::NewDirectory;
 pub use open::Restart;
 pub use receive::ReceiveError;
-pub use replace_image::ReplaceImageError;
-pub use snapshot::{Snapshot, SnapshotError, SnapshotValue, TemporaryFile};
+pub use replace_slot_snapshot::ReplaceSlotSnapshotError;
 pub use state::{NeededByReplicas, Store, StoreConfig};
 pub use truncate::RebuildError;
 

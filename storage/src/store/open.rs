@@ -1,4 +1,5 @@
-//! Opens the data of a directory: loads the slot images, then replays the log from where the images end.
+//! Opens the data of a directory: loads the slot snapshots, then replays the log from where the snapshots
+//! end.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,11 +12,11 @@ use super::disk_use::NewestDecision;
 use super::error::StoreError;
 use super::replay;
 use super::state::{Received, Store, StoreConfig};
-use super::truncate::newest_imaged;
+use super::truncate::newest_snapshotted;
 use crate::checkpoint::load;
 use crate::checkpoint::manifest::Manifest;
 use crate::checkpoint::pass::{Checkpointer, PassSettings};
-use crate::checkpoint::slot_images::LoadIntoSlots;
+use crate::checkpoint::slot_snapshots::LoadIntoSlots;
 use crate::data_dir::{DataDir, quarantine_limit};
 use crate::log::{Log, RecordView, Recovery, VisitError};
 use crate::platform::clock;
@@ -28,9 +29,9 @@ const INCOMPLETE_WAL: &str = "incomplete-wal";
 /// What [`Store::open`] has loaded.
 #[derive(Clone, Debug, Default)]
 pub struct Restart {
-    /// Number of keys loaded from images.
-    pub image_keys: u64,
-    /// Number of log records applied on top of the images.
+    /// Number of keys loaded from slot snapshots.
+    pub snapshot_keys: u64,
+    /// Number of log records applied on top of the slot snapshots.
     pub records: u64,
     /// The result of the log's recovery.
     pub recovery: Recovery,
@@ -39,8 +40,8 @@ pub struct Restart {
 }
 
 impl Store {
-    /// Opens the data of a directory, or creates it: loads the images, then replays the log from where they
-    /// end.
+    /// Opens the data of a directory, or creates it: loads the snapshots, then replays the log from where
+    /// they end.
     ///
     /// # Errors
     /// When anything in it is damaged, missing, of another shard or of a newer version. The message names
@@ -49,20 +50,20 @@ impl Store {
         Self::open_with(root, config, false)
     }
 
-    /// Opens the data of a directory whose images are damaged, missing or cut. The log is complete and shows
-    /// which LSN this node had reached. The slots are empty, and the data count as incomplete until they were
-    /// copied from another member of the shard ([`Store::restart_as_empty_member`] begins that). This state
-    /// is not stored: the next start finds the damage again.
+    /// Opens the data of a directory whose snapshots are damaged, missing or cut. The log is complete and
+    /// shows which LSN this node had reached. The slots are empty, and the data count as incomplete until
+    /// they were copied from another member of the shard ([`Store::restart_as_empty_member`] begins that).
+    /// This state is not stored: the next start finds the damage again.
     ///
     /// # Errors
-    /// As [`Store::open`], except for damaged images.
+    /// As [`Store::open`], except for damaged snapshots.
     pub fn open_damaged(
         root: &Path,
         config: StoreConfig,
         what: &StoreError,
     ) -> Result<(Arc<Self>, Restart), StoreError> {
         let (store, restart) = Self::open_with(root, config, true)?;
-        store.with_scrub(|scrub| scrub.note_damaged_images(what.to_string()));
+        store.with_scrub(|scrub| scrub.note_damaged_snapshots(what.to_string()));
         Ok((store, restart))
     }
 
@@ -70,7 +71,7 @@ impl Store {
     /// damaged until a full copy arrives from another member of the shard, as with [`Self::open_damaged`].
     ///
     /// # Errors
-    /// As [`Store::open`], except for damaged images.
+    /// As [`Store::open`], except for damaged slot snapshots.
     pub fn open_outdated(root: &Path, config: StoreConfig) -> Result<(Arc<Self>, Restart), StoreError> {
         Self::open_with(root, config, true)
     }
@@ -123,7 +124,7 @@ impl Store {
         let identity = directory.identity();
         slots.set_format_level(identity.format_level);
         let covered = manifest.covered_lsn();
-        // A node begins its log before it joins a cluster, and before images cover anything.
+        // A node begins its log before it joins a cluster, and before slot snapshots cover anything.
         let has_had_a_log = identity.has_log || identity.in_group || covered > Lsn::ZERO;
         if has_had_a_log && !identity.incomplete && !Log::has_segments(&directory.wal())? {
             return Err(StoreError::LogLost { path: directory.wal() });
@@ -133,7 +134,7 @@ impl Store {
         let wal = directory.wal();
         let shard = identity.shard;
         let (opened, records) = if damaged {
-            // The log may be all that is left of a slot whose image is damaged, so no part of the log is
+            // The log may be all that is left of a slot whose snapshot is damaged, so no part of the log is
             // discarded.
             let mut ignore = |_: &RecordView<'_>| -> Result<(), VisitError> { Ok(()) };
             (Log::open(&wal, shard, &log_config, covered, covered, &mut ignore), 0)
@@ -153,13 +154,14 @@ impl Store {
             // acknowledged them.
             directory.mark_log_incomplete()?;
         }
-        let imaged = newest_imaged(&manifest);
-        if recovery.end < imaged {
-            // New records would get LSNs that the images cover already, and the next start would skip them.
-            return Err(StoreError::LogEndsEarly { path: directory.wal(), end: recovery.end, imaged });
+        let snapshotted = newest_snapshotted(&manifest);
+        if recovery.end < snapshotted {
+            // New records would get LSNs that the slot snapshots cover already, and the next start would skip
+            // them.
+            return Err(StoreError::LogEndsEarly { path: directory.wal(), end: recovery.end, snapshotted });
         }
         let restart = Restart {
-            image_keys: loaded.keys,
+            snapshot_keys: loaded.keys,
             records,
             recovery,
             took_ms: clock::monotonic_ms() - started_ms,

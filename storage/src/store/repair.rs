@@ -9,9 +9,9 @@ use crate::repair::scrub::{Scrub, ScrubStats};
 use crate::repair::sources::ByteSource;
 
 impl Store {
-    /// Verifies about `max_bytes` more of the log's segments and the images, and repairs damage: segments
-    /// with bytes that `from` provides, images from memory. Returns the number of verified bytes, and whether
-    /// this step ended a pass through everything.
+    /// Verifies about `max_bytes` more of the log's segments and the slot snapshots, and repairs damage:
+    /// segments with bytes that `from` provides, snapshots from memory. Returns the number of verified bytes,
+    /// and whether this step ended a pass through everything.
     pub fn scrub(&self, max_bytes: u64, from: &mut dyn ByteSource) -> (u64, bool) {
         let mut scrub = self.scrub.lock();
         if !self.is_complete() {
@@ -19,13 +19,13 @@ impl Store {
             return (0, true);
         }
         let step = scrub.step(&self.log, self.manifest(), max_bytes, from);
-        if !step.slots_to_reimage.is_empty() {
-            // New images are made of all slots in a damaged file. The file is removed when no image in it is
-            // needed any more.
-            for &slot in &step.slots_to_reimage {
-                self.slots.with(slot, |slot| slot.mark_not_imaged());
+        if !step.slots_to_resnapshot.is_empty() {
+            // New snapshots are made of all slots in a damaged file. The file is removed when no snapshot in
+            // it is needed any more.
+            for &slot in &step.slots_to_resnapshot {
+                self.slots.with(slot, |slot| slot.mark_not_snapshotted());
             }
-            scrub.note_reimaged(self.checkpoint().map(|_| ()).map_err(|error| error.to_string()));
+            scrub.note_resnapshotted(self.checkpoint().map(|_| ()).map_err(|error| error.to_string()));
         }
         *self.scrub_stats.lock() = scrub.stats().clone();
         if step.pass_done {
@@ -52,8 +52,8 @@ impl Store {
         self.with_scrub(|scrub| scrub.note_repaired_at_start(damage));
     }
 
-    /// Records in INFO's stats that the start found damaged images and replaced them.
-    pub fn note_images_replaced(&self, damage: String) {
+    /// Records in INFO's stats that the start found damaged slot snapshots and replaced them.
+    pub fn note_snapshots_replaced(&self, damage: String) {
         self.with_scrub(|scrub| scrub.note_overcome(damage));
     }
 

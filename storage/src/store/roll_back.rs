@@ -1,11 +1,11 @@
 //! Rolls back the uncommitted changes of a transaction or script. Old values are not kept for this purpose,
 //! because keeping them would slow down every command. Instead, the changed slots are reloaded from their
-//! slot images and the log. A rollback reads these images and records twice.
+//! slot snapshots and the log. A rollback reads these snapshots and records twice.
 //!
 //! A checkpoint may run meanwhile. The checkpoint cannot release a record that a locked slot still needs,
-//! because it has to lock the slot to mark it as imaged. But it can replace the slot's image, and release log
-//! that contains no record of the slot. The slot's sequence numbers are checked to make sure that no record
-//! is missing.
+//! because it has to lock the slot to mark it as snapshotted. But it can replace the slot's snapshot, and
+//! release log that contains no record of the slot. The slot's sequence numbers are checked to make sure that
+//! no record is missing.
 
 use std::collections::BTreeMap;
 
@@ -13,11 +13,11 @@ use holdfast_ids::{Lsn, SlotId, SlotSequence};
 
 use super::state::Store;
 use super::truncate::RebuildError;
-use crate::checkpoint::image_format::{Entry, ImageStamp};
-use crate::checkpoint::load::{ImageVisitor, load_one};
-use crate::checkpoint::slot_images::load_entry;
+use crate::checkpoint::load::{SlotSnapshotVisitor, load_one};
+use crate::checkpoint::slot_snapshot_format::{Entry, SlotSnapshotStamp};
+use crate::checkpoint::slot_snapshots::load_entry;
 use crate::log::{ReadError, RecordKind, RecordView};
-use crate::node_state::ImageOf;
+use crate::node_state::SlotSnapshotOf;
 use crate::platform::locks::Mutex;
 use crate::slots::{LockedSlots, ReplayError, Slot};
 
@@ -26,14 +26,14 @@ impl Store {
     /// told of a change, and copies of these slots begin anew.
     ///
     /// # Errors
-    /// When an image or the log cannot be read. `data` keeps its changes then.
+    /// When a snapshot or the log cannot be read. `data` keeps its changes then.
     ///
     /// # Panics
     /// When data that were just read and checked cannot be loaded. The slots are then unusable.
     pub fn roll_back(&self, data: &mut LockedSlots<'_>) -> Result<(), RebuildError> {
         data.take_back(|changed| {
             // Checked first and then loaded in place: a second copy of the slots might not fit into memory.
-            let oldest = changed.values().filter_map(|slot| slot.unimaged_from()).min();
+            let oldest = changed.values().filter_map(|slot| slot.unsnapshotted_from()).min();
             let from = oldest.unwrap_or(Lsn(u64::MAX));
             self.check_history(changed, from)?;
             if let Err(error) = self.load_again(changed, from) {
@@ -43,12 +43,12 @@ impl Store {
         })
     }
 
-    /// Checks that images and log have every record of these slots.
+    /// Checks that snapshots and log have every record of these slots.
     fn check_history(&self, slots: &BTreeMap<SlotId, &mut Slot>, from: Lsn) -> Result<(), RebuildError> {
         let mut reached = BTreeMap::new();
         for &id in slots.keys() {
             let stamp = FindsSequence::default();
-            self.load_image(id, &stamp)?;
+            self.load_snapshot(id, &stamp)?;
             reached.insert(id, stamp.0.into_inner());
         }
         self.for_each_record(&|id| slots.contains_key(&id), from, |record| {
@@ -74,7 +74,7 @@ impl Store {
         // All are emptied first, or a value that has moved between them would be in memory twice.
         slots.values_mut().for_each(|slot| slot.begin_load(SlotSequence::ZERO, Lsn::ZERO));
         for (&id, slot) in slots.iter_mut() {
-            self.load_image(id, &LoadsSlot(Mutex::new(slot)))?;
+            self.load_snapshot(id, &LoadsSlot(Mutex::new(slot)))?;
         }
         let ids: Vec<SlotId> = slots.keys().copied().collect();
         self.for_each_record(&|id| ids.binary_search(&id).is_ok(), from, |record| {
@@ -85,19 +85,23 @@ impl Store {
         })
     }
 
-    /// Reads the slot's newest image, if it has one.
-    pub(super) fn load_image(&self, id: SlotId, visitor: &impl ImageVisitor) -> Result<(), RebuildError> {
+    /// Reads the slot's newest snapshot, if it has one.
+    pub(super) fn load_snapshot(
+        &self,
+        id: SlotId,
+        visitor: &impl SlotSnapshotVisitor,
+    ) -> Result<(), RebuildError> {
         loop {
-            let row = self.manifest().row(ImageOf::Slot(id));
-            match load_one(self.manifest(), ImageOf::Slot(id), visitor) {
-                // A checkpoint has replaced the image and removed its file, so try again.
-                Err(_) if self.manifest().row(ImageOf::Slot(id)) != row => {}
+            let row = self.manifest().row(SlotSnapshotOf::Slot(id));
+            match load_one(self.manifest(), SlotSnapshotOf::Slot(id), visitor) {
+                // A checkpoint has replaced the slot snapshot and removed its file, so try again.
+                Err(_) if self.manifest().row(SlotSnapshotOf::Slot(id)) != row => {}
                 result => return Ok(result.map(drop)?),
             }
         }
     }
 
-    /// Visits the wanted slots' mutation records from `from` on that the images may lack, including those
+    /// Visits the wanted slots' mutation records from `from` on that the snapshots may lack, including those
     /// still in the log's buffer.
     fn for_each_record(
         &self,
@@ -121,31 +125,31 @@ impl Store {
     }
 }
 
-/// A visitor that only verifies an image's checksums, and keeps its sequence.
+/// A visitor that only verifies a slot snapshot's checksums, and keeps its sequence.
 #[derive(Default)]
 struct FindsSequence(Mutex<SlotSequence>);
 
-impl ImageVisitor for FindsSequence {
-    fn on_image(&self, stamp: &ImageStamp, _keys: u64) {
+impl SlotSnapshotVisitor for FindsSequence {
+    fn on_snapshot(&self, stamp: &SlotSnapshotStamp, _keys: u64) {
         *self.0.lock() = stamp.sequence;
     }
 
-    fn on_entry(&self, _stamp: &ImageStamp, _entry: Entry<'_>) -> Result<(), String> {
+    fn on_entry(&self, _stamp: &SlotSnapshotStamp, _entry: Entry<'_>) -> Result<(), String> {
         Ok(())
     }
 }
 
-/// Loads an image into a slot that the caller has locked.
+/// Loads a snapshot into a slot that the caller has locked.
 struct LoadsSlot<'s>(Mutex<&'s mut Slot>);
 
-impl ImageVisitor for LoadsSlot<'_> {
-    fn on_image(&self, stamp: &ImageStamp, keys: u64) {
+impl SlotSnapshotVisitor for LoadsSlot<'_> {
+    fn on_snapshot(&self, stamp: &SlotSnapshotStamp, keys: u64) {
         let mut slot = self.0.lock();
         slot.begin_load(stamp.sequence, stamp.lsn);
         slot.reserve_for_keys(keys as usize);
     }
 
-    fn on_entry(&self, _stamp: &ImageStamp, entry: Entry<'_>) -> Result<(), String> {
+    fn on_entry(&self, _stamp: &SlotSnapshotStamp, entry: Entry<'_>) -> Result<(), String> {
         load_entry(&mut self.0.lock(), entry).map_err(|error| error.to_string())
     }
 }
@@ -199,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_come_back_from_images_the_log_and_records_that_are_not_written_yet() {
+    fn slots_come_back_from_snapshots_the_log_and_records_that_are_not_written_yet() {
         let temp = tempfile::tempdir().unwrap();
         let store = open(temp.path());
         commit(&store, KEYS[0], 0);
@@ -215,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn checkpoints_may_replace_images_and_release_log_meanwhile() {
+    fn checkpoints_may_replace_snapshots_and_release_log_meanwhile() {
         let temp = tempfile::tempdir().unwrap();
         let (store, is_done) = (open(temp.path()), AtomicBool::new(false));
         std::thread::scope(|scope| {
@@ -236,13 +240,13 @@ mod tests {
     }
 
     #[test]
-    fn with_a_damaged_image_the_slots_stay_as_they_are() {
+    fn with_a_damaged_snapshot_the_slots_stay_as_they_are() {
         let temp = tempfile::tempdir().unwrap();
         let store = open(temp.path());
         commit(&store, KEYS[0], 0);
         store.checkpoint().unwrap();
-        let row = store.manifest().row(ImageOf::Slot(SlotId::from_key(KEYS[0]))).unwrap();
-        let path = crate::checkpoint::image_files::path_of(store.manifest().directory(), row.file);
+        let row = store.manifest().row(SlotSnapshotOf::Slot(SlotId::from_key(KEYS[0]))).unwrap();
+        let path = crate::checkpoint::slot_snapshot_files::path_of(store.manifest().directory(), row.file);
         let mut bytes = std::fs::read(&path).unwrap();
         bytes[(row.offset + row.length - 1) as usize] ^= 1;
         std::fs::write(path, bytes).unwrap();

@@ -23,7 +23,7 @@ use crate::slots::{LockedSlots, Scratch, Slots};
 pub struct StoreConfig {
     /// Settings of the log.
     pub log: LogConfig,
-    /// Number of threads that load images, and then the log, at a start.
+    /// Number of threads that load slot snapshots, and then the log, at a start.
     pub load_threads: usize,
     /// `checkpoint-log-size`: bytes of log after which a checkpoint is due; 0: no automatic checkpoints.
     pub checkpoint_log_size: u64,
@@ -96,8 +96,8 @@ pub struct Store {
     pub(super) needed_by_archive: Mutex<NeededByArchive>,
     /// The first LSN that a standby lacks, and `standby-backlog` in bytes.
     pub(super) needed_by_standby: Mutex<(Option<Lsn>, u64)>,
-    /// Held during a checkpoint, and while the data are replaced: a checkpoint must not make images of data
-    /// that are being removed.
+    /// Held during a checkpoint, and while the data are replaced: a checkpoint must not make slot snapshots
+    /// of data that are being removed.
     pub(super) maintaining: LongMutex<()>,
     pub(super) last_checkpoint_at_ms: AtomicU64,
     pub(super) failed_checkpoints: AtomicU64,
@@ -147,7 +147,7 @@ impl Store {
         &self.directory
     }
 
-    /// The index of the images.
+    /// The index of the slot snapshots.
     pub fn manifest(&self) -> &Arc<Manifest> {
         self.checkpointer.manifest()
     }
@@ -187,12 +187,13 @@ impl Store {
         self.slots.lock_moving(id, now_ms, &self.log, scratch)
     }
 
-    /// Whether log and images have the shard's complete data.
+    /// Whether log and slot snapshots have the shard's complete data.
     pub fn is_complete(&self) -> bool {
         self.state.get() == DataState::Complete
     }
 
-    /// Whether the images were damaged at the start and have not been replaced yet ([`Store::open_damaged`]).
+    /// Whether the slot snapshots were damaged at the start and have not been replaced yet
+    /// ([`Store::open_damaged`]).
     pub fn is_damaged(&self) -> bool {
         self.state.get() == DataState::Damaged
     }
@@ -298,11 +299,11 @@ impl Store {
         }
     }
 
-    /// Bytes of log between two checkpoints: as configured, or half the size of all images when that is more.
-    /// Random writes change nearly every slot, so a checkpoint writes nearly all images again. This limit
-    /// keeps that to two bytes for each byte logged. A restart reads the images, half as much log, and what
-    /// was logged during a checkpoint.
+    /// Bytes of log between two checkpoints: as configured, or half the size of all snapshots when that is
+    /// more. Random writes change nearly every slot, so a checkpoint writes nearly all snapshots again. This
+    /// limit keeps that to two bytes for each byte logged. A restart reads the snapshots, half as much log,
+    /// and what was logged during a checkpoint.
     pub(super) fn log_bytes_per_checkpoint(&self) -> u64 {
-        self.checkpoint_log_size.load(Ordering::Relaxed).max(self.manifest().image_bytes() / 2)
+        self.checkpoint_log_size.load(Ordering::Relaxed).max(self.manifest().snapshot_bytes() / 2)
     }
 }

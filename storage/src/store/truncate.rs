@@ -9,7 +9,7 @@ use super::replay;
 use super::state::Store;
 use crate::checkpoint::load::{self, LoadError};
 use crate::checkpoint::manifest::{Manifest, ManifestError};
-use crate::checkpoint::slot_images::LoadIntoSlots;
+use crate::checkpoint::slot_snapshots::LoadIntoSlots;
 use crate::data_dir::DataDirError;
 use crate::log::{AppendError, ReadError};
 use crate::platform::sabotage::{self, Switch};
@@ -19,20 +19,20 @@ use crate::slots::ReplayError;
 /// Why the log was not truncated, or the slots were not loaded again.
 #[derive(Debug, thiserror::Error)]
 pub enum RebuildError {
-    /// Images cover a part of the tail, or the log begins after that LSN.
+    /// Slot snapshots cover a part of the tail, or the log begins after that LSN.
     #[error(
-        "the log cannot be truncated at LSN {lsn}: slot images hold changes up to LSN {imaged}, or the log begins later"
+        "the log cannot be truncated at LSN {lsn}: slot snapshots hold changes up to LSN {snapshotted}, or the log begins later"
     )]
-    Imaged {
+    Snapshotted {
         /// Where the log was to be truncated.
         lsn: Lsn,
-        /// The newest LSN that the images cover.
-        imaged: Lsn,
+        /// The newest LSN that the slot snapshots cover.
+        snapshotted: Lsn,
     },
-    /// The images cannot be loaded.
+    /// The slot snapshots cannot be loaded.
     #[error(transparent)]
     Load(#[from] LoadError),
-    /// Images are lost.
+    /// Slot snapshots are lost.
     #[error(transparent)]
     Manifest(#[from] ManifestError),
     /// The log cannot be read.
@@ -52,29 +52,29 @@ pub enum RebuildError {
     Thread(#[source] std::io::Error),
 }
 
-/// The newest LSN that any image covers.
-pub(super) fn newest_imaged(manifest: &Manifest) -> Lsn {
+/// The newest LSN that any slot snapshot covers.
+pub(super) fn newest_snapshotted(manifest: &Manifest) -> Lsn {
     let newest = manifest.rows().rows.values().map(|row| row.lsn).max().unwrap_or_default();
     newest.max(manifest.covered_lsn())
 }
 
 impl Store {
-    /// Whether the log can be truncated at `lsn`: no image covers a record after it.
+    /// Whether the log can be truncated at `lsn`: no slot snapshot covers a record after it.
     pub fn can_truncate_at(&self, lsn: Lsn) -> bool {
-        lsn >= self.log.first_lsn() && newest_imaged(self.manifest()) <= lsn
+        lsn >= self.log.first_lsn() && newest_snapshotted(self.manifest()) <= lsn
     }
 
     /// Truncates the log at `lsn`, quarantines the tail in a directory of its own, and loads the slots again
     /// that the tail has changed. Returns that directory's path.
     ///
     /// # Errors
-    /// When images cover a part of the tail, or the disk has no space to keep it; nothing was changed then.
-    /// When images or log fail; the node must not serve then.
+    /// When snapshots cover a part of the tail, or the disk has no space to keep it; nothing was changed
+    /// then. When snapshots or log fail; the node must not serve then.
     pub fn truncate_at(&self, lsn: Lsn) -> Result<PathBuf, RebuildError> {
         let _maintaining = self.maintaining.lock();
-        // A checkpoint that ended just now may have made images of the tail.
-        if !self.can_truncate_at(lsn) && !sabotage::is_on(Switch::TruncatedBelowImages) {
-            return Err(RebuildError::Imaged { lsn, imaged: newest_imaged(self.manifest()) });
+        // A checkpoint that ended just now may have made slot snapshots of the tail.
+        if !self.can_truncate_at(lsn) && !sabotage::is_on(Switch::TruncatedBelowSlotSnapshots) {
+            return Err(RebuildError::Snapshotted { lsn, snapshotted: newest_snapshotted(self.manifest()) });
         }
         let _applying = self.applying.lock();
         let mut received = self.receiving.lock();
@@ -92,8 +92,10 @@ impl Store {
                 return self.load_all_again().map(|()| kept);
             }
             let cleared = self.slots.clear_beyond(lsn);
-            // If a slot does not know where its records begin, the replay reads all log that no image covers.
-            let from = cleared.iter().map(|(_, unimaged_from)| unimaged_from.unwrap_or_default()).min();
+            // If a slot does not know where its records begin, the replay reads all log that no snapshot
+            // covers.
+            let from =
+                cleared.iter().map(|(_, unsnapshotted_from)| unsnapshotted_from.unwrap_or_default()).min();
             let is_cleared = |id| cleared.binary_search_by_key(&id, |(id, _)| *id).is_ok();
             self.load_slots(&is_cleared, from.unwrap_or(lsn)).map(|()| kept)
         })
@@ -106,11 +108,11 @@ impl Store {
     /// When the log cannot be written.
     ///
     /// # Panics
-    /// When images or log cannot be read, or contradict each other. Then the slots are of no use, and another
-    /// node has to lead.
+    /// When snapshots or log cannot be read, or contradict each other. Then the slots are of no use, and
+    /// another node has to lead.
     pub fn apply_all(&self) -> Result<(), AppendError> {
         let Err(error) = self.apply_waiting() else { return Ok(()) };
-        tracing::warn!(%error, "reloading all slots from the images and the log: the data in memory do not match the log");
+        tracing::warn!(%error, "reloading all slots from the slot snapshots and the log: the data in memory do not match the log");
         let _maintaining = self.maintaining.lock();
         let _applying = self.applying.lock();
         let mut received = self.receiving.lock();
@@ -126,7 +128,8 @@ impl Store {
     /// exist. Returns `false` and does nothing if the data are not outdated.
     ///
     /// # Errors
-    /// When images or log cannot be read, or the header cannot be written. The node must not lead then.
+    /// When slot snapshots or log cannot be read, or the header cannot be written. The node must not lead
+    /// then.
     pub fn use_outdated(&self) -> Result<bool, RebuildError> {
         let is_outdated = || self.is_damaged() && self.directory.identity().outdated;
         // Check before locking, too, because a checkpoint may hold the lock for a long time.
@@ -143,10 +146,10 @@ impl Store {
         Ok(true)
     }
 
-    /// Empties the slots and loads them again from images and log.
+    /// Empties the slots and loads them again from snapshots and log.
     ///
     /// # Errors
-    /// When images or log cannot be read. The node must not serve then.
+    /// When snapshots or log cannot be read. The node must not serve then.
     pub fn rebuild(&self) -> Result<(), RebuildError> {
         self.slots.reload(|| self.load_all_again())
     }
@@ -156,7 +159,8 @@ impl Store {
         self.load_slots(&|_| true, Lsn::ZERO)
     }
 
-    /// Loads empty slots from their images and the log. Their images have all their records before `from`.
+    /// Loads empty slots from their snapshots and the log. Their snapshots have all their records before
+    /// `from`.
     fn load_slots(&self, is_wanted: &dyn Fn(SlotId) -> bool, from: Lsn) -> Result<(), RebuildError> {
         load::load_some(self.manifest(), is_wanted, self.config.load_threads, &LoadIntoSlots(&self.slots))?;
         replay::on_threads(&self.slots, self.config.load_threads, |replay| {

@@ -15,7 +15,7 @@ pub const CURSOR_BITS: u32 = 27;
 static SEED: OnceLock<[u64; 2]> = OnceLock::new();
 
 static HASHER: LazyLock<SeedableRandomState> = LazyLock::new(|| {
-    // Images and scans follow the order of the hashes, which must be the same in every simulated run.
+    // Slot snapshots and scans follow the order of the hashes, which must be the same in every simulated run.
     let own = || if cfg!(feature = "simulation") { [1, 1] } else { [random::seed(), random::seed()] };
     let [first, second] = *SEED.get_or_init(own);
     static SHARED: OnceLock<SharedSeed> = OnceLock::new();

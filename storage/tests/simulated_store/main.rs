@@ -92,7 +92,7 @@ const SABOTAGE: [(Switch, Simulation, u64); 7] = [
     (Switch::BootIdIgnored, ONE_NODE, 20),
     (Switch::FsyncSkipped, ONE_NODE, 20),
     (Switch::StaleIndexTrusted, ONE_NODE, 300),
-    (Switch::TruncatedBelowImages, TWO_NODES, 60),
+    (Switch::TruncatedBelowSlotSnapshots, TWO_NODES, 60),
 ];
 
 #[test]

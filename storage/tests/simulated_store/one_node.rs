@@ -190,8 +190,8 @@ impl Node {
     }
 
     fn checkpoint(&mut self, store: &Store) {
-        // Sometimes the images are written, but the header that says so is not. The images then contain
-        // records that are still in the log.
+        // Sometimes the slot snapshots are written, but the header that says so is not. The snapshots then
+        // contain records that are still in the log.
         let is_half = self.rng.u32(..3) == 0;
         let header = Path::new(ROOT).join("node.new");
         if is_half {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_ids::{Lsn, SlotId};
-use holdfast_storage::checkpoint::image_format::{Compression, ImageBuilder};
+use holdfast_storage::checkpoint::slot_snapshot_format::{Compression, SlotSnapshotBuilder};
 use holdfast_storage::data_dir::DataDir;
 use holdfast_storage::log::{FsyncPolicy, LogConfig};
 use holdfast_storage::mutation::{Expiry, Mutation};
@@ -61,7 +61,7 @@ fn after_a_failed_sync_the_next_start_writes_the_log_again() {
 }
 
 #[test]
-fn changes_that_a_failed_log_refused_are_in_no_image_and_no_reply() {
+fn changes_that_a_failed_log_refused_are_in_no_snapshot_and_no_reply() {
     let (_, _installed) = world();
     let disk = disk::machine_disk("machine");
     let store = open(FsyncPolicy::No);
@@ -71,7 +71,9 @@ fn changes_that_a_failed_log_refused_are_in_no_image_and_no_reply() {
     disk.clear_faults(Path::new(ROOT));
     store.checkpoint().unwrap_err();
     let slot = SlotId::from_key(b"key");
-    store.send_image(slot, &mut ImageBuilder::new(Compression::Lz4), &mut |_| unreachable!()).unwrap_err();
+    store
+        .send_snapshot(slot, &mut SlotSnapshotBuilder::new(Compression::Lz4), &mut |_| unreachable!())
+        .unwrap_err();
     let newest = store.slots().with(slot, |slot| slot.newest_lsn());
     assert!(newest > store.log().end().lsn, "a reply that shows it waits for ever");
     drop(store);

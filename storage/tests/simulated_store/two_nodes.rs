@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use holdfast_ids::{Lsn, SlotId, SlotSequence};
-use holdfast_storage::checkpoint::image_format::{ChunkHeader, Compression, ImageBuilder};
+use holdfast_storage::checkpoint::slot_snapshot_format::{ChunkHeader, Compression, SlotSnapshotBuilder};
 use holdfast_storage::log::{FsyncPolicy, Log, LogConfig, LogHealth, ReadError, whole_records};
 use holdfast_storage::platform::simulation::disk::{self, Disk, Faults};
 use holdfast_storage::platform::simulation::{InstalledWorld, World, install};
@@ -29,7 +29,7 @@ pub struct Counts {
     pub open_groups: u32,
     /// The replica truncated its log.
     pub truncations: u32,
-    /// A truncation was refused because images contained records of the tail.
+    /// A truncation was refused because slot snapshots contained records of the tail.
     pub truncations_refused: u32,
     /// The replica copied all data.
     pub copies: u32,
@@ -388,7 +388,7 @@ impl Pair {
                     self.counts.truncations += u32::from(at < end);
                     return Ok(());
                 }
-                Err(RebuildError::Imaged { .. }) => self.counts.truncations_refused += 1,
+                Err(RebuildError::Snapshotted { .. }) => self.counts.truncations_refused += 1,
                 Err(error) => {
                     self.excuse("a truncation", Err(error.into()))?;
                     // The log may be truncated in part. The next start has to deal with that.
@@ -469,8 +469,8 @@ impl Pair {
         let changes: Vec<Rc<Change>> = changes.cloned().collect();
         let member = &mut self.members[1 - self.master];
         (member.changes, member.alternative_changes) = (changes, None);
-        let mut receiver = replica.image_receiver();
-        let mut builder = ImageBuilder::new(Compression::Lz4);
+        let mut receiver = replica.snapshot_receiver();
+        let mut builder = SlotSnapshotBuilder::new(Compression::Lz4);
         let mut newest = start;
         for slot in SlotId::all() {
             if master.slots().with(slot, |slot| slot.sequence() == SlotSequence::ZERO) {
@@ -479,20 +479,20 @@ impl Pair {
             if self.rng.u32(..10) == 0 {
                 self.write(self.master);
             }
-            let mut image = Vec::new();
+            let mut snapshot = Vec::new();
             let keep = &mut |mut piece: Vec<u8>| {
-                image.append(&mut piece);
+                snapshot.append(&mut piece);
                 true
             };
-            master.send_image(slot, &mut builder, keep)?;
-            let mut rest = image.as_slice();
+            master.send_snapshot(slot, &mut builder, keep)?;
+            let mut rest = snapshot.as_slice();
             while !rest.is_empty() {
                 let length = ChunkHeader::decode(rest)?.chunk_length() as usize;
-                newest = newest.max(replica.receive_image(&mut receiver, &rest[..length])?.lsn);
+                newest = newest.max(replica.receive_snapshot(&mut receiver, &rest[..length])?.lsn);
                 rest = &rest[length..];
             }
         }
-        replica.finish_images(&mut receiver)?;
+        replica.finish_snapshots(&mut receiver)?;
         self.within_group_at = None;
         self.members[1 - self.master].has_joined = true;
         master.log().write_up_to(newest)?;

@@ -1,7 +1,7 @@
 //! The objects of an archive: names, indexes, restore points and log chunks.
 
 use holdfast_archive::contents::{
-    self, Complete, ImageObject, ImagePart, Index, LogChunk, RestorePoint, Row, encode_log,
+    self, Complete, Index, LogChunk, RestorePoint, Row, SlotSnapshotObject, SlotSnapshotPart, encode_log,
 };
 use holdfast_archive::names::{IndexName, LogName, Object, TimelineId};
 use holdfast_archive::objects::Listed;
@@ -48,10 +48,14 @@ pub fn seeds() -> Vec<Vec<u8>> {
         Object::Log(LogName { epoch: Epoch(2), first: Lsn(50), end: Lsn(70), ..LOG }),
         Object::Index(IndexName { end: Lsn(40), from: Lsn(0), epoch: Epoch(1), at_ms: 9 }),
     ];
-    let row =
-        Row { slot: 1, sequence: 2, raw_bytes: 3, parts: vec![ImagePart { object: 0, offset: 4, bytes: 5 }] };
+    let row = Row {
+        slot: 1,
+        sequence: 2,
+        raw_bytes: 3,
+        parts: vec![SlotSnapshotPart { object: 0, offset: 4, bytes: 5 }],
+    };
     let index = Index {
-        objects: vec![ImageObject { numbers: (1, 2, 3), bytes: 9, crc: 0 }],
+        objects: vec![SlotSnapshotObject { numbers: (1, 2, 3), bytes: 9, crc: 0 }],
         rows: vec![row],
         ..Index::default()
     };

@@ -5,8 +5,10 @@ use std::path::Path;
 
 use holdfast_ids::{BootId, Epoch, Lsn, ShardId, SlotId, SlotSequence};
 use holdfast_raft::log_store::LogStore;
-use holdfast_storage::checkpoint::image_files::ImageFile;
-use holdfast_storage::checkpoint::image_format::{CHUNK_HEADER_SIZE, ChunkHeader, ImageDecoder};
+use holdfast_storage::checkpoint::slot_snapshot_files::SlotSnapshotFile;
+use holdfast_storage::checkpoint::slot_snapshot_format::{
+    CHUNK_HEADER_SIZE, ChunkHeader, SlotSnapshotDecoder,
+};
 use holdfast_storage::data_dir::DataDir;
 use holdfast_storage::log::format::{
     FOOTER_SIZE, RECORD_HEADER_SIZE, RecordHeader, RecordKind, SEGMENT_HEADER_SIZE, Seal, SegmentHeader,
@@ -14,7 +16,7 @@ use holdfast_storage::log::format::{
 };
 use holdfast_storage::log::{RecordView, reader};
 use holdfast_storage::mutation::decode_body;
-use holdfast_storage::node_state::ImageRows;
+use holdfast_storage::node_state::SlotSnapshotRows;
 use holdfast_storage::slots::Slots;
 use holdfast_storage::types::value_format;
 
@@ -71,7 +73,7 @@ pub fn mutations(mut input: &[u8]) {
         sequence += 1;
         lsn = lsn.advance(record.len() as u64);
     }
-    // The data that result from the changes must be writable as an image.
+    // The data that result from the changes must be writable as a slot snapshot.
     slots.with(SlotId::new(7).expect("slot 7 exists"), |slot| {
         let mut bytes = Vec::new();
         slot.databases().for_each(|(_, keys)| {
@@ -164,9 +166,9 @@ fn write_chunk_crcs(chunk: &mut [u8]) {
     write_crc(chunk, 92..96, 0..92);
 }
 
-/// Chunks of slot images, as a full copy sends them. Their values have the value format.
-pub fn image(mut input: &[u8]) {
-    let (mut plain, mut with_crcs) = (ImageDecoder::new(), ImageDecoder::new());
+/// Chunks of slot snapshots, as a full copy sends them. Their values have the value format.
+pub fn snapshot(mut input: &[u8]) {
+    let (mut plain, mut with_crcs) = (SlotSnapshotDecoder::new(), SlotSnapshotDecoder::new());
     while !input.is_empty() {
         let mut chunk = next_part(&mut input).to_vec();
         let taken = plain.push_chunk(&chunk, |_, entry| drop(value_format::decode(entry.value)));
@@ -183,8 +185,8 @@ pub fn image(mut input: &[u8]) {
     }
 }
 
-/// An image file, read as by a node that starts without its image index.
-pub fn image_file(input: &[u8]) {
+/// A slot snapshot file, read as by a node that starts without its snapshot index.
+pub fn snapshot_file(input: &[u8]) {
     const HEADER: usize = 64;
     let mut bytes = b"HFIMAGES\x01\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0".to_vec();
     bytes.resize(HEADER, 0);
@@ -203,20 +205,20 @@ pub fn image_file(input: &[u8]) {
     }
     with_directory(|directory| {
         std::fs::write(directory.join("000000000001.img"), &bytes).expect("a file can be written");
-        let file = ImageFile::open(directory, 1).expect("the header is valid");
+        let file = SlotSnapshotFile::open(directory, 1).expect("the header is valid");
         let mut rows = Vec::new();
         let scanned = file.scan(|_, row| rows.push(row));
         for row in rows {
-            assert!(row.offset + row.length <= bytes.len() as u64, "an image ends within its file");
-            ChunkHeader::decode(&bytes[row.offset as usize..]).expect("an image begins with a chunk");
+            assert!(row.offset + row.length <= bytes.len() as u64, "a slot snapshot ends within its file");
+            ChunkHeader::decode(&bytes[row.offset as usize..]).expect("a slot snapshot begins with a chunk");
         }
         drop(scanned);
     });
 }
 
-/// Records of the index of images.
-pub fn image_index(mut input: &[u8]) {
-    let mut rows = ImageRows::default();
+/// Records of the index of slot snapshots.
+pub fn snapshot_index(mut input: &[u8]) {
+    let mut rows = SlotSnapshotRows::default();
     while !input.is_empty() {
         let (key, record) = (next_part(&mut input), next_part(&mut input));
         if rows.take_group(key, record).is_none() {
@@ -225,7 +227,7 @@ pub fn image_index(mut input: &[u8]) {
         }
     }
     for row in rows.rows.values() {
-        assert!(row.offset.checked_add(row.length).is_some(), "an image ends somewhere");
+        assert!(row.offset.checked_add(row.length).is_some(), "a slot snapshot ends somewhere");
     }
 }
 

@@ -10,7 +10,9 @@ use holdfast_ids::{
 use holdfast_net::wire::body;
 use holdfast_net::wire::log_stream::Message;
 use holdfast_raft::messages::LoggedChange;
-use holdfast_storage::checkpoint::image_format::{Compression, ImageBuilder, ImageKind, ImageStamp};
+use holdfast_storage::checkpoint::slot_snapshot_format::{
+    Compression, SlotSnapshotBuilder, SlotSnapshotKind, SlotSnapshotStamp,
+};
 use holdfast_storage::log::format::{RecordHeader, RecordKind, encode_record, finish_crcs};
 use holdfast_storage::mutation::{BodyBuilder, Expiry, ListEnd, Mutation};
 
@@ -81,10 +83,10 @@ fn bodies() -> Vec<Vec<u8>> {
     mutations.iter().map(body).collect()
 }
 
-fn image() -> Vec<u8> {
-    let mut builder = ImageBuilder::new(Compression::None);
-    builder.begin(ImageStamp {
-        kind: ImageKind::Slot,
+fn snapshot() -> Vec<u8> {
+    let mut builder = SlotSnapshotBuilder::new(Compression::None);
+    builder.begin(SlotSnapshotStamp {
+        kind: SlotSnapshotKind::Slot,
         shard: ShardId([1; 20]),
         slot: SlotId::new(7).expect("slot 7 exists"),
         epoch: Epoch(1),
@@ -158,11 +160,11 @@ pub fn inputs(target: &str) -> Vec<Vec<u8>> {
             }
             vec![records]
         }
-        "image" => vec![parts(&[&image()])],
-        "image-file" => vec![image(), [image(), image()].concat()],
+        "image" => vec![parts(&[&snapshot()])],
+        "image-file" => vec![snapshot(), [snapshot(), snapshot()].concat()],
         "bus-metadata" => vec![[vec![2], all(changes())].concat()],
         "bus-log-stream" => {
-            let messages = [Message::Image { epoch: 1, bytes: image() }, Message::CopyEnds { epoch: 1 }];
+            let messages = [Message::Image { epoch: 1, bytes: snapshot() }, Message::CopyEnds { epoch: 1 }];
             messages.iter().map(|message| message.encode().expect("a message can be written")).collect()
         }
         "bus-clients" => {
@@ -179,7 +181,7 @@ pub fn inputs(target: &str) -> Vec<Vec<u8>> {
             let record = Record { slot: 7, sequence: 1, body: bodies().remove(0).into() };
             let messages = [
                 Message::Offer { name: vec![1; 20], to: ShardId([2; 20]), slots: Vec::new(), bytes: 9 },
-                Message::Image { chunk: image().into() },
+                Message::Image { chunk: snapshot().into() },
                 Message::Records { records: vec![record] },
                 Message::Near { number: 1, tokens: vec![(7, 8)] },
                 Message::Refused { reason: "no".to_owned() },

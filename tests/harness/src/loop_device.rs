@@ -14,30 +14,30 @@ use crate::program::run;
 
 /// A file system in a file, attached to a loop device.
 pub struct Disk {
-    image: PathBuf,
+    disk_file: PathBuf,
     device: String,
 }
 
 impl Disk {
-    /// Makes an empty file system of `size` bytes in the file `image`.
+    /// Makes an empty file system of `size` bytes in the file `disk_file`.
     ///
     /// # Errors
     /// When it cannot be made.
-    pub fn format(image: &Path, size: u64) -> anyhow::Result<()> {
-        std::fs::File::create(image)?.set_len(size)?;
-        run("mkfs.ext4", &["-q", "-F", &image.to_string_lossy()]).map(|_| ())
+    pub fn format(disk_file: &Path, size: u64) -> anyhow::Result<()> {
+        std::fs::File::create(disk_file)?.set_len(size)?;
+        run("mkfs.ext4", &["-q", "-F", &disk_file.to_string_lossy()]).map(|_| ())
     }
 
-    /// Attaches the disk in the file `image` to a loop device.
+    /// Attaches the disk in the file `disk_file` to a loop device.
     ///
     /// # Errors
     /// When there is no loop device.
-    pub fn plug_in(image: &Path) -> anyhow::Result<Self> {
-        let path = image.to_string_lossy().into_owned();
+    pub fn plug_in(disk_file: &Path) -> anyhow::Result<Self> {
+        let path = disk_file.to_string_lossy().into_owned();
         // Direct I/O avoids a second page cache. Some file systems do not support it.
         let device = run("losetup", &["-f", "--show", "--direct-io=on", &path])
             .or_else(|_| run("losetup", &["-f", "--show", &path]))?;
-        Ok(Self { image: image.to_owned(), device })
+        Ok(Self { disk_file: disk_file.to_owned(), device })
     }
 
     /// Shell commands that mount the disk on `directory`. With `commit=60` the journal does not commit by
@@ -51,7 +51,8 @@ impl Disk {
     /// # Errors
     /// When it cannot be copied.
     pub fn copy_to(&self, copy: &Path) -> anyhow::Result<()> {
-        run("cp", &["--sparse=always", &self.image.to_string_lossy(), &copy.to_string_lossy()]).map(|_| ())
+        run("cp", &["--sparse=always", &self.disk_file.to_string_lossy(), &copy.to_string_lossy()])
+            .map(|_| ())
     }
 
     /// Detaches the disk from its loop device. Its file system must not be mounted any more, in any
@@ -64,9 +65,9 @@ impl Disk {
         let name = self.device.rsplit('/').next().context("a device has a name")?.to_owned();
         let backing = PathBuf::from(format!("/sys/block/{name}/loop/backing_file"));
         let deadline = Instant::now() + TIMEOUT;
-        let image = self.image.to_string_lossy().into_owned();
+        let disk_file = self.disk_file.to_string_lossy().into_owned();
         // Another file may be attached to the device by now, so compare the file.
-        while std::fs::read_to_string(&backing).is_ok_and(|file| file.trim_end() == image) {
+        while std::fs::read_to_string(&backing).is_ok_and(|file| file.trim_end() == disk_file) {
             if Instant::now() > deadline {
                 bail!("{} is still in use: its file system is mounted somewhere", self.device);
             }
@@ -77,31 +78,31 @@ impl Disk {
 }
 
 /// A file system in a file, mounted until this is dropped.
-pub struct MountedImage {
+pub struct MountedDisk {
     /// The disk that is mounted.
     pub disk: Disk,
     mount_point: PathBuf,
 }
 
-impl MountedImage {
-    /// Makes an empty file system of `size` bytes in the file `image` and mounts it.
+impl MountedDisk {
+    /// Makes an empty file system of `size` bytes in the file `disk_file` and mounts it.
     ///
     /// # Errors
     /// When this machine or user cannot do that.
-    pub fn create(image: &Path, size: u64) -> anyhow::Result<Self> {
-        Disk::format(image, size)?;
-        Self::mount(image)
+    pub fn create(disk_file: &Path, size: u64) -> anyhow::Result<Self> {
+        Disk::format(disk_file, size)?;
+        Self::mount(disk_file)
     }
 
-    /// Mounts the file system in the file `image`; its journal is replayed, as at the start after a power
+    /// Mounts the file system in the file `disk_file`; its journal is replayed, as at the start after a power
     /// cut.
     ///
     /// # Errors
     /// When it cannot be mounted.
-    pub fn mount(image: &Path) -> anyhow::Result<Self> {
-        let mount_point = image.with_extension("mounted");
+    pub fn mount(disk_file: &Path) -> anyhow::Result<Self> {
+        let mount_point = disk_file.with_extension("mounted");
         std::fs::create_dir_all(&mount_point)?;
-        let mounted = Self { disk: Disk::plug_in(image)?, mount_point };
+        let mounted = Self { disk: Disk::plug_in(disk_file)?, mount_point };
         run("sh", &["-c", &mounted.disk.mount_command(&mounted.mount_point)])?;
         Ok(mounted)
     }
@@ -112,7 +113,7 @@ impl MountedImage {
     }
 }
 
-impl Drop for MountedImage {
+impl Drop for MountedDisk {
     fn drop(&mut self) {
         let mount_point = self.mount_point.to_string_lossy();
         if let Err(error) = run("umount", &[&mount_point]) {

@@ -11,16 +11,18 @@ use std::time::Duration;
 
 use anyhow::Context;
 use holdfast_ids::{Epoch, Lsn, ShardId, SlotId, SlotSequence};
-use holdfast_storage::checkpoint::image_files::ImageFileError;
-use holdfast_storage::checkpoint::image_format::{Compression, Entry, ImageBuilder, ImageKind, ImageStamp};
-use holdfast_storage::checkpoint::load::{ImageVisitor, load_all};
+use holdfast_storage::checkpoint::load::{SlotSnapshotVisitor, load_all};
 use holdfast_storage::checkpoint::manifest::Manifest;
 use holdfast_storage::checkpoint::pass::{Checkpointer, PassSettings, SlotSource, StoreChunks};
+use holdfast_storage::checkpoint::slot_snapshot_files::SlotSnapshotFileError;
+use holdfast_storage::checkpoint::slot_snapshot_format::{
+    Compression, Entry, SlotSnapshotBuilder, SlotSnapshotKind, SlotSnapshotStamp,
+};
 use holdfast_storage::data_dir::DataDir;
 use holdfast_storage::log::{
     FsyncPolicy, Log, LogConfig, RecordHeader, RecordKind, RecordView, VisitError, encode_record,
 };
-use holdfast_storage::node_state::ImageRow;
+use holdfast_storage::node_state::SlotSnapshotRow;
 use parking_lot::Mutex;
 
 /// Number of slots in use.
@@ -36,9 +38,9 @@ pub enum Ack {
     Started(u64),
     /// The log durably holds the record of this slot with this sequence.
     Logged(u16, u64),
-    /// The image of this slot as of this sequence is durable.
-    Imaged(u16, u64),
-    /// A checkpoint pass is complete: the images hold all records below this LSN.
+    /// The snapshot of this slot as of this sequence is durable.
+    Snapshotted(u16, u64),
+    /// A checkpoint pass is complete: the slot snapshots hold all records below this LSN.
     Covered(u64),
     /// The metadata log holds the entry with this number.
     Metadata(u64),
@@ -49,7 +51,7 @@ impl fmt::Display for Ack {
         match self {
             Self::Started(incarnation) => write!(f, "started {incarnation}"),
             Self::Logged(slot, sequence) => write!(f, "logged {slot} {sequence}"),
-            Self::Imaged(slot, sequence) => write!(f, "imaged {slot} {sequence}"),
+            Self::Snapshotted(slot, sequence) => write!(f, "imaged {slot} {sequence}"),
             Self::Covered(lsn) => write!(f, "covered {lsn}"),
             Self::Metadata(number) => write!(f, "metadata {number}"),
         }
@@ -65,7 +67,7 @@ impl Ack {
         Some(match verb {
             "started" => Self::Started(number()?),
             "logged" => Self::Logged(number()? as u16, number()?),
-            "imaged" => Self::Imaged(number()? as u16, number()?),
+            "imaged" => Self::Snapshotted(number()? as u16, number()?),
             "covered" => Self::Covered(number()?),
             "metadata" => Self::Metadata(number()?),
             _ => return None,
@@ -80,7 +82,7 @@ pub struct Acked {
     pub count: u64,
     incarnation: u64,
     logged: BTreeMap<u16, u64>,
-    imaged: BTreeMap<u16, u64>,
+    snapshotted: BTreeMap<u16, u64>,
     covered: u64,
     metadata: u64,
 }
@@ -93,7 +95,7 @@ impl Acked {
         match ack {
             Ack::Started(incarnation) => raise(&mut self.incarnation, incarnation),
             Ack::Logged(slot, sequence) => raise(self.logged.entry(slot).or_default(), sequence),
-            Ack::Imaged(slot, sequence) => raise(self.imaged.entry(slot).or_default(), sequence),
+            Ack::Snapshotted(slot, sequence) => raise(self.snapshotted.entry(slot).or_default(), sequence),
             Ack::Covered(lsn) => raise(&mut self.covered, lsn),
             Ack::Metadata(number) => raise(&mut self.metadata, number),
         }
@@ -127,7 +129,7 @@ fn value_of(slot: u16, sequence: u64) -> Vec<u8> {
 struct Slot {
     sequence: u64,
     newest_lsn: u64,
-    imaged: u64,
+    snapshotted: u64,
     keys: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
@@ -180,8 +182,8 @@ impl std::ops::Deref for Slots {
 }
 
 impl Slots {
-    /// Applies a record that the images do not cover. It must be the slot's next record and have the content
-    /// that was written.
+    /// Applies a record that the snapshots do not cover. It must be the slot's next record and have the
+    /// content that was written.
     fn replay(&self, record: &RecordView<'_>) -> Result<(), String> {
         let RecordHeader { kind, slot: id, sequence, .. } = record.header;
         let mut slot = self.0.get(id.index()).ok_or("no such slot")?.lock();
@@ -200,15 +202,15 @@ impl Slots {
     }
 }
 
-impl ImageVisitor for Slots {
-    fn on_image(&self, stamp: &ImageStamp, _keys: u64) {
+impl SlotSnapshotVisitor for Slots {
+    fn on_snapshot(&self, stamp: &SlotSnapshotStamp, _keys: u64) {
         if let Some(slot) = self.get(stamp.slot.index()) {
             let (sequence, newest_lsn) = (stamp.sequence.0, stamp.lsn.0);
-            *slot.lock() = Slot { sequence, newest_lsn, imaged: sequence, ..Slot::default() };
+            *slot.lock() = Slot { sequence, newest_lsn, snapshotted: sequence, ..Slot::default() };
         }
     }
 
-    fn on_entry(&self, stamp: &ImageStamp, entry: Entry<'_>) -> Result<(), String> {
+    fn on_entry(&self, stamp: &SlotSnapshotStamp, entry: Entry<'_>) -> Result<(), String> {
         let slot = self.get(stamp.slot.index()).ok_or("no such slot")?;
         slot.lock().keys.insert(entry.key.to_vec(), entry.value.to_vec());
         Ok(())
@@ -273,9 +275,9 @@ impl RecoverableData {
         at_least("incarnation".to_owned(), self.dir.identity().incarnation.0 - 1, acked.incarnation);
         at_least("covered LSN".to_owned(), self.checkpointer.manifest().covered_lsn().0, acked.covered);
         at_least("metadata log".to_owned(), self.next_metadata.load(Ordering::Relaxed) - 1, acked.metadata);
-        for (slot, sequence) in &acked.imaged {
-            let found = self.slots[usize::from(*slot)].lock().imaged;
-            at_least(format!("image of slot {slot}"), found, *sequence);
+        for (slot, sequence) in &acked.snapshotted {
+            let found = self.slots[usize::from(*slot)].lock().snapshotted;
+            at_least(format!("snapshot of slot {slot}"), found, *sequence);
         }
         for (slot, sequence) in &acked.logged {
             let found = self.slots[usize::from(*slot)].lock().sequence;
@@ -377,7 +379,7 @@ impl<F: Fn(Ack)> SlotSource for Source<'_, F> {
     }
 
     fn dirty_slots(&self) -> Vec<SlotId> {
-        let dirty = |slot: &Slot| slot.imaged < slot.sequence;
+        let dirty = |slot: &Slot| slot.snapshotted < slot.sequence;
         SlotId::all()
             .zip(self.data.slots.iter())
             .filter(|(_, slot)| dirty(&slot.lock()))
@@ -388,12 +390,12 @@ impl<F: Fn(Ack)> SlotSource for Source<'_, F> {
     fn copy_slot(
         &self,
         slot: SlotId,
-        image: &mut ImageBuilder,
+        snapshot: &mut SlotSnapshotBuilder,
         _store: StoreChunks<'_>,
-    ) -> Result<(), ImageFileError> {
+    ) -> Result<(), SlotSnapshotFileError> {
         let held = self.data.slots[slot.index()].lock();
-        image.begin(ImageStamp {
-            kind: ImageKind::Slot,
+        snapshot.begin(SlotSnapshotStamp {
+            kind: SlotSnapshotKind::Slot,
             shard: SHARD,
             slot,
             epoch: Epoch(1),
@@ -401,7 +403,7 @@ impl<F: Fn(Ack)> SlotSource for Source<'_, F> {
             lsn: Lsn(held.newest_lsn),
             value_version: 1,
         });
-        held.keys.iter().for_each(|(key, value)| image.push(key, None, value));
+        held.keys.iter().for_each(|(key, value)| snapshot.push(key, None, value));
         Ok(())
     }
 
@@ -409,8 +411,8 @@ impl<F: Fn(Ack)> SlotSource for Source<'_, F> {
         self.data.make_durable(lsn).map_err(|error| format!("{error:#}"))
     }
 
-    fn on_imaged(&self, slot: SlotId, row: &ImageRow) {
-        self.data.slots[slot.index()].lock().imaged = row.sequence.0;
-        (self.on_ack)(Ack::Imaged(slot.number(), row.sequence.0));
+    fn on_snapshotted(&self, slot: SlotId, row: &SlotSnapshotRow) {
+        self.data.slots[slot.index()].lock().snapshotted = row.sequence.0;
+        (self.on_ack)(Ack::Snapshotted(slot.number(), row.sequence.0));
     }
 }

@@ -32,7 +32,7 @@ use serde_json::{Value, json};
 use crate::tool::succeeded;
 
 const SUITE: Suite = crate::suite("archive");
-/// Sizes so small that checkpoints release log, and images are uploaded.
+/// Sizes so small that checkpoints release log, and slot snapshots are uploaded.
 const SMALL: [&str; 8] = [
     "--wal-segment-size",
     "1mb",
@@ -300,7 +300,7 @@ fn a_flushall_is_undone_after_a_failover_an_outage_and_migrations() {
     assert_eq!(listed.matches("every moment from").count(), 3, "no gap: {listed}");
     let verified = storage
         .documented("holdfast restore --verify", &[("s3://backups/shop", &format!("{url} --node {node}"))]);
-    assert!(verified.contains("are equal to their newest images"), "{verified}");
+    assert!(verified.contains("are equal to their newest slot snapshots"), "{verified}");
     succeeded(&storage.holdfast(&["wal", "verify", &url]));
     let status = text_of(&storage.holdfast(&["status", "--port", &port]));
     assert!(status.contains("s behind, every moment since"), "{status}");

@@ -157,7 +157,7 @@ impl Bench {
         self.client.run_all(&["FLUSHALL"]);
         let bytes = self.size.value_mib * MIB;
         if let Some(command) = self.element_command() {
-            // Random bytes, because images and the archive are compressed.
+            // Random bytes, because slot snapshots and the archive are compressed.
             let block = Vec::from_iter((0..MIB).map(|_| fastrand::u8(..)));
             let element = block.repeat(self.size.value_mib as usize);
             let reply = self

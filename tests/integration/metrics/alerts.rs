@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use holdfast_harness::book::pages;
 use holdfast_harness::certificates::make_certificates;
-use holdfast_harness::loop_device::{Frozen, MountedImage};
+use holdfast_harness::loop_device::{Frozen, MountedDisk};
 use holdfast_harness::ports::free_port;
 use holdfast_harness::process::Node;
 use holdfast_harness::prometheus::Prometheus;
@@ -105,8 +105,8 @@ fn each_incident_gives_its_alert_and_no_other() {
     let files = SUITE.empty_directory("incidents");
     // Not in target/tmp: the mounts of a killed test would keep that folder from being emptied.
     let mounts = tempfile::tempdir().expect("a folder");
-    let disk = MountedImage::create(&mounts.path().join("disk"), 300 << 20).unwrap_or_else(cannot_run);
-    let frozen_disk = MountedImage::create(&mounts.path().join("frozen"), 300 << 20).expect("a second disk");
+    let disk = MountedDisk::create(&mounts.path().join("disk"), 300 << 20).unwrap_or_else(cannot_run);
+    let frozen_disk = MountedDisk::create(&mounts.path().join("frozen"), 300 << 20).expect("a second disk");
     let path = |name: &str| files.join(name).display().to_string();
     make_certificates(&files);
     let ends_soon = "req -x509 -key node.key -subj /CN=node -days 2 -out node.crt".split(' ');

@@ -137,7 +137,7 @@ fn every_acknowledged_write_survives_50_kills_with_appendfsync_always() {
 #[test]
 fn every_acknowledged_write_survives_kills_with_appendfsync_everysec_and_checkpoints() {
     // Small segments and a small checkpoint size: the kills also hit the sealing and the removal of segments,
-    // and the writing of images.
+    // and the writing of slot snapshots.
     kill_rounds(
         &["--appendfsync", "everysec", "--wal-segment-size", "1mb", "--checkpoint-log-size", "2mb"],
         15,

@@ -193,14 +193,14 @@ fn a_node_with_a_damaged_log_waits_for_the_member_that_has_the_bytes() {
 }
 
 #[test]
-fn a_damaged_image_is_fetched_from_a_member_that_has_gone_on_and_nothing_else_is_copied() {
+fn a_damaged_snapshot_is_fetched_from_a_member_that_has_gone_on_and_nothing_else_is_copied() {
     let mut shard = Shard::filled(SUITE.with_medium_timers(), "one-image");
     let (master, replica) = (shard.master, shard.replica);
     let copies = shard.number(master, "sync_full");
     assert!(shard.cluster.ask(replica, &["SAVE"]).is_ok());
     shard.cluster.kill9(replica);
-    let image = files(&shard.cluster.nodes[replica].directory().join("images"), ".img").pop().unwrap();
-    flip(&image, fs::metadata(&image).unwrap().len() / 2);
+    let snapshot = files(&shard.cluster.nodes[replica].directory().join("images"), ".img").pop().unwrap();
+    flip(&snapshot, fs::metadata(&snapshot).unwrap().len() / 2);
     // Applied twice, these would count to two.
     for key in &shard.keys[..8] {
         assert_eq!(shard.cluster.ask(master, &["INCR", &format!("{key}:count")]).integer(), 1);
@@ -208,7 +208,7 @@ fn a_damaged_image_is_fetched_from_a_member_that_has_gone_on_and_nothing_else_is
     shard.cluster.restart(replica);
     shard.assert_nothing_is_lost();
     let log = shard.cluster.nodes[replica].log();
-    assert_eq!(log.matches("a damaged slot image was replaced").count(), 1, "{log}");
+    assert_eq!(log.matches("a damaged slot snapshot was replaced").count(), 1, "{log}");
     assert_eq!(
         (shard.number(master, "sync_full"), shard.number(replica, "scrub_damage_repaired")),
         (copies, 1)
@@ -220,27 +220,27 @@ fn a_damaged_image_is_fetched_from_a_member_that_has_gone_on_and_nothing_else_is
 }
 
 #[test]
-fn a_node_with_damaged_slot_images_serves_only_after_a_full_copy() {
+fn a_node_with_damaged_slot_snapshots_serves_only_after_a_full_copy() {
     let mut shard = Shard::filled(SUITE.with_medium_timers(), "images");
     for index in [shard.replica, shard.master] {
         assert!(shard.cluster.ask(index, &["SAVE"]).is_ok());
         shard.cluster.kill9(index);
-        let image = files(&shard.cluster.nodes[index].directory().join("images"), ".img").pop().unwrap();
-        let half = fs::metadata(&image).unwrap().len() / 2;
+        let snapshot = files(&shard.cluster.nodes[index].directory().join("images"), ".img").pop().unwrap();
+        let half = fs::metadata(&snapshot).unwrap().len() / 2;
         if index == shard.replica {
-            flip(&image, half);
-            // The master's images are then too new to stand in for the damaged one.
+            flip(&snapshot, half);
+            // The master's slot snapshots are then too new to stand in for the damaged one.
             for key in &shard.keys[..8] {
                 assert!(shard.cluster.ask(shard.master, &["SET", key, &value(key)]).is_ok());
             }
             assert!(shard.cluster.ask(shard.master, &["SAVE"]).is_ok());
         } else {
-            fs::File::options().write(true).open(&image).unwrap().set_len(half).unwrap();
+            fs::File::options().write(true).open(&snapshot).unwrap().set_len(half).unwrap();
         }
         let leads = if index == shard.master { shard.replica } else { shard.master };
         shard.cluster.restart(index);
         let log = shard.cluster.nodes[index].log();
-        assert!(log.contains("slot images are damaged"), "{log}");
+        assert!(log.contains("slot snapshots are damaged"), "{log}");
         shard.cluster.wait_until("the other member to lead", LONG, || {
             (!shard.cluster.is_master(leads)).then(|| "it does not".into())
         });
@@ -256,7 +256,7 @@ fn a_node_with_damaged_slot_images_serves_only_after_a_full_copy() {
         if index == shard.replica {
             continue;
         }
-        assert!(!shard.cluster.is_master(index), "a node with damaged images became master");
+        assert!(!shard.cluster.is_master(index), "a node with damaged slot snapshots became master");
     }
 }
 
@@ -413,7 +413,7 @@ fn write_keys(node: &Node, numbers: std::ops::Range<usize>) {
 }
 
 #[test]
-fn salvage_does_not_call_a_log_that_is_older_than_the_images_harmless() {
+fn salvage_does_not_call_a_log_that_is_older_than_the_snapshots_harmless() {
     let (directory, older) = (SUITE.empty_directory("older-log"), SUITE.empty_directory("older-log-copy"));
     let mut node = Node::started(SUITE.binary, &directory, OPTIONS);
     write_keys(&node, 0..10);
@@ -437,14 +437,14 @@ fn salvage_does_not_call_a_log_that_is_older_than_the_images_harmless() {
 }
 
 #[test]
-fn salvage_rebuilds_a_damaged_image_from_the_log() {
+fn salvage_rebuilds_a_damaged_snapshot_from_the_log() {
     let directory = SUITE.empty_directory("rebuilt");
     let mut node = Node::started(SUITE.binary, &directory, OPTIONS);
     write_keys(&node, 0..100);
     assert!(node.client().call(&["SAVE"]).is_ok());
     node.kill();
-    let image = files(&directory.join("images"), ".img").pop().unwrap();
-    flip(&image, fs::metadata(&image).unwrap().len() / 2);
+    let snapshot = files(&directory.join("images"), ".img").pop().unwrap();
+    flip(&snapshot, fs::metadata(&snapshot).unwrap().len() / 2);
 
     let (is_done, output) = output_of(salvage(&directory, &[]));
     assert!(is_done && output.contains("Nothing is lost") && !output.contains("Start the node"), "{output}");

@@ -95,7 +95,7 @@ fn all_data_survive_a_stop_a_kill_and_a_save() {
     node.kill();
     node.start();
     let mut client = node.client();
-    assert_eq!(client.call(&["DEBUG", "DIGEST"]), digest, "images and the log's tail after kill -9");
+    assert_eq!(client.call(&["DEBUG", "DIGEST"]), digest, "slot snapshots and the log's tail after kill -9");
     let ttl = client.call(&["PTTL", "volatile"]).integer();
     assert!((90_000_000..=100_000_000).contains(&ttl), "{ttl}");
 }

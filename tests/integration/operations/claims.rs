@@ -54,7 +54,7 @@ fn wal_verify_fails_for_each_file_that_a_start_would_miss() {
         harm(copied.path());
         tool(&format!("wal verify {}", copied.path().display()))
     };
-    assert_has(&verify(|_| ()).unwrap(), &["the images of", "its last write is from"]);
+    assert_has(&verify(|_| ()).unwrap(), &["the snapshots of", "its last write is from"]);
     assert_has(&verify(|root| flip(&first(root, "images", ".img"), 200)).unwrap_err(), &[".img"]);
     assert_has(
         &verify(|root| fs::remove_file(first(root, "images", ".img")).unwrap()).unwrap_err(),
@@ -87,9 +87,9 @@ fn a_node_makes_up_for_deleted_older_files_and_takes_no_writes_without_the_other
     wait_until("a checkpoint", || node.client().info::<u64>("rdb_saves") > 1);
     status_says(&node, "OK ");
     let saves = node.client().info::<u64>("rdb_saves");
-    let image = fs::File::options().write(true).open(&files(&node.directory().join("images"), ".img")[0]);
-    image.unwrap().set_len(100).unwrap();
-    wait_until("a checkpoint for the image that is cut short", || {
+    let snapshot = fs::File::options().write(true).open(&files(&node.directory().join("images"), ".img")[0]);
+    snapshot.unwrap().set_len(100).unwrap();
+    wait_until("a checkpoint for the slot snapshot that is cut short", || {
         node.client().info::<u64>("rdb_saves") > saves
     });
     node.kill();

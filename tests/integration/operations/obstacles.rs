@@ -28,7 +28,7 @@ impl Obstacle {
         Self(paths)
     }
 
-    fn for_images(node: &Node) -> Self {
+    fn for_snapshots(node: &Node) -> Self {
         Self::at(node, &Vec::from_iter((0..200).map(|number| format!("images/{number:012}.img.new"))))
     }
 }
@@ -54,9 +54,9 @@ fn a_lone_node_exports_and_repairs_again_when_its_disk_does() {
     let digest = fill(&node, "logged");
     flip(&files(&node.directory().join("images"), ".img")[0], 200);
     fs::write(segments(&node).iter().rev().nth(2).unwrap(), "").unwrap();
-    let obstacle = Obstacle::for_images(&node);
+    let obstacle = Obstacle::for_snapshots(&node);
     node.say("CONFIG SET scrub-rate 100mb");
-    sees("damaged slot images could not be replaced", || node.log());
+    sees("damaged slot snapshots could not be replaced", || node.log());
     status_says(&node, "its next start may fail");
     drop(obstacle);
     status_says(&node, "OK ");
@@ -97,7 +97,7 @@ fn a_new_node_joins_and_gets_its_copy_when_its_disk_and_its_limits_allow_it() {
     drop(obstacle);
     answers(new, &meet, "OK");
 
-    let obstacle = Obstacle::for_images(new);
+    let obstacle = Obstacle::for_snapshots(new);
     answers(new, &format!("CLUSTER REPLICATE {}", master.say("CLUSTER MYID")), "OK");
     sees("a copy of the master's data has failed", || new.log());
     drop(obstacle);

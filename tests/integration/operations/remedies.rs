@@ -74,7 +74,7 @@ fn without(path: &Path, trouble: impl FnOnce()) {
 fn a_node_that_does_not_start_has_all_its_data_when_the_cause_is_removed() {
     let root = tempfile::tempdir_in(SUITE.target).expect("a temporary directory");
     let [directory, older, foreign] = ["node", "older", "foreign"].map(|name| root.path().join(name));
-    let (wal, images) = (directory.join("wal"), directory.join("images"));
+    let (wal, snapshots) = (directory.join("wal"), directory.join("images"));
     let mut node = Node::started(SUITE.binary, &directory, &SEGMENTS);
     assert_eq!(node.say("SET first 1"), "OK");
     copy(&wal, &older);
@@ -93,12 +93,13 @@ fn a_node_that_does_not_start_has_all_its_data_when_the_cause_is_removed() {
 
     let newer_segments = segments(&node).into_iter().rev();
     let [_, before_last, ..] = &newer_segments.collect::<Vec<_>>()[..] else { panic!("one segment") };
-    let image = files(&images, "").into_iter().max_by_key(|path| path.metadata().map_or(0, |it| it.len()));
+    let snapshot =
+        files(&snapshots, "").into_iter().max_by_key(|path| path.metadata().map_or(0, |it| it.len()));
     for (path, replacement, message) in [
         (&wal, None, "/wal is empty"),
-        (&images, None, "/images has no image files"),
+        (&snapshots, None, "/images has no slot snapshot files"),
         (before_last, None, "a segment between them is missing"),
-        (&wal, Some(&older), "but the slot images hold changes up to LSN"),
+        (&wal, Some(&older), "but the slot snapshots hold changes up to LSN"),
         (&wal, Some(&foreign.join("wal")), "belongs to shard"),
     ] {
         without(path, || {
@@ -110,8 +111,9 @@ fn a_node_that_does_not_start_has_all_its_data_when_the_cause_is_removed() {
         node.kill();
     }
     // A damaged file is restored from a backup.
-    let image = image.expect("an image file");
-    for (path, offset, message) in [(before_last, 500_000, "damage at offset"), (&image, 1000, "image")] {
+    let snapshot = snapshot.expect("a slot snapshot file");
+    for (path, offset, message) in [(before_last, 500_000, "damage at offset"), (&snapshot, 1000, "snapshot")]
+    {
         let backup = root.path().join("backup");
         copy(path, &backup);
         flip(path, offset);

@@ -160,12 +160,12 @@ fn a_standby_that_is_copied_again_in_part_says_so_and_the_source_keeps_what_it_l
     source.say("MSET b 2 a 2");
     (0..40).for_each(|_| drop(source.client().call(&["SET", "filler", &"x".repeat(100_000)])));
     source.client().run_all(&["DEL filler", "SAVE"]);
-    // The first request for images covers the slot of b, and not that of a.
+    // The first request for snapshots covers the slot of b, and not that of a.
     let link = Link::default();
     let sprung = link.stop(b"*3\r\n$10\r\nHF.STANDBY\r\n$4\r\nCOPY", 2, false);
     let service = Service::follow(&link.to(source.address()), &to, &[]);
     sprung.recv_timeout(TIMEOUT).unwrap();
-    wait_for("the image", TIMEOUT, || Some(standby.say("MGET b a")).filter(|it| it != "2 1"));
+    wait_for("the slot snapshot", TIMEOUT, || Some(standby.say("MGET b a")).filter(|it| it != "2 1"));
     drop(service);
     assert_has(
         &tool(&format!("standby promote --yes --to {to}")).unwrap_err(),

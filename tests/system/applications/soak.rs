@@ -40,7 +40,7 @@ impl Data {
     /// Returns whether the batch was acknowledged.
     fn write(&mut self, client: &mut Client, batch: usize) -> io::Result<bool> {
         self.sent += 1;
-        // Random, so that images cannot compress it.
+        // Random, so that slot snapshots cannot compress it.
         let mut value = vec![0; VALUE_BYTES];
         let mut command = vec![b"MSET".to_vec()];
         for key in Self::keys(batch) {
@@ -159,7 +159,7 @@ fn timed_nothing_is_lost_and_nothing_grows_with_a_fault_every_minute() {
     let watched = Arc::downgrade(&has_ended);
     let changing = std::thread::spawn(move || data.change(port, &watched));
 
-    // The first third is for the log and the images to reach their size.
+    // The first third is for the log and the slot snapshots to reach their size.
     let mut peaks = [[0; RESOURCES.len()]; 3];
     for minute in 0..minutes {
         let (began, fault) = (Instant::now(), cause_fault(&mut trial.set, minute));

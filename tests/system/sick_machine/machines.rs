@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use holdfast_harness::loop_device::MountedImage;
+use holdfast_harness::loop_device::MountedDisk;
 use holdfast_harness::network::{MACHINES, Network};
 
 use super::sickness::Sickness;
@@ -13,19 +13,19 @@ pub struct Machines {
     pub network: Network,
     directory: PathBuf,
     /// One for each machine, if the sickness needs that. It is not yet known which machine will lead.
-    images: Vec<MountedImage>,
+    disks: Vec<MountedDisk>,
 }
 
 impl Machines {
     pub fn create(directory: &Path, sickness: Sickness) -> Result<Self> {
         let network = Network::create()?;
         network.use_real_packet_sizes()?;
-        let mut machines = Self { network, directory: directory.to_owned(), images: Vec::new() };
+        let mut machines = Self { network, directory: directory.to_owned(), disks: Vec::new() };
         std::fs::create_dir(machines.data())?;
         if sickness.needs_own_disk() {
             for machine in 0..MACHINES {
-                let image = machines.data().join(format!("{machine}.image"));
-                machines.images.push(MountedImage::create(&image, 4 << 30)?);
+                let file = machines.data().join(format!("{machine}.disk"));
+                machines.disks.push(MountedDisk::create(&file, 4 << 30)?);
             }
         }
         Ok(machines)
@@ -36,8 +36,8 @@ impl Machines {
     }
 
     pub fn disk(&self, machine: usize) -> PathBuf {
-        let image = self.images.get(machine);
-        image.map_or_else(|| self.data().join(machine.to_string()), |image| image.path().to_owned())
+        let disk = self.disks.get(machine);
+        disk.map_or_else(|| self.data().join(machine.to_string()), |disk| disk.path().to_owned())
     }
 
     /// A log file. It is on no machine's disk, so it outlasts the machine.
@@ -48,7 +48,7 @@ impl Machines {
 
 impl Drop for Machines {
     fn drop(&mut self) {
-        self.images.clear();
+        self.disks.clear();
         if let Err(error) = std::fs::remove_dir_all(self.data()) {
             eprintln!("{} is left behind: {error}", self.data().display());
         }

@@ -226,7 +226,7 @@ mod tests {
     #[test]
     fn a_node_with_damaged_files_is_not_restarted() {
         let mut stats = NodeStats::default();
-        stats.safety.damage = "an image was deleted".into();
+        stats.safety.damage = "a slot snapshot was deleted".into();
         let node = Node { id: "a".into(), is_well: true, stats: Some(stats), ..Node::default() };
         let cluster = ClusterState { nodes: vec![node], ..ClusterState::default() };
         assert!(judge(&cluster, &[("a", Some("a"))]).unwrap_err().to_string().contains("may fail"));

@@ -83,7 +83,8 @@ pub struct RestoreArguments {
     /// Make a data directory with all slots, for `holdfast server --dir DIR`
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Rehearse: restore everything, compare it with newer images, keep nothing. Exits with 1 on a difference
+    /// Rehearse: restore everything, compare it with newer slot snapshots, keep nothing. Exits with 1 on a
+    /// difference
     #[arg(long, conflicts_with_all = ["pattern", "only"])]
     verify: bool,
     /// Print the masters' configuration without its secrets, and the names of the users
@@ -313,15 +314,15 @@ fn verify(reading: &Reading, catalog: &Catalog) -> Result<()> {
         bar.finish_and_clear();
     }
     ensure!(!reading.cuts.is_empty(), "no shard is left to restore");
-    let images = match compared {
-        0 => "there are no newer images to compare with yet".to_owned(),
+    let snapshots = match compared {
+        0 => "there are no newer slot snapshots to compare with yet".to_owned(),
         _ => format!(
-            "{} slots that were made from older images and log are equal to their newest images",
+            "{} slots that were made from older slot snapshots and log are equal to their newest slot snapshots",
             grouped(compared)
         ),
     };
     print_line(format!(
-        "{} restored, and every checksum of this point in time is right; {images}",
+        "{} restored, and every checksum of this point in time is right; {snapshots}",
         counted(keys, "key")
     ));
     Ok(())

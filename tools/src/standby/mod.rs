@@ -7,7 +7,7 @@
 mod rules;
 /// One of the two clusters: finds its masters, and changes their roles.
 mod side;
-/// Turns the source's records and images into batches for one master of the standby.
+/// Turns the source's records and slot snapshots into batches for one master of the standby.
 mod follower;
 /// Reads one shard of the source.
 mod reader;

@@ -196,7 +196,7 @@ impl Pair {
         progress.uncopied = own.len() as u16;
         for Master { state, .. } in other.all().filter(|it| it.standing().term == term) {
             let Some(opened) = &state.opened else { continue };
-            let origin = Some(Origin { shard: state.shard, image_lsn: 0, token: 0, link: Link::Follows });
+            let origin = Some(Origin { shard: state.shard, snapshot_lsn: 0, token: 0, link: Link::Follows });
             let slot_state = encode(&SlotState { origin, ..SlotState::default() });
             let mut slots = 0;
             for slot in opened.slots.slots().filter(|slot| own.contains(slot)) {

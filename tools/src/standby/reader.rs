@@ -1,5 +1,5 @@
-//! Reads one shard of the source: its log, the slot images that the standby needs, and its functions.
-//! Everything is read in sequence on one connection, so a slot image is never older than the records that
+//! Reads one shard of the source: its log, the slot snapshots that the standby needs, and its functions.
+//! Everything is read in sequence on one connection, so a slot snapshot is never older than the records that
 //! were delivered before it.
 
 use std::time::Duration;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use holdfast_ids::{DatabaseId, SLOT_COUNT};
 use holdfast_lua::library_format::decode_dump;
-use holdfast_storage::checkpoint::image_format::{ChunkHeader, ImageDecoder};
+use holdfast_storage::checkpoint::slot_snapshot_format::{ChunkHeader, SlotSnapshotDecoder};
 use holdfast_storage::migration::restoring;
 use holdfast_storage::mutation::{BodyBuilder, Mutation};
 use holdfast_storage::standby::format::{
@@ -15,14 +15,14 @@ use holdfast_storage::standby::format::{
     encode,
 };
 
-use super::follower::{Delivery, ImagePart, News};
+use super::follower::{Delivery, News, SlotSnapshotPart};
 use super::side::ask;
 use crate::client::nodes::NodeClient;
 use crate::runtime::{Instant, sleep};
 
 /// The least time between two requests while the standby keeps up. Fewer answers cost the source less.
 const PERIOD: Duration = Duration::from_millis(20);
-/// Most slots in a request for images.
+/// Most slots in a request for snapshots.
 const SLOTS_MAX: usize = 4096;
 /// Digests that are asked for at once, and the time for each megabyte of their data, and at least for each
 /// request. So 10 GB take about five hours. A standby whose data are in doubt is compared faster.
@@ -146,27 +146,27 @@ impl Reader<'_> {
         }
     }
 
-    /// Delivers images of the first of these slots, and returns how many slots were dealt with.
+    /// Delivers snapshots of the first of these slots, and returns how many slots were dealt with.
     fn copy(&mut self, slots: &[u16]) -> Result<usize> {
         let asked = Instant::now();
-        let mut decoder = ImageDecoder::new();
+        let mut decoder = SlotSnapshotDecoder::new();
         let mut copied: Copied = ask(&mut self.client, "COPY", &[&encode(&slots)])?;
         loop {
             let mut parts = Vec::new();
             for piece in &copied.pieces {
                 match *piece {
-                    Piece::Image(ref chunks) => decode_image(&mut decoder, chunks, &mut parts)?,
+                    Piece::Image(ref chunks) => decode_snapshot(&mut decoder, chunks, &mut parts)?,
                     Piece::End { slot, token, empty_at_lsn } => {
                         let stamp =
                             decoder.stamp().filter(|it| decoder.is_done() && it.slot.number() == slot);
-                        let image_lsn =
+                        let snapshot_lsn =
                             empty_at_lsn.or(stamp.map(|stamp| stamp.lsn.0)).ok_or(UnknownFormat)?;
-                        let origin = Origin { shard: self.shard, image_lsn, token, link: Link::Follows };
+                        let origin = Origin { shard: self.shard, snapshot_lsn, token, link: Link::Follows };
                         part_of(&mut parts, slot, empty_at_lsn.is_some()).origin = Some(origin);
                     }
                 }
             }
-            self.deliver(asked, News::Images(parts, copied.end))?;
+            self.deliver(asked, News::SlotSnapshots(parts, copied.end))?;
             match copied.done {
                 Some(done) => return Ok(done),
                 None => copied = ask(&mut self.client, "COPY", &[])?,
@@ -186,15 +186,19 @@ fn join(open: &mut Option<Chunk>, mut chunk: Chunk) -> Option<Chunk> {
 }
 
 /// The part to which the slot's next steps belong.
-fn part_of(parts: &mut Vec<ImagePart>, slot: u16, is_first: bool) -> &mut ImagePart {
+fn part_of(parts: &mut Vec<SlotSnapshotPart>, slot: u16, is_first: bool) -> &mut SlotSnapshotPart {
     if is_first || parts.last().is_none_or(|last| last.slot != slot) {
-        parts.push(ImagePart { slot, is_first, steps: Vec::new(), origin: None });
+        parts.push(SlotSnapshotPart { slot, is_first, steps: Vec::new(), origin: None });
     }
     parts.last_mut().expect("a part was added if there was none")
 }
 
-/// Turns chunks of an image into steps.
-fn decode_image(decoder: &mut ImageDecoder, mut chunks: &[u8], parts: &mut Vec<ImagePart>) -> Result<()> {
+/// Turns chunks of a slot snapshot into steps.
+fn decode_snapshot(
+    decoder: &mut SlotSnapshotDecoder,
+    mut chunks: &[u8],
+    parts: &mut Vec<SlotSnapshotPart>,
+) -> Result<()> {
     while !chunks.is_empty() {
         let header = ChunkHeader::decode(chunks)?;
         if header.index == 0 {
@@ -215,7 +219,7 @@ fn decode_image(decoder: &mut ImageDecoder, mut chunks: &[u8], parts: &mut Vec<I
         if !body.is_empty() {
             Step::Apply.push(&mut part.steps, part.slot, &[body.finish()]);
         }
-        chunks = chunks.get(header.chunk_length() as usize..).context("an image is cut short")?;
+        chunks = chunks.get(header.chunk_length() as usize..).context("a slot snapshot is cut short")?;
     }
     Ok(())
 }

@@ -86,7 +86,7 @@ impl Outlet for Queues {
     fn positions(&self, shard: Id) -> Option<(Position, Position)> {
         let of = |stored: &Mutex<Stored>| stored.lock().progress.shards.get(&shard).cloned();
         let all = Vec::from_iter(self.shared.stored.iter().filter_map(of));
-        all.iter().map(|it| it.position).min().zip(all.iter().map(|it| it.position.max(it.imaged)).max())
+        all.iter().map(|it| it.position).min().zip(all.iter().map(|it| it.position.max(it.snapshotted)).max())
     }
 
     fn wanted(&self, shard: Id, since: Instant) -> Vec<u16> {

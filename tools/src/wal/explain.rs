@@ -7,9 +7,9 @@ use holdfast_storage::data_dir::DataDir;
 use holdfast_storage::log::format::HeaderFault;
 use holdfast_storage::log::{OpenError, reader};
 
-/// Refines `error` if `directory` is a node's log. If slot images cover all damaged or missing parts, it adds
-/// that nothing is lost. If they cover only some, it returns the error for the first damaged part that the
-/// node needs.
+/// Refines `error` if `directory` is a node's log. If slot snapshots cover all damaged or missing parts, it
+/// adds that nothing is lost. If they cover only some, it returns the error for the first damaged part that
+/// the node needs.
 pub(super) fn explain(directory: &Path, error: OpenError) -> anyhow::Error {
     let is_damage = matches!(
         error,
@@ -25,7 +25,7 @@ pub(super) fn explain(directory: &Path, error: OpenError) -> anyhow::Error {
     };
     match reader::can_start_from(directory, covered) {
         Ok(true) => anyhow::Error::new(error).context(
-            "nothing is lost: slot images hold this part of the log, and the node's next start quarantines it",
+            "nothing is lost: slot snapshots hold this part of the log, and the node's next start quarantines it",
         ),
         Ok(false) => error.into(),
         Err(needed) => needed.into(),

@@ -68,7 +68,7 @@ enum WalVerb {
         #[arg(long)]
         past_damage: bool,
     },
-    /// Check the log, and a node's images; exits with 1 at the first damage and names its place
+    /// Check the log, and a node's slot snapshots; exits with 1 at the first damage and names its place
     Verify {
         /// A node's directory, its wal/, a quarantined log, or the URL of an archive
         dir: PathBuf,
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_said_to_be_no_loss_only_if_images_hold_all_of_it() {
+    fn damage_is_said_to_be_no_loss_only_if_snapshots_hold_all_of_it() {
         let (root, sample) = (tempfile::tempdir().unwrap(), sample());
         let data = DataDir::open_or_create(root.path(), None).unwrap();
         std::fs::rename(sample.path(), data.wal()).unwrap();

@@ -9,12 +9,12 @@ use holdfast_archive::records::Records;
 use holdfast_ids::{Lsn, NEEDS_NEWER};
 use holdfast_net::wire::password_file;
 use holdfast_server::platform::time::utc;
-use holdfast_storage::checkpoint::{image_files, manifest};
+use holdfast_storage::checkpoint::{manifest, slot_snapshot_files};
 use holdfast_storage::data_dir::DataDir;
 use holdfast_storage::log::reader::{self, SequenceCheck};
 use holdfast_storage::log::{RecordKind, RecordView, RecordVisitor, VisitError};
 use holdfast_storage::mutation::check_known;
-use holdfast_storage::node_state::ImageRows;
+use holdfast_storage::node_state::SlotSnapshotRows;
 use holdfast_storage::slots::writers::ChangeReader;
 
 use super::explain::explain;
@@ -23,17 +23,19 @@ use crate::archives::{Archive, check_restorable};
 use crate::print::counted;
 use crate::progress::WalkProgress;
 
-/// Checks the log in `directory`, and if `root` is a node's directory also its images and its metadata.
+/// Checks the log in `directory`, and if `root` is a node's directory also its slot snapshots and its
+/// metadata.
 pub(super) fn verify(root: &Path, directory: &Path, out: &mut dyn Write) -> Result<()> {
     if root == directory {
         verify_log(directory, out)?;
         let is_of_node = directory.parent().is_some_and(|root| root.join("images").exists());
-        let hint = if is_of_node { ": name the node's directory to check its images, too" } else { "" };
+        let hint =
+            if is_of_node { ": name the node's directory to check its slot snapshots, too" } else { "" };
         return Ok(writeln!(out, "only this log was checked{hint}")?);
     }
     // The log first: its errors say more. A running node's log may grow beyond it, but never shrinks.
     let mut end = verify_log(directory, out)?;
-    let (data, images) = verify_images(root).map_err(|error| {
+    let (data, snapshots) = verify_snapshots(root).map_err(|error| {
         if format!("{error:#}").contains(NEEDS_NEWER) {
             error
         } else {
@@ -44,7 +46,7 @@ pub(super) fn verify(root: &Path, directory: &Path, out: &mut dyn Write) -> Resu
         }
     })?;
     let identity = data.identity();
-    let rows = || images.rows.values();
+    let rows = || snapshots.rows.values();
     ensure!(
         !identity.incomplete,
         "this directory has only a part of its shard's keys, because copying them to this node did not finish"
@@ -55,7 +57,7 @@ pub(super) fn verify(root: &Path, directory: &Path, out: &mut dyn Write) -> Resu
     }
     ensure!(
         end >= needed,
-        "the log ends at LSN {end}, but the images reach to LSN {needed}: the end of the log is missing"
+        "the log ends at LSN {end}, but the slot snapshots reach to LSN {needed}: the end of the log is missing"
     );
     let first = reader::open_segments(directory)?.segments.first().map(|segment| segment.header.first_lsn);
     let covered = DataDir::open_read_only(root)?.identity().covered_lsn;
@@ -71,22 +73,23 @@ pub(super) fn verify(root: &Path, directory: &Path, out: &mut dyn Write) -> Resu
     }
     let slots = counted(rows().len() as u64, "slot");
     let keys = counted(rows().map(|row| row.keys).sum(), "key");
-    Ok(writeln!(out, "the images of {slots} with {keys} are right, and the log continues them")?)
+    Ok(writeln!(out, "the snapshots of {slots} with {keys} are right, and the log continues them")?)
 }
 
-/// A running node replaces image files, so an error counts only if no file has come or gone meanwhile.
-fn verify_images(root: &Path) -> Result<(DataDir, ImageRows)> {
+/// A running node replaces slot snapshot files, so an error counts only if no file has come or gone
+/// meanwhile.
+fn verify_snapshots(root: &Path) -> Result<(DataDir, SlotSnapshotRows)> {
     const TRIES: usize = 5;
     for _ in 0..TRIES {
         let data = DataDir::open_read_only(root)?;
-        let before = image_files::list(&data.images(), false).ok();
+        let before = slot_snapshot_files::list(&data.snapshots(), false).ok();
         match manifest::verify(&data) {
-            Err(_) if image_files::list(&data.images(), false).ok() != before => {}
+            Err(_) if slot_snapshot_files::list(&data.snapshots(), false).ok() != before => {}
             verified => return Ok((data, verified?)),
         }
     }
     bail!(
-        "the node's slot images keep changing during the check: stop the node, or check a snapshot of its directory"
+        "the node's slot snapshots keep changing during the check: stop the node, or check a disk snapshot of its directory"
     )
 }
 
@@ -171,13 +174,13 @@ pub(super) fn verify_archive(archive: &Archive, out: &mut dyn Write) -> Result<(
             count += 1;
         }
         for &name in &timeline.indexes {
-            timeline.check_images(&timeline.read_index(&*catalog.objects, name)?)?;
+            timeline.check_slot_snapshots(&timeline.read_index(&*catalog.objects, name)?)?;
         }
     }
     archive.catalogs.iter().try_for_each(check_restorable)?;
     let records = counted(count, "record");
     Ok(writeln!(
         out,
-        "{records}: every CRC, LSN and slot sequence is right, and no object is missing for the newest point in time or for any backup. `holdfast restore --verify` reads the images, and checks older points in time"
+        "{records}: every CRC, LSN and slot sequence is right, and no object is missing for the newest point in time or for any backup. `holdfast restore --verify` reads the slot snapshots, and checks older points in time"
     )?)
 }

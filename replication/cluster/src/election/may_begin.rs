@@ -11,7 +11,7 @@ use crate::registry::shard_config::ShardConfig;
 /// Why a master does not lead before an election has chosen it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Doubt {
-    /// The master's slot images are damaged, or come from an older copy of its directory.
+    /// The master's slot snapshots are damaged, or come from an older copy of its directory.
     Damaged,
     /// The master's log may have lost its tail: the machine was rebooted, or the directory was copied.
     Untrusted,

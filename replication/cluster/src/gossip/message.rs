@@ -25,14 +25,14 @@ pub struct LogReport {
     pub durable_lsn: Lsn,
     /// The end of what has been applied, which is what readers see.
     pub applied_lsn: Lsn,
-    /// The log and the images together hold the shard's whole data: no full copy is half done. A node without
-    /// the whole data is never promoted.
+    /// The log and the slot snapshots together hold the shard's whole data: no full copy is half done. A node
+    /// without the whole data is never promoted.
     pub whole: bool,
     /// `whole` is false only because the directory is an older copy. So `written` still shows how new the
     /// data are.
     pub outdated: bool,
-    /// Its slot images are damaged or outdated, and not in memory. Only the node itself knows this: messages
-    /// do not carry it.
+    /// Its slot snapshots are damaged or outdated, and not in memory. Only the node itself knows this:
+    /// messages do not carry it.
     pub damaged: bool,
     /// The log is sure to have everything that this node ever acknowledged: it lost no tail in a restart, and
     /// was not thrown away to be copied anew. Otherwise it may lack acknowledged writes.

@@ -263,7 +263,7 @@ impl fmt::Display for Event {
             }
             Self::ElectionFirst { shard, doubt: Doubt::Damaged } => write!(
                 f,
-                "This node's slot images are damaged: another in-sync member must become the master of shard {shard}"
+                "This node's slot snapshots are damaged: another in-sync member must become the master of shard {shard}"
             ),
             Self::ElectionFirst { shard, doubt: Doubt::Untrusted } => write!(
                 f,

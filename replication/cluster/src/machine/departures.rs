@@ -250,7 +250,7 @@ impl Cluster {
     /// Checks that a reset throws away nothing that only this node has. A replica's keys are also on its
     /// master.
     fn check_contents(&self, is_master: bool, contents: SlotContents) -> Result<(), AdminError> {
-        // The keys of damaged images are in the directory and not in memory.
+        // The keys of damaged slot snapshots are in the directory and not in memory.
         let is_damaged = self.positions.is_some_and(|log| log.damaged);
         if contents.are_moving {
             Err(AdminError::ResetWhileSlotsMove)

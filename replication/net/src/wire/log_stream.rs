@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! replica → master   Follow, then Ack whenever a position moves, Heartbeat when nothing does, Leaves before it goes away
-//! master → replica   Refused, or: [CutTo] Chunk…, or: CopyBegins Image… CopyEnds Chunk…; Heartbeat when idle; Sync
+//! master → replica   Refused, or: [CutTo] Chunk…, or: CopyBegins Slot snapshot… CopyEnds Chunk…; Heartbeat when idle; Sync
 //!
 //! member → member    AskLog, repeatedly: asks for records that are damaged in its own log
 //! member → member    LogBytes to each AskLog, or OtherHistory or Refused, which end the connection
-//! member → member    AskImage, for an image that is damaged; it is answered by Image… CopyEnds, or Refused
+//! member → member    AskImage, for a snapshot that is damaged; it is answered by Snapshot… CopyEnds, or Refused
 //! ```
 //!
 //! Variants are written by name and fields by position: new ones go to the end. A node that receives a
@@ -64,26 +64,26 @@ pub enum Message<'a> {
         /// The master's epochs: (epoch, LSN of the first record), ascending.
         history: Vec<(u64, u64)>,
     },
-    /// A full copy begins: images of all slots, then the log.
+    /// A full copy begins: snapshots of all slots, then the log.
     CopyBegins {
         /// The master's epoch.
         epoch: u64,
-        /// After the images the log is sent from this LSN on.
+        /// After the slot snapshots the log is sent from this LSN on.
         start_lsn: u64,
         /// The epochs that begin below `start_lsn`: (epoch, LSN of the first record), ascending.
         history: Vec<(u64, u64)>,
         /// The first slot that is sent. It is above 0 when an interrupted copy continues.
         resume_slot: u16,
     },
-    /// One chunk of one slot's image.
+    /// One chunk of one slot's snapshot.
     Image {
         /// The master's epoch.
         epoch: u64,
-        /// The chunk, in the format of image files.
+        /// The chunk, in the format of slot snapshot files.
         #[serde(with = "serde_bytes")]
         bytes: Vec<u8>,
     },
-    /// All images were sent.
+    /// All slot snapshots were sent.
     CopyEnds {
         /// The master's epoch.
         epoch: u64,
@@ -153,7 +153,7 @@ pub enum Message<'a> {
         /// The epoch in which the replica follows.
         epoch: u64,
     },
-    /// Sent in place of Follow to any member of the shard: asks for an image of one slot that has no record
+    /// Sent in place of Follow to any member of the shard: asks for a snapshot of one slot that has no record
     /// from beyond the point where the two logs diverge. The other fields are those of AskLog.
     AskImage {
         /// The shard (20 bytes).
@@ -182,7 +182,7 @@ pub enum Message<'a> {
 pub struct CopyProgress {
     /// The master's epoch when it began.
     pub epoch: u64,
-    /// After the images the log is to be sent from this LSN on.
+    /// After the slot snapshots the log is to be sent from this LSN on.
     pub start_lsn: u64,
     /// All slots below this one have arrived.
     pub next_slot: u16,

@@ -2,10 +2,10 @@
 //! arrays in the bus's frames.
 //!
 //! ```text
-//! source → target     Offer, Image…, Records… with a Barrier now and then; Near, then Last when the slots are closed
+//! source → target     Offer, Snapshot…, Records… with a Barrier now and then; Near, then Last when the slots are closed
 //!                     Records again if the slots were reopened
 //! target → source     Accepted, Taken for each Barrier, Ready for each Last; or Refused, which ends the migration
-//!                     Waiting now and then while it takes images and records
+//!                     Waiting now and then while it takes snapshots and records
 //! either one          Cancelled, which ends the migration, too
 //!
 //! any node → source   Ask: move these slots to that node
@@ -56,13 +56,13 @@ pub enum Message<'a> {
     },
     /// The target is ready to receive the slots.
     Accepted,
-    /// One chunk of one slot's image, as image files hold it.
+    /// One chunk of one slot's snapshot, as snapshot files hold it.
     Image {
         /// The chunk's bytes.
         #[serde(borrow, with = "serde_bytes")]
         chunk: Cow<'a, [u8]>,
     },
-    /// What changed since the images, in the order of the source's log.
+    /// What changed since the slot snapshots, in the order of the source's log.
     Records {
         /// Only records of the migrating slots.
         #[serde(borrow)]

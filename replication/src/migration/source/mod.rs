@@ -14,7 +14,7 @@ use holdfast_net::platform;
 use holdfast_net::platform::sabotage::{self, Switch};
 use holdfast_net::wire::frame::FrameKind;
 use holdfast_net::wire::slot_migration::{Message, Record};
-use holdfast_storage::checkpoint::image_format::{ChunkHeader, Compression, ImageBuilder};
+use holdfast_storage::checkpoint::slot_snapshot_format::{ChunkHeader, Compression, SlotSnapshotBuilder};
 use holdfast_storage::log::{Cursor, ReadError, RecordKind};
 use holdfast_storage::migration::{MigrationError, OutgoingSlots};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -29,7 +29,7 @@ use crate::stream::sender::Mastership;
 const PART_BYTES: usize = 1 << 30;
 /// Bytes of log that are read at once.
 const CHUNK_BYTES: usize = 256 << 10;
-/// At most this many chunks of a slot's image wait for the target to take them.
+/// At most this many chunks of a slot's snapshot wait for the target to take them.
 const PIECES_AHEAD_MAX: usize = 2;
 /// The slots are closed when the target answers a barrier within `NEAR_MS` (or its usual time) and at most
 /// `NEAR_BYTES` are left to send.
@@ -352,7 +352,7 @@ impl OutgoingMigration<'_> {
         let start_lsn = self.context.member.store.log().end().lsn;
         let _kept = self.context.replicas.keep_log_from(start_lsn);
         self.context.status.migrations.set_stage(name, MigrationStage::Copying, "");
-        self.send_images(&cancellations).await?;
+        self.send_snapshots(&cancellations).await?;
         self.context.status.migrations.set_stage(name, MigrationStage::CatchingUp, "");
         let mut at = self.catch_up(start_lsn, &cancellations).await?;
         let mut fastest_sync_ms = u64::MAX;
@@ -406,10 +406,10 @@ impl OutgoingMigration<'_> {
         Ok(())
     }
 
-    /// Sends an image of each slot. The images are taken at different times; replaying the records from
-    /// before the first image then makes all slots consistent.
-    async fn send_images(&mut self, cancellations: &watch::Receiver<u64>) -> Result<(), SourceError> {
-        let mut builder = ImageBuilder::new(Compression::Lz4);
+    /// Sends a snapshot of each slot. The snapshots are taken at different times; replaying the records from
+    /// before the first snapshot then makes all slots consistent.
+    async fn send_snapshots(&mut self, cancellations: &watch::Receiver<u64>) -> Result<(), SourceError> {
+        let mut builder = SlotSnapshotBuilder::new(Compression::Lz4);
         let store = self.context.member.store.clone();
         let slots = self.slots.to_vec();
         let to_send = platform::spawn_blocking(move || store.slots().with_records(slots)).await?;
@@ -419,7 +419,7 @@ impl OutgoingMigration<'_> {
             let (pieces, mut made) = mpsc::channel(PIECES_AHEAD_MAX);
             let work = platform::spawn_blocking(move || {
                 let send = &mut |piece| matches!(platform::block_on(pieces.send(piece)), Ok(Ok(())));
-                let sent = store.send_image(slot, &mut builder, send);
+                let sent = store.send_snapshot(slot, &mut builder, send);
                 (builder, sent)
             });
             while let Some(piece) = made.recv().await {

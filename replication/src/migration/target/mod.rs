@@ -315,7 +315,7 @@ impl IncomingMigration<'_> {
                 AfterWrite::Nothing if platform::now_ms() < said_ms + self.context.node_timeout_ms / 4 => {
                     continue;
                 }
-                // Keepalive: the source may be waiting for a barrier behind thousands of images.
+                // Keepalive: the source may be waiting for a barrier behind thousands of slot snapshots.
                 AfterWrite::Nothing => writer.send(&Message::Waiting.encode()?).await?,
                 AfterWrite::Barrier { number, durable } => {
                     let end = self.end_of_log();
@@ -444,7 +444,7 @@ fn write_message(
 ) -> Result<AfterWrite, TargetError> {
     let then = match Message::decode(body)? {
         Message::Image { chunk } => {
-            arrival.take_image(store, &chunk)?;
+            arrival.take_snapshot(store, &chunk)?;
             AfterWrite::Nothing
         }
         Message::Records { records } => {

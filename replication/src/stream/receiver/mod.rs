@@ -96,7 +96,7 @@ enum FollowError {
     Peer(PeerError),
     #[error(transparent)]
     Fenced(#[from] Fenced),
-    #[error("the log cannot be truncated at LSN {0}, because slot images are newer: a full copy is needed")]
+    #[error("the log cannot be truncated at LSN {0}, because a snapshot is newer: a full copy is needed")]
     CannotTruncate(Lsn),
     #[error("the master's records could not be written: {0}")]
     Append(AppendError),
@@ -199,7 +199,7 @@ impl FollowTask {
             self.context.member.set_stream(false, platform::now_ms());
             self.context.member.store.forget_open_group();
             if let Some(copy) = &mut self.copy {
-                copy.drop_partial_image();
+                copy.drop_partial_snapshot();
             }
             if matches!(error, FollowError::Interrupted) {
                 break;
@@ -282,7 +282,7 @@ impl FollowTask {
             self.copy = None;
         }
         let store = self.store();
-        // A store with damaged images keeps its log until a master really sends a copy.
+        // A store with damaged slot snapshots keeps its log until a master really sends a copy.
         let is_left_over = !store.is_complete() && !store.is_damaged() && self.copy.is_none();
         if is_left_over && store.log().end().lsn > Lsn::ZERO {
             self.start_over().await?;
@@ -337,8 +337,8 @@ impl FollowTask {
         // be judged to be behind them.
         let is_outdated = store.directory().identity().outdated;
         let end = if is_outdated { LogPoint::default() } else { self.context.member.written() };
-        // With damaged images only a full copy helps, and this `first_lsn` makes the master send one. The
-        // master still refuses if it is behind this log's end, so no data are lost.
+        // With damaged slot snapshots only a full copy helps, and this `first_lsn` makes the master send one.
+        // The master still refuses if it is behind this log's end, so no data are lost.
         let first_lsn = if store.is_damaged() { Lsn(u64::MAX) } else { log.first_lsn() };
         Message::Follow {
             shard: self.target.shard.0.to_vec(),
@@ -433,8 +433,8 @@ impl FollowTask {
         }
     }
 
-    /// The positions to acknowledge. They are zero while images arrive or another shard's data are here,
-    /// because this log says nothing about the master's data then.
+    /// The positions to acknowledge. They are zero while slot snapshots arrive or another shard's data are
+    /// here, because this log says nothing about the master's data then.
     fn ack(&self) -> [u64; 3] {
         if self.has_other_data() || self.copy.as_ref().is_some_and(|copy| copy.progress().is_some()) {
             return [0; 3];
@@ -466,9 +466,9 @@ impl FollowTask {
             let loss_epoch = self.context.status.view().registry.token_base.epoch;
             platform::spawn_blocking(move || member.look_for_fork(&history, loss_epoch)).await??;
         }
-        let needs_images = self.context.member.store.is_damaged();
+        let needs_snapshots = self.context.member.store.is_damaged();
         match message {
-            Message::Heartbeat { .. } | Message::Chunk { .. } | Message::CutTo { .. } if needs_images => {
+            Message::Heartbeat { .. } | Message::Chunk { .. } | Message::CutTo { .. } if needs_snapshots => {
                 Err(PeerError::UnexpectedMessage(
                     "a message of the log stream arrived, but this node needs a full copy",
                 )
@@ -496,7 +496,7 @@ impl FollowTask {
                 self.with_copy(move |copy, store| copy.receive_chunk(store, &bytes)).await
             }
             Message::CopyEnds { .. } => {
-                self.with_copy(|copy, store| copy.end_images(store)).await?;
+                self.with_copy(|copy, store| copy.end_snapshots(store)).await?;
                 tracing::info!(master = %self.target.master, "all slots are copied; now the log since then is received");
                 self.complete_copy().await
             }
@@ -530,7 +530,7 @@ impl FollowTask {
     async fn on_streaming(&mut self) -> Result<(), FollowError> {
         if self.copy.as_ref().is_some_and(|copy| copy.progress().is_some()) {
             return Err(PeerError::UnexpectedMessage(
-                "a message of the log stream arrived before all slot images were received",
+                "a message of the log stream arrived before all slot snapshots were received",
             )
             .into());
         }
@@ -608,7 +608,7 @@ impl FollowTask {
                 );
                 Ok(())
             }
-            Err(RebuildError::Imaged { .. }) => {
+            Err(RebuildError::Snapshotted { .. }) => {
                 self.copy = None;
                 self.replace_data(Store::quarantine_given_up_data).await??;
                 Err(FollowError::CannotTruncate(lsn))
@@ -654,7 +654,7 @@ impl FollowTask {
     ) -> Result<(), FollowError> {
         let Some(mut copy) = self.copy.take() else {
             return Err(PeerError::UnexpectedMessage(
-                "a slot image arrived, but no full copy is in progress",
+                "a slot snapshot arrived, but no full copy is in progress",
             )
             .into());
         };

@@ -53,7 +53,7 @@ fn a_copy_that_fails_again_and_again_is_tried_less_and_less_often() {
 }
 
 #[test]
-fn a_copy_quarantines_images_that_hold_changes_which_the_shard_has_given_up() {
+fn a_copy_quarantines_snapshots_that_hold_changes_which_the_shard_has_given_up() {
     for has_master_all in [true, false] {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::open(directory.path(), StoreConfig::default()).unwrap().0;

@@ -45,7 +45,7 @@ pub(super) struct Delays {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// The replica receives images. After them the log is sent from this LSN on.
+    /// The replica receives slot snapshots. After them the log is sent from this LSN on.
     Copying(Lsn),
     Streaming,
     Away,
@@ -67,8 +67,8 @@ pub(super) struct Replica {
     pub unacked: Option<(Lsn, u64)>,
     /// How long its last outstanding acknowledgement took; `None` before the first on this connection.
     pub last_ack_took_ms: Option<u64>,
-    /// The replica has all images of a full copy, but not yet the log up to this LSN, which was written
-    /// meanwhile.
+    /// The replica has all slot snapshots of a full copy, but not yet the log up to this LSN, which was
+    /// written meanwhile.
     pub completes_copy_at: Option<Lsn>,
     /// The replica was told to truncate its log at this LSN, or to discard it (zero). An acknowledgement
     /// beyond this LSN is stale.

@@ -343,7 +343,7 @@ async fn a_reset_does_not_wait_for_a_checkpoint_that_waits_for_former_members() 
     master.actions.send(RoleAction::Reset { node: master.id, shard: SHARD, done }).unwrap();
     let reset = platform::within_ms(5000, is_done).await;
     assert!(matches!(reset, Some(Ok(Ok(())))), "{reset:?}");
-    assert!(checkpoint.await.unwrap().is_err(), "its images would be of data that are gone");
+    assert!(checkpoint.await.unwrap().is_err(), "its slot snapshots would be of data that are gone");
 }
 
 /// Holds a key's slot until the result is dropped. As in a node, the reader has a thread of its own:

@@ -310,7 +310,7 @@ async fn the_log_since_a_full_copy_began_is_kept_until_the_replica_has_it() {
     let (replica, start) = (NodeId([2; 20]), master.end());
     let connection = master.replicas.begin_copying(replica, start);
     master.fill(0..3000);
-    // All images have arrived. The log that was written meanwhile follows.
+    // All slot snapshots have arrived. The log that was written meanwhile follows.
     let progress_at = |written| ReplicaProgress { written, applied: written, ..ReplicaProgress::default() };
     master.replicas.on_ack(replica, connection, progress_at(Lsn::ZERO));
     master.replicas.on_ack(replica, connection, progress_at(start));
@@ -418,7 +418,8 @@ async fn an_interrupted_full_copy_continues_at_the_next_slot() {
     while let Some(message) = next(&mut connection).await {
         match message {
             Message::Image { bytes, .. } => {
-                let header = holdfast_storage::checkpoint::image_format::ChunkHeader::decode(&bytes).unwrap();
+                let header =
+                    holdfast_storage::checkpoint::slot_snapshot_format::ChunkHeader::decode(&bytes).unwrap();
                 assert!(header.stamp.slot.number() >= 16000, "a slot that is there already");
             }
             Message::CopyEnds { .. } => return,

@@ -34,16 +34,16 @@ directives! {
         .note("Only in holdfast. It replaces `save` and `auto-aof-rewrite-*`. If the data on disk are more \
             than twice this size, the threshold is half the size of the data instead. A checkpoint therefore \
             writes at most two bytes for each byte logged."),
-    /// Bytes per second of log and images that are looked through for damage; 0 for none.
+    /// Bytes per second of log and slot snapshots that are looked through for damage; 0 for none.
     scrub_rate: u64 = memory("scrub-rate", "10485760")
-        .note("Only in holdfast. Sealed log segments and slot images are read back and verified in the \
+        .note("Only in holdfast. Sealed log segments and slot snapshots are read back and verified in the \
             background at this many bytes per second. 0 disables the scrub. Passes begin no more often than \
-            if each had 10 GB to read, but changing the rate also begins a pass. Damaged slot images are \
+            if each had 10 GB to read, but changing the rate also begins a pass. Damaged slot snapshots are \
             rewritten from memory. A damaged part of the log is repaired with a verified copy of the same \
             bytes from another member of the shard. See INFO persistence."),
     /// The URL of the archive; empty for none.
     archive: String = row("archive", ValueKind::ArchiveUrl, "").protected()
-        .note("Only in holdfast. Masters copy their log and slot images to this location, so that you can \
+        .note("Only in holdfast. Masters copy their log and slot snapshots to this location, so that you can \
             restore any past point in time ([archive.md](../operations/archive.md)). Use the same value on \
             all nodes."),
     /// Seconds that the archive may be behind.

@@ -8,7 +8,7 @@ use holdfast_commands::partitioned_set::is_partitioned;
 use holdfast_ids::{Epoch, Lsn, SLOT_COUNT, ShardId, SlotId};
 use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_protocol::resp::Protocol;
-use holdfast_storage::checkpoint::image_format::{Compression, ImageBuilder};
+use holdfast_storage::checkpoint::slot_snapshot_format::{Compression, SlotSnapshotBuilder};
 use holdfast_storage::log::{LogHealth, ReadError};
 use holdfast_storage::platform::files;
 use holdfast_storage::slots::{MigrationPhase, Scratch, Slot};
@@ -32,7 +32,7 @@ use crate::psync::host::Host as _;
 use crate::psync::safe_lsn;
 use crate::scripting;
 
-/// How long READ waits for new records, and COPY for images. An idle standby is this far behind.
+/// How long READ waits for new records, and COPY for slot snapshots. An idle standby is this far behind.
 const WAIT_MS: u64 = 250;
 /// Polling intervals while the log has nothing new, and while its end is not committed.
 const IDLE_MS: u64 = 10;
@@ -248,7 +248,7 @@ pub fn forget(node: &Node, context: &mut DataContext<'_, '_>, standby: &[u8]) ->
     Ok(())
 }
 
-/// HF.STANDBY COPY slots: begins to make images of the first of these slots.
+/// HF.STANDBY COPY slots: begins to make snapshots of the first of these slots.
 pub fn copy(node: &Arc<Node>, session: &mut Session, slots: Vec<u16>) -> CommandResult<Next> {
     let slots: Vec<SlotId> = slots
         .into_iter()
@@ -266,7 +266,7 @@ pub fn copy(node: &Arc<Node>, session: &mut Session, slots: Vec<u16>) -> Command
     });
     platform::spawn_blocking(move || {
         let _permit = permit;
-        make_images(&making, &slots, &|copied| {
+        make_snapshots(&making, &slots, &|copied| {
             let sent =
                 holdfast_net::platform::block_on(platform::within_ms(FETCH_MS_MAX, sender.send(copied)));
             matches!(sent, Ok(Some(Ok(()))))
@@ -275,11 +275,11 @@ pub fn copy(node: &Arc<Node>, session: &mut Session, slots: Vec<u16>) -> Command
     copy_more(node, session)
 }
 
-/// Hands images to `send` until they fill an answer. Only a larger slot takes several answers. `send` returns
-/// whether more is wanted. After an error the last answer is missing.
-fn make_images(node: &Node, slots: &[SlotId], send: &dyn Fn(Copied) -> bool) {
+/// Hands snapshots to `send` until they fill an answer. Only a larger slot takes several answers. `send`
+/// returns whether more is wanted. After an error the last answer is missing.
+fn make_snapshots(node: &Node, slots: &[SlotId], send: &dyn Fn(Copied) -> bool) {
     let store = &node.store;
-    let mut builder = ImageBuilder::new(Compression::Lz4);
+    let mut builder = SlotSnapshotBuilder::new(Compression::Lz4);
     let mut pieces = Vec::new();
     let mut done = 0;
     let mut all_bytes = 0;
@@ -304,10 +304,10 @@ fn make_images(node: &Node, slots: &[SlotId], send: &dyn Fn(Copied) -> bool) {
                 send(Copied { pieces: std::mem::take(&mut pieces), ..Copied::default() })
             }
         };
-        if empty_at_lsn.is_none() && store.send_image(id, &mut builder, &mut add).is_err() {
+        if empty_at_lsn.is_none() && store.send_snapshot(id, &mut builder, &mut add).is_err() {
             return;
         }
-        // If the slot has left meanwhile, the image may show it after its keys were deleted here.
+        // If the slot has left meanwhile, the snapshot may show it after its keys were deleted here.
         if owns(node, id) {
             pieces.push(Piece::End { slot: id.number(), token, empty_at_lsn });
             node.stats.standby_slots_sent.add(1);

@@ -54,7 +54,7 @@ const ROWS: &[(&str, &str, &str)] = &[
     ("aof_enabled", "redis_aof_enabled", "Always 1: there is a log"),
     ("aof_last_write_status", "redis_aof_last_write_status", "Whether the log takes writes"),
     ("aof_current_size", "redis_aof_current_size_bytes", "Size of the log on the disk"),
-    ("aof_base_size", "redis_aof_base_size_bytes", "Size of the slot images"),
+    ("aof_base_size", "redis_aof_base_size_bytes", "Size of the slot snapshots"),
     ("aof_pending_bio_fsync", "redis_aof_pending_bio_fsync", "Whether writes wait for an fsync"),
     ("aof_delayed_fsync", "redis_aof_delayed_fsync", "Fsyncs that were slow"),
     ("connected_slaves", "redis_connected_slaves", "Connected replicas"),

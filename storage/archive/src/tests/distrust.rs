@@ -1,12 +1,12 @@
 //! Tests with second writers, damage, wrong clocks and pruning. The master's verdict must be true, and a
 //! restore must be correct or refused.
 
-use holdfast_storage::checkpoint::image_format::{CHUNK_HEADER_SIZE, ChunkHeader};
+use holdfast_storage::checkpoint::slot_snapshot_format::{CHUNK_HEADER_SIZE, ChunkHeader};
 use holdfast_storage::platform::locks::Mutex;
 
 use super::*;
 use crate::catalog::Occurrence;
-use crate::contents::{self, Backup, ImageObject};
+use crate::contents::{self, Backup, SlotSnapshotObject};
 use crate::encryption::{Encryption, Keys};
 use crate::names::{IndexName, SetupName};
 use crate::setup::{self, Setup};
@@ -40,7 +40,8 @@ fn first_named(objects: &Arc<dyn Objects>, part: &str) -> String {
     names_in(objects).into_iter().find(|name| name.contains(part)).unwrap()
 }
 
-/// A shard whose first images hold a key that never changes, and whose oldest log is gone from its disk.
+/// A shard whose first slot snapshots hold a key that never changes, and whose oldest log is gone from its
+/// disk.
 fn with_history(path: &Path, objects: &Arc<dyn Objects>) -> (Shard, Vec<(Moment, Digests)>) {
     let mut shard = Shard { keep_ms: Some(DAY_MS), ..Shard::open(path, objects) };
     (0..3).for_each(|_| shard.set("cold", &[1; 600_000]));
@@ -145,7 +146,7 @@ fn two_logs_in_one_timeline_are_refused() {
 }
 
 #[test]
-fn images_that_a_bucket_rule_has_deleted_are_uploaded_afresh_and_younger_moments_come_back() {
+fn snapshots_that_a_bucket_rule_has_deleted_are_uploaded_afresh_and_younger_moments_come_back() {
     let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
     let (mut shard, moments) = with_history(directory.path(), &objects);
     objects.delete(&first_named(&objects, ".img")).unwrap();
@@ -158,10 +159,10 @@ fn images_that_a_bucket_rule_has_deleted_are_uploaded_afresh_and_younger_moments
 }
 
 #[test]
-fn a_garbled_image_is_found_without_being_asked_and_a_loss_is_reported_until_it_is_accepted() {
+fn a_garbled_snapshot_is_found_without_being_asked_and_a_loss_is_reported_until_it_is_accepted() {
     let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
     let (mut shard, _) = with_history(directory.path(), &objects);
-    shard.set("cold", b"changed, so no later image can stand in");
+    shard.set("cold", b"changed, so no later slot snapshot can stand in");
     shard.upload(RARELY);
     let name = first_named(&objects, ".img");
     garble(&objects, &name);
@@ -508,7 +509,7 @@ fn an_object_of_a_newer_version_is_refused_as_such_and_no_repair_touches_it() {
     for kind in ["/complete/", "/index/", "/log/", "/images/"] {
         let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
         let mut shard = Shard::open(directory.path(), &objects);
-        // The first index has images only if the beginning of the log is gone.
+        // The first index has slot snapshots only if the beginning of the log is gone.
         ["b", "a", "a", "a"].into_iter().for_each(|key| shard.set(key, &[1; 600_000]));
         shard.store.checkpoint().unwrap();
         shard.upload(RARELY);
@@ -547,8 +548,11 @@ fn an_object_of_a_newer_version_is_refused_as_such_and_no_repair_touches_it() {
         if kind == "/images/" {
             // The index has the CRC of the older bytes. A newer version's index would have the right one.
             let bytes = objects.read(&newer[0], None).unwrap();
-            let object =
-                ImageObject { numbers: (0, 0, 0), bytes: bytes.len() as u64, crc: crc32fast::hash(&bytes) };
+            let object = SlotSnapshotObject {
+                numbers: (0, 0, 0),
+                bytes: bytes.len() as u64,
+                crc: crc32fast::hash(&bytes),
+            };
             assert!(matches!(object.check(&newer[0], &bytes), Err(ArchiveError::Newer(_))));
             continue;
         }

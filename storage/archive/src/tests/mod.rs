@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use holdfast_ids::{ClusterId, CommitLimit, DatabaseId, Epoch, Lsn, ShardId, SlotId, SlotRange};
-use holdfast_storage::checkpoint::image_format::ImageBuilder;
+use holdfast_storage::checkpoint::slot_snapshot_format::SlotSnapshotBuilder;
 use holdfast_storage::log::view_checked_record;
 use holdfast_storage::migration::{IncomingSlots, OutgoingSlots, SlotOwner, finish_old_migrations};
 use holdfast_storage::mutation::{Expiry, ListEnd, Mutation};
@@ -31,8 +31,8 @@ use crate::restore::{Rehearsal, Restored, restore, rounds};
 use crate::upload::{Role, Settings, Uploader};
 
 const CLUSTER: ClusterId = ClusterId([7; 20]);
-/// Values for `index_bytes`: an index is due after this many bytes of log, or after the size of the images if
-/// that is larger.
+/// Values for `index_bytes`: an index is due after this many bytes of log, or after the size of the slot
+/// snapshots if that is larger.
 const RARELY: u64 = u64::MAX;
 const ALWAYS: u64 = 0;
 
@@ -194,15 +194,18 @@ fn next_millisecond() {
 }
 
 #[test]
-fn every_moment_is_restored_and_unchanged_images_are_uploaded_once() {
+fn every_moment_is_restored_and_unchanged_snapshots_are_uploaded_once() {
     let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
     let mut shard = Shard::open(directory.path(), &objects);
-    // One slot's image needs several objects.
+    // One slot's snapshot needs several objects.
     (0..20).for_each(|number| shard.set(&format!("{{large}}{number}"), &noise(1 << 20)));
     shard.store.checkpoint().unwrap();
     shard.upload(ALWAYS);
     let (mut moments, uploaded) = (Vec::new(), shard.uploader.progress.uploaded_bytes);
-    assert!((20 << 20..23 << 20).contains(&uploaded), "images in place of the log that is gone: {uploaded}");
+    assert!(
+        (20 << 20..23 << 20).contains(&uploaded),
+        "slot snapshots in place of the log that is gone: {uploaded}"
+    );
     for round in 0..90 {
         shard.push(&format!("list{}", round % 7));
         if round % 9 == 0 {
@@ -233,7 +236,7 @@ fn every_moment_is_restored_and_unchanged_images_are_uploaded_once() {
 }
 
 #[test]
-fn a_rehearsal_notices_images_that_the_log_does_not_give() {
+fn a_rehearsal_notices_snapshots_that_the_log_does_not_give() {
     let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
     let mut shard = Shard::open(directory.path(), &objects);
     shard.set("key", b"logged");
@@ -259,7 +262,7 @@ fn only_committed_log_is_uploaded_and_a_newer_epoch_replaces_a_lost_end() {
     assert_eq!(
         names_in(&objects).iter().filter(|name| name.contains("/index/")).count(),
         1,
-        "the images have too much"
+        "the slot snapshots have too much"
     );
 
     // With `write-ack local` the second push counts as committed, but a failover still loses it.
@@ -305,7 +308,11 @@ fn lost_writes_can_be_restored_whether_the_new_master_continues_the_timeline_or_
             assert_eq!(lost_states(&objects).unwrap(), expected);
         }
         objects.delete(&last_chunk).unwrap();
-        assert_eq!(lost_states(&objects).unwrap(), expected, "the images have the missing chunk's write");
+        assert_eq!(
+            lost_states(&objects).unwrap(),
+            expected,
+            "the slot snapshots have the missing chunk's write"
+        );
     }
 }
 
@@ -486,8 +493,8 @@ fn a_cut_at_any_two_records_of_a_migration_neither_loses_nor_doubles_the_slot() 
     let mut coming = IncomingSlots::begin(&to.store, from.store.shard_id(), &[slot], &|_| true).unwrap();
     of_to.push((end(&to), 0));
     from.store
-        .send_image(slot, &mut ImageBuilder::default(), &mut |chunk| {
-            coming.take_image(&to.store, &chunk).is_ok()
+        .send_snapshot(slot, &mut SlotSnapshotBuilder::default(), &mut |chunk| {
+            coming.take_snapshot(&to.store, &chunk).is_ok()
         })
         .unwrap();
     of_to.push((end(&to), 0));
@@ -570,7 +577,7 @@ fn a_slot_that_is_in_no_shard_at_a_time_is_not_restored_as_empty() {
         shard.push("list");
         shard.upload(RARELY);
     };
-    // The source has released the log of the migration, so its archive begins with images.
+    // The source has released the log of the migration, so its archive begins with slot snapshots.
     (0..4).for_each(|_| shards[0].set("large", &noise(512 << 10)));
     shards[0].store.checkpoint().unwrap();
     shards.iter_mut().for_each(write_and_upload);
@@ -628,7 +635,7 @@ fn damage_is_an_error_that_names_the_object_and_never_a_smaller_result() {
 fn old_objects_are_deleted_and_every_moment_since_is_kept() {
     let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
     let mut shard = Shard::open(directory.path(), &objects);
-    shard.set("written once", b"its image is in the oldest object");
+    shard.set("written once", b"its slot snapshot is in the oldest object");
     let mut moments = Vec::new();
     for _ in 0..8 {
         shard.push("list");
@@ -646,6 +653,6 @@ fn old_objects_are_deleted_and_every_moment_since_is_kept() {
             assert_eq!(digests(&objects, restore_point).unwrap(), *expected);
         }
     }
-    let is_images = |name: &&String| matches!(names::parse(name), Some((_, Object::Images(..))));
-    assert_eq!((names_in(&objects).iter().filter(is_images).count(), names_in(&objects).len()), (2, 4));
+    let is_snapshots = |name: &&String| matches!(names::parse(name), Some((_, Object::Images(..))));
+    assert_eq!((names_in(&objects).iter().filter(is_snapshots).count(), names_in(&objects).len()), (2, 4));
 }

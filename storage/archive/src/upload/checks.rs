@@ -11,7 +11,7 @@ use holdfast_ids::{Lsn, ShardId};
 use holdfast_storage::platform::{clock, random};
 use holdfast_storage::store::Store;
 
-use super::images::Pass;
+use super::slot_snapshots::Pass;
 use super::step::{Ended, Leading, Role, Settings, Step};
 use crate::branches::{self, heads};
 use crate::check::{Check, Findings, Memory};
@@ -169,7 +169,7 @@ impl Checks {
                 leading.has_news |= leading.complete.garbled.insert(object.clone());
             }
             let whole = read
-                .and_then(|_| timeline.check_images(index))
+                .and_then(|_| timeline.check_slot_snapshots(index))
                 .and_then(|()| timeline.between(name.from, leading.archived));
             match whole {
                 Err(error @ ArchiveError::Damaged { .. }) => leading.doubt = Some(error.to_string()),
@@ -332,7 +332,7 @@ impl Checks {
             verdict.repaired.extend(verdict.is_repairing.then(|| format!("{damage}: uploaded afresh")));
         }
         if let Some((_, index)) = leading.index.as_mut().filter(|_| found.damage.is_some()) {
-            let is_lost = |object: usize| found.lost_images.contains(&index.objects[object]);
+            let is_lost = |object: usize| found.lost_snapshots.contains(&index.objects[object]);
             index.rows.retain(|row| !row.parts.iter().any(|part| is_lost(part.object)));
             // Drop a running pass: it may have reused these rows.
             leading.needs_index = true;

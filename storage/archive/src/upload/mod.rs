@@ -1,4 +1,4 @@
-//! Uploads one shard: its log, and periodically the images of the slots that have changed. Only a master
+//! Uploads one shard: its log, and periodically the snapshots of the slots that have changed. Only a master
 //! uploads, and it uploads only log that is committed and on its own disk. So the same LSN in the same epoch
 //! always holds the same bytes, and an old master's last upload does no harm. Before each upload, the master
 //! reads the claim in the timeline's `complete` object to detect any other writer.
@@ -7,8 +7,8 @@
 mod step;
 /// Finds where a new master continues.
 mod resume;
-/// Uploads the images for one index.
-mod images;
+/// Uploads the slot snapshots for one index.
+mod slot_snapshots;
 /// Uploads the users and the configuration.
 mod setup;
 /// Schedules checks, and repairs the damage that they find.
@@ -29,7 +29,7 @@ use crate::setup::Setup;
 use crate::timeline::ShardListing;
 use checks::Checks;
 pub use checks::Verdict;
-use images::Pass;
+use slot_snapshots::Pass;
 use step::{Leading, Step, known_shards};
 pub use step::{Progress, Role, Settings};
 
@@ -185,7 +185,7 @@ impl Uploader {
             step.publish(leading, shards)?;
             self.next_complete_ms = clock::monotonic_ms() + COMPLETE_PERIOD_MS;
         }
-        let has_more = step.upload_images(leading, &mut self.pass, &role)? || has_more;
+        let has_more = step.upload_snapshots(leading, &mut self.pass, &role)? || has_more;
         self.checks.note_doubt(leading);
         Ok(has_more || !step.can_continue(leading))
     }
@@ -240,7 +240,7 @@ impl Step<'_> {
     }
 
     /// Goes on with the next index, if one is due. Returns whether more of it can be done at once.
-    fn upload_images(
+    fn upload_snapshots(
         &mut self,
         leading: &mut Leading,
         running: &mut Option<Pass>,
@@ -249,7 +249,7 @@ impl Step<'_> {
         let mut pass = match running.take() {
             Some(pass) => pass,
             // Wait until the log has caught up, or a restore from this index would replay the backlog.
-            None if leading.round.is_none() && images::is_due(self, leading) => {
+            None if leading.round.is_none() && slot_snapshots::is_due(self, leading) => {
                 Pass::new(self, leading, role)
             }
             None => return Ok(false),

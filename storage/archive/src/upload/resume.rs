@@ -8,7 +8,7 @@ use holdfast_ids::{Epoch, Lsn};
 use holdfast_storage::log::{Log, ReadError, is_forgotten, view_checked_record};
 use holdfast_storage::platform::clock;
 
-use super::images::has_outdated_images;
+use super::slot_snapshots::has_outdated_snapshots;
 use super::step::{CHUNK_WEIGHT_MIN, Ended, Leading, Role, Step, known_shards, node_error};
 use crate::branches::{self, heads};
 use crate::contents::{self, Claim, Complete, Index, LogChunk, Tip, epoch_before};
@@ -123,7 +123,7 @@ pub(super) fn begin(
         history_version,
         archived: continued.map_or(safe, |(_, at)| at),
         index: None,
-        has_outdated_images: false,
+        has_outdated_snapshots: false,
         weight: 0,
         round: None,
         open_end: None,
@@ -142,7 +142,7 @@ pub(super) fn begin(
         Some((timeline, _)) => take_over(step.objects, timeline.clone(), &mut leading)?,
         None => None,
     };
-    // A new archive needs no images if the node still has its log from the first record on.
+    // A new archive needs no slot snapshots if the node still has its log from the first record on.
     let is_empty = timelines.iter().all(|timeline| timeline.objects().next().is_none());
     let first_ms = if is_empty && !id.is_backup { first_record_ms(log)? } else { None };
     if first_ms.is_some() {
@@ -186,7 +186,7 @@ pub(super) fn begin(
             first_lsn = log.first_lsn().0,
             end_lsn = log.end().lsn.0,
             "the archive has a gap: this node has deleted log records that the archive lacks, or runs on an older directory. The \
-             archive's existing contents are kept; new points in time can be restored once all slot images are uploaded"
+             archive's existing contents are kept; new points in time can be restored once all slot snapshots are uploaded"
         ),
         (None, None, None) => {}
     }
@@ -285,12 +285,12 @@ fn relation(log: &Log, objects: &dyn Objects, timeline: &Timeline, is_lone: bool
     })
 }
 
-/// Adopts the timeline's newest index, if its images and all log since are there. Returns the time from which
-/// every moment can be restored, ms since 1970.
+/// Adopts the timeline's newest index, if its slot snapshots and all log since are there. Returns the time
+/// from which every moment can be restored, ms since 1970.
 fn take_over(objects: &dyn Objects, mut timeline: Timeline, leading: &mut Leading) -> Result<Option<u64>> {
     let archived = leading.archived;
     if timeline.indexes.first().is_some_and(|index| index.end > archived) {
-        // A failover has lost records that the timeline's first images contain.
+        // A failover has lost records that the timeline's first slot snapshots contain.
         leading.complete.first_ms = None;
     }
     timeline.forget_named(&leading.complete.garbled);
@@ -298,7 +298,7 @@ fn take_over(objects: &dyn Objects, mut timeline: Timeline, leading: &mut Leadin
     timeline.complete = None;
     let Some(&name) = timeline.indexes.iter().rfind(|index| index.end <= archived) else { return Ok(None) };
     let checked = timeline.read_index(objects, name).and_then(|index| {
-        timeline.check_images(&index)?;
+        timeline.check_slot_snapshots(&index)?;
         Ok((index, timeline.between(name.from, archived)?))
     });
     let (index, chunks) = match checked {
@@ -309,7 +309,7 @@ fn take_over(objects: &dyn Objects, mut timeline: Timeline, leading: &mut Leadin
         checked => checked?,
     };
     leading.weight = chunks.iter().map(|chunk| chunk.end.since(chunk.first).max(CHUNK_WEIGHT_MIN)).sum();
-    leading.has_outdated_images = has_outdated_images(&index);
+    leading.has_outdated_snapshots = has_outdated_snapshots(&index);
     leading.index = Some((name, index));
     leading.complete.first_ms = leading.complete.first_ms.or(timeline.first_ms());
     Ok(timeline.whole_since_ms(objects, &mut KnownIndexes::new())?.or(Some(name.at_ms)))

@@ -43,7 +43,7 @@ pub struct Settings {
     /// How long an acknowledged write may be missing from the archive, ms.
     pub delay_ms: u64,
     /// An index is due once the log since the last index is at least this large, and at least as large as all
-    /// images together.
+    /// slot snapshots together.
     pub index_bytes: u64,
     /// This is a backup: it gets one index, and no log from before that.
     pub is_backup: bool,
@@ -84,8 +84,8 @@ pub(super) struct Leading {
     /// How far the long group that begins at `archived` has been uploaded.
     pub(super) open_end: Option<Lsn>,
     pub(super) index: Option<(IndexName, Index)>,
-    /// The index's objects contain images that the index does not use.
-    pub(super) has_outdated_images: bool,
+    /// The index's objects contain slot snapshots that the index does not use.
+    pub(super) has_outdated_snapshots: bool,
     /// Bytes of log since `index`, with each chunk counted as at least `CHUNK_WEIGHT_MIN`.
     pub(super) weight: u64,
     /// The running upload round: its target LSN, which was the log's end when the round began, and that
@@ -103,7 +103,7 @@ pub(super) struct Leading {
     pub(super) next_setup_ms: u64,
     /// The timeline's `complete` was missing, so it may have had setups that this master does not know.
     pub(super) was_undescribed: bool,
-    /// The index can no longer restore the newest moment. Its rows with missing images were removed.
+    /// The index can no longer restore the newest moment. Its rows with missing slot snapshots were removed.
     pub(super) needs_index: bool,
     /// A reason to suspect that objects are missing. The next check confirms or clears it.
     pub(super) doubt: Option<String>,

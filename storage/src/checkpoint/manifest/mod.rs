@@ -1,29 +1,29 @@
-//! The manifest records which slot image is the newest for each slot, and where that image is. The manifest
-//! is kept in memory. For the next start it is also stored in the node's *small state* (a sled database). A
-//! power cut may leave the small state stale, broken or missing. The manifest is then rebuilt from the image
-//! files, which are self-describing.
+//! The manifest records which slot snapshot is the newest for each slot, and where that snapshot is. The
+//! manifest is kept in memory. For the next start it is also stored in the node's *small state* (a sled
+//! database). A power cut may leave the small state stale, broken or missing. The manifest is then rebuilt
+//! from the snapshot files, which are self-describing.
 //!
-//! So nothing relies on the small state. An image file is removed only when durable files contain newer
-//! images of all its slots. Log is removed only after the directory's header has recorded the covered LSN,
-//! together with the images' [`ImageTally`]. At startup the node decides according to this table, in which
-//! the *stamp* is the summary and checksum that the small state stores with its rows:
+//! So nothing relies on the small state. A snapshot file is removed only when durable files contain newer
+//! snapshots of all its slots. Log is removed only after the directory's header has recorded the covered LSN,
+//! together with the snapshots' [`SlotSnapshotTally`]. At startup the node decides according to this table,
+//! in which the *stamp* is the summary and checksum that the small state stores with its rows:
 //!
-//! | small state | image files | meaning and action |
+//! | small state | snapshot files | meaning and action |
 //! |---|---|---|
 //! | A. opens, matches its stamp, reaches the header's tally | No file is newer than the stamp or lacks a row, and the bytes of all rows exist. | The state is valid. |
 //! | B. opens, or is missing | Any other case. | The state is stale: scan the files. |
 //! | C. fails, panics, hangs, or does not match its stamp | | The state is broken: quarantine it, and scan the files. |
-//! | D. B or C | The scan finds less than the state's rows or the header's tally. | Image files were lost: refuse to start. |
+//! | D. B or C | The scan finds less than the state's rows or the header's tally. | Snapshot files were lost: refuse to start. |
 //! | E. B or C | A file cannot be scanned. | The file is damaged: refuse to start. |
 //!
-//! In rows D and E a node whose shard has other members starts without its images and copies everything
-//! ([`Manifest::open_unusable`]), unless there is no image file at all.
+//! In rows D and E a node whose shard has other members starts without its snapshots and copies everything
+//! ([`Manifest::open_unusable`]), unless there is no snapshot file at all.
 //!
 //! If the small state fails while the node runs (for example on a full disk or a failed sync), it is also
 //! quarantined at the next change, and rewritten from memory. This is necessary because sled does not recover
 //! from an error automatically.
 //!
-//! [`ImageTally`]: crate::data_dir::ImageTally
+//! [`SlotSnapshotTally`]: crate::data_dir::SlotSnapshotTally
 //! [`Manifest::open_unusable`]: crate::checkpoint::manifest::Manifest::open_unusable
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,10 +33,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use holdfast_ids::Lsn;
 
-use crate::checkpoint::image_files::{self, ImageFile, ImageFileError, ImageFileWriter};
-use crate::checkpoint::image_format::{ImageDecoder, ImageError, ImageStamp};
-use crate::data_dir::{DataDir, DataDirError, ImageTally, quarantine_limit};
-use crate::node_state::{ImageOf, ImageRow, ImageRows, NodeState, NodeStateError};
+use crate::checkpoint::slot_snapshot_files::{
+    self, SlotSnapshotFile, SlotSnapshotFileError, SlotSnapshotFileWriter,
+};
+use crate::checkpoint::slot_snapshot_format::{SlotSnapshotDecoder, SlotSnapshotError, SlotSnapshotStamp};
+use crate::data_dir::{DataDir, DataDirError, SlotSnapshotTally, quarantine_limit};
+use crate::node_state::{NodeState, NodeStateError, SlotSnapshotOf, SlotSnapshotRow, SlotSnapshotRows};
 use crate::platform::files;
 use crate::platform::locks::{Mutex, MutexGuard};
 use crate::platform::sabotage::{self, Switch};
@@ -48,55 +50,55 @@ pub enum ManifestError {
     /// The node's small state failed, even after it was rebuilt.
     #[error(transparent)]
     State(#[from] NodeStateError),
-    /// An image file cannot be read or written.
+    /// A slot snapshot file cannot be read or written.
     #[error(transparent)]
-    File(#[from] ImageFileError),
+    File(#[from] SlotSnapshotFileError),
     /// Something in the data directory cannot be moved or changed.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// `void_all` invalidated all images while the images in this file were being made.
-    #[error("image file {file} was declared void while it was written; its images are not used")]
+    /// `void_all` invalidated all slot snapshots while the snapshots in this file were being made.
+    #[error("slot snapshot file {file} was declared void while it was written, and is not used")]
     Voided {
-        /// Number of the image file.
+        /// Number of the slot snapshot file.
         file: u64,
     },
-    /// Image files are missing or truncated, and the log that they replaced was removed.
-    #[error("{what}: image files were removed or cut by something other than holdfast")]
-    ImagesLost {
-        /// Which image is missing.
+    /// Slot snapshot files are missing or truncated, and the log that they replaced was removed.
+    #[error("{what}: slot snapshot files were removed or cut by something other than holdfast")]
+    SlotSnapshotsLost {
+        /// Which slot snapshot is missing.
         what: String,
     },
-    /// All image files are missing. This is not treated as a loss: a file system may be unmounted, and the
-    /// node must not fill the disk below the mount point.
+    /// All slot snapshot files are missing. This is not treated as a loss: a file system may be unmounted,
+    /// and the node must not fill the disk below the mount point.
     #[error(
-        "{path} has no image files, but this node has had some; refusing to start without them. Restore the directory (is \
+        "{path} has no slot snapshot files, but this node has had some; refusing to start without them. Restore the directory (is \
          its file system mounted?); or, if another node has the data, move this node's whole directory away, start the node \
-         empty and add it as a new replica. As a last resort, `holdfast salvage` reports what is lost without the image \
+         empty and add it as a new replica. As a last resort, `holdfast salvage` reports what is lost without the slot snapshot \
          files, and lets the node continue with the remaining data",
         path = path.display()
     )]
-    AllImagesLost {
-        /// The directory of the image files.
+    AllSlotSnapshotsLost {
+        /// The directory of the slot snapshot files.
         path: PathBuf,
     },
-    /// Both the manifest and an image file are damaged.
+    /// Both the manifest and a slot snapshot file are damaged.
     #[error(
-        "the manifest of checkpoint images has to be rebuilt, but {source}; without this file it is unknown which slots are \
+        "the manifest of the slot snapshots has to be rebuilt, but {source}; without this file it is unknown which slots are \
          incomplete. Restore it from a backup; or, where another node has the data, move the node's whole directory away, start the node empty \
          and add it as a new replica"
     )]
     Rebuild {
-        /// The fault in the image file.
-        source: ImageFileError,
+        /// The fault in the slot snapshot file.
+        source: SlotSnapshotFileError,
     },
 }
 
-/// How much of an image file is in use.
+/// How much of a slot snapshot file is in use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FileUsage {
     /// The file's length in bytes.
     pub length: u64,
-    /// Bytes of the images that are still the newest of their slots.
+    /// Bytes of the snapshots that are still the newest of their slots.
     pub live: u64,
 }
 
@@ -110,22 +112,22 @@ pub struct Manifest {
 }
 
 struct Current {
-    rows: ImageRows,
-    images_from: u64,
+    rows: SlotSnapshotRows,
+    snapshots_from: u64,
 }
 
 impl Manifest {
-    /// Opens the manifest of a data directory, checks it against the image files, and rebuilds it when they
-    /// differ.
+    /// Opens the manifest of a data directory, checks it against the slot snapshot files, and rebuilds it
+    /// when they differ.
     ///
     /// # Errors
-    /// When image files are damaged or missing, or the small state fails even after it was rebuilt.
+    /// When snapshot files are damaged or missing, or the small state fails even after it was rebuilt.
     pub fn open(dir: Arc<DataDir>) -> Result<Self, ManifestError> {
         Self::open_with(dir, false)
     }
 
-    /// As [`Self::open`], but image files may be missing or truncated. Their images cannot be loaded. If the
-    /// small state does not say which images were lost, [`Self::check_tally`] fails.
+    /// As [`Self::open`], but slot snapshot files may be missing or truncated. Their snapshots cannot be
+    /// loaded. If the small state does not say which snapshots were lost, [`Self::check_tally`] fails.
     ///
     /// # Errors
     /// When a file cannot be scanned and the small state is of no use either.
@@ -133,35 +135,35 @@ impl Manifest {
         Self::open_with(dir, true)
     }
 
-    fn open_with(dir: Arc<DataDir>, may_lack_images: bool) -> Result<Self, ManifestError> {
-        let directory = dir.images();
-        let images_from = dir.identity().images_from;
-        let mut found = image_files::list(&directory, true)?;
-        remove_void(&directory, &mut found, images_from)?;
+    fn open_with(dir: Arc<DataDir>, may_lack_snapshots: bool) -> Result<Self, ManifestError> {
+        let directory = dir.snapshots();
+        let snapshots_from = dir.identity().snapshots_from;
+        let mut found = slot_snapshot_files::list(&directory, true)?;
+        remove_void(&directory, &mut found, snapshots_from)?;
         // A process that died before it could sync the directory may have left file names that are not
         // durable. Rows must not refer to such files.
-        files::sync_directory(&directory).map_err(image_files::io_error("sync", &directory))?;
+        files::sync_directory(&directory).map_err(slot_snapshot_files::io_error("sync", &directory))?;
 
         let (state, known) = open_or_replace_state(&dir)?;
-        let rebuilt = rebuild_if_stale(&dir, &known, &found, may_lack_images)?;
+        let rebuilt = rebuild_if_stale(&dir, &known, &found, may_lack_snapshots)?;
         let (state, rows) = match rebuilt {
             Some(rows) => (store_all(&dir, state, &rows)?, rows),
             None => (state, known),
         };
-        let next_file = images_from.max(rows.newest_file + 1);
+        let next_file = snapshots_from.max(rows.newest_file + 1);
         let manifest = Self {
             dir,
             directory,
             state: Mutex::new(Arc::new(state)),
-            current: Mutex::new(Current { rows, images_from }),
+            current: Mutex::new(Current { rows, snapshots_from }),
             next_file: AtomicU64::new(next_file),
         };
         manifest.remove_unused(&found)?;
         Ok(manifest)
     }
 
-    /// As [`Self::open`], for a directory whose images are all void, because they belong to an unfinished
-    /// full copy. It does not matter whether they can be read, or are there at all.
+    /// As [`Self::open`], for a directory whose slot snapshots are all void, because they belong to an
+    /// unfinished full copy. It does not matter whether they can be read, or are there at all.
     ///
     /// # Errors
     /// When the directory cannot be changed, or the small state fails even after it was rebuilt.
@@ -171,68 +173,68 @@ impl Manifest {
             // [`Self::open`] gets the same error below, and rebuilds the state.
             Err(_) => 0,
         };
-        let found = image_files::list(&dir.images(), false)?;
+        let found = slot_snapshot_files::list(&dir.snapshots(), false)?;
         let newest = found.last_key_value().map_or(0, |(&newest, _)| newest);
-        dir.void_images_below(newest.max(newest_known) + 1)?;
+        dir.void_snapshots_below(newest.max(newest_known) + 1)?;
         Self::open(dir)
     }
 
-    /// As [`Self::open`], for images that cannot all be read, and that a copy of a master's data will
-    /// replace. No image file is changed before [`Self::void_all`], so until then the next start finds the
+    /// As [`Self::open`], for slot snapshots that cannot all be read, and that a copy of a master's data will
+    /// replace. No snapshot file is changed before [`Self::void_all`], so until then the next start finds the
     /// same damage.
     ///
     /// # Errors
     /// When the directory cannot be read, or the small state fails even after it was rebuilt.
     pub fn open_unusable(dir: Arc<DataDir>) -> Result<Self, ManifestError> {
-        let directory = dir.images();
-        let images_from = dir.identity().images_from;
+        let directory = dir.snapshots();
+        let snapshots_from = dir.identity().snapshots_from;
         let (state, known) = open_or_replace_state(&dir)?;
-        let found = image_files::list(&directory, false)?;
-        // If the directory is merely marked `outdated`, its images may still be loaded later. So bring the
-        // rows up to date with the image files where possible.
+        let found = slot_snapshot_files::list(&directory, false)?;
+        // If the directory is merely marked `outdated`, its slot snapshots may still be loaded later. So
+        // bring the rows up to date with the snapshot files where possible.
         let (state, rows) = match rebuild_if_stale(&dir, &known, &found, false) {
             Ok(Some(rows)) => (store_all(&dir, state, &rows)?, rows),
             Ok(None) | Err(_) => (state, known),
         };
         let newest = found.last_key_value().map_or(0, |(&newest, _)| newest).max(rows.newest_file);
-        let next_file = AtomicU64::new(images_from.max(newest + 1));
+        let next_file = AtomicU64::new(snapshots_from.max(newest + 1));
         let state = Mutex::new(Arc::new(state));
-        let current = Mutex::new(Current { rows, images_from });
+        let current = Mutex::new(Current { rows, snapshots_from });
         Ok(Self { dir, directory, state, current, next_file })
     }
 
     /// A copy of all rows, as of now.
-    pub fn rows(&self) -> ImageRows {
+    pub fn rows(&self) -> SlotSnapshotRows {
         self.current.lock().rows.clone()
     }
 
-    /// The row of the newest image of the slot `of`.
-    pub fn row(&self, of: ImageOf) -> Option<ImageRow> {
+    /// The row of the newest snapshot of the slot `of`.
+    pub fn row(&self, of: SlotSnapshotOf) -> Option<SlotSnapshotRow> {
         self.current.lock().rows.rows.get(&of).copied()
     }
 
-    /// Whether file `number` holds the newest image of any slot.
+    /// Whether file `number` holds the newest snapshot of any slot.
     pub fn needs_file(&self, number: u64) -> bool {
         self.current.lock().rows.rows.values().any(|row| row.file == number)
     }
 
-    /// The numbers of the files that hold the newest images.
+    /// The numbers of the files that hold the newest slot snapshots.
     pub fn files(&self) -> BTreeSet<u64> {
         files_of(&self.current.lock().rows)
     }
 
-    /// Bytes that the newest images of all slots take on the disk.
-    pub fn image_bytes(&self) -> u64 {
+    /// Bytes that the newest snapshots of all slots take on the disk.
+    pub fn snapshot_bytes(&self) -> u64 {
         self.current.lock().rows.rows.values().map(|row| row.length).sum()
     }
 
-    /// The images cover every record of the log below this LSN: replay may begin here.
+    /// The slot snapshots cover every record of the log below this LSN: replay may begin here.
     pub fn covered_lsn(&self) -> Lsn {
         self.dir.identity().covered_lsn
     }
 
-    /// Notes durably that the images cover every record of the log below `lsn`, after a pass or a full copy
-    /// (`receive.rs`). The log below may be removed afterwards.
+    /// Notes durably that the slot snapshots cover every record of the log below `lsn`, after a pass or a
+    /// full copy (`receive.rs`). The log below may be removed afterwards.
     ///
     /// # Errors
     /// When it cannot be noted durably; the log must be kept then.
@@ -241,8 +243,8 @@ impl Manifest {
         Ok(self.dir.raise_covered_lsn(lsn, tally_of(&current.rows))?)
     }
 
-    /// Notes the tally of the images in the directory's header, so that a lost image file is detected even
-    /// without the small state.
+    /// Notes the tally of the slot snapshots in the directory's header, so that a lost snapshot file is
+    /// detected even without the small state.
     ///
     /// # Errors
     /// When it cannot be noted durably.
@@ -254,26 +256,26 @@ impl Manifest {
     /// [`Self::open_despite_losses`] and [`Self::open_unusable`].
     ///
     /// # Errors
-    /// When images are lost, and it is unknown which.
+    /// When slot snapshots are lost, and it is unknown which.
     pub fn check_tally(&self) -> Result<(), ManifestError> {
         match shortfall(&self.dir, &self.current.lock().rows) {
-            Some(what) => Err(ManifestError::ImagesLost { what }),
+            Some(what) => Err(ManifestError::SlotSnapshotsLost { what }),
             None => Ok(()),
         }
     }
 
-    /// The directory of the image files.
+    /// The directory of the slot snapshot files.
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// Creates an image file, with a number that no file had before.
+    /// Creates a slot snapshot file, with a number that no file had before.
     ///
     /// # Errors
     /// When the file cannot be created.
-    pub fn create_file(&self) -> Result<ImageFileWriter, ImageFileError> {
+    pub fn create_file(&self) -> Result<SlotSnapshotFileWriter, SlotSnapshotFileError> {
         let number = self.next_file.fetch_add(1, Ordering::Relaxed);
-        ImageFileWriter::create(&self.directory, number, self.dir.identity().node)
+        SlotSnapshotFileWriter::create(&self.directory, number, self.dir.identity().node)
     }
 
     /// Replaces rows by those of published files. Then removes files that no row needs any more.
@@ -281,25 +283,30 @@ impl Manifest {
     ///
     /// # Errors
     /// When the small state fails. The manifest in memory is unchanged then.
-    pub fn commit(&self, changes: &[(ImageOf, ImageRow)], newest_file: u64) -> Result<(), ManifestError> {
+    pub fn commit(
+        &self,
+        changes: &[(SlotSnapshotOf, SlotSnapshotRow)],
+        newest_file: u64,
+    ) -> Result<(), ManifestError> {
         let current = self.current.lock();
         self.commit_locked(current, changes, newest_file)
     }
 
-    /// As [`Self::commit`], for images that were copied into file `newest_file`. `was` has their old rows and
-    /// `moved` their new ones; `moved` may have fewer. A row that no longer matches `was` is left unchanged.
+    /// As [`Self::commit`], for slot snapshots that were copied into file `newest_file`. `was` has their old
+    /// rows and `moved` their new ones; `moved` may have fewer. A row that no longer matches `was` is left
+    /// unchanged.
     ///
     /// # Errors
     /// As [`Self::commit`].
     pub fn commit_moved(
         &self,
-        was: &[(ImageOf, ImageRow)],
-        moved: &[(ImageOf, ImageRow)],
+        was: &[(SlotSnapshotOf, SlotSnapshotRow)],
+        moved: &[(SlotSnapshotOf, SlotSnapshotRow)],
         newest_file: u64,
     ) -> Result<(), ManifestError> {
         let current = self.current.lock();
         let mut changes = moved.to_vec();
-        let unchanged: BTreeSet<ImageOf> = was
+        let unchanged: BTreeSet<SlotSnapshotOf> = was
             .iter()
             .filter(|(of, row)| current.rows.rows.get(of) == Some(row))
             .map(|(of, _)| *of)
@@ -314,10 +321,10 @@ impl Manifest {
     fn commit_locked(
         &self,
         mut current: MutexGuard<'_, Current>,
-        changes: &[(ImageOf, ImageRow)],
+        changes: &[(SlotSnapshotOf, SlotSnapshotRow)],
         newest_file: u64,
     ) -> Result<(), ManifestError> {
-        if let Some((_, row)) = changes.iter().find(|(_, row)| row.file < current.images_from) {
+        if let Some((_, row)) = changes.iter().find(|(_, row)| row.file < current.snapshots_from) {
             self.remove(row.file);
             return Err(ManifestError::Voided { file: row.file });
         }
@@ -325,7 +332,7 @@ impl Manifest {
         let was = files_of(&current.rows);
         // Changed in place, because a copy of all rows takes megabytes.
         let undo = Undo::change(&mut current.rows, changes, newest_file);
-        if let Err(error) = state.put_images(&current.rows, changes.iter().map(|(of, _)| *of)) {
+        if let Err(error) = state.put_snapshots(&current.rows, changes.iter().map(|(of, _)| *of)) {
             undo.revert(&mut current.rows);
             return Err(error.into());
         }
@@ -337,25 +344,27 @@ impl Manifest {
         Ok(())
     }
 
-    /// Makes all images void, durably, before a full copy, or when the node joins another shard. After a
-    /// crash at any point either all images are void or none.
+    /// Makes all slot snapshots void, durably, before a full copy, or when the node joins another shard.
+    /// After a crash at any point either all snapshots are void or none.
     ///
     /// # Errors
     /// When this cannot be made durable.
     pub fn void_all(&self) -> Result<(), ManifestError> {
         let mut current = self.current.lock();
         let first = self.next_file.fetch_add(1, Ordering::Relaxed) + 1;
-        self.dir.void_images_below(first)?;
-        current.images_from = first;
+        self.dir.void_snapshots_below(first)?;
+        current.snapshots_from = first;
         let generation = current.rows.generation + 1;
-        let after = ImageRows { rows: BTreeMap::new(), newest_file: first - 1, generation };
-        self.working_state(&current.rows)?.put_images(&after, current.rows.rows.keys().copied())?;
+        let after = SlotSnapshotRows { rows: BTreeMap::new(), newest_file: first - 1, generation };
+        self.working_state(&current.rows)?.put_snapshots(&after, current.rows.rows.keys().copied())?;
         current.rows = after;
         drop(current);
         // Includes files that no row names: damage may have prevented finding their rows.
-        match image_files::list(&self.directory, false) {
+        match slot_snapshot_files::list(&self.directory, false) {
             Ok(found) => found.range(..first).for_each(|(number, _)| self.remove(*number)),
-            Err(error) => tracing::warn!(%error, "image files that are not needed stay until the next start"),
+            Err(error) => {
+                tracing::warn!(%error, "unused slot snapshot files stay until the next start")
+            }
         }
         Ok(())
     }
@@ -363,19 +372,19 @@ impl Manifest {
     /// Returns the node's small state. If it has failed (full disk, failed sync), it is first quarantined and
     /// replaced by a new state with the same `rows`, because sled does not recover from a failure by itself,
     /// and because it is unknown what it has really synced.
-    fn working_state(&self, rows: &ImageRows) -> Result<Arc<NodeState>, ManifestError> {
+    fn working_state(&self, rows: &SlotSnapshotRows) -> Result<Arc<NodeState>, ManifestError> {
         let mut state = self.state.lock();
         let Some(failure) = state.failure() else { return Ok(state.clone()) };
         *state = Arc::new(replace_state(&self.dir, &failure, rows)?);
         Ok(state.clone())
     }
 
-    /// The usage of each image file that a row refers to, by file number.
+    /// The usage of each slot snapshot file that a row refers to, by file number.
     ///
     /// # Errors
     /// When the directory cannot be read.
-    pub fn usage(&self) -> Result<BTreeMap<u64, FileUsage>, ImageFileError> {
-        let lengths = image_files::list(&self.directory, false)?;
+    pub fn usage(&self) -> Result<BTreeMap<u64, FileUsage>, SlotSnapshotFileError> {
+        let lengths = slot_snapshot_files::list(&self.directory, false)?;
         let mut usage = BTreeMap::new();
         for row in self.current.lock().rows.rows.values() {
             if let Some(&length) = lengths.get(&row.file) {
@@ -385,10 +394,10 @@ impl Manifest {
         Ok(usage)
     }
 
-    /// Removes an image file. A failure is only logged: the file costs nothing but its space, and the next
-    /// start tries again.
+    /// Removes a slot snapshot file. A failure is only logged: the file costs nothing but its space, and the
+    /// next start tries again.
     fn remove(&self, number: u64) {
-        let path = image_files::path_of(&self.directory, number);
+        let path = slot_snapshot_files::path_of(&self.directory, number);
         if let Err(error) = files::remove_file(&path)
             && error.kind() != std::io::ErrorKind::NotFound
         {
@@ -399,11 +408,11 @@ impl Manifest {
         }
     }
 
-    fn remove_unused(&self, found: &BTreeMap<u64, u64>) -> Result<(), ImageFileError> {
+    fn remove_unused(&self, found: &BTreeMap<u64, u64>) -> Result<(), SlotSnapshotFileError> {
         let used = files_of(&self.current.lock().rows);
         for number in found.keys().filter(|number| !used.contains(number)) {
-            let path = image_files::path_of(&self.directory, *number);
-            files::remove_file(&path).map_err(image_files::io_error("remove", &path))?;
+            let path = slot_snapshot_files::path_of(&self.directory, *number);
+            files::remove_file(&path).map_err(slot_snapshot_files::io_error("remove", &path))?;
         }
         Ok(())
     }
@@ -411,13 +420,17 @@ impl Manifest {
 
 /// Reverts a change of rows that could not be written.
 struct Undo {
-    rows: Vec<(ImageOf, Option<ImageRow>)>,
+    rows: Vec<(SlotSnapshotOf, Option<SlotSnapshotRow>)>,
     newest_file: u64,
     generation: u64,
 }
 
 impl Undo {
-    fn change(rows: &mut ImageRows, changes: &[(ImageOf, ImageRow)], newest_file: u64) -> Self {
+    fn change(
+        rows: &mut SlotSnapshotRows,
+        changes: &[(SlotSnapshotOf, SlotSnapshotRow)],
+        newest_file: u64,
+    ) -> Self {
         let replaced = if rows.rows.is_empty() {
             // Built in one step, because single insertions in order would leave the tree's nodes half empty.
             rows.rows = changes.iter().copied().collect();
@@ -431,7 +444,7 @@ impl Undo {
         undo
     }
 
-    fn revert(self, rows: &mut ImageRows) {
+    fn revert(self, rows: &mut SlotSnapshotRows) {
         // In reverse order, because a row may have been changed twice.
         for (of, row) in self.rows.into_iter().rev() {
             match row {
@@ -444,7 +457,7 @@ impl Undo {
     }
 }
 
-fn files_of(rows: &ImageRows) -> BTreeSet<u64> {
+fn files_of(rows: &SlotSnapshotRows) -> BTreeSet<u64> {
     rows.rows.values().map(|row| row.file).collect()
 }
 
@@ -452,41 +465,41 @@ fn files_of(rows: &ImageRows) -> BTreeSet<u64> {
 fn remove_void(
     directory: &Path,
     found: &mut BTreeMap<u64, u64>,
-    images_from: u64,
-) -> Result<(), ImageFileError> {
-    let valid = found.split_off(&images_from);
+    snapshots_from: u64,
+) -> Result<(), SlotSnapshotFileError> {
+    let valid = found.split_off(&snapshots_from);
     for (number, _) in std::mem::replace(found, valid) {
-        let path = image_files::path_of(directory, number);
-        files::remove_file(&path).map_err(image_files::io_error("remove", &path))?;
+        let path = slot_snapshot_files::path_of(directory, number);
+        files::remove_file(&path).map_err(slot_snapshot_files::io_error("remove", &path))?;
     }
     Ok(())
 }
 
 /// Opens the small state. One that is broken is replaced by an empty one.
-fn open_or_replace_state(dir: &DataDir) -> Result<(NodeState, ImageRows), ManifestError> {
+fn open_or_replace_state(dir: &DataDir) -> Result<(NodeState, SlotSnapshotRows), ManifestError> {
     open_state(dir).or_else(|failure| {
-        let rows = ImageRows::default();
+        let rows = SlotSnapshotRows::default();
         Ok((replace_state(dir, &failure, &rows)?, rows))
     })
 }
 
-fn open_state(dir: &DataDir) -> Result<(NodeState, ImageRows), NodeStateError> {
+fn open_state(dir: &DataDir) -> Result<(NodeState, SlotSnapshotRows), NodeStateError> {
     let (state, mut rows) = NodeState::open(&dir.state())?;
-    let images_from = dir.identity().images_from;
-    let void: Vec<ImageOf> =
-        rows.rows.iter().filter(|(_, row)| row.file < images_from).map(|(of, _)| *of).collect();
+    let snapshots_from = dir.identity().snapshots_from;
+    let void: Vec<SlotSnapshotOf> =
+        rows.rows.iter().filter(|(_, row)| row.file < snapshots_from).map(|(of, _)| *of).collect();
     if !void.is_empty() {
         // The state is from before [`Manifest::void_all`].
-        rows.rows.retain(|_, row| row.file >= images_from);
+        rows.rows.retain(|_, row| row.file >= snapshots_from);
         rows.generation += 1;
-        state.put_images(&rows, void)?;
+        state.put_snapshots(&rows, void)?;
     }
     Ok((state, rows))
 }
 
 /// Writes all `rows`. A state that a power cut has damaged may open, and fail only now; it is replaced then.
-fn store_all(dir: &DataDir, state: NodeState, rows: &ImageRows) -> Result<NodeState, ManifestError> {
-    match state.put_images(rows, rows.rows.keys().copied()) {
+fn store_all(dir: &DataDir, state: NodeState, rows: &SlotSnapshotRows) -> Result<NodeState, ManifestError> {
+    match state.put_snapshots(rows, rows.rows.keys().copied()) {
         Ok(()) => Ok(state),
         Err(failure) => replace_state(dir, &failure, rows),
     }
@@ -496,11 +509,11 @@ fn store_all(dir: &DataDir, state: NodeState, rows: &ImageRows) -> Result<NodeSt
 fn replace_state(
     dir: &DataDir,
     failure: &NodeStateError,
-    rows: &ImageRows,
+    rows: &SlotSnapshotRows,
 ) -> Result<NodeState, ManifestError> {
     let quarantined = quarantine_state(dir)?;
     let (state, _) = NodeState::open(&dir.state())?;
-    state.put_images(rows, rows.rows.keys().copied())?;
+    state.put_snapshots(rows, rows.rows.keys().copied())?;
     tracing::warn!(
         reason = %failure,
         quarantine = quarantined.map(|path| path.display().to_string()),
@@ -510,8 +523,8 @@ fn replace_state(
 }
 
 fn quarantine_state(dir: &DataDir) -> Result<Option<PathBuf>, ManifestError> {
-    let exists =
-        files::exists(&dir.state()).map_err(|error| image_files::io_error("look at", &dir.state())(error))?;
+    let exists = files::exists(&dir.state())
+        .map_err(|error| slot_snapshot_files::io_error("look at", &dir.state())(error))?;
     if !exists {
         return Ok(None);
     }
@@ -519,54 +532,55 @@ fn quarantine_state(dir: &DataDir) -> Result<Option<PathBuf>, ManifestError> {
     const BROKEN_BYTES: u64 = 64 << 20;
     let quarantined = dir.quarantine(&dir.state(), BROKEN)?;
     // Limit the quarantined states, because on a full disk every attempt adds one. Deleting them is safe:
-    // they hold nothing that the image files lack.
+    // they hold nothing that the slot snapshot files lack.
     if let Err(error) = quarantine_limit::keep_within(&dir.quarantine_dir(), BROKEN, BROKEN_BYTES) {
         tracing::warn!(%error, "older states that were quarantined could not be removed");
     }
     Ok(Some(quarantined))
 }
 
-fn tally_of(rows: &ImageRows) -> ImageTally {
+fn tally_of(rows: &SlotSnapshotRows) -> SlotSnapshotTally {
     let file_sum = rows.rows.values().fold(0, |sum: u64, row| sum.saturating_add(row.file));
-    ImageTally { slots: u16::try_from(rows.rows.len()).unwrap_or(u16::MAX), file_sum }
+    SlotSnapshotTally { slots: u16::try_from(rows.rows.len()).unwrap_or(u16::MAX), file_sum }
 }
 
 /// Describes how these rows fall short of the tally in the directory's header; `None` when they reach it.
-fn shortfall(dir: &DataDir, rows: &ImageRows) -> Option<String> {
+fn shortfall(dir: &DataDir, rows: &SlotSnapshotRows) -> Option<String> {
     let found = tally_of(rows);
-    let noted = dir.identity().images;
-    let path = dir.images();
+    let noted = dir.identity().snapshots;
+    let path = dir.snapshots();
     (!found.reaches(noted)).then(|| if found.slots < noted.slots {
-format!("{} of {} slots have an image in {}", found.slots, noted.slots, path.display())
+format!("{} of {} slots have a snapshot in {}", found.slots, noted.slots, path.display())
 } else {
-format!("the newest images of some slots are missing from {}, which contains only older images of those slots", path.display())
+format!("the newest snapshots of some slots are missing from {}, which contains only older snapshots of those slots", path.display())
 })
 }
 
-/// Checks the `known` rows of the small state against the directory's header and the image files (`found`:
-/// number → length). Returns rows rebuilt from the files, or `None` if `known` is to be kept.
+/// Checks the `known` rows of the small state against the directory's header and the slot snapshot files
+/// (`found`: number → length). Returns rows rebuilt from the files, or `None` if `known` is to be kept.
 fn rebuild_if_stale(
     dir: &DataDir,
-    known: &ImageRows,
+    known: &SlotSnapshotRows,
     found: &BTreeMap<u64, u64>,
-    may_lack_images: bool,
-) -> Result<Option<ImageRows>, ManifestError> {
-    let directory = dir.images();
-    let refuse = |what| if may_lack_images { Ok(()) } else { Err(lost(&directory, found, what)) };
+    may_lack_snapshots: bool,
+) -> Result<Option<SlotSnapshotRows>, ManifestError> {
+    let directory = dir.snapshots();
+    let refuse = |what| if may_lack_snapshots { Ok(()) } else { Err(lost(&directory, found, what)) };
     let newest = found.last_key_value().map_or(0, |(&newest, _)| newest);
     // Check the tally too: a file's rows are written in batches, so even a stale state may name the newest
     // file.
     let seems_current = newest <= known.newest_file
         && (shortfall(dir, known).is_none() || sabotage::is_on(Switch::StaleIndexTrusted));
-    // An image that is missing need not be lost: a newer one, which the state lacks, may have replaced it.
-    let missing = missing_image(known, found);
+    // A slot snapshot that is missing need not be lost: a newer one, which the state lacks, may have replaced
+    // it.
+    let missing = missing_snapshot(known, found);
     // Startup deletes files that no row names. If there are any, scan the files first instead of trusting the
     // small state, which may come from another node.
     let used = files_of(known);
     if seems_current && missing.is_none() && found.keys().all(|number| used.contains(number)) {
         return Ok(None);
     }
-    let mut rows = match (scan(&directory, dir.identity().images_from), missing) {
+    let mut rows = match (scan(&directory, dir.identity().snapshots_from), missing) {
         (Ok(rows), _) => rows,
         (Err(error), _) if error.is_newer() => return Err(error.into()),
         (Err(_), Some(what)) if seems_current => return refuse(what).map(|()| None),
@@ -575,7 +589,10 @@ fn rebuild_if_stale(
     };
     for (of, row) in &known.rows {
         if rows.rows.get(of).is_none_or(|found| found.freshness() < row.freshness()) {
-            refuse(format!("the newest image of {of}, which was in image file {}, is missing", row.file))?;
+            refuse(format!(
+                "the newest snapshot of {of}, which was in slot snapshot file {}, is missing",
+                row.file
+            ))?;
             rows.rows.insert(*of, *row);
         }
     }
@@ -586,56 +603,56 @@ fn rebuild_if_stale(
         newest_file = newest,
         newest_known = known.newest_file,
         images = rows.rows.len(),
-        "the manifest was behind the image files, as a crash or a power cut leaves it, and was brought up to date from them"
+        "the manifest was behind the slot snapshot files, as a crash or a power cut leaves it, and was brought up to date from them"
     );
     Ok(Some(rows))
 }
 
-/// The error for missing images: with no image file left (`found`: number → length), the directory itself may
-/// be missing.
+/// The error for missing slot snapshots: with no snapshot file left (`found`: number → length), the directory
+/// itself may be missing.
 fn lost(directory: &Path, found: &BTreeMap<u64, u64>, what: String) -> ManifestError {
     if found.is_empty() {
-        ManifestError::AllImagesLost { path: directory.to_owned() }
+        ManifestError::AllSlotSnapshotsLost { path: directory.to_owned() }
     } else {
-        ManifestError::ImagesLost { what }
+        ManifestError::SlotSnapshotsLost { what }
     }
 }
 
-/// Describes a row whose bytes are missing in the image files (`found`: number → length); `None` when there
-/// is no such row.
-fn missing_image(rows: &ImageRows, found: &BTreeMap<u64, u64>) -> Option<String> {
+/// Describes a row whose bytes are missing in the slot snapshot files (`found`: number → length); `None` when
+/// there is no such row.
+fn missing_snapshot(rows: &SlotSnapshotRows, found: &BTreeMap<u64, u64>) -> Option<String> {
     rows.rows.iter().find_map(|(of, row)| match found.get(&row.file) {
         Some(&length) if row.offset.checked_add(row.length).is_some_and(|end| end <= length) => None,
         Some(length) => Some(format!(
-            "the newest image of {of} should be at offset {} of image file {}, which ends at {length}",
+            "the newest snapshot of {of} should be at offset {} of slot snapshot file {}, which ends at {length}",
             row.offset, row.file
         )),
         None => {
-            Some(format!("the newest image of {of} should be in image file {}, which is missing", row.file))
+            Some(format!("the newest snapshot of {of} should be in slot snapshot file {}, which is missing", row.file))
         }
     })
 }
 
-/// Verifies the images that a start in `dir` would load, and returns their rows. It changes nothing.
+/// Verifies the slot snapshots that a start in `dir` would load, and returns their rows. It changes nothing.
 ///
 /// # Errors
 /// When one is damaged or missing. Beside a running node, also when a checkpoint replaces it meanwhile.
-pub fn verify(dir: &DataDir) -> Result<ImageRows, ManifestError> {
-    let rows = scan(&dir.images(), dir.identity().images_from)?;
+pub fn verify(dir: &DataDir) -> Result<SlotSnapshotRows, ManifestError> {
+    let rows = scan(&dir.snapshots(), dir.identity().snapshots_from)?;
     if let Some(what) = shortfall(dir, &rows) {
-        return Err(ManifestError::ImagesLost { what });
+        return Err(ManifestError::SlotSnapshotsLost { what });
     }
     let mut chunk = Vec::new();
-    let mut decoder = ImageDecoder::new();
+    let mut decoder = SlotSnapshotDecoder::new();
     for number in files_of(&rows) {
-        let file = ImageFile::open(&dir.images(), number)?;
+        let file = SlotSnapshotFile::open(&dir.snapshots(), number)?;
         for (of, row) in rows.rows.iter().filter(|(_, row)| row.file == number) {
             decoder.restart();
             file.for_each_chunk(*of, row, &mut chunk, |chunk| {
                 let mut is_newer = false;
                 let read =
                     decoder.push_chunk(chunk, |_, entry| is_newer |= value_format::is_newer(entry.value));
-                let checked = if is_newer { Err(ImageError::NewerValue) } else { read.map(drop) };
+                let checked = if is_newer { Err(SlotSnapshotError::NewerValue) } else { read.map(drop) };
                 checked.map_err(|error| file.damaged(row.offset, Some(*of), error))
             })?;
         }
@@ -643,18 +660,20 @@ pub fn verify(dir: &DataDir) -> Result<ImageRows, ManifestError> {
     Ok(rows)
 }
 
-/// Finds the newest image of each slot in the files of `directory` with a number from `images_from` on,
+/// Finds the newest snapshot of each slot in the files of `directory` with a number from `snapshots_from` on,
 /// without using a manifest.
 ///
 /// # Errors
-/// When a file cannot be read completely, or the images are not all of one shard.
-pub fn scan(directory: &Path, images_from: u64) -> Result<ImageRows, ImageFileError> {
-    let mut newest: BTreeMap<ImageOf, (ImageStamp, ImageRow)> = BTreeMap::new();
-    let mut newest_file = images_from.saturating_sub(1);
+/// When a file cannot be read completely, or the snapshots are not all of one shard.
+pub fn scan(directory: &Path, snapshots_from: u64) -> Result<SlotSnapshotRows, SlotSnapshotFileError> {
+    let mut newest: BTreeMap<SlotSnapshotOf, (SlotSnapshotStamp, SlotSnapshotRow)> = BTreeMap::new();
+    let mut newest_file = snapshots_from.saturating_sub(1);
     let mut shard = None;
-    for &number in image_files::list(directory, false)?.range(images_from..).map(|(number, _)| number) {
+    for &number in
+        slot_snapshot_files::list(directory, false)?.range(snapshots_from..).map(|(number, _)| number)
+    {
         newest_file = newest_file.max(number);
-        let file = ImageFile::open(directory, number)?;
+        let file = SlotSnapshotFile::open(directory, number)?;
         let mut foreign_at = None;
         file.scan(|stamp, row| {
             if *shard.get_or_insert(stamp.shard) != stamp.shard {
@@ -668,12 +687,12 @@ pub fn scan(directory: &Path, images_from: u64) -> Result<ImageRows, ImageFileEr
             }
         })?;
         if let Some(offset) = foreign_at {
-            let what = "the preceding images are of another shard, so image files of two nodes were mixed";
-            return Err(file.damaged(offset, None, ImageError::Order(what)));
+            let what = "the preceding slot snapshots are of another shard, so slot snapshot files of two nodes were mixed";
+            return Err(file.damaged(offset, None, SlotSnapshotError::Order(what)));
         }
     }
     let rows = newest.into_iter().map(|(of, (_, row))| (of, row)).collect();
-    Ok(ImageRows { rows, newest_file, generation: 1 })
+    Ok(SlotSnapshotRows { rows, newest_file, generation: 1 })
 }
 
 #[cfg(test)]

@@ -5,14 +5,18 @@ use std::fs;
 use holdfast_ids::{Epoch, ShardId, SlotId, SlotSequence};
 
 use super::*;
-use crate::checkpoint::image_format::{Compression, ImageBuilder, ImageKind};
+use crate::checkpoint::slot_snapshot_format::{Compression, SlotSnapshotBuilder, SlotSnapshotKind};
 
-fn slot(number: u16) -> ImageOf {
-    ImageOf::Slot(SlotId::new(number).unwrap())
+fn slot(number: u16) -> SlotSnapshotOf {
+    SlotSnapshotOf::Slot(SlotId::new(number).unwrap())
 }
 
-/// Publishes a file with images of these slots as of `sequence`, without adding them to the manifest.
-fn publish(manifest: &Manifest, slots: &[u16], sequence: u64) -> (Vec<(ImageOf, ImageRow)>, u64) {
+/// Publishes a file with snapshots of these slots as of `sequence`, without adding them to the manifest.
+fn publish(
+    manifest: &Manifest,
+    slots: &[u16],
+    sequence: u64,
+) -> (Vec<(SlotSnapshotOf, SlotSnapshotRow)>, u64) {
     publish_of(ShardId([7; 20]), manifest, slots, sequence)
 }
 
@@ -21,13 +25,13 @@ fn publish_of(
     manifest: &Manifest,
     slots: &[u16],
     sequence: u64,
-) -> (Vec<(ImageOf, ImageRow)>, u64) {
+) -> (Vec<(SlotSnapshotOf, SlotSnapshotRow)>, u64) {
     let mut writer = manifest.create_file().unwrap();
-    let mut builder = ImageBuilder::new(Compression::None);
+    let mut builder = SlotSnapshotBuilder::new(Compression::None);
     let mut changes = Vec::new();
     for &number in slots {
-        builder.begin(ImageStamp {
-            kind: ImageKind::Slot,
+        builder.begin(SlotSnapshotStamp {
+            kind: SlotSnapshotKind::Slot,
             shard,
             slot: SlotId::new(number).unwrap(),
             epoch: Epoch(1),
@@ -36,8 +40,8 @@ fn publish_of(
             value_version: 1,
         });
         builder.push(b"key", None, &[0; 100]);
-        let (stamp, image, size) = builder.finish();
-        changes.push((stamp.of(), writer.append_rest(stamp, writer.len(), image, size).unwrap()));
+        let (stamp, snapshot, size) = builder.finish();
+        changes.push((stamp.of(), writer.append_rest(stamp, writer.len(), snapshot, size).unwrap()));
     }
     let number = writer.number();
     writer.sync().unwrap();
@@ -51,7 +55,7 @@ fn store(manifest: &Manifest, slots: &[u16], sequence: u64) {
     manifest.raise_covered_lsn(Lsn(sequence)).unwrap();
 }
 
-fn sequences(manifest: &Manifest) -> Vec<(ImageOf, u64)> {
+fn sequences(manifest: &Manifest) -> Vec<(SlotSnapshotOf, u64)> {
     manifest.rows().rows.iter().map(|(of, row)| (*of, row.sequence.0)).collect()
 }
 
@@ -73,7 +77,7 @@ fn rows_survive_a_restart_and_files_without_rows_are_removed() {
     store(&manifest, &[2, 3], 6);
     store(&manifest, &[1], 7);
     assert_eq!(sequences(&manifest), [(slot(1), 7), (slot(2), 6), (slot(3), 6)]);
-    assert_eq!(fs::read_dir(dir.images()).unwrap().count(), 2);
+    assert_eq!(fs::read_dir(dir.snapshots()).unwrap().count(), 2);
     let rows = manifest.rows();
     drop(manifest);
     let manifest = Manifest::open(dir.clone()).unwrap();
@@ -98,7 +102,7 @@ fn a_manifest_behind_its_files_is_brought_up_to_date() {
 }
 
 #[test]
-fn a_missing_or_broken_state_is_rebuilt_from_the_images() {
+fn a_missing_or_broken_state_is_rebuilt_from_the_snapshots() {
     type Breakage = fn(&Path);
     let breakages: [Breakage; 4] = [
         |state| fs::remove_dir_all(state).unwrap(),
@@ -139,7 +143,7 @@ fn a_missing_or_broken_state_is_rebuilt_from_the_images() {
 fn save_state(manifest: Manifest, to: &Path) -> Manifest {
     let (dir, rows) = (manifest.dir.clone(), manifest.rows());
     drop(manifest);
-    NodeState::open(to).unwrap().0.put_images(&rows, rows.rows.keys().copied()).unwrap();
+    NodeState::open(to).unwrap().0.put_snapshots(&rows, rows.rows.keys().copied()).unwrap();
     Manifest::open(dir).unwrap()
 }
 
@@ -172,7 +176,7 @@ fn a_state_from_the_middle_of_a_file_is_not_believed() {
     }
 }
 
-/// Every slot still has an image, and the older state fits the files that are left.
+/// Every slot still has a snapshot, and the older state fits the files that are left.
 #[test]
 fn a_lost_file_is_noticed_when_the_state_is_older_or_missing() {
     for is_missing in [false, true] {
@@ -189,10 +193,10 @@ fn a_lost_file_is_noticed_when_the_state_is_older_or_missing() {
         } else {
             put_back_state(&dir, &older)
         }
-        fs::remove_file(image_files::path_of(&dir.images(), 2)).unwrap();
+        fs::remove_file(slot_snapshot_files::path_of(&dir.snapshots(), 2)).unwrap();
         for open_anyway in [Manifest::open_despite_losses, Manifest::open_unusable] {
             let error = Manifest::open(dir.clone()).err().unwrap();
-            assert!(matches!(error, ManifestError::ImagesLost { .. }), "{error}");
+            assert!(matches!(error, ManifestError::SlotSnapshotsLost { .. }), "{error}");
             assert!(open_anyway(dir.clone()).unwrap().check_tally().is_err());
         }
     }
@@ -200,7 +204,7 @@ fn a_lost_file_is_noticed_when_the_state_is_older_or_missing() {
 
 /// The other node's state looks valid here: it reaches the tally, and its rows fit into the newest file.
 #[test]
-fn the_state_of_another_node_makes_no_start_remove_images() {
+fn the_state_of_another_node_makes_no_start_remove_snapshots() {
     let (temp, other_temp) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let other_dir = Arc::new(DataDir::open_or_create(other_temp.path(), None).unwrap());
     let other = Manifest::open(other_dir.clone()).unwrap();
@@ -216,31 +220,31 @@ fn the_state_of_another_node_makes_no_start_remove_images() {
     drop(manifest);
     put_back_state(&dir, &other_dir.state());
     assert_eq!(Manifest::open(dir.clone()).unwrap().rows().rows, rows);
-    assert!(image_files::path_of(&dir.images(), 1).exists());
+    assert!(slot_snapshot_files::path_of(&dir.snapshots(), 1).exists());
 }
 
 #[test]
-fn an_image_file_of_another_shard_is_refused() {
+fn a_snapshot_file_of_another_shard_is_refused() {
     let (_temp, dir, manifest) = new_manifest();
     store(&manifest, &[1], 5);
     publish_of(ShardId([8; 20]), &manifest, &[1], 6);
     drop(manifest);
     let error = Manifest::open(dir.clone()).err().unwrap();
     assert!(error.to_string().contains("another shard"), "{error}");
-    assert!(image_files::path_of(&dir.images(), 1).exists());
+    assert!(slot_snapshot_files::path_of(&dir.snapshots(), 1).exists());
 }
 
 #[test]
-fn the_header_has_the_tally_of_images_that_were_moved() {
+fn the_header_has_the_tally_of_snapshots_that_were_moved() {
     let (_temp, dir, manifest) = new_manifest();
     store(&manifest, &[1, 2, 3], 5);
     store(&manifest, &[1, 2], 6);
     assert_eq!(crate::checkpoint::rewrite::run(&manifest, 1 << 20).unwrap(), 1);
-    assert_eq!(dir.identity().images, ImageTally { slots: 3, file_sum: 2 + 2 + 3 });
+    assert_eq!(dir.identity().snapshots, SlotSnapshotTally { slots: 3, file_sum: 2 + 2 + 3 });
 }
 
 #[test]
-fn a_lost_or_truncated_image_file_is_refused() {
+fn a_lost_or_truncated_snapshot_file_is_refused() {
     for (cut, behind) in [(None, false), (Some(100), false), (None, true)] {
         let temp = tempfile::tempdir().unwrap();
         let dir = Arc::new(DataDir::open_or_create(temp.path(), None).unwrap());
@@ -251,15 +255,15 @@ fn a_lost_or_truncated_image_file_is_refused() {
             publish(&manifest, &[3], 7);
         }
         drop(manifest);
-        let path = image_files::path_of(&dir.images(), 2);
+        let path = slot_snapshot_files::path_of(&dir.snapshots(), 2);
         match cut {
             None => fs::remove_file(path).unwrap(),
             Some(length) => fs::File::options().write(true).open(path).unwrap().set_len(length).unwrap(),
         }
         let error = Manifest::open(dir.clone()).err().unwrap();
-        assert!(matches!(error, ManifestError::ImagesLost { .. }), "{error}");
+        assert!(matches!(error, ManifestError::SlotSnapshotsLost { .. }), "{error}");
         assert!(
-            error.to_string().contains("slot 2") && error.to_string().contains("image file 2"),
+            error.to_string().contains("slot 2") && error.to_string().contains("slot snapshot file 2"),
             "{error}"
         );
         assert_eq!(quarantine(&dir), 0);
@@ -268,7 +272,7 @@ fn a_lost_or_truncated_image_file_is_refused() {
 
 /// Without the state, only the tally in the directory's header shows that a file is missing.
 #[test]
-fn lost_images_are_noticed_when_the_state_is_lost_too() {
+fn lost_snapshots_are_noticed_when_the_state_is_lost_too() {
     for lost in [&[2][..], &[1, 2]] {
         let temp = tempfile::tempdir().unwrap();
         let dir = Arc::new(DataDir::open_or_create(temp.path(), None).unwrap());
@@ -277,12 +281,13 @@ fn lost_images_are_noticed_when_the_state_is_lost_too() {
         store(&manifest, &[2], 6);
         drop(manifest);
         fs::remove_dir_all(dir.state()).unwrap();
-        lost.iter().for_each(|file| fs::remove_file(image_files::path_of(&dir.images(), *file)).unwrap());
+        lost.iter()
+            .for_each(|file| fs::remove_file(slot_snapshot_files::path_of(&dir.snapshots(), *file)).unwrap());
         for _ in 0..2 {
             let error = Manifest::open(dir.clone()).err().unwrap();
             match lost.len() {
-                1 => assert!(matches!(error, ManifestError::ImagesLost { .. }), "{error}"),
-                _ => assert!(matches!(error, ManifestError::AllImagesLost { .. }), "{error}"),
+                1 => assert!(matches!(error, ManifestError::SlotSnapshotsLost { .. }), "{error}"),
+                _ => assert!(matches!(error, ManifestError::AllSlotSnapshotsLost { .. }), "{error}"),
             }
         }
     }
@@ -293,7 +298,7 @@ fn a_rebuild_over_a_damaged_file_is_refused_with_its_place() {
     let (_temp, dir, manifest) = new_manifest();
     store(&manifest, &[1], 5);
     drop(manifest);
-    let path = image_files::path_of(&dir.images(), 1);
+    let path = slot_snapshot_files::path_of(&dir.snapshots(), 1);
     let mut bytes = fs::read(&path).unwrap();
     bytes[70] ^= 1;
     fs::write(&path, bytes).unwrap();
@@ -302,7 +307,7 @@ fn a_rebuild_over_a_damaged_file_is_refused_with_its_place() {
     assert!(matches!(error, ManifestError::Rebuild { .. }));
     assert!(error.to_string().contains(&format!("{}, offset 64", path.display())), "{error}");
 
-    // The copy that replaces these images needs their space.
+    // The copy that replaces these slot snapshots needs their space.
     let manifest = Manifest::open_unusable(dir.clone()).unwrap();
     assert!(path.exists());
     manifest.void_all().unwrap();
@@ -310,17 +315,17 @@ fn a_rebuild_over_a_damaged_file_is_refused_with_its_place() {
 }
 
 #[test]
-fn void_images_never_come_back() {
+fn void_snapshots_never_come_back() {
     for survivor in ["nothing", "the state", "the files"] {
         let temp = tempfile::tempdir().unwrap();
         let dir = Arc::new(DataDir::open_or_create(temp.path(), None).unwrap());
         let manifest = Manifest::open(dir.clone()).unwrap();
         store(&manifest, &[1, 2], 5);
-        let path = image_files::path_of(&dir.images(), 1);
+        let path = slot_snapshot_files::path_of(&dir.snapshots(), 1);
         let bytes = fs::read(&path).unwrap();
         if survivor == "the state" {
             // As after a crash that came right after the header was written.
-            dir.void_images_below(2).unwrap();
+            dir.void_snapshots_below(2).unwrap();
         } else {
             manifest.void_all().unwrap();
             assert!(!path.exists() && manifest.rows().rows.is_empty());
@@ -341,14 +346,14 @@ fn void_images_never_come_back() {
 }
 
 #[test]
-fn usage_counts_the_newest_images_only() {
+fn usage_counts_the_newest_snapshots_only() {
     let (_temp, _dir, manifest) = new_manifest();
     store(&manifest, &[1, 2], 5);
     store(&manifest, &[2], 6);
     let usage = manifest.usage().unwrap();
-    let image = manifest.rows().rows[&slot(1)].length;
-    assert_eq!(usage[&1], FileUsage { length: 64 + 2 * image, live: image });
-    assert_eq!(usage[&2], FileUsage { length: 64 + image, live: image });
+    let snapshot = manifest.rows().rows[&slot(1)].length;
+    assert_eq!(usage[&1], FileUsage { length: 64 + 2 * snapshot, live: snapshot });
+    assert_eq!(usage[&2], FileUsage { length: 64 + snapshot, live: snapshot });
 }
 
 #[test]

@@ -1,41 +1,41 @@
-//! The checkpoint pass: stores a slot image of each dirty slot, and determines up to which LSN the images
-//! cover the log.
+//! The checkpoint pass: stores a slot snapshot of each dirty slot, and determines up to which LSN the
+//! snapshots cover the log.
 //!
-//! For each image file, the steps on disk happen in this order: the file is written and synced, the log
-//! becomes durable and committed as far as any image in the file reaches, the file gets its final name, and
-//! the manifest becomes durable. After the last file, the covered LSN is durably raised in the directory's
-//! header. Only then may the caller remove the log below that LSN.
+//! For each snapshot file, the steps on disk happen in this order: the file is written and synced, the log
+//! becomes durable and committed as far as any snapshot in the file reaches, the file gets its final name,
+//! and the manifest becomes durable. After the last file, the covered LSN is durably raised in the
+//! directory's header. Only then may the caller remove the log below that LSN.
 //!
 //! **What is covered.** Let H be the end of the log that had been applied to the slots when the pass began.
 //! There are three kinds of slots:
-//! * If a slot was clean when the pass began, an older image contains all its records below H.
-//! * If a slot was dirty when the pass began, this pass makes its image later, so the new image contains all
-//!   its records below H.
-//! * If a slot became dirty after the pass began, its image lacks only records at or above H.
+//! * If a slot was clean when the pass began, an older snapshot contains all its records below H.
+//! * If a slot was dirty when the pass began, this pass makes its snapshot later, so the new snapshot
+//!   contains all its records below H.
+//! * If a slot became dirty after the pass began, its snapshot lacks only records at or above H.
 //!
-//! So every record below H is in an image. H becomes the covered LSN once the log is durable and committed up
-//! to H. Without this wait, a truncation of the log could remove records that count as covered. The covered
-//! LSN never decreases, and a failed pass leaves it unchanged.
+//! So every record below H is in a snapshot. H becomes the covered LSN once the log is durable and committed
+//! up to H. Without this wait, a truncation of the log could remove records that count as covered. The
+//! covered LSN never decreases, and a failed pass leaves it unchanged.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use holdfast_ids::{Lsn, SlotId};
 
-use crate::checkpoint::image_files::{ImageFileError, ImageFileWriter};
-use crate::checkpoint::image_format::{Compression, ImageBuilder};
 use crate::checkpoint::manifest::{Manifest, ManifestError};
 use crate::checkpoint::pace::{Pace, PassRate, PassThrottle};
 use crate::checkpoint::rewrite;
-use crate::node_state::{ImageOf, ImageRow};
+use crate::checkpoint::slot_snapshot_files::{SlotSnapshotFileError, SlotSnapshotFileWriter};
+use crate::checkpoint::slot_snapshot_format::{Compression, SlotSnapshotBuilder};
+use crate::node_state::{SlotSnapshotOf, SlotSnapshotRow};
 use crate::platform::clock;
 use crate::platform::sabotage::{self, Switch};
 
-/// Compresses and stores the part of an unfinished image that exists so far, so that no image is in memory as
-/// a whole.
-pub type StoreChunks<'s> = &'s mut dyn FnMut(&mut ImageBuilder) -> Result<(), ImageFileError>;
+/// Compresses and stores the part of an unfinished slot snapshot that exists so far, so that no snapshot is
+/// in memory as a whole.
+pub type StoreChunks<'s> = &'s mut dyn FnMut(&mut SlotSnapshotBuilder) -> Result<(), SlotSnapshotFileError>;
 
-/// Provides the images for a pass. Implemented by the owner of slots and log.
+/// Provides the snapshots for a pass. Implemented by the owner of slots and log.
 pub trait SlotSource {
     /// End of the log as far as it was applied to the slots: the slots have every record that ends at or
     /// below this LSN.
@@ -47,40 +47,40 @@ pub trait SlotSource {
         (0, u64::MAX)
     }
 
-    /// The slots with records that no image covers, in the order in which they get images. Called once, after
-    /// [`Self::applied_lsn`].
+    /// The slots with records that no snapshot covers, in the order in which they get snapshots. Called once,
+    /// after [`Self::applied_lsn`].
     fn dirty_slots(&self) -> Vec<SlotId>;
 
-    /// `Some` on a full disk. The pass then works in stages: after each stage of this many image bytes, the
-    /// log covered so far is released.
+    /// `Some` on a full disk. The pass then works in stages: after each stage of this many slot snapshot
+    /// bytes, the log covered so far is released.
     fn stage_bytes(&self) -> Option<u64> {
         None
     }
 
-    /// The LSN up to which images cover all records, given that the `_missing` slots have no new image yet.
-    /// Records after the log's end at the start of the pass are not considered.
+    /// The LSN up to which snapshots cover all records, given that the `_missing` slots have no new snapshot
+    /// yet. Records after the log's end at the start of the pass are not considered.
     fn covered_without(&self, _missing: &[SlotId]) -> Lsn {
         Lsn::ZERO
     }
 
-    /// Called during the pass when every record below `covered` is in an image, durably.
+    /// Called during the pass when every record below `covered` is in a slot snapshot, durably.
     fn on_covered(&self, _covered: Lsn) {}
 
-    /// Begins the slot's image and pushes its keys as of that moment, under the slot's lock. A large slot is
-    /// copied in steps that each hold the lock for a short time, with a call of `store` between them. The
+    /// Begins the slot's snapshot and pushes its keys as of that moment, under the slot's lock. A large slot
+    /// is copied in steps that each hold the lock for a short time, with a call of `store` between them. The
     /// stamp's LSN is the end of the slot's newest record, or of the group to which that record belongs. The
-    /// image may be restarted several times; only the last attempt is kept.
+    /// snapshot may be restarted several times; only the last attempt is kept.
     ///
     /// # Errors
     /// When `store` fails.
     fn copy_slot(
         &self,
         slot: SlotId,
-        image: &mut ImageBuilder,
+        snapshot: &mut SlotSnapshotBuilder,
         store: StoreChunks<'_>,
-    ) -> Result<(), ImageFileError>;
+    ) -> Result<(), SlotSnapshotFileError>;
 
-    /// Checks that the disk has space for more images; called before each image.
+    /// Checks that the disk has space for more slot snapshots; called before each snapshot.
     ///
     /// # Errors
     /// When there is no space to spare, because the log needs the rest; with the reason.
@@ -91,19 +91,19 @@ pub trait SlotSource {
     /// Waits until the log is durable and committed up to `lsn`.
     ///
     /// # Errors
-    /// When that will not happen. The pass ends then; images that it stored before stay valid.
+    /// When that will not happen. The pass ends then; slot snapshots that it stored before stay valid.
     fn wait_until_safe(&self, lsn: Lsn) -> Result<(), String>;
 
-    /// Called when the slot's image is durable.
-    fn on_imaged(&self, slot: SlotId, row: &ImageRow);
+    /// Called when the slot's snapshot is durable.
+    fn on_snapshotted(&self, slot: SlotId, row: &SlotSnapshotRow);
 }
 
 /// Settings of a pass.
 #[derive(Clone, Copy, Debug)]
 pub struct PassSettings {
-    /// A file that has reached this size in bytes gets no further image.
+    /// A file that has reached this size in bytes gets no further slot snapshot.
     pub file_size: u64,
-    /// Whether images are compressed.
+    /// Whether slot snapshots are compressed.
     pub compression: Compression,
 }
 
@@ -123,16 +123,16 @@ pub enum PassError {
     /// A copy of the master's data is not complete.
     #[error("no checkpoint: the data are being copied from the master")]
     Incomplete,
-    /// An image file could not be written.
+    /// A slot snapshot file could not be written.
     #[error(transparent)]
-    File(#[from] ImageFileError),
+    File(#[from] SlotSnapshotFileError),
     /// The disk has no space to spare.
-    #[error("no room for images: {0}")]
+    #[error("no room for slot snapshots: {0}")]
     NoDiskSpace(String),
     /// The manifest could not be made durable.
     #[error(transparent)]
     Manifest(#[from] ManifestError),
-    /// The log will not become durable and committed as far as the images reach.
+    /// The log will not become durable and committed as far as the slot snapshots reach.
     #[error("checkpoint aborted: the log up to LSN {lsn} is not safe: {reason}")]
     LogNotSafe {
         /// Up to where the log has to be safe.
@@ -148,17 +148,17 @@ pub enum PassError {
 /// The result of a pass.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct PassReport {
-    /// Every record of the log below this LSN is in an image, so the log below may be removed.
+    /// Every record of the log below this LSN is in a slot snapshot, so the log below may be removed.
     pub covered_lsn: Lsn,
-    /// Number of slots that were imaged.
+    /// Number of slots that were snapshotted.
     pub slots: u64,
-    /// Number of keys in these images.
+    /// Number of keys in these slot snapshots.
     pub keys: u64,
-    /// Bytes of these images.
+    /// Bytes of these slot snapshots.
     pub bytes: u64,
-    /// Number of files with these images.
+    /// Number of files with these slot snapshots.
     pub files: u64,
-    /// Number of mostly dead files whose images were moved to other files.
+    /// Number of mostly dead files whose slot snapshots were moved to other files.
     pub rewritten_files: u64,
     /// Duration of the pass.
     pub took_ms: u64,
@@ -188,7 +188,8 @@ impl PassProgress {
         self.is_running().then(|| clock::monotonic_ms().saturating_sub(self.began_ms.load(Ordering::Relaxed)))
     }
 
-    /// Number of slots that the running or newest pass has to image, and number of those it has imaged.
+    /// Number of slots that the running or newest pass has to snapshot, and number of those it has
+    /// snapshotted.
     pub fn slots(&self) -> (u64, u64) {
         (self.slots_total.load(Ordering::Relaxed), self.slots_done.load(Ordering::Relaxed))
     }
@@ -222,17 +223,17 @@ impl Drop for Running<'_> {
 }
 
 impl Checkpointer {
-    /// A checkpointer that adds its images to `manifest`.
+    /// A checkpointer that adds its slot snapshots to `manifest`.
     pub fn new(manifest: Arc<Manifest>, settings: PassSettings) -> Self {
         Self { manifest, settings, progress: PassProgress::default(), pace: Pace::default() }
     }
 
-    /// The manifest to which it adds the images.
+    /// The manifest to which it adds the slot snapshots.
     pub fn manifest(&self) -> &Arc<Manifest> {
         &self.manifest
     }
 
-    /// A file that has reached this size in bytes gets no further image.
+    /// A file that has reached this size in bytes gets no further slot snapshot.
     pub(crate) fn file_size(&self) -> u64 {
         self.settings.file_size
     }
@@ -247,12 +248,12 @@ impl Checkpointer {
         &self.progress
     }
 
-    /// Stores an image of every slot that is dirty now, then rewrites files of which little is still in use.
-    /// This may take long: call it on a thread of its own.
+    /// Stores a snapshot of every slot that is dirty now, then rewrites files of which little is still in
+    /// use. This may take long: call it on a thread of its own.
     ///
     /// # Errors
-    /// When a pass is running already, or the images, the manifest or the log cannot be made durable. No log
-    /// may be removed then.
+    /// When a pass is running already, or the snapshots, the manifest or the log cannot be made durable. No
+    /// log may be removed then.
     pub fn run(&self, source: &impl SlotSource) -> Result<PassReport, PassError> {
         if self.progress.running.swap(true, Ordering::Acquire) {
             return Err(PassError::Running);
@@ -274,7 +275,8 @@ impl Checkpointer {
 
     fn pass(&self, source: &impl SlotSource) -> Result<PassReport, PassError> {
         let horizon = source.applied_lsn();
-        // Checked before anything is written: if the log does not become safe, the images are useless.
+        // Checked before anything is written: if the log does not become safe, the slot snapshots are
+        // useless.
         wait(source, horizon)?;
         let dirty = source.dirty_slots();
         let progress = &self.progress;
@@ -282,7 +284,7 @@ impl Checkpointer {
         progress.slots_done.store(0, Ordering::Relaxed);
 
         let mut report = PassReport::default();
-        let mut builder = ImageBuilder::new(self.settings.compression);
+        let mut builder = SlotSnapshotBuilder::new(self.settings.compression);
         let mut open: Option<OpenFile> = None;
         let mut throttle = PassThrottle::new(&self.pace);
         let rate = |slots: u64| {
@@ -298,12 +300,16 @@ impl Checkpointer {
                 None => open.insert(OpenFile::new(self.manifest.create_file()?)),
             };
             let begins_at = file.writer.len();
-            source.copy_slot(slot, &mut builder, &mut |image| {
+            source.copy_slot(slot, &mut builder, &mut |snapshot| {
                 throttle.rest_if_due(|| rate(report.slots));
-                file.store(image, begins_at)
+                file.store(snapshot, begins_at)
             })?;
             let (stamp, rest, size) = builder.finish();
-            assert_eq!(stamp.of(), ImageOf::Slot(slot), "an image of another slot than was asked for");
+            assert_eq!(
+                stamp.of(),
+                SlotSnapshotOf::Slot(slot),
+                "a snapshot of another slot than was asked for"
+            );
             let row = file.writer.append_rest(stamp, begins_at, rest, size)?;
             file.add_row(stamp.of(), row);
             file.highest_lsn = file.highest_lsn.max(stamp.lsn);
@@ -322,8 +328,8 @@ impl Checkpointer {
                     self.manifest.raise_covered_lsn(covered)?;
                     source.on_covered(self.manifest.covered_lsn());
                 } else {
-                    // Update the header's tally now: otherwise the new images could make up for a lost older
-                    // file in the sum, and hide the loss.
+                    // Update the header's tally now: otherwise the new slot snapshots could make up for a
+                    // lost older file in the sum, and hide the loss.
                     self.manifest.note_tally()?;
                 }
             }
@@ -339,18 +345,18 @@ impl Checkpointer {
         assert!(report.covered_lsn >= horizon, "the covered LSN has decreased");
         match rewrite::run(&self.manifest, self.settings.file_size) {
             Ok(files) => report.rewritten_files = files,
-            // A failure costs only disk space. All images exist, so the log below them may be removed
+            // A failure costs only disk space. All slot snapshots exist, so the log below them may be removed
             // nevertheless.
             Err(error) => tracing::warn!(
                 %error,
-                "image files with little in use could not be rewritten; they stay, and the next checkpoint tries again"
+                "slot snapshot files with little in use could not be rewritten; they stay, and the next checkpoint tries again"
             ),
         }
         Ok(report)
     }
 
-    /// Syncs the image file, waits until the log is safe, gives the file its final name, and adds its rows
-    /// to the manifest. The rows are written in portions, because writing all of them at once took so
+    /// Syncs the slot snapshot file, waits until the log is safe, gives the file its final name, and adds its
+    /// rows to the manifest. The rows are written in portions, because writing all of them at once took so
     /// much memory and time that clients noticed it.
     fn finish(
         &self,
@@ -365,8 +371,8 @@ impl Checkpointer {
         for rows in &file.rows {
             self.manifest.commit(rows, number)?;
             for (of, row) in rows {
-                let ImageOf::Slot(slot) = of;
-                source.on_imaged(*slot, row);
+                let SlotSnapshotOf::Slot(slot) = of;
+                source.on_snapshotted(*slot, row);
             }
             rest();
         }
@@ -382,19 +388,19 @@ fn wait(source: &impl SlotSource, lsn: Lsn) -> Result<(), PassError> {
 const ROWS_AT_ONCE: usize = 2048;
 
 struct OpenFile {
-    writer: ImageFileWriter,
-    /// The rows of the images in this file, in portions of [`ROWS_AT_ONCE`].
-    rows: Vec<Vec<(ImageOf, ImageRow)>>,
+    writer: SlotSnapshotFileWriter,
+    /// The rows of the slot snapshots in this file, in portions of [`ROWS_AT_ONCE`].
+    rows: Vec<Vec<(SlotSnapshotOf, SlotSnapshotRow)>>,
     highest_lsn: Lsn,
 }
 
 impl OpenFile {
-    fn new(writer: ImageFileWriter) -> Self {
+    fn new(writer: SlotSnapshotFileWriter) -> Self {
         Self { writer, rows: Vec::new(), highest_lsn: Lsn::ZERO }
     }
 
-    /// Adds the row of an image in this file.
-    fn add_row(&mut self, of: ImageOf, row: ImageRow) {
+    /// Adds the row of a slot snapshot in this file.
+    fn add_row(&mut self, of: SlotSnapshotOf, row: SlotSnapshotRow) {
         // Most simulated runs use few slots, and need several portions, too. Only the first ones are small,
         // because each portion costs a pass over all rows.
         let portion = if cfg!(feature = "simulation") && self.rows.len() < 16 { 8 } else { ROWS_AT_ONCE };
@@ -408,12 +414,16 @@ impl OpenFile {
         }
     }
 
-    /// Stores the existing part of the image that begins at `begins_at`.
-    fn store(&mut self, image: &mut ImageBuilder, begins_at: u64) -> Result<(), ImageFileError> {
-        image.pack();
-        let (is_first, chunks) = image.take_chunks();
+    /// Stores the existing part of the slot snapshot that begins at `begins_at`.
+    fn store(
+        &mut self,
+        snapshot: &mut SlotSnapshotBuilder,
+        begins_at: u64,
+    ) -> Result<(), SlotSnapshotFileError> {
+        snapshot.pack();
+        let (is_first, chunks) = snapshot.take_chunks();
         if is_first {
-            // The image was begun anew, so the part that was stored before is void.
+            // The slot snapshot was begun anew, so the part that was stored before is void.
             self.writer.truncate(begins_at);
         }
         self.writer.append(&chunks)

@@ -8,10 +8,10 @@ use std::sync::atomic::AtomicBool;
 use holdfast_ids::{Epoch, ShardId, SlotSequence};
 
 use super::*;
-use crate::checkpoint::image_files;
-use crate::checkpoint::image_files::ImageFileError;
-use crate::checkpoint::image_format::{Entry, ImageKind, ImageStamp};
-use crate::checkpoint::load::{ImageVisitor, LoadReport, load_all, load_one};
+use crate::checkpoint::load::{LoadReport, SlotSnapshotVisitor, load_all, load_one};
+use crate::checkpoint::slot_snapshot_files;
+use crate::checkpoint::slot_snapshot_files::SlotSnapshotFileError;
+use crate::checkpoint::slot_snapshot_format::{Entry, SlotSnapshotKind, SlotSnapshotStamp};
 use crate::data_dir::DataDir;
 use crate::platform::files::faults::{self, Operation};
 use crate::platform::locks::Mutex;
@@ -22,7 +22,7 @@ type Keys = BTreeMap<Vec<u8>, Vec<u8>>;
 struct ModelSlot {
     sequence: u64,
     newest_lsn: u64,
-    imaged: u64,
+    snapshotted: u64,
     keys: Keys,
 }
 
@@ -36,9 +36,9 @@ struct World {
     log: Mutex<Vec<Record>>,
     log_is_lost: AtomicBool,
     waited: Mutex<Vec<u64>>,
-    images: Option<std::path::PathBuf>,
+    snapshots: Option<std::path::PathBuf>,
     manifest: Option<Arc<Manifest>>,
-    /// The disk is full, and log is released after this many bytes of images.
+    /// The disk is full, and log is released after this many bytes of slot snapshots.
     stage_bytes: Option<u64>,
     /// Up to where the log was released before a pass ended.
     released: Mutex<Vec<Lsn>>,
@@ -62,7 +62,7 @@ impl World {
         self.slots.iter().map(|slot| slot.lock()).map(|slot| (slot.sequence, slot.keys.clone())).collect()
     }
 
-    /// The state after a restart: loads the images, then applies the log from the covered LSN on.
+    /// The state after a restart: loads the slot snapshots, then applies the log from the covered LSN on.
     fn recovered(&self, manifest: &Manifest) -> Vec<(u64, Keys)> {
         let loaded = Loaded { slots: self.slots.iter().map(|_| Mutex::default()).collect() };
         load_all(manifest, 4, &loaded).unwrap();
@@ -89,19 +89,19 @@ impl SlotSource for World {
     }
 
     fn dirty_slots(&self) -> Vec<SlotId> {
-        let dirty = |slot: &ModelSlot| slot.imaged < slot.sequence;
+        let dirty = |slot: &ModelSlot| slot.snapshotted < slot.sequence;
         (0..self.slots.len()).filter(|&number| dirty(&self.slots[number].lock())).map(id).collect()
     }
 
     fn copy_slot(
         &self,
         slot: SlotId,
-        image: &mut ImageBuilder,
+        snapshot: &mut SlotSnapshotBuilder,
         _store: StoreChunks<'_>,
-    ) -> Result<(), ImageFileError> {
+    ) -> Result<(), SlotSnapshotFileError> {
         let model = self.slots[slot.index()].lock();
-        image.begin(ImageStamp {
-            kind: ImageKind::Slot,
+        snapshot.begin(SlotSnapshotStamp {
+            kind: SlotSnapshotKind::Slot,
             shard: ShardId([7; 20]),
             slot,
             epoch: Epoch(1),
@@ -109,7 +109,7 @@ impl SlotSource for World {
             lsn: Lsn(model.newest_lsn),
             value_version: 1,
         });
-        model.keys.iter().for_each(|(key, value)| image.push(key, None, value));
+        model.keys.iter().for_each(|(key, value)| snapshot.push(key, None, value));
         Ok(())
     }
 
@@ -119,7 +119,7 @@ impl SlotSource for World {
 
     fn covered_without(&self, missing: &[SlotId]) -> Lsn {
         let is_missing = |(slot, sequence, ..): &Record| {
-            missing.contains(slot) && *sequence > self.slots[slot.index()].lock().imaged
+            missing.contains(slot) && *sequence > self.slots[slot.index()].lock().snapshotted
         };
         let log = self.log.lock().clone();
         let first = log.iter().position(is_missing);
@@ -137,19 +137,19 @@ impl SlotSource for World {
         if self.log_is_lost.load(Ordering::Relaxed) {
             return Err("the master has changed".to_owned());
         }
-        if let (Some(images), Some(manifest)) = (&self.images, &self.manifest) {
-            let newest = image_files::list(images, false).unwrap().into_keys().max().unwrap_or(0);
+        if let (Some(snapshots), Some(manifest)) = (&self.snapshots, &self.manifest) {
+            let newest = slot_snapshot_files::list(snapshots, false).unwrap().into_keys().max().unwrap_or(0);
             assert_eq!(newest, manifest.rows().newest_file, "a file was published before the log was safe");
         }
         Ok(())
     }
 
-    fn on_imaged(&self, slot: SlotId, row: &ImageRow) {
+    fn on_snapshotted(&self, slot: SlotId, row: &SlotSnapshotRow) {
         if let Some(manifest) = &self.manifest {
-            let known = manifest.rows().rows[&ImageOf::Slot(slot)];
-            assert_eq!(known, *row, "a slot was called imaged before the manifest had it");
+            let known = manifest.rows().rows[&SlotSnapshotOf::Slot(slot)];
+            assert_eq!(known, *row, "a slot was called snapshotted before the manifest had it");
         }
-        self.slots[slot.index()].lock().imaged = row.sequence.0;
+        self.slots[slot.index()].lock().snapshotted = row.sequence.0;
     }
 }
 
@@ -157,12 +157,12 @@ struct Loaded {
     slots: Vec<Mutex<(u64, Keys)>>,
 }
 
-impl ImageVisitor for Loaded {
-    fn on_image(&self, stamp: &ImageStamp, _keys: u64) {
+impl SlotSnapshotVisitor for Loaded {
+    fn on_snapshot(&self, stamp: &SlotSnapshotStamp, _keys: u64) {
         *self.slots[stamp.slot.index()].lock() = (stamp.sequence.0, Keys::new());
     }
 
-    fn on_entry(&self, stamp: &ImageStamp, entry: Entry<'_>) -> Result<(), String> {
+    fn on_entry(&self, stamp: &SlotSnapshotStamp, entry: Entry<'_>) -> Result<(), String> {
         if entry.value == b"nonsense" {
             return Err("no value".to_owned());
         }
@@ -183,7 +183,7 @@ fn fixture(slots: usize, file_size: u64) -> Fixture {
     let dir = Arc::new(DataDir::open_or_create(temp.path(), None).unwrap());
     let manifest = Arc::new(Manifest::open(dir.clone()).unwrap());
     let mut world = World::new(slots);
-    (world.images, world.manifest) = (Some(dir.images()), Some(manifest.clone()));
+    (world.snapshots, world.manifest) = (Some(dir.snapshots()), Some(manifest.clone()));
     let settings = PassSettings { file_size, compression: Compression::Lz4 };
     Fixture { temp, dir, world, checkpointer: Checkpointer::new(manifest, settings) }
 }
@@ -203,7 +203,7 @@ impl Fixture {
 }
 
 #[test]
-fn images_and_the_log_after_them_give_the_state() {
+fn snapshots_and_the_log_after_them_give_the_state() {
     let mut fixture = fixture(50, 10_000);
     for number in 0..50 {
         for key in 0..20u8 {
@@ -227,7 +227,7 @@ fn images_and_the_log_after_them_give_the_state() {
 }
 
 #[test]
-fn writes_during_a_pass_are_in_the_images_or_above_the_covered_lsn() {
+fn writes_during_a_pass_are_in_the_snapshots_or_above_the_covered_lsn() {
     let fixture = fixture(16, 3_000);
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -251,7 +251,7 @@ fn writes_during_a_pass_are_in_the_images_or_above_the_covered_lsn() {
 }
 
 #[test]
-fn no_image_gets_ahead_of_a_truncated_log() {
+fn no_snapshot_gets_ahead_of_a_truncated_log() {
     let fixture = fixture(4, 1 << 20);
     fixture.world.write(1, b"k", b"v");
     fixture.checkpointer.run(&fixture.world).unwrap();
@@ -264,7 +264,11 @@ fn no_image_gets_ahead_of_a_truncated_log() {
     let manifest = fixture.checkpointer.manifest();
     assert_eq!(manifest.covered_lsn(), Lsn(10));
     assert_eq!(manifest.rows().rows.len(), 1);
-    assert_eq!(fs::read_dir(fixture.dir.images()).unwrap().count(), 1, "the unfinished file was not removed");
+    assert_eq!(
+        fs::read_dir(fixture.dir.snapshots()).unwrap().count(),
+        1,
+        "the unfinished file was not removed"
+    );
     assert_eq!(fixture.checkpointer.progress().passes(), (1, 1));
     assert!(!fixture.checkpointer.progress().is_running());
     fixture.world.log_is_lost.store(false, Ordering::Relaxed);
@@ -275,7 +279,7 @@ fn no_image_gets_ahead_of_a_truncated_log() {
 fn a_clean_store_too_waits_for_the_log_before_calling_it_covered() {
     let fixture = fixture(4, 1 << 20);
     fixture.world.write(1, b"k", b"v");
-    fixture.world.slots[1].lock().imaged = 1;
+    fixture.world.slots[1].lock().snapshotted = 1;
     fixture.world.log_is_lost.store(true, Ordering::Relaxed);
     assert!(fixture.checkpointer.run(&fixture.world).is_err());
     assert_eq!(fixture.checkpointer.manifest().covered_lsn(), Lsn::ZERO);
@@ -310,20 +314,20 @@ fn the_tally_follows_each_file_of_a_pass() {
         fn copy_slot(
             &self,
             slot: SlotId,
-            image: &mut ImageBuilder,
+            snapshot: &mut SlotSnapshotBuilder,
             store: StoreChunks<'_>,
-        ) -> Result<(), ImageFileError> {
-            assert_eq!(self.1.identity().images.slots, slot.number());
-            self.0.copy_slot(slot, image, store)
+        ) -> Result<(), SlotSnapshotFileError> {
+            assert_eq!(self.1.identity().snapshots.slots, slot.number());
+            self.0.copy_slot(slot, snapshot, store)
         }
         fn wait_until_safe(&self, lsn: Lsn) -> Result<(), String> {
             self.0.wait_until_safe(lsn)
         }
-        fn on_imaged(&self, slot: SlotId, row: &ImageRow) {
-            self.0.on_imaged(slot, row);
+        fn on_snapshotted(&self, slot: SlotId, row: &SlotSnapshotRow) {
+            self.0.on_snapshotted(slot, row);
         }
     }
-    // Each image gets a file of its own.
+    // Each slot snapshot gets a file of its own.
     let fixture = fixture(3, 100);
     (0..3).for_each(|number| fixture.world.write(number, b"k", b"v"));
     assert_eq!(fixture.checkpointer.run(&Watching(&fixture.world, &fixture.dir)).unwrap().files, 3);
@@ -344,16 +348,16 @@ fn one_pass_runs_at_a_time() {
         fn copy_slot(
             &self,
             slot: SlotId,
-            image: &mut ImageBuilder,
+            snapshot: &mut SlotSnapshotBuilder,
             store: StoreChunks<'_>,
-        ) -> Result<(), ImageFileError> {
-            self.0.copy_slot(slot, image, store)
+        ) -> Result<(), SlotSnapshotFileError> {
+            self.0.copy_slot(slot, snapshot, store)
         }
         fn wait_until_safe(&self, lsn: Lsn) -> Result<(), String> {
             self.0.wait_until_safe(lsn)
         }
-        fn on_imaged(&self, slot: SlotId, row: &ImageRow) {
-            self.0.on_imaged(slot, row);
+        fn on_snapshotted(&self, slot: SlotId, row: &SlotSnapshotRow) {
+            self.0.on_snapshotted(slot, row);
         }
     }
     let fixture = fixture(1, 1000);
@@ -381,11 +385,11 @@ fn mostly_dead_files_are_rewritten_and_nothing_is_lost() {
     let (length, live): (u64, u64) =
         usage.values().fold((0, 0), |sum, file| (sum.0 + file.length, sum.1 + file.live));
     assert!(length < 3 * live, "{length} bytes for {live}");
-    let on_disk = image_files::list(&fixture.dir.images(), false).unwrap();
+    let on_disk = slot_snapshot_files::list(&fixture.dir.snapshots(), false).unwrap();
     assert_eq!(on_disk.into_keys().collect::<Vec<_>>(), usage.into_keys().collect::<Vec<_>>());
     let state = fixture.world.state();
     assert_eq!(fixture.world.recovered(fixture.checkpointer.manifest()), state);
-    // The same state is recovered when only the image files are left.
+    // The same state is recovered when only the slot snapshot files are left.
     let rows = fixture.checkpointer.manifest().rows().rows;
     fs::remove_dir_all(fixture.dir.state()).unwrap();
     let manifest = fixture.reopened();
@@ -398,8 +402,8 @@ fn a_file_that_cannot_be_rewritten_does_not_keep_the_log() {
     let fixture = fixture(20, 1 << 20);
     (0..20).for_each(|number| fixture.world.write(number, b"key", &[b'a' + number as u8; 300]));
     fixture.checkpointer.run(&fixture.world).unwrap();
-    let row = fixture.checkpointer.manifest().rows().rows[&ImageOf::Slot(id(7))];
-    let path = image_files::path_of(&fixture.dir.images(), row.file);
+    let row = fixture.checkpointer.manifest().rows().rows[&SlotSnapshotOf::Slot(id(7))];
+    let path = slot_snapshot_files::path_of(&fixture.dir.snapshots(), row.file);
     let mut damaged = fs::read(&path).unwrap();
     damaged[(row.offset + row.length) as usize - 1] ^= 1;
     fs::write(&path, damaged).unwrap();
@@ -407,7 +411,7 @@ fn a_file_that_cannot_be_rewritten_does_not_keep_the_log() {
     (8..20).for_each(|number| fixture.world.write(number, b"key", b"new"));
     let report = fixture.checkpointer.run(&fixture.world).unwrap();
     assert_eq!((report.covered_lsn, report.rewritten_files), (fixture.world.applied_lsn(), 0));
-    assert!(path.exists(), "a file with the only images of some slots was removed");
+    assert!(path.exists(), "a file with the only snapshots of some slots was removed");
 }
 
 #[test]
@@ -423,15 +427,15 @@ fn a_slot_larger_than_many_chunks_loads_back() {
 }
 
 #[test]
-fn a_damaged_image_is_named_and_not_loaded() {
+fn a_damaged_snapshot_is_named_and_not_loaded() {
     let fixture = fixture(20, 1 << 20);
     for number in 0..20 {
         fixture.world.write(number, b"key", &[b'a' + number as u8; 30]);
     }
     fixture.checkpointer.run(&fixture.world).unwrap();
     let manifest = fixture.checkpointer.manifest();
-    let row = manifest.rows().rows[&ImageOf::Slot(id(7))];
-    let path = image_files::path_of(&fixture.dir.images(), row.file);
+    let row = manifest.rows().rows[&SlotSnapshotOf::Slot(id(7))];
+    let path = slot_snapshot_files::path_of(&fixture.dir.snapshots(), row.file);
     let whole = fs::read(&path).unwrap();
     let loaded = || Loaded { slots: (0..20).map(|_| Mutex::default()).collect() };
     for at in row.offset..row.offset + row.length {
@@ -441,14 +445,15 @@ fn a_damaged_image_is_named_and_not_loaded() {
         let error = load_all(manifest, 3, &loaded()).unwrap_err().to_string();
         assert!(error.contains(&format!("{}, offset {}", path.display(), row.offset)), "{error}");
     }
-    // Puts the image of another slot in its place: it is undamaged, but not the one that the manifest names.
-    let other = manifest.rows().rows[&ImageOf::Slot(id(8))];
+    // Puts the snapshot of another slot in its place: it is undamaged, but not the one that the manifest
+    // names.
+    let other = manifest.rows().rows[&SlotSnapshotOf::Slot(id(8))];
     assert_eq!(other.length, row.length);
     let mut swapped = whole.clone();
     swapped.copy_within(other.offset as usize..(other.offset + other.length) as usize, row.offset as usize);
     fs::write(&path, swapped).unwrap();
     let error = load_all(manifest, 3, &loaded()).unwrap_err().to_string();
-    assert!(error.contains("(slot 7)") && error.contains("another image"), "{error}");
+    assert!(error.contains("(slot 7)") && error.contains("another slot snapshot"), "{error}");
     fs::write(&path, whole).unwrap();
     let report = load_all(manifest, 3, &loaded()).unwrap();
     assert_eq!((report.slots, report.keys), (20, 20));
@@ -472,8 +477,8 @@ fn one_slot_can_be_loaded_alone_and_an_empty_manifest_loads() {
     assert_eq!(load_all(manifest, 2, &loaded).unwrap(), LoadReport::default());
     fixture.world.write(1, b"k", b"v");
     fixture.checkpointer.run(&fixture.world).unwrap();
-    assert!(!load_one(manifest, ImageOf::Slot(id(2)), &loaded).unwrap());
-    assert!(load_one(manifest, ImageOf::Slot(id(1)), &loaded).unwrap());
+    assert!(!load_one(manifest, SlotSnapshotOf::Slot(id(2)), &loaded).unwrap());
+    assert!(load_one(manifest, SlotSnapshotOf::Slot(id(1)), &loaded).unwrap());
     assert_eq!(loaded.slots[1].lock().1[b"k".as_slice()], b"v");
 }
 
@@ -481,8 +486,8 @@ fn one_slot_can_be_loaded_alone_and_an_empty_manifest_loads() {
 fn a_failing_disk_fails_the_pass_and_nothing_is_called_covered() {
     type Place = fn(&DataDir) -> std::path::PathBuf;
     let failures: [(&str, Place, Operation, i32); 5] = [
-        ("image written", DataDir::images, Operation::Write, libc::ENOSPC),
-        ("image synced", DataDir::images, Operation::Sync, libc::EIO),
+        ("slot snapshot written", DataDir::snapshots, Operation::Write, libc::ENOSPC),
+        ("slot snapshot synced", DataDir::snapshots, Operation::Sync, libc::EIO),
         ("manifest synced", DataDir::state, Operation::Sync, libc::EIO),
         ("header written", |dir| dir.root().join("node.new"), Operation::Write, libc::ENOSPC),
         ("header synced", |dir| dir.root().join("node.new"), Operation::Sync, libc::EIO),
@@ -510,7 +515,7 @@ fn a_failing_disk_fails_the_pass_and_nothing_is_called_covered() {
         } else {
             // The failed pass published a file without committing its rows. The next pass must cope with
             // that.
-            fixture.world.images = None;
+            fixture.world.snapshots = None;
         }
         assert_eq!(fixture.checkpointer.run(&fixture.world).unwrap().covered_lsn, Lsn(30), "{name}");
         assert_eq!(fixture.world.recovered(fixture.checkpointer.manifest()), state, "{name}");

@@ -1,4 +1,4 @@
-//! Determines which part of a damaged log is discarded at startup because slot images cover it (row J of
+//! Determines which part of a damaged log is discarded at startup because slot snapshots cover it (row J of
 //! [`super::rows`]), and keeps the epochs of the remaining log correct.
 //!
 //! Two members compare their epochs to find out how far their logs are identical: an epoch that began at the
@@ -26,7 +26,7 @@ pub struct GivenUp {
     /// The files of segments that are not needed any more.
     pub segments: Vec<PathBuf>,
     /// The first segment that is still needed is damaged, too. A new one has to take its place, which begins
-    /// where the images end.
+    /// where the slot snapshots end.
     pub is_first_damaged: bool,
 }
 
@@ -46,7 +46,7 @@ pub(super) fn header_again(block: &[u8], first_lsn: Lsn, owner: Option<ShardId>)
     SegmentHeader { shard: owner.unwrap_or_default(), first_lsn, history }
 }
 
-/// Damage in the part that slot images hold.
+/// Damage in the part that slot snapshots hold.
 pub(super) struct Damage {
     /// LSN of its first byte.
     pub begins_at: Lsn,

@@ -3,7 +3,7 @@
 
 /// The decision between a torn tail and damage.
 mod rows;
-/// The part of a log that a start gives up because slot images hold it.
+/// The part of a log that a start gives up because slot snapshots hold it.
 mod covered;
 
 use std::path::{Path, PathBuf};
@@ -81,7 +81,7 @@ pub struct FoundLog {
     pub boot: BootId,
     /// Files of segments after the end, to be quarantined (rows C, G).
     pub segments_after_end: Vec<PathBuf>,
-    /// Slot images hold everything below this LSN; the newest of them was made in this epoch.
+    /// Slot snapshots hold everything below this LSN; the newest of them was made in this epoch.
     pub covered: LogPoint,
     /// The beginning of the log that is to be given up (row J).
     pub given_up: GivenUp,
@@ -91,7 +91,7 @@ fn io_error(path: &Path) -> impl FnOnce(std::io::Error) -> OpenError + '_ {
     move |source| OpenError::Io { path: path.to_owned(), source }
 }
 
-/// Opens all segments of a directory without reading their records. Slot images that can be read hold
+/// Opens all segments of a directory without reading their records. Slot snapshots that can be read hold
 /// everything below `covered`. `boot` is the machine's present boot: everything that was written since it
 /// began can be read, whether it was synced or not.
 ///
@@ -110,7 +110,8 @@ pub fn find_segments(
     let mut names: Vec<String> = names.into_iter().filter(|name| lsn_of_name(name).is_some()).collect();
     names.sort();
     let last = names.len().saturating_sub(1);
-    // The segment with the first record that no image covers; `None` when no image covers anything.
+    // The segment with the first record that no slot snapshot covers; `None` when no snapshot covers
+    // anything.
     let first_needed =
         names.iter().rposition(|name| covered.lsn > Lsn::ZERO && lsn_of_name(name) <= Some(covered.lsn));
     let mut damaged_header = None;
@@ -315,7 +316,8 @@ fn read_records(
                         let is_history_whole = records > 0 || !found.given_up.is_first_damaged;
                         damage = Some(Damage { begins_at: end, is_history_whole });
                         found.given_up.is_first_damaged = true;
-                        // The records between the damage and the images' end may say when an epoch began.
+                        // The records between the damage and the slot snapshots' end may say when an epoch
+                        // began.
                         scan.skip_covered(covered)?
                     }
                 };

@@ -11,15 +11,15 @@
 //! | G | As B, and a newer segment was never finished, because of a crash while it was being created. | The log ends here, and the unfinished segment is quarantined. |
 //! | H | The record is valid, but of a kind that this version does not know. | A newer version wrote the record. The scan itself rejects the log. |
 //! | I | The place is at the end of a sealed segment and there is no next segment, although a segment is sealed only when the next one exists. | A segment is missing. Reject the log. |
-//! | J | The place is anywhere except as in row A, but slot images contain everything up to a later place at which the log can continue. | Nothing is lost. The log begins at the later place, and everything before it is quarantined. |
+//! | J | The place is anywhere except as in row A, but slot snapshots contain everything up to a later place at which the log can continue. | Nothing is lost. The log begins at the later place, and everything before it is quarantined. |
 //!
 //! The durable watermark is the highest of the watermarks in all segments. If the machine has not rebooted
 //! since the watermark was written, all later writes can be read too, whether or not they were synced. The
 //! end of the last valid record then serves as the watermark, so a bad record that is followed by valid ones
 //! is damage. After a reboot, the disk can contain a later page but lack an earlier one. In that case, the
 //! valid records after the log's end are quarantined before they are removed (rows B, C and F). Row J takes
-//! precedence over all other rows except A and H. It applies only at startup, and only if all slot images can
-//! be read.
+//! precedence over all other rows except A and H. It applies only at startup, and only if all slot snapshots
+//! can be read.
 
 /// What follows a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -54,7 +54,7 @@ pub(super) struct Place {
     /// The place is below the durable watermark.
     pub(super) is_below_watermark: bool,
     pub(super) group: OpenGroup,
-    /// Slot images hold everything from here up to a later place at which the log can go on.
+    /// Slot snapshots hold everything from here up to a later place at which the log can go on.
     pub(super) is_covered: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Damage in a part of the log that slot images hold (row J): the log is opened without that part. Damage
+//! Damage in a part of the log that slot snapshots hold (row J): the log is opened without that part. Damage
 //! behind it is refused.
 
 use super::super::segment::{REPAIR_SUFFIX, file_name, lsn_of_name};
@@ -21,7 +21,7 @@ fn sample() -> (TempDir, Vec<Lsn>) {
     (directory, seen.into_iter().map(|(lsn, ..)| lsn).collect())
 }
 
-/// Opens the log like a start whose images, made in epoch 2, hold everything below `covered`.
+/// Opens the log like a start whose slot snapshots, made in epoch 2, hold everything below `covered`.
 fn open_covered(directory: &Path, covered: Lsn) -> Result<(Arc<Log>, Recovery, Vec<Lsn>), OpenError> {
     let mut seen = Vec::new();
     let mut visitor = |record: &RecordView<'_>| -> Result<(), VisitError> {
@@ -52,7 +52,7 @@ fn flip(directory: &Path, lsn: Lsn) {
 }
 
 #[test]
-fn damage_below_the_images_end_is_given_up_and_damage_behind_it_is_refused() {
+fn damage_below_the_snapshots_end_is_given_up_and_damage_behind_it_is_refused() {
     let (whole, lsns) = sample();
     let (log, recovery, _) = open(whole.path()).unwrap();
     let (end, history) = (recovery.end, log.epoch_history());
@@ -70,7 +70,7 @@ fn damage_below_the_images_end_is_given_up_and_damage_behind_it_is_refused() {
                 continue;
             }
             let (log, recovery, seen) = opened.unwrap();
-            let case = format!("record {damaged}, images up to {needed}");
+            let case = format!("record {damaged}, slot snapshots up to {needed}");
             assert_eq!((&seen[..], recovery.end), (&lsns[needed..], end), "{case}");
             assert!(recovery.given_up.is_some() && log.first_lsn() <= covered, "{case}");
             assert_eq!(log.end(), LogPoint { epoch: Epoch(2), lsn: end }, "{case}");
@@ -107,7 +107,7 @@ fn an_epoch_does_not_seem_to_go_on_when_the_next_one_and_its_beginning_are_lost(
         let begin = |epoch| log.start_epoch(Epoch(epoch), NodeId([2; 20]), 1).unwrap();
         begin(1);
         let lost = append(&log, 5, b"value");
-        // Nothing was written in the second epoch, so that the images are of the first one.
+        // Nothing was written in the second epoch, so that the slot snapshots are of the first one.
         let covered = LogPoint { epoch: Epoch(1), lsn: begin(2) };
         if goes_on {
             begin(3);
@@ -126,7 +126,7 @@ fn an_epoch_does_not_seem_to_go_on_when_the_next_one_and_its_beginning_are_lost(
 }
 
 #[test]
-fn a_damaged_header_below_the_images_end_is_given_up_unless_it_has_the_only_watermarks() {
+fn a_damaged_header_below_the_snapshots_end_is_given_up_unless_it_has_the_only_watermarks() {
     let (whole, lsns) = sample();
     let firsts = beginnings(whole.path());
     let newest = *firsts.last().unwrap();
@@ -152,7 +152,7 @@ fn a_damaged_header_below_the_images_end_is_given_up_unless_it_has_the_only_wate
     }
     let copy = copy_of(whole.path());
     change(&copy.path().join(file_name(newest)), |bytes| bytes[..4096].fill(0x55));
-    // Without the watermarks it is not known whether the log went on after the images.
+    // Without the watermarks it is not known whether the log went on after the slot snapshots.
     assert!(matches!(open_covered(copy.path(), lsns[after_newest]), Err(OpenError::Header { .. })));
 }
 
@@ -178,7 +178,7 @@ fn a_start_that_fails_on_a_full_disk_takes_no_space() {
 }
 
 #[test]
-fn a_segment_may_be_missing_only_below_the_images_end() {
+fn a_segment_may_be_missing_only_below_the_snapshots_end() {
     let (whole, lsns) = sample();
     let firsts = beginnings(whole.path());
     let copy = copy_of(whole.path());
@@ -207,7 +207,7 @@ fn a_log_that_begins_anew_notices_the_loss_of_its_second_segment() {
 fn a_start_that_was_interrupted_while_it_gave_up_a_part_is_completed_by_the_next_one() {
     let (whole, lsns) = sample();
     let firsts = beginnings(whole.path());
-    // The damage and the images' end are in the third segment.
+    // The damage and the slot snapshots' end are in the third segment.
     let third = lsns.iter().position(|lsn| *lsn == firsts[2]).unwrap();
     let covered = lsns[third + 5];
     let valid = std::fs::read(whole.path().join(file_name(firsts[2]))).unwrap();

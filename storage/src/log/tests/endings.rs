@@ -113,7 +113,7 @@ fn the_log_resumes_after_damage_only_where_it_was_durable_and_within_the_segment
 }
 
 #[test]
-fn a_damaged_header_is_made_again_only_if_the_log_was_durable_as_far_as_the_images() {
+fn a_damaged_header_is_made_again_only_if_the_log_was_durable_as_far_as_the_snapshots() {
     let (directory, lsns) = sample();
     let (directory, &[.., durable, later, _]) = (directory.path(), &lsns[..]) else { unreachable!() };
     set_watermarks(directory, durable);

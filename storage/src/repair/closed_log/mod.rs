@@ -1,7 +1,7 @@
 //! Repairs a log that cannot be opened because it is damaged below the durable watermark. The damaged records
 //! are replaced by those of another member of the shard. The log is read in the same way as at startup, with
 //! the same rules for distinguishing damage from a torn tail (the rows of [`crate::log::recovery`]). A torn
-//! tail is left for the next start to handle, and so is damage to records that slot images cover (row J).
+//! tail is left for the next start to handle, and so is damage to records that slot snapshots cover (row J).
 //!
 //! The length of a damaged record cannot be trusted, and the segment that was being written has no index. So
 //! the other member's records are used to find where the valid part of this log continues. It continues at
@@ -39,9 +39,9 @@ pub struct RepairReport {
     pub watermark_is_lost: bool,
 }
 
-/// Repairs every damaged segment of the closed log in `directory`. Damage below `covered` stays: slot images
-/// hold those records, and the next start does not need them. The other members may have deleted them
-/// already.
+/// Repairs every damaged segment of the closed log in `directory`. Damage below `covered` stays: slot
+/// snapshots hold those records, and the next start does not need them. The other members may have deleted
+/// them already.
 ///
 /// # Errors
 /// When records cannot be fetched, are not what the log contained, or the disk fails. Segments repaired
@@ -86,7 +86,7 @@ struct SegmentRepair<'a> {
     segment: &'a SegmentFile,
     /// LSN at which the next segment begins; `None` for the last segment.
     next: Option<Lsn>,
-    /// Slot images hold everything below this LSN.
+    /// Slot snapshots hold everything below this LSN.
     covered: Lsn,
     log: &'a ClosedLog,
 }

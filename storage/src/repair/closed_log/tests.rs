@@ -316,9 +316,9 @@ fn a_log_opens_again_when_the_damaged_end_that_its_shard_does_not_have_is_given_
 }
 
 #[test]
-fn records_that_slot_images_hold_are_not_asked_for() {
+fn records_that_slot_snapshots_hold_are_not_asked_for() {
     let pair = Pair::new();
-    // The images end in the middle of a segment that is damaged on both sides of that place.
+    // The slot snapshots end in the middle of a segment that is damaged on both sides of that place.
     let needed = (25..).find(|&at| pair.position_of(at - 3).0 == pair.position_of(at + 1).0).unwrap();
     let covered = pair.places[needed];
     for record in [3, needed - 3, needed - 1, needed + 1] {
@@ -335,7 +335,7 @@ fn records_that_slot_images_hold_are_not_asked_for() {
         seen.push(record.lsn);
         Ok(())
     };
-    let images = LogPoint { epoch: Epoch(2), lsn: covered };
-    Log::open_covered(pair.own.path(), OWNER, &config(), images, &mut visitor).unwrap();
+    let snapshots = LogPoint { epoch: Epoch(2), lsn: covered };
+    Log::open_covered(pair.own.path(), OWNER, &config(), snapshots, &mut visitor).unwrap();
     assert_eq!(seen, pair.places[needed..]);
 }

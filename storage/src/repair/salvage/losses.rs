@@ -29,7 +29,7 @@ impl Keys {
     }
 }
 
-/// A damaged range of the log whose records no image covers.
+/// A damaged range of the log whose records no slot snapshot covers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LostPlace {
     /// The range's position in the file and in the log.
@@ -48,7 +48,8 @@ pub struct LostPlace {
 /// A slot with valid records that were left out, because an earlier one is missing.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SlotWithGap {
-    /// When the newest record that was applied was written; `None` when the newest state comes from an image.
+    /// When the newest record that was applied was written; `None` when the newest state comes from a slot
+    /// snapshot.
     pub newest_ms: Option<u64>,
     /// Number of records that are left out.
     pub left_out: u64,
@@ -60,12 +61,12 @@ pub struct SlotWithGap {
     pub keys: Keys,
 }
 
-/// A slot whose image is damaged and that cannot be rebuilt from the log.
+/// A slot whose snapshot is damaged and that cannot be rebuilt from the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct LostImage {
+pub struct LostSlotSnapshot {
     /// What is damaged, and where.
     pub what: String,
-    /// Number of keys that the image held.
+    /// Number of keys that the slot snapshot held.
     pub keys: u64,
 }
 
@@ -75,21 +76,21 @@ pub struct Losses {
     /// Ranges of the log with records that cannot be read.
     pub places: Vec<LostPlace>,
     /// Slots that are empty afterwards. With `RecordsAfterGap::Apply` they have only what was written since
-    /// their last image.
-    pub images: BTreeMap<SlotId, LostImage>,
-    /// Slots whose image is damaged but that the log can rebuild, each with a description of the damage. They
-    /// lose nothing, but a start does not rebuild them: only a salvage does.
+    /// their last snapshot.
+    pub snapshots: BTreeMap<SlotId, LostSlotSnapshot>,
+    /// Slots whose snapshot is damaged but that the log can rebuild, each with a description of the damage.
+    /// They lose nothing, but a start does not rebuild them: only a salvage does.
     pub rebuilt: BTreeMap<SlotId, String>,
-    /// The error message if image files are lost, along with the index of their slots. Slots that are not
+    /// The error message if snapshot files are lost, along with the index of their slots. Slots that are not
     /// listed here may then be empty or outdated after the salvage.
-    pub unknown_images: Option<String>,
+    pub unknown_snapshots: Option<String>,
     /// Slots with records that were left out.
     pub slots: BTreeMap<SlotId, SlotWithGap>,
     /// Slots whose records were applied although earlier ones are missing.
     pub doubtful: BTreeSet<SlotId>,
     /// Keys that a command has changed whose part in another slot may be lost.
     pub in_part: Keys,
-    /// Damage without loss, because images have the effect of the records that were there.
+    /// Damage without loss, because slot snapshots have the effect of the records that were there.
     pub harmless: Vec<LostPart>,
     /// Number of records that were applied.
     pub valid_records: u64,
@@ -105,10 +106,10 @@ impl Losses {
 
     /// Whether the node can go on with everything that it had.
     pub fn lose_nothing(&self) -> bool {
-        let Self { places, images, unknown_images, slots, doubtful, is_interrupted, .. } = self;
+        let Self { places, snapshots, unknown_snapshots, slots, doubtful, is_interrupted, .. } = self;
         places.is_empty()
-            && images.is_empty()
-            && unknown_images.is_none()
+            && snapshots.is_empty()
+            && unknown_snapshots.is_none()
             && slots.is_empty()
             && doubtful.is_empty()
             && !is_interrupted

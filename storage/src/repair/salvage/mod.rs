@@ -2,24 +2,24 @@
 //! reported first; then the valid part can be made the node's data.
 //!
 //! The rule applies to each slot separately: **a slot's records are applied up to the first missing one**,
-//! starting from the newest slot image. The slot's later records may be valid, but they are skipped, because
-//! they change a state that is no longer known. For example, a list may lack an element that a lost record
-//! pushed, or a lost record may have renamed a key. Slots without missing records lose nothing. The skipped
-//! records remain readable in the quarantined log. If the data is in a few large slots, an operator may want
-//! to apply these records anyway ([`RecordsAfterGap::Apply`]). In that case, only the keys that a lost record
-//! changed may be wrong.
+//! starting from the newest slot snapshot. The slot's later records may be valid, but they are skipped,
+//! because they change a state that is no longer known. For example, a list may lack an element that a lost
+//! record pushed, or a lost record may have renamed a key. Slots without missing records lose nothing. The
+//! skipped records remain readable in the quarantined log. If the data is in a few large slots, an operator
+//! may want to apply these records anyway ([`RecordsAfterGap::Apply`]). In that case, only the keys that a
+//! lost record changed may be wrong.
 //!
-//! A slot whose newest image is damaged begins empty. If the log still contains the slot's first record, the
-//! slot is rebuilt completely.
+//! A slot whose newest snapshot is damaged begins empty. If the log still contains the slot's first record,
+//! the slot is rebuilt completely.
 //!
-//! Afterwards an image is made of every slot, and a new log begins far beyond the end of the old log. So no
+//! Afterwards a snapshot is made of every slot, and a new log begins far beyond the end of the old log. So no
 //! other member mistakes the new log for the continuation of its own, and each member takes a full copy. In a
 //! cluster the new log begins without an epoch, so that a member that still holds records wins an election.
 //!
-//! A salvage may safely be interrupted. Each image states the last record of the old log that it covers, so
-//! the images are consistent with the old log as long as the new log does not exist. The next start then
-//! finds the damage again, or continues normally if the log was repaired meanwhile. Once the first segment of
-//! the new log exists, the old log is abandoned, and another salvage only completes the work.
+//! A salvage may safely be interrupted. Each snapshot states the last record of the old log that it covers,
+//! so the snapshots are consistent with the old log as long as the new log does not exist. The next start
+//! then finds the damage again, or continues normally if the log was repaired meanwhile. Once the first
+//! segment of the new log exists, the old log is abandoned, and another salvage only completes the work.
 //!
 //! [`RecordsAfterGap::Apply`]: crate::repair::salvage::RecordsAfterGap::Apply
 
@@ -35,24 +35,24 @@ use std::sync::Arc;
 
 use holdfast_ids::{Epoch, Lsn, SlotId, SlotSequence};
 
-pub use losses::{KEYS_NAMED, Keys, Losses, LostImage, LostPlace, SlotWithGap};
+pub use losses::{KEYS_NAMED, Keys, Losses, LostPlace, LostSlotSnapshot, SlotWithGap};
 pub use replay::RecordsAfterGap;
 
 use super::damaged_segments::open_damaged_segments;
 use super::sources::RepairError;
 use super::start_over::{first_lsn_after, start_over, was_started_over};
-use crate::checkpoint::image_files::ImageFileError;
-use crate::checkpoint::image_format::ImageBuilder;
 use crate::checkpoint::load::{self, LoadError};
 use crate::checkpoint::manifest::{Manifest, ManifestError};
 use crate::checkpoint::pass::{Checkpointer, PassError, PassSettings, SlotSource, StoreChunks};
-use crate::checkpoint::slot_images::{LoadIntoSlots, SlotImages};
+use crate::checkpoint::slot_snapshot_files::SlotSnapshotFileError;
+use crate::checkpoint::slot_snapshot_format::SlotSnapshotBuilder;
+use crate::checkpoint::slot_snapshots::{LoadIntoSlots, SlotSnapshots};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::log::OpenError;
 use crate::log::format::SegmentHeader;
 use crate::log::reader::{LostPart, newest_watermark, walk_past_damage};
 use crate::log::segment::lsn_of_name;
-use crate::node_state::{ImageOf, ImageRow};
+use crate::node_state::{SlotSnapshotOf, SlotSnapshotRow};
 use crate::platform::files;
 use crate::slots::Slots;
 use replay::SalvageReplay;
@@ -72,10 +72,10 @@ pub enum SalvageError {
         "the copy of a master's data was not finished: there is nothing to save; start the node, and it will copy all data again automatically"
     )]
     Incomplete,
-    /// The images cannot be read.
+    /// The slot snapshots cannot be read.
     #[error(transparent)]
-    Images(#[from] LoadError),
-    /// The index of the images cannot be used.
+    SlotSnapshots(#[from] LoadError),
+    /// The index of the slot snapshots cannot be used.
     #[error(transparent)]
     Manifest(#[from] ManifestError),
     /// A segment is not damaged, but cannot be used: it belongs to another log, is of a newer version, or
@@ -85,7 +85,7 @@ pub enum SalvageError {
     /// As `Segment`, found while the records were read.
     #[error(transparent)]
     Log(#[from] OpenError),
-    /// Images of the recovered data could not be made.
+    /// Slot snapshots of the recovered data could not be made.
     #[error(transparent)]
     Checkpoint(#[from] PassError),
     /// A file operation in the log's directory failed.
@@ -103,9 +103,9 @@ pub struct Salvage {
     directory: Arc<DataDir>,
     manifest: Arc<Manifest>,
     slots: Slots,
-    /// LSN at which the new log will begin: beyond everything that the log or an image has ever held.
+    /// LSN at which the new log will begin: beyond everything that the log or a slot snapshot has ever held.
     beginning: Lsn,
-    /// The newest epoch found in log and images.
+    /// The newest epoch found in log and slot snapshots.
     epoch: Epoch,
     losses: Losses,
 }
@@ -125,8 +125,8 @@ impl Salvage {
         }
         let manifest = Arc::new(Manifest::open_despite_losses(directory.clone())?);
         let slots = Slots::default();
-        let damaged_images = load_valid(&manifest, load_threads, &slots)?;
-        let imaged = manifest.rows().rows.values().map(|row| row.lsn).max().unwrap_or_default();
+        let damaged_snapshots = load_valid(&manifest, load_threads, &slots)?;
+        let snapshotted = manifest.rows().rows.values().map(|row| row.lsn).max().unwrap_or_default();
         let covered = manifest.covered_lsn();
 
         let mut damaged_headers = Vec::new();
@@ -147,8 +147,8 @@ impl Salvage {
         }
         let of_log =
             segments.iter().flat_map(|segment| segment.header.history.iter().map(|(epoch, _)| *epoch));
-        let of_images = manifest.rows().rows.into_values().map(|row| row.epoch);
-        let epoch = of_log.chain(of_images).max().unwrap_or_default();
+        let of_snapshots = manifest.rows().rows.into_values().map(|row| row.epoch);
+        let epoch = of_log.chain(of_snapshots).max().unwrap_or_default();
         // Look at the file names, because `segments` omits the empty segment of an interrupted salvage.
         let names = files::list(&directory.wal());
         let names = names.map_err(|source| SalvageError::Io { path: directory.wal(), source })?;
@@ -160,9 +160,10 @@ impl Salvage {
             let beginning = first_lsn_after(newest);
             return Ok(Self { directory, manifest, slots, beginning, epoch, losses });
         }
-        // Damage below `covered` loses no data, unless an image is damaged or lost.
-        let unknown_images = manifest.check_tally().err().map(|error| error.to_string());
-        let spared = if damaged_images.is_empty() && unknown_images.is_none() { covered } else { Lsn::ZERO };
+        // Damage below `covered` loses no data, unless a slot snapshot is damaged or lost.
+        let unknown_snapshots = manifest.check_tally().err().map(|error| error.to_string());
+        let spared =
+            if damaged_snapshots.is_empty() && unknown_snapshots.is_none() { covered } else { Lsn::ZERO };
         let mut replay = SalvageReplay::new(&slots, spared, later);
         if let Some(first) = segments.first()
             && first.header.first_lsn > covered
@@ -174,7 +175,7 @@ impl Salvage {
                 "the log's beginning is missing",
             );
         }
-        let known_end = newest_watermark(&segments).max(imaged);
+        let known_end = newest_watermark(&segments).max(snapshotted);
         let mut end = walk_past_damage(&mut segments, &mut replay)?;
         let has_had_a_log = identity.has_log || identity.in_group || covered > Lsn::ZERO;
         match segments.last() {
@@ -183,7 +184,7 @@ impl Salvage {
                 replay.note_missing_end(
                     &directory.wal(),
                     covered,
-                    imaged.max(covered),
+                    snapshotted.max(covered),
                     "the whole log is missing",
                 );
             }
@@ -205,25 +206,25 @@ impl Salvage {
             _ => {}
         }
         let mut losses = replay.finish();
-        losses.unknown_images = unknown_images;
+        losses.unknown_snapshots = unknown_snapshots;
         losses.harmless.extend(damaged_headers);
-        for (slot, (row, what)) in damaged_images {
+        for (slot, (row, what)) in damaged_snapshots {
             let is_whole =
                 !losses.doubtful.contains(&slot) && slots.with(slot, |slot| slot.sequence()) >= row.sequence;
             if is_whole {
                 losses.rebuilt.insert(slot, what);
             } else {
                 losses.slots.remove(&slot);
-                losses.images.insert(slot, LostImage { what, keys: row.keys });
+                losses.snapshots.insert(slot, LostSlotSnapshot { what, keys: row.keys });
             }
             slots.with(slot, |slot| {
                 if slot.sequence() < row.sequence {
                     slot.begin_load(row.sequence, row.lsn);
                 }
-                slot.mark_not_imaged();
+                slot.mark_not_snapshotted();
             });
         }
-        let beginning = first_lsn_after(end.max(imaged).max(covered));
+        let beginning = first_lsn_after(end.max(snapshotted).max(covered));
         Ok(Self { directory, manifest, slots, beginning, epoch, losses })
     }
 
@@ -272,13 +273,13 @@ impl Salvage {
     }
 }
 
-/// Loads every image that can be read. Returns the slots with damaged images and the reason; these slots are
-/// left empty.
+/// Loads every snapshot that can be read. Returns the slots with damaged snapshots and the reason; these
+/// slots are left empty.
 fn load_valid(
     manifest: &Manifest,
     threads: usize,
     slots: &Slots,
-) -> Result<BTreeMap<SlotId, (ImageRow, String)>, LoadError> {
+) -> Result<BTreeMap<SlotId, (SlotSnapshotRow, String)>, LoadError> {
     let mut damaged = BTreeMap::new();
     match load::load_all(manifest, threads, &LoadIntoSlots(slots)) {
         Ok(_) => return Ok(damaged),
@@ -286,7 +287,7 @@ fn load_valid(
         Err(_) => {}
     }
     for (of, row) in manifest.rows().rows {
-        let ImageOf::Slot(slot) = of;
+        let SlotSnapshotOf::Slot(slot) = of;
         if let Err(error) = load::load_one(manifest, of, &LoadIntoSlots(slots)) {
             if error.is_newer() {
                 return Err(error);
@@ -319,11 +320,11 @@ impl SlotSource for Source<'_> {
     fn copy_slot(
         &self,
         slot: SlotId,
-        image: &mut ImageBuilder,
+        snapshot: &mut SlotSnapshotBuilder,
         store: StoreChunks<'_>,
-    ) -> Result<(), ImageFileError> {
+    ) -> Result<(), SlotSnapshotFileError> {
         let shard = self.directory.identity().shard;
-        SlotImages { slots: self.slots, shard, epoch: &|| self.epoch }.copy(slot, image, store)
+        SlotSnapshots { slots: self.slots, shard, epoch: &|| self.epoch }.copy(slot, snapshot, store)
     }
 
     /// Nothing to wait for: the old log is on the disk, and the new one is empty.
@@ -331,8 +332,8 @@ impl SlotSource for Source<'_> {
         Ok(())
     }
 
-    fn on_imaged(&self, id: SlotId, row: &ImageRow) {
-        self.slots.with(id, |slot| slot.mark_imaged(row.sequence, row.lsn));
+    fn on_snapshotted(&self, id: SlotId, row: &SlotSnapshotRow) {
+        self.slots.with(id, |slot| slot.mark_snapshotted(row.sequence, row.lsn));
     }
 }
 

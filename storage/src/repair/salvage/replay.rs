@@ -68,7 +68,7 @@ impl<'s> SalvageReplay<'s> {
     }
 
     /// Notes that the log's end is missing. The log reached at least `to_lsn`, and an unknown number of
-    /// records may have followed. So this is a loss even if images cover everything up to `to_lsn`.
+    /// records may have followed. So this is a loss even if slot snapshots cover everything up to `to_lsn`.
     pub(super) fn note_missing_end(&mut self, wal: &Path, from_lsn: Lsn, to_lsn: Lsn, what: &str) {
         self.covered = Lsn::ZERO;
         self.note_missing(wal, from_lsn, to_lsn, what);
@@ -77,8 +77,8 @@ impl<'s> SalvageReplay<'s> {
     fn note_lost(&mut self, lost: LostPart, slots: BTreeSet<SlotId>, all_slots_known: bool, keys: Keys) {
         let group = std::mem::take(&mut self.group);
         let has_it = |slot: &SlotId| self.slots.with(*slot, |slot| slot.newest_lsn()) >= lost.to_lsn;
-        let is_imaged = lost.to_lsn <= self.covered && lost.from_lsn < lost.to_lsn;
-        if is_imaged || (all_slots_known && slots.iter().all(has_it)) {
+        let is_snapshotted = lost.to_lsn <= self.covered && lost.from_lsn < lost.to_lsn;
+        if is_snapshotted || (all_slots_known && slots.iter().all(has_it)) {
             self.losses.harmless.push(lost);
         } else {
             let written_ms = (self.last_ms, None);
@@ -151,7 +151,7 @@ impl<'s> SalvageReplay<'s> {
     fn leave_out(&mut self, record: &RecordView<'_>) {
         let slot = record.header.slot;
         if record.header.sequence <= self.slots.with(slot, |slot| slot.sequence()) {
-            return; // An image covers this record.
+            return; // A slot snapshot covers this record.
         }
         let at_ms = record.header.wall_clock_ms;
         let newest_ms = self.newest_ms.get(&slot).copied();

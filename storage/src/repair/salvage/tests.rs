@@ -157,7 +157,7 @@ fn records_after_a_lost_one_are_applied_on_request() {
 }
 
 #[test]
-fn damage_below_an_image_loses_nothing_and_needs_no_salvage() {
+fn damage_below_a_snapshot_loses_nothing_and_needs_no_salvage() {
     for is_salvaged in [false, true] {
         let temp = tempfile::tempdir().unwrap();
         let store = filled(temp.path());
@@ -194,7 +194,7 @@ fn an_interrupted_salvage_can_be_repeated() {
     let (path, offset) = place_of(temp.path(), "key:7", 0);
     flip(&path, offset + 200);
     let examine = || Salvage::examine(temp.path(), 1, RecordsAfterGap::LeaveOut).unwrap();
-    // Interrupted when the images are made, and the log is unchanged.
+    // Interrupted when the slot snapshots are made, and the log is unchanged.
     let salvage = examine();
     let Salvage { slots, directory, manifest, .. } = &salvage;
     let source = Source { slots, directory, covered: manifest.covered_lsn(), epoch: salvage.epoch };
@@ -214,7 +214,8 @@ fn an_interrupted_salvage_can_be_repeated() {
     let losses = examine().losses().clone();
     assert!(losses.is_interrupted && losses.places.is_empty(), "{losses:?}");
     let kept = quarantined.join("damaged-log");
-    // Once the salvage was completed, images are known to hold everything, and a start needs no old segment.
+    // Once the salvage was completed, slot snapshots are known to hold everything, and a start needs no old
+    // segment.
     for (left, is_completed) in [(&old[old.len() - 1], false), (&old[0], true)] {
         let name = left.file_name().unwrap();
         fs::rename(kept.join(name), wal.join(name)).unwrap();
@@ -324,7 +325,7 @@ fn a_lost_header_a_missing_segment_and_a_lost_log_are_reported() {
 }
 
 #[test]
-fn images_that_are_lost_with_their_index_are_reported() {
+fn snapshots_that_are_lost_with_their_index_are_reported() {
     let temp = tempfile::tempdir().unwrap();
     let store = Store::open(temp.path(), config()).unwrap().0;
     write(&store, "a");
@@ -333,16 +334,16 @@ fn images_that_are_lost_with_their_index_are_reported() {
     store.checkpoint().unwrap();
     drop(store);
     fs::remove_dir_all(temp.path().join("state")).unwrap();
-    fs::remove_file(crate::checkpoint::image_files::path_of(&temp.path().join("images"), 2)).unwrap();
-    assert_eq!(open(temp.path()).unwrap_err().damage(), Some(crate::store::Damage::Images));
+    fs::remove_file(crate::checkpoint::slot_snapshot_files::path_of(&temp.path().join("images"), 2)).unwrap();
+    assert_eq!(open(temp.path()).unwrap_err().damage(), Some(crate::store::Damage::SlotSnapshots));
     let salvage = Salvage::examine(temp.path(), 1, RecordsAfterGap::LeaveOut).unwrap();
-    assert!(salvage.losses().unknown_images.is_some() && !salvage.losses().lose_nothing());
+    assert!(salvage.losses().unknown_snapshots.is_some() && !salvage.losses().lose_nothing());
     salvage.accept().unwrap();
     assert_eq!(value(&open(temp.path()).unwrap(), "key:150"), Some(b'a'));
 }
 
 #[test]
-fn a_damaged_image_loses_nothing_while_the_log_has_all_of_the_slot() {
+fn a_damaged_snapshot_loses_nothing_while_the_log_has_all_of_the_slot() {
     for keeps_log in [true, false] {
         let temp = tempfile::tempdir().unwrap();
         let mut config = config();
@@ -356,15 +357,15 @@ fn a_damaged_image_loses_nothing_while_the_log_has_all_of_the_slot() {
         drop(store);
         let slot = SlotId::from_key(b"key:7");
         let manifest = Manifest::open(Arc::new(DataDir::open_offline(temp.path()).unwrap())).unwrap();
-        let row = manifest.rows().rows[&ImageOf::Slot(slot)];
-        let path = crate::checkpoint::image_files::path_of(manifest.directory(), row.file);
+        let row = manifest.rows().rows[&SlotSnapshotOf::Slot(slot)];
+        let path = crate::checkpoint::slot_snapshot_files::path_of(manifest.directory(), row.file);
         drop(manifest);
         flip(&path, row.offset + row.length - 1);
-        assert_eq!(open(temp.path()).unwrap_err().damage(), Some(crate::store::Damage::Images));
+        assert_eq!(open(temp.path()).unwrap_err().damage(), Some(crate::store::Damage::SlotSnapshots));
         let salvage = Salvage::examine(temp.path(), 1, RecordsAfterGap::LeaveOut).unwrap();
         let losses = salvage.losses().clone();
         assert_eq!(
-            losses.images.keys().copied().collect::<Vec<_>>(),
+            losses.snapshots.keys().copied().collect::<Vec<_>>(),
             if keeps_log { vec![] } else { vec![slot] }
         );
         assert!(losses.places.is_empty() && losses.slots.is_empty(), "{losses:?}");
@@ -379,7 +380,7 @@ fn a_damaged_image_loses_nothing_while_the_log_has_all_of_the_slot() {
 }
 
 #[test]
-fn a_cut_image_file_costs_only_the_images_behind_the_cut() {
+fn a_cut_snapshot_file_costs_only_the_snapshots_behind_the_cut() {
     let temp = tempfile::tempdir().unwrap();
     let store = filled(temp.path());
     store.checkpoint().unwrap();
@@ -389,8 +390,8 @@ fn a_cut_image_file_costs_only_the_images_behind_the_cut() {
     file.set_len(file.metadata().unwrap().len() / 2).unwrap();
     assert!(open(temp.path()).is_err());
     let salvage = Salvage::examine(temp.path(), 1, RecordsAfterGap::LeaveOut).unwrap();
-    let lost = salvage.losses().images.len();
-    assert!((1..KEYS).contains(&lost), "{lost} images are lost");
+    let lost = salvage.losses().snapshots.len();
+    assert!((1..KEYS).contains(&lost), "{lost} slot snapshots are lost");
     salvage.accept().unwrap();
     let store = open(temp.path()).unwrap();
     let left = (0..KEYS).filter(|number| value(&store, &format!("key:{number}")) == Some(b'c')).count();

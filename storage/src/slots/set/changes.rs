@@ -326,7 +326,8 @@ impl LockedSlots<'_> {
     ) -> Result<(), E> {
         let held = self.held.iter_mut().zip(&self.scratch.records).filter(|(_, records)| !records.is_empty());
         let mut changed: BTreeMap<_, _> = held.map(|(held, _)| (held.id, &mut *held.slot)).collect();
-        let places: Vec<_> = changed.values().map(|slot| (slot.newest_lsn, slot.unimaged_from())).collect();
+        let places: Vec<_> =
+            changed.values().map(|slot| (slot.newest_lsn, slot.unsnapshotted_from())).collect();
         // Loading marks a slot as replaced, but a rollback must not make the indexes begin anew.
         let touched: Vec<_> = changed.values_mut().map(|slot| slot.touched.take()).collect();
         let restored = restore(&mut changed);
@@ -334,14 +335,14 @@ impl LockedSlots<'_> {
         restored?;
         let ids = Vec::from_iter(changed.into_keys());
         self.roll_back_indexes();
-        for (id, (newest_lsn, unimaged_from)) in ids.into_iter().zip(places) {
+        for (id, (newest_lsn, unsnapshotted_from)) in ids.into_iter().zip(places) {
             let slots = self.slots;
             let slot = self.slot_mut(id);
             // Restore the saved value: the replay set `newest_lsn` to the end of the slot's last record, not
             // to the end of that record's group.
             slot.newest_lsn = newest_lsn;
-            if let Some(lsn) = unimaged_from {
-                slot.mark_imaged(slot.sequence, lsn);
+            if let Some(lsn) = unsnapshotted_from {
+                slot.mark_snapshotted(slot.sequence, lsn);
                 slot.note_record_from(lsn);
             }
             slots.update_totals(id, slot);

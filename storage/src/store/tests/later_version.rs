@@ -111,7 +111,7 @@ fn a_replica_logs_no_later_record_and_a_standby_skips_none() {
 }
 
 #[test]
-fn a_later_image_stops_a_start_and_a_salvage_with_or_without_the_index() {
+fn a_later_snapshot_stops_a_start_and_a_salvage_with_or_without_the_index() {
     // In the only chunk: its version, flags, kind and format of values, and the type of its value.
     for at in [4, 5, 8, 9, 96 + 5] {
         let root = tempfile::tempdir().unwrap();

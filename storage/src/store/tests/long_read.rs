@@ -83,7 +83,11 @@ fn a_long_read_on_a_replica_does_not_hold_up_its_masters_log() {
     shard.set("read", "new");
     assert!(shard.send_during_read("read", TIMEOUT), "the log waits for a client");
     assert!(shard.replica.has_waiting_records());
-    assert_eq!(shard.replica.applied_lsn(), before, "a checkpoint would count records that no image has");
+    assert_eq!(
+        shard.replica.applied_lsn(),
+        before,
+        "a checkpoint would count records that no slot snapshot has"
+    );
     let waiting = shard.replica.digest();
     assert_ne!(waiting, digest, "what came before the record of that slot is applied");
     shard.set("third", "new");

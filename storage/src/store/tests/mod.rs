@@ -19,9 +19,9 @@ use holdfast_test_support::wait::wait_until;
 use super::checkpoint_source::Source;
 use super::testing::{config, open, set};
 use super::*;
-use crate::checkpoint::image_format::{ChunkHeader, Compression, ImageBuilder};
 use crate::checkpoint::pass::{PassError, SlotSource};
-use crate::checkpoint::receive::ImageReceiver;
+use crate::checkpoint::receive::SlotSnapshotReceiver;
+use crate::checkpoint::slot_snapshot_format::{ChunkHeader, Compression, SlotSnapshotBuilder};
 use crate::data_dir::DataDir;
 use crate::log::AppendError;
 use crate::log::tests::record_of;
@@ -29,8 +29,8 @@ use crate::mutation::{DeleteReason, Expiry, Mutation, SmallList};
 use crate::platform::files::faults::{self, Operation};
 use crate::slots::{MigrationPhase, Refusal, Scratch, Slot, Slots};
 
-fn images(store: &Store) -> Vec<Vec<u8>> {
-    let mut builder = ImageBuilder::new(Compression::Lz4);
+fn snapshots(store: &Store) -> Vec<Vec<u8>> {
+    let mut builder = SlotSnapshotBuilder::new(Compression::Lz4);
     let mut chunks = Vec::new();
     for slot in SlotId::all() {
         if store.slots().with(slot, |slot| slot.sequence() == SlotSequence::ZERO) {
@@ -40,7 +40,7 @@ fn images(store: &Store) -> Vec<Vec<u8>> {
             chunks.extend(split_chunks(&piece));
             true
         };
-        store.send_image(slot, &mut builder, keep).unwrap();
+        store.send_snapshot(slot, &mut builder, keep).unwrap();
     }
     chunks
 }
@@ -55,16 +55,16 @@ fn split_chunks(mut piece: &[u8]) -> Vec<Vec<u8>> {
     chunks
 }
 
-/// Fills the master and copies all images to the replica, durably. The replica still lacks the log after the
-/// images.
+/// Fills the master and copies all slot snapshots to the replica, durably. The replica still lacks the log
+/// after the snapshots.
 fn copied(master: &Store, replica: &Store) -> Lsn {
     let (start, mut receiver) = received(master, replica);
-    replica.finish_images(&mut receiver).unwrap();
+    replica.finish_snapshots(&mut receiver).unwrap();
     start
 }
 
-/// As [`copied`], but the images are not durable yet.
-fn received(master: &Store, replica: &Store) -> (Lsn, ImageReceiver) {
+/// As [`copied`], but the slot snapshots are not durable yet.
+fn received(master: &Store, replica: &Store) -> (Lsn, SlotSnapshotReceiver) {
     for number in 0..500 {
         set(master, &format!("key{number}"), &format!("value{number}"));
     }
@@ -73,14 +73,14 @@ fn received(master: &Store, replica: &Store) -> (Lsn, ImageReceiver) {
     replica
         .restart_as_empty_member(replica.node_id(), master.shard_id(), start, master.log().epoch_history())
         .unwrap();
-    let mut receiver = replica.image_receiver();
-    // Writes more than the full copy's starting point covers: these values are in some of the images, and
-    // also in the log after that point.
+    let mut receiver = replica.snapshot_receiver();
+    // Writes more than the full copy's starting point covers: these values are in some of the slot snapshots,
+    // and also in the log after that point.
     for number in 0..50 {
         set(master, &format!("key{number}"), "newer");
     }
-    for chunk in images(master) {
-        replica.receive_image(&mut receiver, &chunk).unwrap();
+    for chunk in snapshots(master) {
+        replica.receive_snapshot(&mut receiver, &chunk).unwrap();
     }
     (start, receiver)
 }
@@ -125,7 +125,7 @@ fn fill_key(store: &Store, number: u64) {
 }
 
 #[test]
-fn a_large_slots_image_is_sent_in_pieces_and_begins_anew_when_the_slot_is_emptied() {
+fn a_large_slots_snapshot_is_sent_in_pieces_and_begins_anew_when_the_slot_is_emptied() {
     let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (master, replica) = (open(one.path()), open(two.path()));
     let slot = SlotId::from_key(b"{a}");
@@ -134,12 +134,12 @@ fn a_large_slots_image_is_sent_in_pieces_and_begins_anew_when_the_slot_is_emptie
     replica
         .restart_as_empty_member(replica.node_id(), master.shard_id(), start, master.log().epoch_history())
         .unwrap();
-    let mut receiver = replica.image_receiver();
+    let mut receiver = replica.snapshot_receiver();
     let (mut pieces, mut largest) = (0, 0);
-    let mut builder = ImageBuilder::new(Compression::Lz4);
+    let mut builder = SlotSnapshotBuilder::new(Compression::Lz4);
     let take = &mut |piece: Vec<u8>| {
         for chunk in split_chunks(&piece) {
-            replica.receive_image(&mut receiver, &chunk).unwrap();
+            replica.receive_snapshot(&mut receiver, &chunk).unwrap();
         }
         (pieces, largest) = (pieces + 1, piece.len().max(largest));
         if pieces == 3 {
@@ -152,12 +152,12 @@ fn a_large_slots_image_is_sent_in_pieces_and_begins_anew_when_the_slot_is_emptie
         }
         true
     };
-    master.send_image(slot, &mut builder, take).unwrap();
+    master.send_snapshot(slot, &mut builder, take).unwrap();
     assert!(pieces > 8 && largest <= 2 << 20, "{pieces} pieces of up to {largest} bytes");
     assert_eq!(replica.slot_digest(slot), master.slot_digest(slot));
-    replica.finish_images(&mut receiver).unwrap();
+    replica.finish_snapshots(&mut receiver).unwrap();
     let refuse = &mut |_| false;
-    assert!(matches!(master.send_image(slot, &mut builder, refuse), Err(SendImageError::Unwanted)));
+    assert!(matches!(master.send_snapshot(slot, &mut builder, refuse), Err(SendSlotSnapshotError::Unwanted)));
 }
 
 #[test]
@@ -175,12 +175,12 @@ fn a_copy_interrupted_by_a_crash_is_discarded_at_the_next_start() {
 
 #[test]
 fn a_node_that_leads_with_an_unfinished_copy_keeps_its_data_after_a_restart() {
-    for are_images_durable in [false, true] {
+    for are_snapshots_durable in [false, true] {
         let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let (master, replica) = (open(one.path()), open(two.path()));
         let (_, mut receiver) = received(&master, &replica);
-        if are_images_durable {
-            replica.finish_images(&mut receiver).unwrap();
+        if are_snapshots_durable {
+            replica.finish_snapshots(&mut receiver).unwrap();
         }
         drop(receiver);
         replica.keep_unfinished_copy().unwrap();
@@ -196,42 +196,42 @@ fn a_node_that_leads_with_an_unfinished_copy_keeps_its_data_after_a_restart() {
 }
 
 #[test]
-fn an_image_of_another_shard_or_a_damaged_one_is_refused() {
+fn a_snapshot_of_another_shard_or_a_damaged_one_is_refused() {
     let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (master, replica) = (open(one.path()), open(two.path()));
     set(&master, "key", "value");
-    let mut chunk = images(&master).remove(0);
-    let mut receiver = replica.image_receiver();
-    assert!(matches!(replica.receive_image(&mut receiver, &chunk), Err(CopyError::Foreign { .. })));
+    let mut chunk = snapshots(&master).remove(0);
+    let mut receiver = replica.snapshot_receiver();
+    assert!(matches!(replica.receive_snapshot(&mut receiver, &chunk), Err(CopyError::Foreign { .. })));
     replica.restart_as_empty_member(replica.node_id(), master.shard_id(), Lsn::ZERO, Vec::new()).unwrap();
     let last = chunk.len() - 1;
     chunk[last] ^= 1;
-    assert!(matches!(replica.receive_image(&mut receiver, &chunk), Err(CopyError::Receive(_))));
+    assert!(matches!(replica.receive_snapshot(&mut receiver, &chunk), Err(CopyError::Receive(_))));
     chunk[last] ^= 1;
-    assert!(replica.receive_image(&mut receiver, &chunk).unwrap().last);
+    assert!(replica.receive_snapshot(&mut receiver, &chunk).unwrap().last);
 }
 
 #[test]
-fn images_hold_only_changes_that_the_replicas_have() {
+fn snapshots_hold_only_changes_that_the_replicas_have() {
     let temp = tempfile::tempdir().unwrap();
     let store = open(temp.path());
     let positions = store.log().positions();
     set(&store, "key", "on the replicas");
     store.checkpoint().unwrap();
-    let (committed, images) = (store.log().end().lsn, store.manifest().rows().rows);
+    let (committed, snapshots) = (store.log().end().lsn, store.manifest().rows().rows);
     positions.set_commit_limit(CommitLimit::Written { others: committed });
     set(&store, "key", "only here");
     std::thread::scope(|scope| {
         let checkpoint = scope.spawn(|| store.checkpoint());
         wait_until("the checkpoint has begun", || store.checkpoint_stats().running);
-        // During this time the checkpoint must not write images.
+        // During this time the checkpoint must not write slot snapshots.
         std::thread::sleep(Duration::from_millis(50));
-        assert_eq!(store.manifest().rows().rows, images, "the checkpoint did not wait for the replicas");
+        assert_eq!(store.manifest().rows().rows, snapshots, "the checkpoint did not wait for the replicas");
         positions.set_commit_limit(CommitLimit::default());
         assert_eq!(checkpoint.join().unwrap().unwrap().covered_lsn, store.log().end().lsn);
     });
     positions.set_commit_limit(CommitLimit::Written { others: committed });
-    let images = store.manifest().rows().rows;
+    let snapshots = store.manifest().rows().rows;
     set(&store, "key", "a failover takes this back");
     std::thread::scope(|scope| {
         let checkpoint = scope.spawn(|| store.checkpoint());
@@ -241,11 +241,11 @@ fn images_hold_only_changes_that_the_replicas_have() {
         assert!(matches!(checkpoint.join().unwrap(), Err(PassError::MasterChanges)));
     });
     assert!(!store.has_checkpoint_failed(), "a failover is no failure of this node");
-    assert_eq!(store.manifest().rows().rows, images);
+    assert_eq!(store.manifest().rows().rows, snapshots);
 }
 
 #[test]
-fn a_log_that_ends_below_what_images_hold_is_refused() {
+fn a_log_that_ends_below_what_snapshots_hold_is_refused() {
     let temp = tempfile::tempdir().unwrap();
     let store = open(temp.path());
     set(&store, "key", "old");
@@ -360,7 +360,7 @@ fn a_directory_that_has_lost_its_log_is_refused_and_one_that_never_had_one_is_no
 }
 
 #[test]
-fn damaged_images_of_an_unfinished_copy_do_not_matter() {
+fn damaged_snapshots_of_an_unfinished_copy_do_not_matter() {
     for damage in [
         |path: &Path| std::fs::remove_file(path).unwrap(),
         |path: &Path| std::fs::write(path, [7u8; 5000]).unwrap(),
@@ -369,9 +369,9 @@ fn damaged_images_of_an_unfinished_copy_do_not_matter() {
         let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let (master, replica) = (open(one.path()), open(two.path()));
         copied(&master, &replica);
-        let images = replica.directory().images();
+        let snapshots = replica.directory().snapshots();
         drop(replica);
-        let file = std::fs::read_dir(images).unwrap().next().unwrap().unwrap().path();
+        let file = std::fs::read_dir(snapshots).unwrap().next().unwrap().unwrap().path();
         damage(&file);
         let store = open(two.path());
         assert!(!store.is_complete() && store.slots().key_count() == 0);
@@ -380,7 +380,7 @@ fn damaged_images_of_an_unfinished_copy_do_not_matter() {
 }
 
 #[test]
-fn a_node_that_has_lost_some_image_files_can_copy_everything() {
+fn a_node_that_has_lost_some_snapshot_files_can_copy_everything() {
     for cut_at in [Some(70), None] {
         let root = tempfile::tempdir().unwrap();
         let store = open(root.path());
@@ -388,9 +388,9 @@ fn a_node_that_has_lost_some_image_files_can_copy_everything() {
             set(&store, key, "value");
             store.checkpoint().unwrap();
         }
-        let (images, end) = (store.directory().images(), store.log().end());
+        let (snapshots, end) = (store.directory().snapshots(), store.log().end());
         drop(store);
-        let newest = std::fs::read_dir(&images).unwrap().map(|entry| entry.unwrap().path()).max().unwrap();
+        let newest = std::fs::read_dir(&snapshots).unwrap().map(|entry| entry.unwrap().path()).max().unwrap();
         match cut_at {
             Some(length) => {
                 std::fs::File::options().write(true).open(newest).unwrap().set_len(length).unwrap()
@@ -400,8 +400,8 @@ fn a_node_that_has_lost_some_image_files_can_copy_everything() {
         // Until the copy begins, every start finds the loss.
         let open_damaged = || {
             let error = Store::open(root.path(), config()).unwrap_err();
-            assert_eq!(error.damage(), Some(Damage::Images), "{error}");
-            assert!(error.to_string().contains("image of slot "), "{error}");
+            assert_eq!(error.damage(), Some(Damage::SlotSnapshots), "{error}");
+            assert!(error.to_string().contains("snapshot of slot "), "{error}");
             Store::open_damaged(root.path(), config(), &error).unwrap().0
         };
         for _ in 0..2 {
@@ -413,15 +413,15 @@ fn a_node_that_has_lost_some_image_files_can_copy_everything() {
         // A file system that is not mounted looks like this. The node must not write a full copy to the empty
         // mount point.
         let away = root.path().join("images.away");
-        std::fs::rename(&images, &away).unwrap();
+        std::fs::rename(&snapshots, &away).unwrap();
         let error = Store::open(root.path(), config()).unwrap_err();
         assert!(error.damage().is_none() && error.to_string().contains("mounted"), "{error}");
-        std::fs::remove_dir(&images).unwrap();
-        std::fs::rename(&away, &images).unwrap();
+        std::fs::remove_dir(&snapshots).unwrap();
+        std::fs::rename(&away, &snapshots).unwrap();
 
         let store = open_damaged();
         store.restart_as_empty_member(store.node_id(), store.shard_id(), Lsn(5000), Vec::new()).unwrap();
-        store.finish_images(&mut store.image_receiver()).unwrap();
+        store.finish_snapshots(&mut store.snapshot_receiver()).unwrap();
         store.mark_complete().unwrap();
         drop(store);
         assert!(open(root.path()).is_complete());
@@ -469,7 +469,7 @@ fn outdated_data_are_kept_until_a_copy_replaces_them_and_then_quarantined() {
     assert_eq!(open(root.path()).digest(), digest, "they can be read without a cluster");
     let store = Store::open_outdated(root.path(), config()).unwrap().0;
     store.restart_as_empty_member(store.node_id(), store.shard_id(), Lsn(5000), Vec::new()).unwrap();
-    store.finish_images(&mut store.image_receiver()).unwrap();
+    store.finish_snapshots(&mut store.snapshot_receiver()).unwrap();
     store.mark_complete().unwrap();
     let kept = store.directory().quarantine_dir().join("node");
     drop(store);
@@ -487,12 +487,12 @@ fn outdated_data_are_used_whole_or_not_at_all_when_the_index_is_lost() {
             store.checkpoint().unwrap();
         }
         let (digest, directory) = (store.digest(), store.directory());
-        let (state, images) = (directory.state(), directory.images());
+        let (state, snapshots) = (directory.state(), directory.snapshots());
         store.follow_later_start(holdfast_ids::Incarnation(directory.identity().incarnation.0 + 5)).unwrap();
         drop(store);
         std::fs::remove_dir_all(state).unwrap();
         if is_file_lost {
-            std::fs::remove_file(crate::checkpoint::image_files::path_of(&images, 2)).unwrap();
+            std::fs::remove_file(crate::checkpoint::slot_snapshot_files::path_of(&snapshots, 2)).unwrap();
         }
         let store = Store::open_outdated(root.path(), config()).unwrap().0;
         assert_eq!(store.use_outdated().ok().map(|_| store.digest()), (!is_file_lost).then_some(digest));
@@ -500,7 +500,7 @@ fn outdated_data_are_used_whole_or_not_at_all_when_the_index_is_lost() {
 }
 
 #[test]
-fn a_node_whose_log_does_not_fit_its_images_can_copy_everything() {
+fn a_node_whose_log_does_not_fit_its_snapshots_can_copy_everything() {
     let root = tempfile::tempdir().unwrap();
     let store = open(root.path());
     set(&store, "key", "value");
@@ -510,7 +510,7 @@ fn a_node_whose_log_does_not_fit_its_images_can_copy_everything() {
     store.log().write_up_to(end).unwrap();
     drop(store);
     let error = Store::open(root.path(), config()).unwrap_err();
-    assert_eq!(error.damage(), Some(Damage::Images), "{error}");
+    assert_eq!(error.damage(), Some(Damage::SlotSnapshots), "{error}");
     let store = Store::open_damaged(root.path(), config(), &error).unwrap().0;
     assert!(store.is_damaged() && store.log().end().lsn == end);
 }
@@ -527,21 +527,24 @@ fn no_checkpoint_is_due_while_a_masters_data_are_being_copied() {
 }
 
 #[test]
-fn a_checkpoint_is_due_when_the_log_is_half_as_long_as_all_images() {
+fn a_checkpoint_is_due_when_the_log_is_half_as_long_as_all_snapshots() {
     let root = tempfile::tempdir().unwrap();
     let store = Store::open(root.path(), StoreConfig { checkpoint_log_size: 1, ..config() }).unwrap().0;
     fill_a_slot(&store);
     assert!(store.checkpoint_is_due());
     store.checkpoint().unwrap();
-    let images = store.manifest().image_bytes();
-    assert!(images > 6 << 20, "{images}");
+    let snapshots = store.manifest().snapshot_bytes();
+    assert!(snapshots > 6 << 20, "{snapshots}");
     let (mut log, mut is_due) = (0, false);
     while !is_due {
         fill_key(&store, 0);
         log = store.checkpoint_stats().log_bytes_since;
         is_due = store.checkpoint_is_due();
     }
-    assert!(log.abs_diff(images / 2) < 128 << 10, "due after {log} bytes of log, with {images} of images");
+    assert!(
+        log.abs_diff(snapshots / 2) < 128 << 10,
+        "due after {log} bytes of log, with {snapshots} of slot snapshots"
+    );
 }
 
 #[test]
@@ -594,8 +597,8 @@ fn a_checkpoint_of_a_large_hash_is_of_one_moment_while_commands_change_it() {
     });
     let digest = store.digest();
     drop(store);
-    // The restart combines the image and the log after it. A record that is in both, or in neither, would
-    // change the digest.
+    // The restart combines the slot snapshot and the log after it. A record that is in both, or in neither,
+    // would change the digest.
     assert_eq!(open(temp.path()).digest(), digest);
 }
 

@@ -1,5 +1,5 @@
-//! Tests of the scrub of a whole store: it replaces damaged images from memory and repairs segments with
-//! another member's bytes, and it reports what could not be repaired.
+//! Tests of the scrub of a whole store: it replaces damaged slot snapshots from memory and repairs segments
+//! with another member's bytes, and it reports what could not be repaired.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -35,13 +35,13 @@ fn pass(store: &Store) {
     while !store.scrub(10_000, &mut no_source).1 {}
 }
 
-fn image_file(store: &Store) -> PathBuf {
+fn snapshot_file(store: &Store) -> PathBuf {
     let file = store.manifest().rows().rows.values().next().unwrap().file;
-    crate::checkpoint::image_files::path_of(store.manifest().directory(), file)
+    crate::checkpoint::slot_snapshot_files::path_of(store.manifest().directory(), file)
 }
 
 #[test]
-fn a_large_image_is_read_in_several_steps() {
+fn a_large_snapshot_is_read_in_several_steps() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     let mut scratch = Scratch::default();
@@ -54,17 +54,17 @@ fn a_large_image_is_read_in_several_steps() {
     }
     slots.commit().unwrap();
     store.checkpoint().unwrap();
-    let image = store.manifest().rows().rows.values().map(|row| row.length).max().unwrap();
-    assert!(image > 8 << 20);
+    let snapshot = store.manifest().rows().rows.values().map(|row| row.length).max().unwrap();
+    assert!(snapshot > 8 << 20);
     let (mut most, mut is_done) = (0, false);
     while !is_done {
         let bytes;
         (bytes, is_done) = store.scrub(10_000, &mut no_source);
         most = most.max(bytes);
     }
-    assert!(most < image / 2, "{most} of {image} bytes in one step");
+    assert!(most < snapshot / 2, "{most} of {snapshot} bytes in one step");
     let stats = store.scrub_stats();
-    assert!(stats.pass_bytes >= image && stats.found == 0, "{stats:?}");
+    assert!(stats.pass_bytes >= snapshot && stats.found == 0, "{stats:?}");
 }
 
 #[test]
@@ -77,24 +77,24 @@ fn the_scrub_reads_a_valid_store_completely_and_finds_nothing() {
     pass(&store);
     let stats = store.scrub_stats();
     let sealed: u64 = store.log().sealed_segments().iter().map(|one| one.end_lsn.since(one.first_lsn)).sum();
-    let images: u64 = store.manifest().rows().rows.values().map(|row| row.length).sum();
-    assert!(sealed > 0 && images > 0);
-    assert!(stats.pass_bytes >= sealed + images, "{stats:?}");
+    let snapshots: u64 = store.manifest().rows().rows.values().map(|row| row.length).sum();
+    assert!(sealed > 0 && snapshots > 0);
+    assert!(stats.pass_bytes >= sealed + snapshots, "{stats:?}");
     assert_eq!((stats.passes, stats.found, stats.unrepaired), (1, 0, 0));
 }
 
 #[test]
-fn an_image_damaged_anywhere_is_replaced_from_memory() {
+fn a_snapshot_damaged_anywhere_is_replaced_from_memory() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path());
     fill(&store, 1);
     store.checkpoint().unwrap();
     let digest = store.digest();
-    let length = fs::metadata(image_file(&store)).unwrap().len();
+    let length = fs::metadata(snapshot_file(&store)).unwrap().len();
     // Flips a byte in the file's header, in the first chunk's header, in its body, and at the end of the last
     // chunk.
     for (times, offset) in [3, 64 + 10, 64 + 150, length - 1].into_iter().enumerate() {
-        let damaged = image_file(&store);
+        let damaged = snapshot_file(&store);
         flip(&damaged, offset.min(fs::metadata(&damaged).unwrap().len() - 1));
         pass(&store);
         let stats = store.scrub_stats();
@@ -111,12 +111,12 @@ fn an_image_damaged_anywhere_is_replaced_from_memory() {
 }
 
 #[test]
-fn without_the_scrub_a_damaged_image_keeps_the_node_from_starting() {
+fn without_the_scrub_a_damaged_snapshot_keeps_the_node_from_starting() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     fill(&store, 1);
     store.checkpoint().unwrap();
-    flip(&image_file(&store), 64 + 150);
+    flip(&snapshot_file(&store), 64 + 150);
     drop(store);
     assert!(Store::open(dir.path(), config()).is_err());
 }

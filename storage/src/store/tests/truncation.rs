@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_truncation_removes_later_changes_unless_an_image_has_them() {
+fn a_truncation_removes_later_changes_unless_a_snapshot_has_them() {
     let temp = tempfile::tempdir().unwrap();
     let store = open(temp.path());
     store.log().start_epoch(Epoch(1), store.node_id(), 1).unwrap();
@@ -23,12 +23,12 @@ fn a_truncation_removes_later_changes_unless_an_image_has_them() {
     store.checkpoint().unwrap();
     // A checkpoint may run between `can_truncate_at` and `truncate_at`, so `truncate_at` has to check again.
     let (digest, end) = (store.digest(), store.log().end().lsn);
-    assert!(matches!(store.truncate_at(at), Err(RebuildError::Imaged { .. })));
+    assert!(matches!(store.truncate_at(at), Err(RebuildError::Snapshotted { .. })));
     assert_eq!((store.digest(), store.log().end().lsn), (digest, end), "a refused truncation changed data");
 }
 
 #[test]
-fn a_truncation_loads_only_the_slots_that_it_changes_from_image_and_log() {
+fn a_truncation_loads_only_the_slots_that_it_changes_from_snapshot_and_log() {
     let temp = tempfile::tempdir().unwrap();
     let store = open(temp.path());
     for key in ["{cut}imaged", "spared"] {
@@ -39,7 +39,7 @@ fn a_truncation_loads_only_the_slots_that_it_changes_from_image_and_log() {
     let (at, digest) = (set(&store, "logged elsewhere", "3"), store.digest());
     set(&store, "{cut}imaged", "taken back");
     set(&store, "new", "taken back");
-    // Neither images nor records have a key's frequency, so loading the key would reset it.
+    // Neither slot snapshots nor records have a key's frequency, so loading the key would reset it.
     let spared = SlotId::from_key(b"spared");
     store.slots().with(spared, |slot| slot.keyspace(DatabaseId::ZERO).set_frequency(b"spared", 200));
     store.truncate_at(at).unwrap();

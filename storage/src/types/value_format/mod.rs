@@ -1,4 +1,4 @@
-//! FORMAT: one value as bytes, for `Mutation::Restore`, slot images and copies. It does not depend on the
+//! FORMAT: one value as bytes, for `Mutation::Restore`, slot snapshots and copies. It does not depend on the
 //! form in memory. All numbers are little endian. The first byte of every value is its version; the newest is
 //! [`VALUE_FORMAT_VERSION`].
 //!
@@ -107,8 +107,8 @@ fn version_of(kind: Kind) -> u8 {
     }
 }
 
-/// The newest version of any value at this level. Images are stamped with it, and an older program refuses a
-/// stamp that it does not know.
+/// The newest version of any value at this level. Slot snapshots are stamped with it, and an older program
+/// refuses a stamp that it does not know.
 pub fn version_at(level: FormatLevel) -> u8 {
     version_of(if level < FormatLevel::DOCUMENTS { Kind::Stream } else { Kind::Json })
 }

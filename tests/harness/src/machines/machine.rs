@@ -68,7 +68,7 @@ impl Machine {
             disk: None,
             running: None,
         };
-        Disk::format(&machine.image(), DISK_BYTES)?;
+        Disk::format(&machine.disk_file(), DISK_BYTES)?;
         let id: String = (0..32).map(|_| char::from_digit(fastrand::u32(..16), 16).unwrap_or('0')).collect();
         fs::write(machine.root().join("etc/machine-id"), format!("{id}\n"))?;
         fs::write(machine.root().join("etc/hostname"), format!("{}\n", machine.name))?;
@@ -85,7 +85,7 @@ impl Machine {
         self.directory.join("root")
     }
 
-    fn image(&self) -> PathBuf {
+    fn disk_file(&self) -> PathBuf {
         self.directory.join("disk")
     }
 
@@ -100,7 +100,7 @@ impl Machine {
     /// # Errors
     /// When it does not boot.
     pub fn power_on(&mut self) -> anyhow::Result<()> {
-        let disk = Disk::plug_in(&self.image())?;
+        let disk = Disk::plug_in(&self.disk_file())?;
         let console = File::options().create(true).append(true).open(self.directory.join("console.log"))?;
         let root = self.root().display().to_string();
         let mounted = self.directory.join("data");
@@ -223,7 +223,7 @@ impl Machine {
         let left = self.directory.join("disk-after-power-cut");
         self.disk.as_ref().context("the machine is on")?.copy_to(&left)?;
         self.switch_off()?;
-        fs::rename(&left, self.image())?;
+        fs::rename(&left, self.disk_file())?;
         Ok(())
     }
 

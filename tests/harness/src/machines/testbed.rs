@@ -302,8 +302,8 @@ fn sweep(cache: &Path) -> anyhow::Result<()> {
             continue;
         }
         for machine in NAMES {
-            let image = directory.join(machine).join("disk").display().to_string();
-            let devices = run("losetup", &["--noheadings", "--output", "NAME", "--associated", &image])?;
+            let disk_file = directory.join(machine).join("disk").display().to_string();
+            let devices = run("losetup", &["--noheadings", "--output", "NAME", "--associated", &disk_file])?;
             for device in devices.lines() {
                 run("losetup", &["-d", device.trim()])?;
             }

@@ -29,7 +29,7 @@ pub enum Intrusion {
     TakeOver,
     /// A clone with an older log writes a timeline of its own.
     Fork,
-    /// The shard's images and its newest log are deleted.
+    /// The shard's slot snapshots and its newest log are deleted.
     Deletion,
 }
 

@@ -11,7 +11,7 @@ use super::findings::Finding;
 use super::layout::NODES;
 use super::nodes::NodeHost;
 use super::run::Simulation;
-use super::snapshot::Snapshot;
+use super::snapshot::DiskSnapshot;
 use super::trace::note;
 
 /// The number of a machine that no node is on.
@@ -44,7 +44,7 @@ impl Simulation {
         if self.backups.contains_key(&node) && self.rng.bool() {
             return;
         }
-        let taken = Snapshot::take(&self.disk(node), &self.nodes[node].directory());
+        let taken = DiskSnapshot::take(&self.disk(node), &self.nodes[node].directory());
         note(format_args!("a copy of the directory of n{node} is made"));
         self.backups.insert(node, taken.expect("a simulated disk can be read"));
     }
@@ -100,7 +100,7 @@ impl Simulation {
             self.kill(of);
             if is_the_node {
                 note(format_args!("the directory of {} goes back to n{of}", copy.name));
-                let newest = Snapshot::take(&machine_disk(&copy.machine), &copy.directory());
+                let newest = DiskSnapshot::take(&machine_disk(&copy.machine), &copy.directory());
                 let newest = newest.expect("a simulated disk can be read");
                 newest.put(&self.nodes[of].directory()).expect("a simulated disk can be written");
             }

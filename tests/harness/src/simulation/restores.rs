@@ -25,7 +25,7 @@ use crate::history::Tick;
 
 /// Number of noted moments that are restored after a run, each by restore point and by time.
 const MOMENTS: usize = 30;
-/// A key that is written at the beginning and never again, so that later indexes use its first image.
+/// A key that is written at the beginning and never again, so that later indexes use its first slot snapshot.
 pub const WRITTEN_ONCE: &str = "once";
 /// After the last fault the masters have looked at their archive within this time, and repaired it.
 const REUPLOAD_TIME: Duration = Duration::from_secs(8);

@@ -21,7 +21,7 @@ use super::layout::Layout;
 use super::network::{LATENCY, Network};
 use super::nodes::NodeHost;
 use super::sick_links::{LinkSickness, SickLinks};
-use super::snapshot::Snapshot;
+use super::snapshot::DiskSnapshot;
 use super::trace::{NodeLog, Trace, has_panicked, note};
 use super::world::SimulatedWorld;
 
@@ -65,7 +65,7 @@ pub struct Simulation {
     /// Processes that were started on copies of nodes' directories, running or not.
     pub copies: Vec<Rc<NodeHost>>,
     /// Older copies of nodes' directories.
-    pub backups: BTreeMap<usize, Snapshot>,
+    pub backups: BTreeMap<usize, DiskSnapshot>,
     /// Slots that a node was told to take from their owner: the node, the first and the last slot.
     pub given_up: Vec<(usize, u16, u16)>,
     /// Number of commands of a [`crate::simulation::operator_errors::OperatorError`] that are not answered

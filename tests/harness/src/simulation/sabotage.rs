@@ -54,7 +54,7 @@ pub const ALL: [Sabotage; 67] = [
         .last_seen_at(22),
     broken(Switch::FenceIgnored, ScriptedScenario::TakeOver, 12, Finding::TwoMasters),
     broken(
-        Switch::TruncatedBelowImages,
+        Switch::TruncatedBelowSlotSnapshots,
         ScriptedScenario::TruncationInCheckpoint,
         12,
         Finding::EqualPositions,
@@ -105,7 +105,7 @@ pub const ALL: [Sabotage; 67] = [
     broken(Switch::UncommittedArchived, ScriptedScenario::ArchivedFailover, 12, Finding::Archive),
     broken(Switch::OlderEpochArchived, ScriptedScenario::ArchivedLoss, 12, Finding::Archive),
     broken(Switch::MovedSlotNotRestored, ScriptedScenario::ArchivedMigrations, 12, Finding::Archive),
-    broken(Switch::NeededImagesDeleted, ScriptedScenario::ArchivedFailover, 12, Finding::Archive),
+    broken(Switch::NeededSlotSnapshotsDeleted, ScriptedScenario::ArchivedFailover, 12, Finding::Archive),
     broken(Switch::AckBeforeReplica, ScriptedScenario::SetFailovers, 24, Finding::Transactions)
         .last_seen_at(4),
     broken(Switch::ServiceReadsOnReplica, ScriptedScenario::SetHandovers, 6, Finding::ErrorReply),

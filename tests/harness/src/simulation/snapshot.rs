@@ -36,9 +36,9 @@ impl SavedFile {
 }
 
 /// A copy of a data directory.
-pub struct Snapshot(Vec<SavedFile>);
+pub struct DiskSnapshot(Vec<SavedFile>);
 
-impl Snapshot {
+impl DiskSnapshot {
     /// Copies a directory of a simulated disk.
     ///
     /// # Errors

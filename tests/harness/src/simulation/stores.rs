@@ -30,7 +30,7 @@ fn is_comparable(store: &Store) -> bool {
         && matches!(store.log().health(), LogHealth::Good | LogHealth::NoSpace)
 }
 
-/// The data that result from applying a log from its first byte to its end, without any image.
+/// The data that result from applying a log from its first byte to its end, without any slot snapshot.
 fn replayed(store: &Store) -> Result<Slots, String> {
     let (slots, end) = (Slots::default(), store.log().positions().written_lsn());
     let (mut at, mut chunk) = (Lsn::ZERO, Vec::new());

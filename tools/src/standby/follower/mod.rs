@@ -1,12 +1,12 @@
-//! Turns the source's records and slot images into batches for one master of the standby. It does no I/O.
+//! Turns the source's records and slot snapshots into batches for one master of the standby. It does no I/O.
 //! Each batch also stores the follower's state after that batch, so a new follower continues from exactly
 //! that point.
 //!
 //! A slot accepts records from one shard, which is called its *origin*. When a slot migrates, all of its data
 //! are written to the log of the receiving shard. The follower stages these data, and replaces the slot with
 //! them once it sees that the receiving shard owns the slot. So no shard's log has to wait for another
-//! shard's log. The first copy of a slot is made from slot images. A later copy is also made from slot images
-//! if the required log is gone and [`replacing`] allows it.
+//! shard's log. The first copy of a slot is made from slot snapshots. A later copy is also made from slot
+//! snapshots if the required log is gone and [`replacing`] allows it.
 
 /// How far the standby is behind a shard.
 mod lag;
@@ -38,7 +38,7 @@ use replacing::{Evidence, Stopped};
 
 use crate::runtime::Instant;
 
-/// A batch of images ends at this length.
+/// A batch of slot snapshots ends at this length.
 const BATCH_BYTES: usize = 256 << 10;
 /// As [`Progress::loss_epoch`], it equals none of the source's. A source that has gone back in time may not
 /// know of its loss.
@@ -46,10 +46,10 @@ const WENT_BACK: u64 = u64::MAX;
 /// A new owner of a slot is reported when no log has explained it for this long.
 const UNEXPLAINED: Duration = Duration::from_secs(3);
 
-/// Steps that load a slot's image, or a part of it.
-pub struct ImagePart {
+/// Steps that load a slot's snapshot, or a part of it.
+pub struct SlotSnapshotPart {
     pub slot: u16,
-    /// The image begins here.
+    /// The slot snapshot begins here.
     pub is_first: bool,
     pub steps: Vec<u8>,
     /// Set in the last part.
@@ -64,8 +64,8 @@ pub enum News {
     Gap(Position),
     /// The shard lacks records that the standby has; its new records continue at this position.
     WentBack(Position),
-    /// Images, and the position that they have reached at most.
-    Images(Vec<ImagePart>, Position),
+    /// Slot snapshots, and the position that they have reached at most.
+    SlotSnapshots(Vec<SlotSnapshotPart>, Position),
     /// The texts of its function libraries.
     Libraries(Vec<Vec<u8>>),
 }
@@ -92,7 +92,7 @@ pub struct Lacking {
     pub as_of: Instant,
     /// There are such slots, so the standby may lack acknowledged writes.
     pub has_any: bool,
-    /// Those that only an image can mend.
+    /// Those that only a slot snapshot can mend.
     pub wanted: Vec<u16>,
 }
 
@@ -159,7 +159,7 @@ impl Follower {
         Self { slots, progress, lags, loss_epoch, is_stopped_due: true, ..Self::default() }
     }
 
-    /// Deletes the keys that only wait to be replaced by images, for a master that cannot hold both.
+    /// Deletes the keys that only wait to be replaced by slot snapshots, for a master that cannot hold both.
     pub fn make_room(&mut self) {
         for slot in 0..SLOT_COUNT {
             let Some(origin) = self.state(slot).map(|state| state.origin) else { continue };
@@ -297,10 +297,10 @@ impl Follower {
                 self.evidence.read_since.clear();
                 self.lacking.clear();
             }
-            News::Images(parts, end) => {
+            News::SlotSnapshots(parts, end) => {
                 let own = self.progress.shards.entry(*shard).or_default();
-                own.imaged = own.imaged.max(*end);
-                parts.iter().for_each(|part| self.take_image(*shard, *asked, part));
+                own.snapshotted = own.snapshotted.max(*end);
+                parts.iter().for_each(|part| self.take_snapshot(*shard, *asked, part));
             }
             News::Libraries(all) => {
                 self.libraries.insert(*shard, all.clone());
@@ -320,7 +320,7 @@ impl Follower {
         self.lags.entry(shard).or_default().forget_ends();
         let own = self.progress.shards.entry(shard).or_default();
         own.position = position;
-        own.imaged = position;
+        own.snapshotted = position;
     }
 
     /// Has the master compare the slot, which has exactly the shard's records below the digest's LSN.
@@ -426,7 +426,7 @@ impl Follower {
     ) -> Result<()> {
         let Some(Some(Slot { state, .. })) = self.slots.get(usize::from(slot)) else { return Ok(()) };
         let origin = state.origin.filter(|origin| origin.shard == shard);
-        if origin.is_some_and(|origin| lsn < origin.image_lsn) {
+        if origin.is_some_and(|origin| lsn < origin.snapshot_lsn) {
             return Ok(());
         }
         let is_arriving = state.arriving.contains_key(&shard);
@@ -517,7 +517,7 @@ impl Follower {
         if let Some(token) = token.filter(|_| is_allowed) {
             Step::Flush.push(&mut self.steps, slot, &[]);
             Step::Unstage.push(&mut self.steps, slot, &[&shard.0]);
-            self.set_origin(slot, Origin { shard, image_lsn: 0, token, link: Link::Follows });
+            self.set_origin(slot, Origin { shard, snapshot_lsn: 0, token, link: Link::Follows });
             return true;
         }
         self.discard(slot, shard);
@@ -559,13 +559,13 @@ impl Follower {
         });
     }
 
-    fn take_image(&mut self, shard: Id, asked: Instant, part: &ImagePart) {
+    fn take_snapshot(&mut self, shard: Id, asked: Instant, part: &SlotSnapshotPart) {
         let slot = part.slot;
         let is_whole = part.is_first && part.origin.is_some();
         let Some(Some(own)) = self.slots.get(usize::from(slot)) else { return };
         // An origin that the slot has got since the request may be a later owner.
         let origin = part.origin.filter(|_| own.changed.is_none_or(|changed| changed < asked));
-        let origin = origin.filter(|_| self.evidence.allows_image(&own.state, shard));
+        let origin = origin.filter(|_| self.evidence.allows_snapshot(&own.state, shard));
         if part.is_first {
             self.discard(slot, shard);
             Step::Discard.push(&mut self.steps, slot, &[&shard.0]);
@@ -639,9 +639,10 @@ impl Follower {
             }
             let Some(state) = self.state(slot) else { continue };
             match state.origin {
-                // Until the log has reached the image, the slot is ahead of the other slots of a transaction.
+                // Until the log has reached the snapshot, the slot is ahead of the other slots of a
+                // transaction.
                 Some(origin) if origin.shard == shard && origin.link == Link::Follows => {
-                    lacking.has_any |= !is_owned || origin.image_lsn > at.lsn;
+                    lacking.has_any |= !is_owned || origin.snapshot_lsn > at.lsn;
                 }
                 Some(origin) if !is_owned => lacking.has_any |= origin.shard == shard,
                 None if !is_owned => {}
@@ -651,7 +652,7 @@ impl Follower {
                         Some(Link::Lost | Link::Differs) => {}
                         // Further on, the log may have the slot's migration.
                         Some(_) if !is_at_head => {}
-                        _ if self.evidence.allows_image(state, shard) => lacking.wanted.push(slot),
+                        _ if self.evidence.allows_snapshot(state, shard) => lacking.wanted.push(slot),
                         _ => unexplained.push(slot),
                     }
                 }

@@ -22,8 +22,8 @@ pub struct Evidence {
 }
 
 impl Evidence {
-    /// Whether an image from `owner` may replace the slot.
-    pub fn allows_image(&self, state: &SlotState, owner: Id) -> bool {
+    /// Whether a snapshot from `owner` may replace the slot.
+    pub fn allows_snapshot(&self, state: &SlotState, owner: Id) -> bool {
         state.origin.is_none_or(|origin| match origin.link {
             Link::Lost | Link::Differs => false,
             Link::Follows | Link::Skipped if self.gone.contains(&origin.shard) => false,

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use holdfast_ids::{DatabaseId, Lsn, ShardId, SlotId, SlotRange};
-use holdfast_storage::checkpoint::image_format::{Compression, ImageBuilder};
+use holdfast_storage::checkpoint::slot_snapshot_format::{Compression, SlotSnapshotBuilder};
 use holdfast_storage::migration::{IncomingSlots, OutgoingSlots, SlotOwner, finish_old_migrations};
 use holdfast_storage::mutation::{BodyBuilder, ListEnd, Mutation, SmallList};
 use holdfast_storage::slots::Scratch;
@@ -71,20 +71,20 @@ impl Standby {
         self.1.take_answers(&differing);
     }
 
-    /// Delivers the image of a slot with these elements, in a part for each.
-    fn take_image(&mut self, shard: Id, asked: Instant, values: &[&[u8]]) {
+    /// Delivers the snapshot of a slot with these elements, in a part for each.
+    fn take_snapshot(&mut self, shard: Id, asked: Instant, values: &[&[u8]]) {
         for (index, value) in values.iter().enumerate() {
             let (mut body, mut steps) = (BodyBuilder::default(), Vec::new());
             body.push(&pushing(value));
             Step::Apply.push(&mut steps, slot().number(), &[body.finish()]);
             let origin = (index + 1 == values.len()).then_some(Origin {
                 shard,
-                image_lsn: 0,
+                snapshot_lsn: 0,
                 token: 0,
                 link: Link::Follows,
             });
-            let part = ImagePart { slot: slot().number(), is_first: index == 0, steps, origin };
-            self.take(shard, asked, News::Images(vec![part], Position::default()));
+            let part = SlotSnapshotPart { slot: slot().number(), is_first: index == 0, steps, origin };
+            self.take(shard, asked, News::SlotSnapshots(vec![part], Position::default()));
         }
     }
 
@@ -149,8 +149,10 @@ impl Source {
             OutgoingSlots::begin(&self.stores[from], ShardId(id(to).0), vec![slot()]).unwrap();
         let mut incoming =
             IncomingSlots::begin(&self.stores[to], ShardId(id(from).0), &[slot()], &|_| true).unwrap();
-        let mut take = |chunk: Vec<u8>| incoming.take_image(&self.stores[to], &chunk).is_ok();
-        self.stores[from].send_image(slot(), &mut ImageBuilder::new(Compression::Lz4), &mut take).unwrap();
+        let mut take = |chunk: Vec<u8>| incoming.take_snapshot(&self.stores[to], &chunk).is_ok();
+        self.stores[from]
+            .send_snapshot(slot(), &mut SlotSnapshotBuilder::new(Compression::Lz4), &mut take)
+            .unwrap();
         incoming.nearly_complete(&self.stores[to], &outgoing.tokens(&self.stores[from])).unwrap();
         let body = self.write();
         let sequence = self.stores[from].slots().with(slot(), |slot| slot.sequence());
@@ -169,7 +171,7 @@ impl Source {
 }
 
 #[test]
-fn a_slot_never_goes_back_and_needs_no_image_in_whatever_order_the_logs_of_its_migrations_arrive() {
+fn a_slot_never_goes_back_and_needs_no_snapshot_in_whatever_order_the_logs_of_its_migrations_arrive() {
     for seed in 0..40 {
         let (root, mut rng) = (tempfile::tempdir().unwrap(), fastrand::Rng::with_seed(seed));
         let stores = ["a", "b", "c"].map(|name| open(&root, name));
@@ -182,7 +184,7 @@ fn a_slot_never_goes_back_and_needs_no_image_in_whatever_order_the_logs_of_its_m
             standby.take(id(shard), Instant::now(), News::Records(*from, head.clone(), chunks));
         };
         deliver(&mut standby, &source, 0, [0; 3]);
-        standby.take_image(id(0), Instant::now(), &[b"0"]);
+        standby.take_snapshot(id(0), Instant::now(), &[b"0"]);
         for _ in 0..14 {
             match rng.u8(..5) {
                 0 => drop(source.write()),
@@ -229,21 +231,21 @@ fn a_slot_never_goes_back_and_needs_no_image_in_whatever_order_the_logs_of_its_m
 }
 
 #[test]
-fn an_image_replaces_a_slot_only_when_it_is_whole_and_no_later_owner_has() {
+fn a_snapshot_replaces_a_slot_only_when_it_is_whole_and_no_later_owner_has() {
     let root = tempfile::tempdir().unwrap();
     let (mut standby, early) = (Standby::attach(open(&root, "standby")), Instant::now());
-    standby.take_image(id(0), early, &[b"old"]);
-    let part = ImagePart { slot: slot().number(), is_first: true, steps: vec![9; 9], origin: None };
-    standby.take(id(1), Instant::now(), News::Images(vec![part], Position::default()));
-    standby.take_image(id(2), early, &[b"out", b"dated"]);
+    standby.take_snapshot(id(0), early, &[b"old"]);
+    let part = SlotSnapshotPart { slot: slot().number(), is_first: true, steps: vec![9; 9], origin: None };
+    standby.take(id(1), Instant::now(), News::SlotSnapshots(vec![part], Position::default()));
+    standby.take_snapshot(id(2), early, &[b"out", b"dated"]);
     assert_eq!(standby.list(), [b"old"]);
     let long = vec![7; PIECE_BYTES + 1];
-    standby.take_image(id(1), Instant::now(), &[b"new", &long]);
+    standby.take_snapshot(id(1), Instant::now(), &[b"new", &long]);
     assert!(standby.list() == [b"new".to_vec(), long]);
 }
 
 #[test]
-fn the_moment_stands_still_while_the_log_is_behind_an_image_or_has_a_gap() {
+fn the_moment_stands_still_while_the_log_is_behind_a_snapshot_or_has_a_gap() {
     let root = tempfile::tempdir().unwrap();
     let mut standby = Standby::attach(open(&root, "standby"));
     let at = |lsn| Position { lsn, epoch: 0 };
@@ -252,17 +254,17 @@ fn the_moment_stands_still_while_the_log_is_behind_an_image_or_has_a_gap() {
         standby.take(id(0), Instant::now(), News::Records(at(lsn), head, Vec::new()));
         (standby.1.progress.moment_ms(), standby.1.lacking[&id(0)].wanted.len())
     };
-    let image = |standby: &mut Standby, image_lsn| {
-        let origin = Some(Origin { shard: id(0), image_lsn, token: 0, link: Link::Follows });
-        let part = ImagePart { slot: slot().number(), is_first: true, steps: Vec::new(), origin };
-        standby.take(id(0), Instant::now(), News::Images(vec![part], Position::default()));
+    let snapshot = |standby: &mut Standby, snapshot_lsn| {
+        let origin = Some(Origin { shard: id(0), snapshot_lsn, token: 0, link: Link::Follows });
+        let part = SlotSnapshotPart { slot: slot().number(), is_first: true, steps: Vec::new(), origin };
+        standby.take(id(0), Instant::now(), News::SlotSnapshots(vec![part], Position::default()));
     };
     assert_eq!(idle(&mut standby, 10, 1), (None, 1));
-    image(&mut standby, 10);
+    snapshot(&mut standby, 10);
     assert_eq!(idle(&mut standby, 10, 2), (Some(2), 0));
     standby.take(id(0), Instant::now(), News::Gap(at(50)));
     assert_eq!(idle(&mut standby, 50, 3), (Some(2), 1));
-    image(&mut standby, 60);
+    snapshot(&mut standby, 60);
     assert_eq!(idle(&mut standby, 50, 4), (Some(2), 0));
     let own = &standby.1.progress.shards[&id(0)];
     assert!(own.is_mixed && own.complete == at(10), "{own:?}");
@@ -272,7 +274,7 @@ fn the_moment_stands_still_while_the_log_is_behind_an_image_or_has_a_gap() {
 fn a_clock_that_was_ahead_does_not_hide_the_lag() {
     let root = tempfile::tempdir().unwrap();
     let mut standby = Standby::attach(open(&root, "standby"));
-    standby.take_image(id(0), Instant::now(), &[b"0"]);
+    standby.take_snapshot(id(0), Instant::now(), &[b"0"]);
     let mut hear = |seconds_ago, now_ms, end_lsn| {
         let head = Head { now_ms, end_lsn, slots: only_slot(), ..Head::default() };
         let asked = Instant::now() - Duration::from_secs(seconds_ago);
@@ -293,11 +295,11 @@ fn followed(root: &tempfile::TempDir) -> (Source, Standby) {
     let mut standby = Standby::attach(open(root, "standby"));
     let (end, head) = source.heads[0].last().unwrap().clone();
     standby.take(id(0), Instant::now(), News::Records(end, head, Vec::new()));
-    standby.take_image(id(0), Instant::now(), &[b"0", b"1", b"2"]);
+    standby.take_snapshot(id(0), Instant::now(), &[b"0", b"1", b"2"]);
     (source, standby)
 }
 
-/// Delivers the rest of a shard's log. Returns whether an image is wanted then.
+/// Delivers the rest of a shard's log. Returns whether a slot snapshot is wanted then.
 fn catch_up(standby: &mut Standby, source: &Source, shard: usize) -> bool {
     let from = standby.1.progress.shards.get(&id(shard)).map(|it| it.position).unwrap_or_default();
     let (end, head) = source.heads[shard].last().unwrap().clone();
@@ -325,7 +327,7 @@ fn the_keys_of_a_lost_shard_stay_whatever_its_successors_do() {
         }
         for _ in ["at once", "after a restart"] {
             assert!(!catch_up(&mut standby, &source, 1) && !catch_up(&mut standby, &source, 2));
-            standby.take_image(id(source.owner), Instant::now(), &[b"3"]);
+            standby.take_snapshot(id(source.owner), Instant::now(), &[b"3"]);
             assert_eq!(standby.list(), [b"0", b"1", b"2"]);
             standby = Standby::attach(standby.0);
             assert!(standby.1.progress.stopped.contains(&format!(" {}. These slots have stopped", slot())));

@@ -48,8 +48,8 @@ fn every_shipped_file_configures_a_cluster_node_without_unneeded_directives() {
         assert_eq!(config.not_needed(), &[] as &[String], "{}", path.display());
         // The container's file does not enable cluster mode. A container gets that from its command-line
         // options.
-        let is_of_image = path.ends_with("container/holdfast.conf");
-        assert_eq!(config.snapshot().cluster_enabled, !is_of_image, "{}", path.display());
+        let is_of_container = path.ends_with("container/holdfast.conf");
+        assert_eq!(config.snapshot().cluster_enabled, !is_of_container, "{}", path.display());
     }
 }
 

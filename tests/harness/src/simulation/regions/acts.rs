@@ -14,7 +14,7 @@ use crate::client::{Reply, field};
 use crate::simulation::findings::Finding;
 use crate::simulation::layout::REGION_NODES;
 use crate::simulation::run::Simulation;
-use crate::simulation::snapshot::Snapshot;
+use crate::simulation::snapshot::DiskSnapshot;
 use crate::simulation::trace::note;
 
 const ROUNDS: usize = 4;
@@ -156,12 +156,12 @@ pub fn play(sim: &mut Simulation) -> Result<String, String> {
 }
 
 impl Pair<'_> {
-    fn back_up(&self, region: usize) -> Result<Vec<Snapshot>, String> {
-        let take = |node| Snapshot::take(&self.sim.disk(node), &self.sim.nodes[node].directory());
+    fn back_up(&self, region: usize) -> Result<Vec<DiskSnapshot>, String> {
+        let take = |node| DiskSnapshot::take(&self.sim.disk(node), &self.sim.nodes[node].directory());
         nodes_of(region).map(take).collect::<Result<_, _>>().map_err(|error| error.to_string())
     }
 
-    fn play_round(&mut self, round: &Round, standby: usize, backup: &[Snapshot]) -> Result<(), String> {
+    fn play_round(&mut self, round: &Round, standby: usize, backup: &[DiskSnapshot]) -> Result<(), String> {
         let &Round { act, region, stops, is_cut } = round;
         note(format_args!("ROUND {act:?} in region {region}; the standby is {standby}"));
         (0..2).filter(|it| stops[*it]).for_each(|region| self.set_service(region, false));

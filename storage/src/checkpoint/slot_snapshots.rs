@@ -1,14 +1,16 @@
-//! Makes and loads slot images. An image is made while the slot serves commands: in one step if the slot is
-//! small, and in several steps if it is large. Images are loaded into slots at startup and during a full
-//! copy.
+//! Makes and loads slot snapshots. A snapshot is made while the slot serves commands: in one step if the slot
+//! is small, and in several steps if it is large. Snapshots are loaded into slots at startup and during a
+//! full copy.
 
 use std::borrow::Cow;
 
 use holdfast_ids::{Epoch, ShardId, SlotId};
 
 use crate::apply::ApplyError;
-use crate::checkpoint::image_format::{Entry, ImageBuilder, ImageKind, ImageStamp};
-use crate::checkpoint::load::ImageVisitor;
+use crate::checkpoint::load::SlotSnapshotVisitor;
+use crate::checkpoint::slot_snapshot_format::{
+    Entry, SlotSnapshotBuilder, SlotSnapshotKind, SlotSnapshotStamp,
+};
 use crate::platform::heap;
 use crate::slots::copy::{CopyNumber, Kept, Stepped};
 use crate::slots::{Slot, Slots};
@@ -19,11 +21,11 @@ use crate::types::value_format;
 pub(crate) const COPY_WHOLE_BYTES: usize = 128 << 10;
 /// A larger slot is copied in steps of this many bytes; its lock is released between the steps.
 pub(crate) const COPY_STEP_BYTES: usize = 64 << 10;
-/// An image begins anew at most this often to spare a command the saving of data, so it cannot starve.
+/// A slot snapshot begins anew at most this often to spare a command the saving of data, so it cannot starve.
 const GIVING_WAY_MAX: u32 = 2;
 
-/// Makes images of slots.
-pub(crate) struct SlotImages<'s> {
+/// Makes snapshots of slots.
+pub(crate) struct SlotSnapshots<'s> {
     pub(crate) slots: &'s Slots,
     pub(crate) shard: ShardId,
     /// Returns the log's epoch; called under the slot's lock.
@@ -39,10 +41,10 @@ impl Drop for EndCopy<'_> {
     }
 }
 
-impl SlotImages<'_> {
-    fn stamp(&self, id: SlotId, slot: &Slot) -> ImageStamp {
-        ImageStamp {
-            kind: ImageKind::Slot,
+impl SlotSnapshots<'_> {
+    fn stamp(&self, id: SlotId, slot: &Slot) -> SlotSnapshotStamp {
+        SlotSnapshotStamp {
+            kind: SlotSnapshotKind::Slot,
             shard: self.shard,
             slot: id,
             epoch: (self.epoch)(),
@@ -56,41 +58,41 @@ impl SlotImages<'_> {
     pub(crate) fn copy<E>(
         &self,
         id: SlotId,
-        image: &mut ImageBuilder,
-        store: &mut dyn FnMut(&mut ImageBuilder) -> Result<(), E>,
+        snapshot: &mut SlotSnapshotBuilder,
+        store: &mut dyn FnMut(&mut SlotSnapshotBuilder) -> Result<(), E>,
     ) -> Result<(), E> {
         let is_large = |slot: &Slot| slot.memory_bytes() > COPY_WHOLE_BYTES;
         let is_whole = self.slots.with(id, |slot| {
             if is_large(slot) {
                 return false;
             }
-            image.begin(self.stamp(id, slot));
+            snapshot.begin(self.stamp(id, slot));
             let mut bytes = Vec::new();
             for (database, keys) in slot.databases().filter(|(_, keys)| !keys.is_empty()) {
-                image.select(database);
+                snapshot.select(database);
                 keys.for_each(|key, value, expiry_ms| {
                     bytes.clear();
                     value_format::encode(value, &mut bytes);
-                    image.push(key, expiry_ms, &bytes);
+                    snapshot.push(key, expiry_ms, &bytes);
                 });
             }
             true
         });
-        if is_whole { Ok(()) } else { self.copy_in_steps(id, MAXMEMORY.get(), image, store) }
+        if is_whole { Ok(()) } else { self.copy_in_steps(id, MAXMEMORY.get(), snapshot, store) }
     }
 
     fn copy_in_steps<E>(
         &self,
         id: SlotId,
         maxmemory: usize,
-        image: &mut ImageBuilder,
-        store: &mut dyn FnMut(&mut ImageBuilder) -> Result<(), E>,
+        snapshot: &mut SlotSnapshotBuilder,
+        store: &mut dyn FnMut(&mut SlotSnapshotBuilder) -> Result<(), E>,
     ) -> Result<(), E> {
         let mut attempts = 0;
         loop {
             attempts += 1;
             let copy = self.slots.with(id, |slot| {
-                image.begin(self.stamp(id, slot));
+                snapshot.begin(self.stamp(id, slot));
                 let copy = slot.begin_copy();
                 if attempts <= GIVING_WAY_MAX {
                     slot.let_copy_give_way(copy);
@@ -106,10 +108,10 @@ impl SlotImages<'_> {
                         slot.make_copies_leave_room(grown, maxmemory);
                     }
                     slot.copy_more(copy, COPY_STEP_BYTES, &mut |database, key, expiry_ms, value, is_more| {
-                        image.select(database);
-                        image.begin_entry(key, expiry_ms, value.len(), is_more);
+                        snapshot.select(database);
+                        snapshot.begin_entry(key, expiry_ms, value.len(), is_more);
                         match value {
-                            Cow::Borrowed(small) => image.extend(small),
+                            Cow::Borrowed(small) => snapshot.extend(small),
                             // It is the last thing that a step emits.
                             Cow::Owned(bytes) => part = bytes,
                         }
@@ -117,7 +119,7 @@ impl SlotImages<'_> {
                 });
                 // The slot has lost many or all of its data meanwhile, which ended the copy: begin again.
                 let Some(Stepped { is_done, .. }) = stepped else { break };
-                store_part(part, image, store)?;
+                store_part(part, snapshot, store)?;
                 if is_done {
                     return Ok(());
                 }
@@ -126,41 +128,41 @@ impl SlotImages<'_> {
     }
 }
 
-/// Ends the image's last entry with `part`. One with a huge element leaves memory as it is stored.
+/// Ends the slot snapshot's last entry with `part`. One with a huge element leaves memory as it is stored.
 fn store_part<E>(
     mut part: Vec<u8>,
-    image: &mut ImageBuilder,
-    store: &mut dyn FnMut(&mut ImageBuilder) -> Result<(), E>,
+    snapshot: &mut SlotSnapshotBuilder,
+    store: &mut dyn FnMut(&mut SlotSnapshotBuilder) -> Result<(), E>,
 ) -> Result<(), E> {
     const PIECE_BYTES: usize = 2 << 20;
     let mut rest = &mut part[..];
     let mut kept = Kept::default();
     while let Some(piece) = rest.split_off_mut(..PIECE_BYTES) {
         kept.set(rest.len());
-        image.extend(piece);
+        snapshot.extend(piece);
         heap::discard(piece);
-        store(image)?;
+        store(snapshot)?;
     }
-    image.extend(rest);
-    store(image)
+    snapshot.extend(rest);
+    store(snapshot)
 }
 
-/// Loads images into the slots.
+/// Loads snapshots into the slots.
 pub(crate) struct LoadIntoSlots<'s>(pub(crate) &'s Slots);
 
-impl ImageVisitor for LoadIntoSlots<'_> {
-    fn on_image(&self, stamp: &ImageStamp, keys: u64) {
+impl SlotSnapshotVisitor for LoadIntoSlots<'_> {
+    fn on_snapshot(&self, stamp: &SlotSnapshotStamp, keys: u64) {
         self.0.begin_load(stamp.slot, stamp.sequence, stamp.lsn);
-        // The slot's keys are counted when the image is complete.
+        // The slot's keys are counted when the snapshot is complete.
         self.0.load(stamp.slot, false, |slot| slot.reserve_for_keys(keys as usize));
     }
 
-    fn on_entry(&self, stamp: &ImageStamp, entry: Entry<'_>) -> Result<(), String> {
+    fn on_entry(&self, stamp: &SlotSnapshotStamp, entry: Entry<'_>) -> Result<(), String> {
         let loaded = self.0.load(stamp.slot, false, |slot| load_entry(slot, entry));
         loaded.map_err(|error| error.to_string())
     }
 
-    fn on_end(&self, stamp: &ImageStamp) {
+    fn on_end(&self, stamp: &SlotSnapshotStamp) {
         self.0.load(stamp.slot, true, |_| ());
     }
 }
@@ -177,23 +179,23 @@ mod tests {
     use crate::store::testing::{open, set};
 
     #[test]
-    fn version_1_0_can_read_images_until_the_upgrade_is_finished() {
+    fn version_1_0_can_read_snapshots_until_the_upgrade_is_finished() {
         let slots = Slots::default();
-        let images = SlotImages { slots: &slots, shard: ShardId::default(), epoch: &|| Epoch(1) };
+        let snapshots = SlotSnapshots { slots: &slots, shard: ShardId::default(), epoch: &|| Epoch(1) };
         for (level, version) in
             [(holdfast_ids::FormatLevel::FIRST, 2), (holdfast_ids::FormatLevel::DOCUMENTS, 3)]
         {
             slots.set_format_level(level);
-            let stamp = slots.with(SlotId::default(), |slot| images.stamp(SlotId::default(), slot));
+            let stamp = slots.with(SlotId::default(), |slot| snapshots.stamp(SlotId::default(), slot));
             assert_eq!(stamp.value_version, version);
         }
     }
 
     #[test]
-    fn keys_of_an_image_that_was_loaded_in_part_are_counted_neither_now_nor_later() {
+    fn keys_of_a_snapshot_that_was_loaded_in_part_are_counted_neither_now_nor_later() {
         let slots = Slots::default();
-        let stamp = ImageStamp {
-            kind: ImageKind::Slot,
+        let stamp = SlotSnapshotStamp {
+            kind: SlotSnapshotKind::Slot,
             shard: ShardId::default(),
             slot: SlotId::default(),
             epoch: Epoch(1),
@@ -204,7 +206,7 @@ mod tests {
         let mut value = Vec::new();
         value_format::encode(crate::types::ValueRef::String(crate::types::StringRef::Int(5)), &mut value);
         let load = |keys: &[&str]| {
-            LoadIntoSlots(&slots).on_image(&stamp, 3);
+            LoadIntoSlots(&slots).on_snapshot(&stamp, 3);
             for key in keys {
                 let entry = Entry {
                     database: DatabaseId::ZERO,
@@ -227,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_that_keeps_much_begins_anew_when_other_slots_grow_beyond_maxmemory() {
+    fn a_snapshot_that_keeps_much_begins_anew_when_other_slots_grow_beyond_maxmemory() {
         let temp = tempfile::tempdir().unwrap();
         let (store, beginnings) = (open(temp.path()), std::cell::Cell::new(0));
         let fill = |tag: &str, bytes| {
@@ -235,14 +237,19 @@ mod tests {
         };
         fill("imaged", 2000);
         let epoch = || Epoch(beginnings.replace(beginnings.get() + 1));
-        let images = SlotImages { slots: store.slots(), shard: store.shard_id(), epoch: &epoch };
+        let snapshots = SlotSnapshots { slots: store.slots(), shard: store.shard_id(), epoch: &epoch };
         let mut changes = vec![("other", 4000), ("imaged", 2000)];
-        let mut change = |_: &mut ImageBuilder| {
+        let mut change = |_: &mut SlotSnapshotBuilder| {
             changes.pop().inspect(|(tag, bytes)| fill(tag, *bytes));
             Ok::<(), ()>(())
         };
-        images
-            .copy_in_steps(SlotId::from_key(b"imaged"), 3 << 20, &mut ImageBuilder::default(), &mut change)
+        snapshots
+            .copy_in_steps(
+                SlotId::from_key(b"imaged"),
+                3 << 20,
+                &mut SlotSnapshotBuilder::default(),
+                &mut change,
+            )
             .unwrap();
         assert_eq!(beginnings.get(), 2);
     }

@@ -1,12 +1,12 @@
-//! FORMAT: slot images. The same format is used for checkpoints, full copies, slot migration and backups.
-//! This module reads and writes no files; `image_files.rs` does.
+//! FORMAT: slot snapshots. The same format is used for checkpoints, full copies, slot migration and backups.
+//! This module reads and writes no files; `slot_snapshot_files.rs` does.
 //!
-//! An image holds all keys of one slot as of one slot sequence. It is a stream of entries that is divided at
-//! any byte into chunks, so that writer and reader need memory only for one chunk and one entry. Every chunk
-//! names its slot and image, so a walk over image files finds all images without an index.
+//! A snapshot holds all keys of one slot as of one slot sequence. It is a stream of entries that is divided
+//! at any byte into chunks, so that writer and reader need memory only for one chunk and one entry. Every
+//! chunk names its slot and snapshot, so a walk over snapshot files finds all snapshots without an index.
 //!
 //! ```text
-//! image   = chunk(0) … chunk(n, LAST)
+//! snapshot   = chunk(0) … chunk(n, LAST)
 //! entries = (length_and_more:varint key expiry_ms:varint value_length:varint value)…      expiry_ms 0 = never
 //!           length_and_more = key length · 2 + 1 when the value is a further part of the key's value, else + 0
 //!           a further part with an empty value stands for no key: its one-byte key is the number of the
@@ -18,24 +18,24 @@
 //!  +16 u32 stored length     +20 u32 raw length               +24 u64 raw offset (entry bytes in the chunks before)
 //!  +32 20 bytes shard id     +52 u32 zero
 //!  +56 u64 epoch             +64 u64 slot sequence            +72 u64 lsn
-//!  +80 u64 keys (of the image in its last chunk, else 0)
+//!  +80 u64 keys (of the snapshot in its last chunk, else 0)
 //!  +88 u32 crc32 of the stored body                           +92 u32 crc32 of bytes 0..92
 //!  +96 stored body: raw length bytes of entries, lz4 block compressed when flag LZ4 is set
 //! ```
 //!
-//! * *slot sequence*, *lsn*: the image holds the effect of every record of the slot up to this sequence, and
-//!   of none above it; `lsn` is the end of the newest of them (of its group, when it was part of one). An
-//!   image is used as a checkpoint only once the log is durable and committed up to there, so that no image
-//!   is ever ahead of its log.
+//! * *slot sequence*, *lsn*: the snapshot holds the effect of every record of the slot up to this sequence,
+//!   and of none above it; `lsn` is the end of the newest of them (of its group, when it was part of one). A
+//!   snapshot is used as a checkpoint only once the log is durable and committed up to there, so that no
+//!   snapshot is ever ahead of its log.
 //! * The header's crc is at the same place in all versions, so that a newer version can be told from damage.
-//! * A large value is stored in parts, because its slot serves commands while the image is made. Each part is
-//!   a value of the same type, whose items are added to those of the parts before it. Other entries may stand
-//!   between the parts.
+//! * A large value is stored in parts, because its slot serves commands while the snapshot is made. Each part
+//!   is a value of the same type, whose items are added to those of the parts before it. Other entries may
+//!   stand between the parts.
 //! * The bytes of a value are defined in `value_format/mod.rs`; this module does not look into them.
 
-/// Builds images.
+/// Builds slot snapshots.
 mod builder;
-/// Decodes images.
+/// Decodes slot snapshots.
 mod decoder;
 
 use std::ops::Range;
@@ -44,11 +44,11 @@ use holdfast_ids::{DatabaseId, Epoch, Lsn, NEEDS_NEWER, ShardId, SlotId, SlotSeq
 
 use crate::types::value_format::VALUE_FORMAT_VERSION;
 
-pub use builder::{Compression, ImageBuilder, ImageSize};
-pub use decoder::ImageDecoder;
+pub use builder::{Compression, SlotSnapshotBuilder, SlotSnapshotSize};
+pub use decoder::SlotSnapshotDecoder;
 
-/// Version of the image format; a reader refuses any other. Versions 1 and 2 were never released.
-pub const IMAGE_FORMAT_VERSION: u8 = 3;
+/// Version of the slot snapshot format; a reader refuses any other. Versions 1 and 2 were never released.
+pub const SNAPSHOT_FORMAT_VERSION: u8 = 3;
 /// Bytes of a chunk's header.
 pub const CHUNK_HEADER_SIZE: usize = HEADER_CRC.end;
 /// Bytes of entries that a writer puts into one chunk before it begins the next one.
@@ -83,25 +83,26 @@ const _: () = assert!(CHUNK_RAW_TARGET <= CHUNK_RAW_MAX && CHUNK_RAW_MAX <= u32:
 const FLAG_LZ4: u8 = 1;
 const FLAG_LAST: u8 = 2;
 
-/// What an image holds.
+/// What a slot snapshot holds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum ImageKind {
+pub enum SlotSnapshotKind {
     /// A slot's keys.
     Slot,
 }
 
-/// Identifies an image: its slot, and the state that it holds. It is the same in every chunk of the image.
+/// Identifies a snapshot: its slot, and the state that it holds. It is the same in every chunk of the
+/// snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct ImageStamp {
-    /// What the image holds.
-    pub kind: ImageKind,
+pub struct SlotSnapshotStamp {
+    /// What the slot snapshot holds.
+    pub kind: SlotSnapshotKind,
     /// The shard whose log has the slot's records.
     pub shard: ShardId,
     /// The slot.
     pub slot: SlotId,
-    /// The shard's epoch when the image was made.
+    /// The shard's epoch when the slot snapshot was made.
     pub epoch: Epoch,
-    /// Sequence of the slot's newest record that the image covers.
+    /// Sequence of the slot's newest record that the snapshot covers.
     pub sequence: SlotSequence,
     /// End of that record in the shard's log.
     pub lsn: Lsn,
@@ -109,14 +110,14 @@ pub struct ImageStamp {
     pub value_version: u8,
 }
 
-impl ImageStamp {
-    /// The sort key for images of one slot: the greatest is the newest.
+impl SlotSnapshotStamp {
+    /// The sort key for snapshots of one slot: the greatest is the newest.
     pub fn freshness(&self) -> (Epoch, Lsn, SlotSequence) {
         (self.epoch, self.lsn, self.sequence)
     }
 }
 
-/// One key of an image, or a further part of its value.
+/// One key of a slot snapshot, or a further part of its value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Entry<'a> {
     /// The key's database.
@@ -141,9 +142,9 @@ impl Entry<'_> {
     }
 }
 
-/// Why bytes are not the expected image. Positions count from the beginning of the chunk.
+/// Why bytes are not the expected slot snapshot. Positions count from the beginning of the chunk.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum ImageError {
+pub enum SlotSnapshotError {
     /// There are fewer bytes than the chunk's header says, or than a header needs.
     #[error("the chunk ends after {have} of {need} bytes")]
     Short {
@@ -155,8 +156,8 @@ pub enum ImageError {
     /// The header's crc or magic is wrong.
     #[error("the chunk's header is damaged ({0})")]
     Header(&'static str),
-    /// A newer version of holdfast wrote the image.
-    #[error("the image has {format} {found}, and this program knows up to {known}: {NEEDS_NEWER}")]
+    /// A newer version of holdfast wrote the slot snapshot.
+    #[error("the slot snapshot has {format} {found}, and this program knows up to {known}: {NEEDS_NEWER}")]
     Newer {
         /// Which field of the header shows it.
         format: &'static str,
@@ -166,7 +167,7 @@ pub enum ImageError {
         known: u8,
     },
     /// A value in it has a type that only a later version knows.
-    #[error("the image has an unknown type of value: {NEEDS_NEWER}")]
+    #[error("the slot snapshot has an unknown type of value: {NEEDS_NEWER}")]
     NewerValue,
     /// The body's crc is wrong.
     #[error("the chunk's body is damaged (crc32 is {found:08x}, the header says {expected:08x})")]
@@ -183,9 +184,9 @@ pub enum ImageError {
     #[error("not the chunk that belongs here: {0}")]
     Order(&'static str),
     /// The chunks are undamaged, but their entries cannot be decoded. This is a defect of the writer.
-    #[error("the entries are malformed at byte {raw_offset} of the image: {what}")]
+    #[error("the entries are malformed at byte {raw_offset} of the slot snapshot: {what}")]
     Entries {
-        /// Offset in the image's stream of entries.
+        /// Offset in the slot snapshot's stream of entries.
         raw_offset: u64,
         /// The fault that was found.
         what: &'static str,
@@ -195,15 +196,15 @@ pub enum ImageError {
 /// A chunk's header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChunkHeader {
-    /// Identifies the image to which the chunk belongs.
-    pub stamp: ImageStamp,
-    /// Index of the chunk in the image, from 0.
+    /// Identifies the slot snapshot to which the chunk belongs.
+    pub stamp: SlotSnapshotStamp,
+    /// Index of the chunk in the slot snapshot, from 0.
     pub index: u32,
-    /// Whether this is the image's last chunk.
+    /// Whether this is the slot snapshot's last chunk.
     pub last: bool,
     /// Bytes of the body as it is stored.
     pub stored_length: u32,
-    /// Number of keys in the image; 0 unless `last`.
+    /// Number of keys in the slot snapshot; 0 unless `last`.
     pub keys: u64,
     compressed: bool,
     raw_length: u32,
@@ -217,7 +218,7 @@ impl ChunkHeader {
         CHUNK_HEADER_SIZE as u64 + u64::from(self.stored_length)
     }
 
-    /// Bytes of entries in the image, up to the end of this chunk.
+    /// Bytes of entries in the slot snapshot, up to the end of this chunk.
     pub fn raw_end(&self) -> u64 {
         self.raw_offset + u64::from(self.raw_length)
     }
@@ -226,7 +227,7 @@ impl ChunkHeader {
         let mut bytes = [0; CHUNK_HEADER_SIZE];
         let stamp = &self.stamp;
         bytes[MAGIC_AT].copy_from_slice(&MAGIC);
-        bytes[VERSION] = IMAGE_FORMAT_VERSION;
+        bytes[VERSION] = SNAPSHOT_FORMAT_VERSION;
         bytes[FLAGS] = if self.compressed { FLAG_LZ4 } else { 0 } | if self.last { FLAG_LAST } else { 0 };
         bytes[SLOT].copy_from_slice(&stamp.slot.number().to_le_bytes());
         bytes[KIND] = stamp.kind as u8;
@@ -250,34 +251,37 @@ impl ChunkHeader {
     ///
     /// # Errors
     /// When the header is truncated, damaged or of a newer version.
-    pub fn decode(bytes: &[u8]) -> Result<Self, ImageError> {
+    pub fn decode(bytes: &[u8]) -> Result<Self, SlotSnapshotError> {
         let Some(bytes) = bytes.first_chunk::<CHUNK_HEADER_SIZE>() else {
-            return Err(ImageError::Short { have: bytes.len() as u64, need: CHUNK_HEADER_SIZE as u64 });
+            return Err(SlotSnapshotError::Short {
+                have: bytes.len() as u64,
+                need: CHUNK_HEADER_SIZE as u64,
+            });
         };
         if bytes[MAGIC_AT] != MAGIC {
-            return Err(ImageError::Header("no chunk begins here"));
+            return Err(SlotSnapshotError::Header("no chunk begins here"));
         }
         if u32::from_le_bytes(field(bytes, HEADER_CRC)) != crc32fast::hash(&bytes[..HEADER_CRC.start]) {
-            return Err(ImageError::Header("crc32 differs"));
+            return Err(SlotSnapshotError::Header("crc32 differs"));
         }
         for (format, found, known) in [
-            ("format version", bytes[VERSION], IMAGE_FORMAT_VERSION),
+            ("format version", bytes[VERSION], SNAPSHOT_FORMAT_VERSION),
             ("value format", bytes[VALUE_VERSION], VALUE_FORMAT_VERSION),
-            ("kind", bytes[KIND], ImageKind::Slot as u8),
+            ("kind", bytes[KIND], SlotSnapshotKind::Slot as u8),
             ("flags", bytes[FLAGS], FLAG_LZ4 | FLAG_LAST),
         ] {
             if found > known {
-                return Err(ImageError::Newer { format, found, known });
+                return Err(SlotSnapshotError::Newer { format, found, known });
             }
         }
-        if bytes[VERSION] < IMAGE_FORMAT_VERSION {
-            return Err(ImageError::Header("it was written before version 1.0"));
+        if bytes[VERSION] < SNAPSHOT_FORMAT_VERSION {
+            return Err(SlotSnapshotError::Header("it was written before version 1.0"));
         }
-        let stamp = ImageStamp {
-            kind: ImageKind::Slot,
+        let stamp = SlotSnapshotStamp {
+            kind: SlotSnapshotKind::Slot,
             shard: ShardId(field(bytes, SHARD)),
             slot: SlotId::new(u16::from_le_bytes(field(bytes, SLOT)))
-                .ok_or(ImageError::Header("no such slot"))?,
+                .ok_or(SlotSnapshotError::Header("no such slot"))?,
             epoch: Epoch(u64::from_le_bytes(field(bytes, EPOCH))),
             sequence: SlotSequence(u64::from_le_bytes(field(bytes, SEQUENCE))),
             lsn: Lsn(u64::from_le_bytes(field(bytes, LSN))),
@@ -297,10 +301,10 @@ impl ChunkHeader {
         // A writer stores a chunk uncompressed when compression does not make it smaller, so the stored
         // length cannot exceed the raw one.
         if header.raw_length as usize > CHUNK_RAW_MAX || header.stored_length > header.raw_length {
-            return Err(ImageError::Header("impossible length"));
+            return Err(SlotSnapshotError::Header("impossible length"));
         }
         if header.raw_offset > u64::MAX - CHUNK_RAW_MAX as u64 {
-            return Err(ImageError::Header("impossible offset"));
+            return Err(SlotSnapshotError::Header("impossible offset"));
         }
         Ok(header)
     }
@@ -309,14 +313,14 @@ impl ChunkHeader {
     ///
     /// # Errors
     /// When the body is truncated or damaged.
-    pub fn verify_body<'a>(&self, chunk: &'a [u8]) -> Result<&'a [u8], ImageError> {
+    pub fn verify_body<'a>(&self, chunk: &'a [u8]) -> Result<&'a [u8], SlotSnapshotError> {
         let end = self.chunk_length();
         let body = chunk
             .get(CHUNK_HEADER_SIZE..end as usize)
-            .ok_or(ImageError::Short { have: chunk.len() as u64, need: end })?;
+            .ok_or(SlotSnapshotError::Short { have: chunk.len() as u64, need: end })?;
         let found = crc32fast::hash(body);
         if found != self.body_crc {
-            return Err(ImageError::BodyCrc { expected: self.body_crc, found });
+            return Err(SlotSnapshotError::BodyCrc { expected: self.body_crc, found });
         }
         Ok(body)
     }

@@ -1,9 +1,9 @@
-//! FORMAT: the rows that say where each slot's image is. The rows of 128 slots share a record, because sled
-//! takes much memory for each small record that changes. With one record for each slot, a checkpoint of all
-//! slots made the process 85 MB larger, most of it on sled's thread.
+//! FORMAT: the rows that say where each slot's snapshot is. The rows of 128 slots share a record, because
+//! sled takes much memory for each small record that changes. With one record for each slot, a checkpoint of
+//! all slots made the process 85 MB larger, most of it on sled's thread.
 //!
 //! ```text
-//! tree "images"  key: u16 big-endian, a group's number: 128 slots one after the other, those from 128 · number on
+//! tree "snapshots"  key: u16 big-endian, a group's number: 128 slots one after the other, those from 128 · number on
 //!                value, little-endian: u8 version  row…      ascending
 //!                row = u16 slot  u64 file  u64 offset  u64 length  u64 epoch  u64 sequence  u64 lsn  u64 keys
 //!                key "stamp", value: u8 version  u64 newest file  u64 generation  u64 rows  u32 crc32 of all rows, ascending
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_ids::{Epoch, Lsn, SlotId, SlotSequence};
 
-/// Version of the rows. Rows of another version are not read but rebuilt from the image files.
+/// Version of the rows. Rows of another version are not read but rebuilt from the slot snapshot files.
 pub const NODE_STATE_FORMAT_VERSION: u8 = 2;
 
 const ROW_SIZE: usize = 2 + 7 * 8;
@@ -21,27 +21,27 @@ const ROW_SIZE: usize = 2 + 7 * 8;
 const GROUP_SLOTS: u16 = 128;
 const STAMP_SIZE: usize = 1 + 3 * 8 + 4;
 
-/// What an image holds.
+/// What a slot snapshot holds.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum ImageOf {
+pub enum SlotSnapshotOf {
     /// The keys of this slot.
     Slot(SlotId),
 }
 
-impl ImageOf {
+impl SlotSnapshotOf {
     fn number(self) -> u16 {
         match self {
             Self::Slot(slot) => slot.number(),
         }
     }
 
-    /// Number of the record that holds this image's row.
+    /// Number of the record that holds this slot snapshot's row.
     fn group(self) -> u16 {
         self.number() / GROUP_SLOTS
     }
 }
 
-impl std::fmt::Display for ImageOf {
+impl std::fmt::Display for SlotSnapshotOf {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Slot(slot) => write!(f, "slot {slot}"),
@@ -49,27 +49,27 @@ impl std::fmt::Display for ImageOf {
     }
 }
 
-/// The place of an image, and the state of the slot that it holds.
+/// The place of a snapshot, and the state of the slot that it holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ImageRow {
-    /// Number of the image file.
+pub struct SlotSnapshotRow {
+    /// Number of the slot snapshot file.
     pub file: u64,
-    /// Offset of the image in the file, in bytes.
+    /// Offset of the slot snapshot in the file, in bytes.
     pub offset: u64,
-    /// The image's length in bytes.
+    /// The slot snapshot's length in bytes.
     pub length: u64,
-    /// The epoch in which the image was made.
+    /// The epoch in which the slot snapshot was made.
     pub epoch: Epoch,
-    /// Sequence of the slot's newest record that the image covers.
+    /// Sequence of the slot's newest record that the snapshot covers.
     pub sequence: SlotSequence,
     /// End of that record in the log.
     pub lsn: Lsn,
-    /// Number of keys in the image.
+    /// Number of keys in the slot snapshot.
     pub keys: u64,
 }
 
-impl ImageRow {
-    fn encode(&self, of: ImageOf) -> [u8; ROW_SIZE] {
+impl SlotSnapshotRow {
+    fn encode(&self, of: SlotSnapshotOf) -> [u8; ROW_SIZE] {
         let fields =
             [self.file, self.offset, self.length, self.epoch.0, self.sequence.0, self.lsn.0, self.keys];
         let mut bytes = [0; ROW_SIZE];
@@ -80,9 +80,9 @@ impl ImageRow {
         bytes
     }
 
-    fn decode(bytes: &[u8; ROW_SIZE]) -> Option<(ImageOf, Self)> {
+    fn decode(bytes: &[u8; ROW_SIZE]) -> Option<(SlotSnapshotOf, Self)> {
         let (number, fields) = bytes.split_first_chunk::<2>()?;
-        let of = SlotId::new(u16::from_le_bytes(*number)).map(ImageOf::Slot)?;
+        let of = SlotId::new(u16::from_le_bytes(*number)).map(SlotSnapshotOf::Slot)?;
         let mut numbers = numbers(fields);
         let row = Self {
             file: numbers.next()?,
@@ -103,19 +103,19 @@ pub(super) fn numbers(bytes: &[u8]) -> impl Iterator<Item = u64> + '_ {
     numbers.iter().map(|bytes| u64::from_le_bytes(*bytes))
 }
 
-/// All image rows.
+/// All slot snapshot rows.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct ImageRows {
-    /// One row for each slot that has an image.
-    pub rows: BTreeMap<ImageOf, ImageRow>,
-    /// Number of the newest image file when the rows were written. If the directory has a newer one, the rows
-    /// are stale.
+pub struct SlotSnapshotRows {
+    /// One row for each slot that has a snapshot.
+    pub rows: BTreeMap<SlotSnapshotOf, SlotSnapshotRow>,
+    /// Number of the newest slot snapshot file when the rows were written. If the directory has a newer one,
+    /// the rows are stale.
     pub newest_file: u64,
     /// How many times the rows were written.
     pub generation: u64,
 }
 
-impl ImageRows {
+impl SlotSnapshotRows {
     pub(super) fn stamp(&self) -> [u8; STAMP_SIZE] {
         let mut crc = crc32fast::Hasher::new();
         for (of, row) in &self.rows {
@@ -131,10 +131,10 @@ impl ImageRows {
         bytes
     }
 
-    /// The record of a group; `None` when none of its slots has an image.
+    /// The record of a group; `None` when none of its slots has a snapshot.
     pub(super) fn encode_group(&self, group: u16) -> Option<Vec<u8>> {
         let first = group * GROUP_SLOTS;
-        let slot = |number| SlotId::new(number).map(ImageOf::Slot);
+        let slot = |number| SlotId::new(number).map(SlotSnapshotOf::Slot);
         let rows = self.rows.range(slot(first)?..=slot(first + GROUP_SLOTS - 1)?);
         let mut bytes = vec![NODE_STATE_FORMAT_VERSION];
         rows.for_each(|(of, row)| bytes.extend_from_slice(&row.encode(*of)));
@@ -148,14 +148,14 @@ impl ImageRows {
         let rows = bytes.strip_prefix(&[NODE_STATE_FORMAT_VERSION])?;
         let (rows, []) = rows.as_chunks::<ROW_SIZE>() else { return None };
         for row in rows {
-            let (of, row) = ImageRow::decode(row).filter(|(of, _)| of.group() == group)?;
+            let (of, row) = SlotSnapshotRow::decode(row).filter(|(of, _)| of.group() == group)?;
             self.rows.insert(of, row);
         }
         Some(())
     }
 }
 
-/// The groups to which these images belong.
-pub(super) fn groups_of(changed: impl IntoIterator<Item = ImageOf>) -> BTreeSet<u16> {
-    changed.into_iter().map(ImageOf::group).collect()
+/// The groups to which these slot snapshots belong.
+pub(super) fn groups_of(changed: impl IntoIterator<Item = SlotSnapshotOf>) -> BTreeSet<u16> {
+    changed.into_iter().map(SlotSnapshotOf::group).collect()
 }

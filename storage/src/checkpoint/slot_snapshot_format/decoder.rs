@@ -1,14 +1,14 @@
-//! Decodes slot images, chunk by chunk.
+//! Decodes slot snapshots, chunk by chunk.
 
 use holdfast_ids::DatabaseId;
 
-use super::{CHUNK_RAW_TARGET, ChunkHeader, Entry, ImageError, ImageStamp, take_entry};
+use super::{CHUNK_RAW_TARGET, ChunkHeader, Entry, SlotSnapshotError, SlotSnapshotStamp, take_entry};
 
-/// Decodes images chunk by chunk, in order. Keeps one chunk in memory, and the entry that continues in the
-/// next one.
+/// Decodes slot snapshots chunk by chunk, in order. Keeps one chunk in memory, and the entry that continues
+/// in the next one.
 #[derive(Default)]
-pub struct ImageDecoder {
-    stamp: Option<ImageStamp>,
+pub struct SlotSnapshotDecoder {
+    stamp: Option<SlotSnapshotStamp>,
     next_index: u32,
     raw_offset: u64,
     keys: u64,
@@ -20,19 +20,19 @@ pub struct ImageDecoder {
     plain: Vec<u8>,
 }
 
-impl ImageDecoder {
-    /// A decoder at the beginning of an image.
+impl SlotSnapshotDecoder {
+    /// A decoder at the beginning of a slot snapshot.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Whether the image's last chunk was decoded.
+    /// Whether the slot snapshot's last chunk was decoded.
     pub fn is_done(&self) -> bool {
         self.done
     }
 
-    /// The image's stamp; `None` before its first chunk.
-    pub fn stamp(&self) -> Option<&ImageStamp> {
+    /// The slot snapshot's stamp; `None` before its first chunk.
+    pub fn stamp(&self) -> Option<&SlotSnapshotStamp> {
         self.stamp.as_ref()
     }
 
@@ -41,7 +41,7 @@ impl ImageDecoder {
         self.keys
     }
 
-    /// Drops the image and expects the first chunk of another one. Keeps the memory.
+    /// Drops the slot snapshot and expects the first chunk of another one. Keeps the memory.
     pub fn restart(&mut self) {
         self.stamp = None;
         self.next_index = 0;
@@ -52,31 +52,31 @@ impl ImageDecoder {
         self.carry.clear();
     }
 
-    /// Verifies the image's next chunk, at the beginning of `chunk`, and calls `on_entry` with its complete
-    /// entries.
+    /// Verifies the slot snapshot's next chunk, at the beginning of `chunk`, and calls `on_entry` with its
+    /// complete entries.
     ///
     /// # Errors
-    /// When the chunk is damaged or not the next one. The whole image is then void, including the entries
+    /// When the chunk is damaged or not the next one. The whole snapshot is then void, including the entries
     /// that `on_entry` got.
     pub fn push_chunk(
         &mut self,
         chunk: &[u8],
-        mut on_entry: impl FnMut(&ImageStamp, Entry<'_>),
-    ) -> Result<ChunkHeader, ImageError> {
+        mut on_entry: impl FnMut(&SlotSnapshotStamp, Entry<'_>),
+    ) -> Result<ChunkHeader, SlotSnapshotError> {
         let header = ChunkHeader::decode(chunk)?;
         let body = header.verify_body(chunk)?;
         self.expect_next(&header)?;
         let raw = if header.compressed {
             self.plain.resize(header.raw_length as usize, 0);
             let length = lz4_flex::block::decompress_into(body, &mut self.plain)
-                .map_err(|_| ImageError::Compression)?;
+                .map_err(|_| SlotSnapshotError::Compression)?;
             if length != header.raw_length as usize {
-                return Err(ImageError::Compression);
+                return Err(SlotSnapshotError::Compression);
             }
             self.plain.as_slice()
         } else {
             if body.len() != header.raw_length as usize {
-                return Err(ImageError::Header("impossible length"));
+                return Err(SlotSnapshotError::Header("impossible length"));
             }
             body
         };
@@ -89,7 +89,7 @@ impl ImageDecoder {
         let mut rest = stream;
         let raw_end = header.raw_end();
         let malformed =
-            |rest: &[u8], what| ImageError::Entries { raw_offset: raw_end - rest.len() as u64, what };
+            |rest: &[u8], what| SlotSnapshotError::Entries { raw_offset: raw_end - rest.len() as u64, what };
         while !rest.is_empty() {
             match take_entry(rest) {
                 Ok(Some((entry, after))) => {
@@ -107,7 +107,7 @@ impl ImageDecoder {
             }
         }
         if header.last && !rest.is_empty() {
-            return Err(malformed(rest, "the image ends inside an entry"));
+            return Err(malformed(rest, "the slot snapshot ends inside an entry"));
         }
         let used = stream.len() - rest.len();
         if used > 2 * CHUNK_RAW_TARGET {
@@ -124,7 +124,7 @@ impl ImageDecoder {
         if header.last {
             self.done = true;
             if self.keys != header.keys {
-                return Err(ImageError::Entries {
+                return Err(SlotSnapshotError::Entries {
                     raw_offset: raw_end,
                     what: "the number of keys differs from the count in the header",
                 });
@@ -133,15 +133,15 @@ impl ImageDecoder {
         Ok(header)
     }
 
-    fn expect_next(&mut self, header: &ChunkHeader) -> Result<(), ImageError> {
+    fn expect_next(&mut self, header: &ChunkHeader) -> Result<(), SlotSnapshotError> {
         if self.done {
-            return Err(ImageError::Order("the image is already complete"));
+            return Err(SlotSnapshotError::Order("the slot snapshot is already complete"));
         }
         if *self.stamp.get_or_insert(header.stamp) != header.stamp {
-            return Err(ImageError::Order("the chunk belongs to another image"));
+            return Err(SlotSnapshotError::Order("the chunk belongs to another slot snapshot"));
         }
         if header.index != self.next_index || header.raw_offset != self.raw_offset {
-            return Err(ImageError::Order("chunks before it are missing"));
+            return Err(SlotSnapshotError::Order("chunks before it are missing"));
         }
         Ok(())
     }

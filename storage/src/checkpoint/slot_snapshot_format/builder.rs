@@ -1,8 +1,8 @@
-//! Builds slot images in memory.
+//! Builds slot snapshots in memory.
 
 use holdfast_ids::DatabaseId;
 
-use super::{CHUNK_RAW_TARGET, ChunkHeader, ImageStamp, put_entry_head};
+use super::{CHUNK_RAW_TARGET, ChunkHeader, SlotSnapshotStamp, put_entry_head};
 
 /// Whether the bodies of chunks are compressed.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -14,9 +14,9 @@ pub enum Compression {
     Lz4,
 }
 
-/// Sizes of a finished image.
+/// Sizes of a finished slot snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct ImageSize {
+pub struct SlotSnapshotSize {
     /// Number of keys.
     pub keys: u64,
     /// Bytes of entries, uncompressed.
@@ -25,13 +25,13 @@ pub struct ImageSize {
     pub stored_bytes: u64,
 }
 
-/// Builds images, one after the other, and reuses its memory. [`Self::begin`] and [`Self::push`] only copy
+/// Builds snapshots, one after the other, and reuses its memory. [`Self::begin`] and [`Self::push`] only copy
 /// bytes, because the slot is locked meanwhile. [`Self::pack`] and [`Self::finish`] compress and compute
 /// checksums; call them after the slot was unlocked.
 #[derive(Default)]
-pub struct ImageBuilder {
+pub struct SlotSnapshotBuilder {
     compression: Compression,
-    stamp: Option<ImageStamp>,
+    stamp: Option<SlotSnapshotStamp>,
     /// Entries that are not in a chunk yet.
     raw: Vec<u8>,
     /// Finished chunks that were not taken yet.
@@ -46,8 +46,8 @@ pub struct ImageBuilder {
     taken_bytes: u64,
 }
 
-impl ImageBuilder {
-    /// A builder of images with this compression.
+impl SlotSnapshotBuilder {
+    /// A builder of slot snapshots with this compression.
     pub fn new(compression: Compression) -> Self {
         // Enough for most slots. Buffers that grow instead would leave partly used pages of many sizes in the
         // allocator.
@@ -57,8 +57,8 @@ impl ImageBuilder {
         Self { compression, raw, chunks, ..Self::default() }
     }
 
-    /// Begins an image; drops an unfinished one.
-    pub fn begin(&mut self, stamp: ImageStamp) {
+    /// Begins a slot snapshot; drops an unfinished one.
+    pub fn begin(&mut self, stamp: SlotSnapshotStamp) {
         self.stamp = Some(stamp);
         self.raw.clear();
         if self.chunks.capacity() > 8 * CHUNK_RAW_TARGET {
@@ -102,7 +102,8 @@ impl ImageBuilder {
         self.cut_chunks(false);
     }
 
-    /// Takes the finished chunks out of the builder. Also returns whether they are the image's first ones.
+    /// Takes the finished chunks out of the builder. Also returns whether they are the slot snapshot's first
+    /// ones.
     pub fn take_chunks(&mut self) -> (bool, Vec<u8>) {
         let chunks = std::mem::take(&mut self.chunks);
         let is_first = self.taken_bytes == 0;
@@ -110,24 +111,24 @@ impl ImageBuilder {
         (is_first, chunks)
     }
 
-    /// Ends the image. Returns its stamp, the chunks that were not taken, and its sizes.
+    /// Ends the slot snapshot. Returns its stamp, the chunks that were not taken, and its sizes.
     ///
     /// # Panics
-    /// When no image was begun.
-    pub fn finish(&mut self) -> (&ImageStamp, &[u8], ImageSize) {
+    /// When no snapshot was begun.
+    pub fn finish(&mut self) -> (&SlotSnapshotStamp, &[u8], SlotSnapshotSize) {
         self.cut_chunks(true);
         let stored_bytes = self.taken_bytes + self.chunks.len() as u64;
-        let size = ImageSize { keys: self.keys, raw_bytes: self.raw_offset, stored_bytes };
+        let size = SlotSnapshotSize { keys: self.keys, raw_bytes: self.raw_offset, stored_bytes };
         // A buffer that one huge value needed is freed, because most slots are small.
         if self.raw.capacity() > 8 * CHUNK_RAW_TARGET {
             self.raw = Vec::new();
         }
-        (self.stamp.as_ref().expect("an image was begun"), &self.chunks, size)
+        (self.stamp.as_ref().expect("a slot snapshot was begun"), &self.chunks, size)
     }
 
     /// Turns the entries into chunks: only whole chunks, or, with `to_the_end`, all of them.
     fn cut_chunks(&mut self, to_the_end: bool) {
-        let stamp = self.stamp.expect("an image was begun");
+        let stamp = self.stamp.expect("a slot snapshot was begun");
         let raw = std::mem::take(&mut self.raw);
         let mut rest = raw.as_slice();
         loop {
@@ -147,7 +148,7 @@ impl ImageBuilder {
         self.raw.drain(..used);
     }
 
-    fn put_chunk(&mut self, stamp: ImageStamp, raw: &[u8], last: bool) {
+    fn put_chunk(&mut self, stamp: SlotSnapshotStamp, raw: &[u8], last: bool) {
         let mut compressed = false;
         if self.compression == Compression::Lz4 && raw.len() >= 64 {
             self.packed.resize(lz4_flex::block::get_maximum_output_size(raw.len()), 0);

@@ -1,5 +1,5 @@
-//! A snapshot of all data as of one point in time, which is read while commands continue, and a file that
-//! holds the snapshot until it is sent.
+//! A dataset snapshot: all data as of one point in time, which is read while commands continue, and a file
+//! that holds the snapshot until it is sent.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -7,7 +7,7 @@ use std::io;
 use holdfast_ids::{DatabaseId, SlotId};
 
 use super::state::Store;
-use crate::checkpoint::slot_images::COPY_STEP_BYTES;
+use crate::checkpoint::slot_snapshots::COPY_STEP_BYTES;
 use crate::log::{AppendError, ReplyPoint};
 use crate::platform::files;
 use crate::slots::Scratch;
@@ -18,7 +18,7 @@ use crate::types::{Value, ValueRef};
 
 /// Why there is no snapshot now.
 #[derive(Debug, thiserror::Error)]
-pub enum SnapshotError {
+pub enum DatasetSnapshotError {
     /// This replica's slots lack some records of its log.
     #[error("this node is catching up with its master")]
     Incomplete,
@@ -39,9 +39,9 @@ pub enum SnapshotError {
     File(#[from] io::Error),
 }
 
-/// The data as of one moment. If a command changes data that were not read yet, the old data are kept in
-/// memory until they are read.
-pub struct Snapshot<'s> {
+/// The data as of one point in time. If a command changes data that were not read yet, the old data are kept
+/// in memory until they are read.
+pub struct DatasetSnapshot<'s> {
     store: &'s Store,
     /// The slots that were not read to their end.
     copies: Vec<(SlotId, CopyNumber)>,
@@ -57,7 +57,7 @@ impl Store {
     ///
     /// # Errors
     /// When the data are incomplete, a slot is migrating, or the log has failed.
-    pub fn snapshot(&self) -> Result<Snapshot<'_>, SnapshotError> {
+    pub fn dataset_snapshot(&self) -> Result<DatasetSnapshot<'_>, DatasetSnapshotError> {
         let (all, mut scratch): (Vec<SlotId>, _) = (SlotId::all().collect(), Scratch::default());
         // Lock once just to wait for long commands. The second `lock` runs with `receiving` held, which
         // stalls a replica's log.
@@ -65,14 +65,14 @@ impl Store {
         let received = self.receiving.lock();
         let mut held = self.lock(&all, 0, &mut scratch);
         if !self.is_complete() || !received.waiting.is_empty() {
-            return Err(SnapshotError::Incomplete);
+            return Err(DatasetSnapshotError::Incomplete);
         }
         if held.has_moving() {
-            return Err(SnapshotError::Moving);
+            return Err(DatasetSnapshotError::Moving);
         }
         let point = ReplyPoint { lsn: self.log.end().lsn, reply_period: held.reply_period() };
         let returning = all.iter().flat_map(|id| in_flight::returning(held.slot(*id))).collect();
-        let snapshot = Snapshot { store: self, copies: held.begin_copies(), point, returning };
+        let snapshot = DatasetSnapshot { store: self, copies: held.begin_copies(), point, returning };
         drop((held, received));
         self.log.write_up_to(point.lsn)?;
         self.check_log()?;
@@ -97,19 +97,19 @@ impl Store {
     }
 }
 
-impl Snapshot<'_> {
+impl DatasetSnapshot<'_> {
     /// Calls `each` with the database, the name, the value and the expiry time of every key, also of those
     /// that have expired. No slot is locked during a call.
     ///
     /// # Errors
     /// The first error of `each`, or when a slot was emptied before it was read.
-    pub fn read<E: From<SnapshotError>>(
+    pub fn read<E: From<DatasetSnapshotError>>(
         mut self,
         mut each: impl FnMut(DatabaseId, &[u8], &SnapshotValue<'_>, Option<u64>) -> Result<(), E>,
     ) -> Result<(), E> {
         // Large values arrive in parts, interleaved with other values. The parts wait in a file until no
         // value is open.
-        let mut file = self.store.temporary_file().map_err(SnapshotError::File)?;
+        let mut file = self.store.temporary_file().map_err(DatasetSnapshotError::File)?;
         let (mut waiting, mut parts) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
         while let Some(&(id, copy)) = self.copies.last() {
             let stepped = self.store.slots.with_fairly(id, |slot| {
@@ -117,16 +117,16 @@ impl Snapshot<'_> {
                     parts.push((database, key.to_vec(), value.into_owned(), expiry_ms, is_more));
                 })
             });
-            let stepped = stepped.ok_or(SnapshotError::Replaced)?;
+            let stepped = stepped.ok_or(DatasetSnapshotError::Replaced)?;
             let closed = parts.len().saturating_sub(stepped.has_open_values.into());
             for (index, (database, key, part, expiry_ms, is_more)) in parts.drain(..).enumerate() {
                 if index < closed && !is_more {
-                    let value = value_format::decode(&part).map_err(SnapshotError::from)?;
+                    let value = value_format::decode(&part).map_err(DatasetSnapshotError::from)?;
                     drop(part);
                     each(database, &key, &SnapshotValue::Whole(value), expiry_ms)?;
                 } else {
                     waiting.entry((database, key, expiry_ms)).or_default().push((file.length, part.len()));
-                    file.append(self.store, &part).map_err(SnapshotError::File)?;
+                    file.append(self.store, &part).map_err(DatasetSnapshotError::File)?;
                 }
             }
             if !stepped.has_open_values {
@@ -156,7 +156,7 @@ impl<'f> SnapshotValue<'f> {
         database: DatabaseId,
         file: &'f TemporaryFile,
         places: &'f [(u64, usize)],
-    ) -> Result<Self, SnapshotError> {
+    ) -> Result<Self, DatasetSnapshotError> {
         let read = |&(offset, length)| file.read(offset, length);
         let mut value = value_format::decode(&read(&places[0])?)?;
         if places.len() > 1 && database != DatabaseId::SYSTEM && !matches!(value, Value::Stream(_)) {
@@ -187,7 +187,7 @@ impl<'f> SnapshotValue<'f> {
     }
 }
 
-impl Drop for Snapshot<'_> {
+impl Drop for DatasetSnapshot<'_> {
     fn drop(&mut self) {
         for &(id, copy) in &self.copies {
             self.store.slots.with(id, |slot| slot.end_copy(copy));

@@ -1,26 +1,26 @@
-//! Uploads the slot images for one index. The images are made from memory, one slot after the other, while
-//! commands continue to run. If a slot has had no new record since the last index, its previous image is
-//! reused for a limited time.
+//! Uploads the slot snapshots for one index. The snapshots are made from memory, one slot after the other,
+//! while commands continue to run. If a slot has had no new record since the last index, its previous
+//! snapshot is reused for a limited time.
 
 use std::collections::BTreeMap;
 
 use holdfast_ids::{Lsn, SlotId};
-use holdfast_storage::checkpoint::image_format::{ChunkHeader, ImageBuilder};
+use holdfast_storage::checkpoint::slot_snapshot_format::{ChunkHeader, SlotSnapshotBuilder};
 use holdfast_storage::platform::{clock, random};
-use holdfast_storage::store::SendImageError;
+use holdfast_storage::store::SendSlotSnapshotError;
 
 use super::step::{Leading, OBJECT_BYTES, Role, Step, node_error};
-use crate::contents::{self, ImageObject, ImagePart, Index, Row, epoch_before};
+use crate::contents::{self, Index, Row, SlotSnapshotObject, SlotSnapshotPart, epoch_before};
 use crate::error::Result;
 use crate::names::{IndexName, Object, PASSES_PER_MS};
 
 /// Bounds how long a deleted value stays in the archive. A new index is due once the last one is this old and
-/// has log after it. An object of this age is not reused if one of its images is outdated. So two indexes
-/// after a deletion, no index refers to the value. Pruning runs hourly, so the value is gone within
+/// has log after it. An object of this age is not reused if one of its slot snapshots is outdated. So two
+/// indexes after a deletion, no index refers to the value. Pruning runs hourly, so the value is gone within
 /// `archive-keep` plus one day.
 const OUTDATED_MS_MAX: u64 = 10 * 3_600_000;
-/// An image object older than this is never reused. So a bucket lifecycle rule must keep objects this much
-/// longer than the period that is to stay restorable.
+/// A slot snapshot object older than this is never reused. So a bucket lifecycle rule must keep objects this
+/// much longer than the period that is to stay restorable.
 const REUSED_MS_MAX: u64 = 7 * 86_400_000;
 
 /// Whether an index is due.
@@ -32,15 +32,15 @@ pub(super) fn is_due(step: &Step<'_>, leading: &Leading) -> bool {
         leading.archived > name.from
             || now_ms.abs_diff(name.at_ms) > REUSED_MS_MAX
             || index.objects.iter().any(|object| now_ms.abs_diff(object.made_ms()) > REUSED_MS_MAX)
-            || leading.has_outdated_images
+            || leading.has_outdated_snapshots
     };
     !step.settings.is_backup
         && (is_long && leading.archived > name.end
             || now_ms.abs_diff(name.at_ms) > OUTDATED_MS_MAX && is_worn())
 }
 
-/// Whether the objects of an index have images that it does not use.
-pub(super) fn has_outdated_images(index: &Index) -> bool {
+/// Whether the objects of an index have slot snapshots that it does not use.
+pub(super) fn has_outdated_snapshots(index: &Index) -> bool {
     index.objects.iter().map(|object| object.bytes).sum::<u64>() > index.stored_bytes()
 }
 
@@ -56,7 +56,7 @@ pub(super) struct Pass {
     reused: BTreeMap<usize, Option<usize>>,
     /// The object that is being filled: its place in the index, and its bytes.
     open: Option<(usize, Vec<u8>)>,
-    /// Set when all images are uploaded. The index then waits for the log that they cover.
+    /// Set when all slot snapshots are uploaded. The index then waits for the log that they cover.
     name: Option<IndexName>,
     pub(super) is_done: bool,
 }
@@ -76,7 +76,7 @@ impl Pass {
             live.retain(|&object, bytes| {
                 let object = &before.objects[object];
                 match began_ms.abs_diff(object.made_ms()) {
-                    // A few live images should not keep a large object alive.
+                    // A few live slot snapshots should not keep a large object alive.
                     ..=OUTDATED_MS_MAX => *bytes * 4 >= object.bytes || object.bytes < 1 << 20,
                     age_ms => *bytes == object.bytes && age_ms <= REUSED_MS_MAX,
                 }
@@ -100,7 +100,7 @@ impl Pass {
         if let Some(name) = self.name {
             return self.finish(step, leading, name);
         }
-        let mut builder = ImageBuilder::default();
+        let mut builder = SlotSnapshotBuilder::default();
         let uploaded = step.progress.uploaded_objects;
         while let Some(slot) = SlotId::new(self.next) {
             self.upload_if_full(step, leading, OBJECT_BYTES)?;
@@ -111,7 +111,7 @@ impl Pass {
             if sequence > 0 {
                 let row = match self.reuse(leading, slot, sequence) {
                     Some(row) => row,
-                    None => self.make_image(step, leading, slot, &mut builder)?,
+                    None => self.make_snapshot(step, leading, slot, &mut builder)?,
                 };
                 self.index.rows.push(row);
             }
@@ -148,22 +148,22 @@ impl Pass {
         Some(row)
     }
 
-    fn make_image(
+    fn make_snapshot(
         &mut self,
         step: &mut Step<'_>,
         leading: &mut Leading,
         slot: SlotId,
-        builder: &mut ImageBuilder,
+        builder: &mut SlotSnapshotBuilder,
     ) -> Result<Row> {
         let store = step.store;
         let mut row = Row { slot: slot.number(), ..Row::default() };
         let mut taken = Ok(());
-        let sent = store.send_image(slot, builder, &mut |chunks| {
+        let sent = store.send_snapshot(slot, builder, &mut |chunks| {
             taken = self.take_chunks(step, leading, &mut row, &chunks);
             taken.is_ok()
         });
         match sent {
-            Ok(()) | Err(SendImageError::Unwanted) => taken.map(|()| row),
+            Ok(()) | Err(SendSlotSnapshotError::Unwanted) => taken.map(|()| row),
             Err(error) => Err(node_error(error)),
         }
     }
@@ -179,7 +179,7 @@ impl Pass {
             let header = ChunkHeader::decode(chunks).map_err(node_error)?;
             let (chunk, rest) = chunks.split_at(header.chunk_length() as usize);
             if header.index == 0 {
-                // The image begins anew if the slot was emptied meanwhile.
+                // The snapshot begins anew if the slot was emptied meanwhile.
                 row.parts.clear();
             } else if self.upload_if_full(step, leading, OBJECT_BYTES)? {
                 // Upload log in between: one slot may hold all the data, and must not delay the log.
@@ -189,12 +189,12 @@ impl Pass {
             row.raw_bytes = header.raw_end();
             let (object, bytes) = self.open.get_or_insert_with(|| {
                 let numbers = (self.from.0, self.number, self.index.objects.len() as u64);
-                self.index.objects.push(ImageObject { numbers, bytes: 0, crc: 0 });
+                self.index.objects.push(SlotSnapshotObject { numbers, bytes: 0, crc: 0 });
                 (self.index.objects.len() - 1, Vec::new())
             });
             match row.parts.last_mut().filter(|part| part.object == *object) {
                 Some(part) => part.bytes += chunk.len() as u32,
-                None => row.parts.push(ImagePart {
+                None => row.parts.push(SlotSnapshotPart {
                     object: *object,
                     offset: bytes.len() as u32,
                     bytes: chunk.len() as u32,
@@ -219,7 +219,8 @@ impl Pass {
         Ok(true)
     }
 
-    /// Uploads the index once the log up to its end is archived, as images may hold uncommitted records.
+    /// Uploads the index once the log up to its end is archived, as slot snapshots may hold uncommitted
+    /// records.
     fn finish(&mut self, step: &mut Step<'_>, leading: &mut Leading, name: IndexName) -> Result<bool> {
         if leading.archived < name.end {
             return Ok(false);
@@ -233,14 +234,14 @@ impl Pass {
         if step.progress.restorable_from_ms.is_none() && !step.settings.is_backup {
             tracing::info!(
                 bytes = self.index.stored_bytes(),
-                "the archive has all slot images: every point in time from now on can be restored"
+                "the archive has all slot snapshots: every point in time from now on can be restored"
             );
         }
         step.progress.restorable_from_ms.get_or_insert(name.at_ms);
         leading.has_news |= leading.complete.first_ms.is_none();
         leading.complete.first_ms.get_or_insert(name.at_ms);
         leading.needs_index = false;
-        leading.has_outdated_images = has_outdated_images(&self.index);
+        leading.has_outdated_snapshots = has_outdated_snapshots(&self.index);
         (leading.index, self.is_done) = (Some((name, std::mem::take(&mut self.index))), true);
         Ok(leading.has_news)
     }

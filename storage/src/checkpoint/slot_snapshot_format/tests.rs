@@ -1,13 +1,13 @@
-//! Tests of the image format.
+//! Tests of the slot snapshot format.
 
 use holdfast_test_support::samples;
 use proptest::prelude::*;
 
 use super::*;
 
-fn stamp() -> ImageStamp {
-    ImageStamp {
-        kind: ImageKind::Slot,
+fn stamp() -> SlotSnapshotStamp {
+    SlotSnapshotStamp {
+        kind: SlotSnapshotKind::Slot,
         shard: ShardId([7; 20]),
         slot: SlotId::new(300).unwrap(),
         epoch: Epoch(3),
@@ -20,7 +20,7 @@ fn stamp() -> ImageStamp {
 type Owned = (Vec<u8>, Option<u64>, Vec<u8>);
 
 fn encoded(entries: &[Owned], compression: Compression) -> Vec<u8> {
-    let mut builder = ImageBuilder::new(compression);
+    let mut builder = SlotSnapshotBuilder::new(compression);
     builder.begin(stamp());
     for (key, expiry_ms, value) in entries {
         builder.push(key, *expiry_ms, value);
@@ -31,8 +31,8 @@ fn encoded(entries: &[Owned], compression: Compression) -> Vec<u8> {
     bytes.to_vec()
 }
 
-fn decoded(mut bytes: &[u8]) -> Result<Vec<Owned>, ImageError> {
-    let mut decoder = ImageDecoder::new();
+fn decoded(mut bytes: &[u8]) -> Result<Vec<Owned>, SlotSnapshotError> {
+    let mut decoder = SlotSnapshotDecoder::new();
     let mut entries = Vec::new();
     while !decoder.is_done() {
         let header = decoder.push_chunk(bytes, |of, entry| {
@@ -55,26 +55,26 @@ fn chunk_count(mut bytes: &[u8]) -> usize {
 }
 
 #[test]
-fn images_have_the_bytes_of_the_samples() {
-    let image = |push_more: fn(&mut ImageBuilder)| {
-        let mut builder = ImageBuilder::new(Compression::Lz4);
+fn snapshots_have_the_bytes_of_the_samples() {
+    let snapshot = |push_more: fn(&mut SlotSnapshotBuilder)| {
+        let mut builder = SlotSnapshotBuilder::new(Compression::Lz4);
         builder.begin(stamp());
         builder.push(b"key", Some(300), b"value");
         push_more(&mut builder);
         builder.finish().1.to_vec()
     };
     let written = [
-        ("one key", image(|_| {})),
+        ("one key", snapshot(|_| {})),
         (
             "a value in parts",
-            image(|builder| {
+            snapshot(|builder| {
                 builder.begin_entry(b"key", Some(300), 4, true);
                 builder.extend(b"more");
             }),
         ),
         (
             "two databases",
-            image(|builder| {
+            snapshot(|builder| {
                 builder.select(DatabaseId(9));
                 builder.push(b"other", None, b"");
             }),
@@ -84,7 +84,7 @@ fn images_have_the_bytes_of_the_samples() {
 }
 
 #[test]
-fn a_compressed_image_is_read() {
+fn a_compressed_snapshot_is_read() {
     let samples = samples::read("image-compressed");
     // Another version of the compression may write other bytes.
     let entry = (b"key".to_vec(), None, [[7; 100], [9; 100]].concat());
@@ -93,9 +93,9 @@ fn a_compressed_image_is_read() {
 }
 
 #[test]
-fn an_image_taken_in_pieces_is_the_same_and_further_parts_do_not_count_as_keys() {
+fn a_snapshot_taken_in_pieces_is_the_same_and_further_parts_do_not_count_as_keys() {
     let build = |takes: bool| {
-        let (mut builder, mut bytes) = (ImageBuilder::new(Compression::None), Vec::new());
+        let (mut builder, mut bytes) = (SlotSnapshotBuilder::new(Compression::None), Vec::new());
         builder.begin(stamp());
         builder.push(b"large", None, &vec![1; CHUNK_RAW_TARGET]);
         for part in 0..4 {
@@ -121,7 +121,7 @@ fn an_image_taken_in_pieces_is_the_same_and_further_parts_do_not_count_as_keys()
 const PLAIN: usize = 16 << 20;
 
 #[test]
-fn an_empty_slot_has_an_image_of_one_header() {
+fn an_empty_slot_has_a_snapshot_of_one_header() {
     let bytes = encoded(&[], Compression::Lz4);
     assert_eq!(bytes.len(), CHUNK_HEADER_SIZE);
     assert_eq!(decoded(&bytes).unwrap(), []);
@@ -145,8 +145,8 @@ fn a_large_slot_is_split_into_chunks_and_decodes_completely() {
 }
 
 #[test]
-fn a_builder_starts_each_image_anew() {
-    let mut builder = ImageBuilder::new(Compression::Lz4);
+fn a_builder_starts_each_snapshot_anew() {
+    let mut builder = SlotSnapshotBuilder::new(Compression::Lz4);
     builder.begin(stamp());
     builder.push(b"unfinished", None, &vec![1; 2 * PLAIN]);
     builder.begin(stamp());
@@ -169,50 +169,53 @@ fn every_flipped_bit_is_noticed() {
 }
 
 #[test]
-fn an_image_truncated_anywhere_is_an_error() {
+fn a_snapshot_truncated_anywhere_is_an_error() {
     let bytes = encoded(&[(b"key".to_vec(), None, vec![b'a'; 100])], Compression::None);
     for cut in 0..bytes.len() {
-        assert!(matches!(decoded(&bytes[..cut]), Err(ImageError::Short { .. })), "cut at {cut}");
+        assert!(matches!(decoded(&bytes[..cut]), Err(SlotSnapshotError::Short { .. })), "cut at {cut}");
     }
 }
 
 #[test]
-fn chunks_of_other_images_or_out_of_order_are_refused() {
+fn chunks_of_other_snapshots_or_out_of_order_are_refused() {
     let entries: Vec<Owned> = vec![(b"k".to_vec(), None, vec![5; 3 * CHUNK_RAW_TARGET])];
     let bytes = encoded(&entries, Compression::None);
     let first = ChunkHeader::decode(&bytes).unwrap().chunk_length() as usize;
-    let mut decoder = ImageDecoder::new();
-    assert!(matches!(decoder.push_chunk(&bytes[first..], |_, _| {}), Err(ImageError::Order(_))));
+    let mut decoder = SlotSnapshotDecoder::new();
+    assert!(matches!(decoder.push_chunk(&bytes[first..], |_, _| {}), Err(SlotSnapshotError::Order(_))));
     decoder.restart();
     decoder.push_chunk(&bytes, |_, _| {}).unwrap();
-    assert!(matches!(decoder.push_chunk(&bytes, |_, _| {}), Err(ImageError::Order(_))));
+    assert!(matches!(decoder.push_chunk(&bytes, |_, _| {}), Err(SlotSnapshotError::Order(_))));
 
-    let mut builder = ImageBuilder::new(Compression::None);
-    builder.begin(ImageStamp { sequence: SlotSequence(42), ..stamp() });
+    let mut builder = SlotSnapshotBuilder::new(Compression::None);
+    builder.begin(SlotSnapshotStamp { sequence: SlotSequence(42), ..stamp() });
     builder.push(b"k", None, &vec![5; 3 * CHUNK_RAW_TARGET]);
     let (_, other, _) = builder.finish();
-    let mut decoder = ImageDecoder::new();
+    let mut decoder = SlotSnapshotDecoder::new();
     decoder.push_chunk(&bytes, |_, _| {}).unwrap();
     assert_eq!(
         decoder.push_chunk(&other[first..], |_, _| {}),
-        Err(ImageError::Order("the chunk belongs to another image"))
+        Err(SlotSnapshotError::Order("the chunk belongs to another slot snapshot"))
     );
 }
 
 #[test]
 fn a_newer_version_is_not_reported_as_damage() {
     for (format, at, known) in [
-        ("format version", VERSION, IMAGE_FORMAT_VERSION),
+        ("format version", VERSION, SNAPSHOT_FORMAT_VERSION),
         ("value format", VALUE_VERSION, VALUE_FORMAT_VERSION),
         ("kind", KIND, 0),
         ("flags", FLAGS, 3),
     ] {
         let mut bytes = encoded(&[], Compression::None);
         bytes[at] = known + 1;
-        assert_eq!(ChunkHeader::decode(&bytes), Err(ImageError::Header("crc32 differs")));
+        assert_eq!(ChunkHeader::decode(&bytes), Err(SlotSnapshotError::Header("crc32 differs")));
         let crc = crc32fast::hash(&bytes[..HEADER_CRC.start]);
         bytes[HEADER_CRC].copy_from_slice(&crc.to_le_bytes());
-        assert_eq!(ChunkHeader::decode(&bytes), Err(ImageError::Newer { format, found: known + 1, known }));
+        assert_eq!(
+            ChunkHeader::decode(&bytes),
+            Err(SlotSnapshotError::Newer { format, found: known + 1, known })
+        );
     }
 }
 
@@ -220,12 +223,12 @@ fn a_newer_version_is_not_reported_as_damage() {
 fn a_header_cannot_make_the_reader_take_much_memory() {
     let mut header = ChunkHeader::decode(&encoded(&[], Compression::None)).unwrap();
     header.raw_length = CHUNK_RAW_MAX as u32 + 1;
-    assert_eq!(ChunkHeader::decode(&header.encode()), Err(ImageError::Header("impossible length")));
+    assert_eq!(ChunkHeader::decode(&header.encode()), Err(SlotSnapshotError::Header("impossible length")));
 }
 
 proptest! {
     #[test]
-    fn images_decode_to_what_was_pushed(
+    fn snapshots_decode_to_what_was_pushed(
         entries in prop::collection::vec(
             (prop::collection::vec(any::<u8>(), 0..30), prop::option::of(1u64..), prop::collection::vec(0u8..4, 0..400)),
             0..50,
@@ -251,6 +254,6 @@ proptest! {
         };
         let mut chunk = header.encode().to_vec();
         chunk.extend_from_slice(&body);
-        let _ = ImageDecoder::new().push_chunk(&chunk, |_, _| {});
+        let _ = SlotSnapshotDecoder::new().push_chunk(&chunk, |_, _| {});
     }
 }
