@@ -140,7 +140,7 @@ pub fn salvage(arguments: &SalvageArguments, out: &mut dyn Write) -> Result<()> 
         return Ok(());
     }
     saved_role::put_back(&salvage).context(
-        "it is not known whether this node is a standby, or fenced. To continue anyway, delete the file that the following error names",
+        "it is not known whether this node is a standby, or superseded. To continue anyway, delete the file that the following error names",
     )?;
     let kept = salvage.accept()?;
     writeln!(

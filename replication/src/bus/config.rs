@@ -41,7 +41,8 @@ pub struct BusConfig {
 /// Takes an incoming connection from another node's server: for commands, stats or forwarded clients.
 pub type AcceptServer = Arc<dyn Fn(BusConnection) + Send + Sync>;
 
-/// Called with each registry before this node publishes it. Its users and fences are in force on return.
+/// Called with each registry before this node publishes it. Its users and write blocks are in force on
+/// return.
 pub type ApplyRegistry = Arc<dyn Fn(&Registry) + Send + Sync>;
 
 /// The bus's callbacks into this node's server. The calls come from threads of the bus, so they must return
@@ -53,7 +54,7 @@ pub struct ServerCallbacks {
     pub deliver: Deliver,
     /// Takes incoming connections from other nodes' servers.
     pub accept_server: AcceptServer,
-    /// Applies the cluster's users and fences.
+    /// Applies the cluster's users and write blocks.
     pub apply_registry: ApplyRegistry,
 }
 

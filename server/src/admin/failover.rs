@@ -1,5 +1,5 @@
 //! FAILOVER: the master of a replica set and one of its replicas swap roles. HF.UNFENCE: a cluster that was
-//! fenced after a recovery accepts writes again. HF.FINISHUPGRADE: the cluster begins to write the newest
+//! superseded by a recovery accepts writes again. HF.FINISHUPGRADE: the cluster begins to write the newest
 //! formats.
 
 use holdfast_cluster::Change;
@@ -26,19 +26,19 @@ pub fn finish_upgrade(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Ne
 /// HF.UNFENCE
 pub fn unfence(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let cluster = context.node.cluster.clone().ok_or(CommandError::ClusterDisabled)?;
-    let from = cluster.view().registry.fenced_by().cloned();
-    let fence = from.clone().ok_or_else(|| {
+    let from = cluster.view().registry.superseded_by().cloned();
+    let successor = from.clone().ok_or_else(|| {
         CommandError::err(
             "There is no fence to lift: no majority of this cluster has recorded a recovery elsewhere",
         )
     })?;
-    let to = Some(Successor { is_overruled: true, ..fence });
+    let to = Some(Successor { is_overruled: true, ..successor });
     Ok(Next::ok_later(context.session.protocol, async move {
         cluster
             .propose(Change::SetSuccessor { from, to })
             .await
             .map_err(|why| CommandError::Text(why.into()))?;
-        cluster.view().registry.fenced_by().map_or(Ok(()), |_| Err(CommandError::TryAgain))
+        cluster.view().registry.superseded_by().map_or(Ok(()), |_| Err(CommandError::TryAgain))
     }))
 }
 

@@ -430,7 +430,7 @@ fn safety(node: &Node, text: &mut String) {
         "users_in_files_digest": node.users.digest_of_files(),
         "related_nodes": related.len(),
         "related": related.join(" "),
-        "recovered_at": node.relatives.fenced_by().unwrap_or_default(),
+        "recovered_at": node.relatives.superseded_by().unwrap_or_default(),
         "format_level": node.store.slots().format_level(),
         "format_level_of_directory": node.store.directory().identity().format_level,
         "format_level_newest": holdfast_ids::FormatLevel::newest(),

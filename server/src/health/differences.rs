@@ -112,11 +112,13 @@ pub fn related(nodes: &[Node]) -> Vec<Problem> {
             "stop the nodes of the one that applications must not use; after a drill, the recovered copy";
         let (what, remedy) = match kind {
             "successor" => (
-                format!("this cluster is FENCED and takes no writes, because it was recovered at {at}"),
+                format!("this cluster is SUPERSEDED and takes no writes, because it was recovered at {at}"),
                 "stop its nodes. If it is the one to keep, stop the other, then: holdfast cluster unfence",
             ),
             "fenced" => (
-                format!("members from before the recovery are back, with their data, and fenced: {at}"),
+                format!(
+                    "members from before the recovery are back, with their data, and reject writes: {at}"
+                ),
                 "stop them, and move their directories away before they start again",
             ),
             "original" => (format!("{both}: this one was recovered from one that runs at {at}"), choose),

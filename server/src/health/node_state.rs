@@ -118,8 +118,8 @@ pub enum WriteStop {
     },
     /// Its cluster is switching over to its standby.
     Switching,
-    /// Its cluster is fenced, because its standby was promoted.
-    Fenced,
+    /// Its cluster is superseded, because its standby was promoted.
+    Superseded,
     /// It has a role in a pair of clusters that only a later version knows. This is the role's name.
     UnknownRole(String),
 }
@@ -233,7 +233,7 @@ impl fmt::Display for WriteStop {
             Self::TooFewReplicas => f.write_str("too few replicas"),
             Self::Import { source } => write!(f, "import from {source}"),
             Self::Switching => f.write_str("switching"),
-            Self::Fenced => f.write_str("fenced"),
+            Self::Superseded => f.write_str("fenced"),
             Self::UnknownRole(name) => f.write_str(name),
         }
     }

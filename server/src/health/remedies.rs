@@ -60,7 +60,9 @@ pub(super) fn for_state(node: &Node, nodes: &[Node]) -> Option<(String, String)>
             CHECK_SECRET
         }
         NodeState::Down(_) | NodeState::SecretDiffers => START_MISSING_NODES,
-        NodeState::TakesNoWrites(WriteStop::Switching | WriteStop::Fenced) => return standby::closed(node),
+        NodeState::TakesNoWrites(WriteStop::Switching | WriteStop::Superseded) => {
+            return standby::closed(node);
+        }
         NodeState::TakesNoWrites(WriteStop::Log(ReportedCause::Known(Cause::FilesDeleted))) => {
             "DO NOT STOP IT before another member or holdfast backup has its data (docs/operations/runbook/files-deleted.md)"
         }

@@ -175,7 +175,7 @@ pub struct Safety {
     pub prefers_files: bool,
     /// The nodes of related clusters that it has met, each as `RELATION@ADDRESS`.
     pub related: Vec<String>,
-    /// Where the cluster is that has fenced this one; empty for none.
+    /// Where the cluster is that has superseded this one; empty for none.
     pub recovered_at: String,
     /// A file that is missing or damaged; empty for none.
     pub damage: String,
@@ -209,9 +209,10 @@ pub struct Standby {
     pub behind_bytes: u64,
     /// At a standby: what its service reports.
     pub trouble: String,
-    /// At a fenced node: where the writes are that only it has; empty for none, `None` if it is not known.
+    /// At a superseded node: where the writes are that only it has; empty for none, `None` if it is not
+    /// known.
     pub unsent_writes: Option<String>,
-    /// At a promoted cluster: its old source, until that is known to be fenced.
+    /// At a promoted cluster: its old source, until that is known to reject writes.
     pub unfenced_source: String,
     /// At a source: the cluster id of the standby that is furthest behind; empty without a standby.
     pub slowest: String,

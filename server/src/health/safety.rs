@@ -78,7 +78,7 @@ pub fn problems(nodes: &[Node], now_s: u64) -> Vec<Problem> {
                 archive_settings(node, nodes),
                 standby::lag(node),
                 standby::backlog(node),
-                standby::unfenced(node),
+                standby::writable_source(node),
             ];
             found.into_iter().flatten().chain(differences::of_node(node, nodes)).map(|(what, remedy)| {
                 Problem { node: Some(node.address.clone()), what, remedy: vec![remedy] }

@@ -48,13 +48,16 @@ pub fn backlog(node: &Node) -> Option<(String, String)> {
 }
 
 /// The alarm at a promoted cluster, and what to do.
-pub fn unfenced(node: &Node) -> Option<(String, String)> {
+pub fn writable_source(node: &Node) -> Option<(String, String)> {
     let source = of(node).map(|own| &own.unfenced_source).filter(|source| !source.is_empty())?;
     let remedy = format!(
         "keep clients away from the old source, and let holdfast standby follow reach it. If it is gone for good: holdfast standby end --to {}",
         node.address
     );
-    Some((format!("TWO CLUSTERS MAY TAKE WRITES: the old source {source} is not known to be fenced"), remedy))
+    Some((
+        format!("TWO CLUSTERS MAY TAKE WRITES: the old source {source} is not known to reject writes"),
+        remedy,
+    ))
 }
 
 /// Why a source's master takes no writes, and what to do.

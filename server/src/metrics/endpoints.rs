@@ -220,7 +220,7 @@ fn why_of_no_use(node: &Node) -> Option<&'static str> {
     if matches!(node.store.log().health(), LogHealth::Deleted | LogHealth::Poisoned(_)) {
         return Some("its disk has failed, or its files were deleted");
     }
-    if node.relatives.fenced_by().is_some() {
+    if node.relatives.superseded_by().is_some() {
         return Some("its cluster was recovered elsewhere");
     }
     if node.cluster.is_none() && node.is_replica() {

@@ -5,8 +5,8 @@
 pub(crate) mod turns;
 /// Passes changes from CONFIG SET to the client ports.
 pub(crate) mod ports;
-/// Whether this cluster is fenced (rejects writes) because of a related cluster.
-mod fence;
+/// Whether this cluster is superseded (rejects writes) because of a related cluster.
+mod superseded;
 /// What the node knows about the stored settings.
 mod settings_state;
 /// The node's memory, and what is left of `maxmemory`.
@@ -43,7 +43,7 @@ pub(crate) mod shutdown;
 pub(crate) mod permission;
 /// Runs searches, and builds indexes.
 mod search;
-/// Finds other clusters with the same data, and fences this one.
+/// Finds other clusters with the same data, and marks this one as superseded.
 pub(crate) mod relatives;
 /// Finishes an upgrade.
 pub(crate) mod upgrade;
@@ -106,7 +106,7 @@ pub struct BusParts {
     /// The users.
     pub users: Arc<Users>,
     /// Other clusters with the same data.
-    pub relatives: Arc<fence::Relatives>,
+    pub relatives: Arc<superseded::Relatives>,
 }
 
 impl BusParts {
@@ -114,7 +114,7 @@ impl BusParts {
     /// has users: a lone node may have become the first node of a cluster.
     pub fn new(users: Arc<Users>, store: &Arc<Store>) -> Self {
         users.follow_log(store.slots());
-        let relatives = Arc::new(fence::Relatives::new(store.clone()));
+        let relatives = Arc::new(superseded::Relatives::new(store.clone()));
         Self { pause: Arc::default(), channels: Arc::default(), users, relatives }
     }
 }

@@ -3,9 +3,9 @@
 //! gossip. So nodes probe the addresses of unresponsive and lost members to find out which cluster answers
 //! there.
 //!
-//! Both clusters raise an alarm. The older cluster is fenced (rejects writes) only if the recovered cluster
-//! answers *in place of* a survivor, and no survivor is still a member of the older cluster. So a recovery
-//! drill on a copy of a directory does not stop any writes.
+//! Both clusters raise an alarm. The older cluster is superseded (rejects writes) only if the recovered
+//! cluster answers *in place of* a survivor, and no survivor is still a member of the older cluster. So a
+//! recovery drill on a copy of a directory does not stop any writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -49,7 +49,7 @@ fn relation(own: &Introduction, other: &Introduction) -> Option<&'static str> {
     } else if descends(other, own.cluster) {
         Some("recovered")
     } else if descends(own, other.cluster) {
-        Some(if other.is_fenced { "fenced" } else { "original" })
+        Some(if other.is_superseded { "fenced" } else { "original" })
     } else {
         own.ancestors.iter().any(|ancestor| descends(other, ancestor.cluster)).then_some("fork")
     }
@@ -98,7 +98,7 @@ pub async fn meet(node: &Node, mut connection: BusConnection) -> Option<Introduc
         lineage: registry.lineage.clone(),
         ancestors: registry.ancestors.clone(),
         is_alone: registry.nodes.len() == 1,
-        is_fenced: node.relatives.fenced_by().is_some(),
+        is_superseded: node.relatives.superseded_by().is_some(),
     };
     platform::within_ms(ANSWER_MS, connection.writer.send(&body::encode(&own).ok()?)).await?.ok()?;
     let other: Introduction = body::decode(&next_body(&mut connection.reader, ANSWER_MS).await.ok()?).ok()?;
@@ -146,13 +146,14 @@ fn addresses(
     all.into_iter().collect()
 }
 
-/// Asks at one address, and fences this cluster if its successor answers. Returns the address of a relative.
+/// Asks at one address, and marks this cluster as superseded if its successor answers. Returns the address of
+/// a relative.
 async fn ask(node: Arc<Node>, address: SocketAddr, member: Option<NodeId>) -> Option<SocketAddr> {
     let cluster = node.cluster.as_ref()?;
     let other = meet(&node, cluster.dial_relative(address).await?).await?;
     let view = cluster.view();
     let to = member.and_then(|member| successor(&view.registry, &other, member, |id| is_alive(&view, id)));
-    if to.is_some() && view.registry.fenced_by().is_none() {
+    if to.is_some() && view.registry.superseded_by().is_none() {
         // At once, because the metadata group may still be electing its leader.
         node.relatives.change(|state| state.successors[1] = Some(other.address));
         let from = view.registry.successor.clone();
@@ -171,12 +172,12 @@ pub async fn watch(node: Arc<Node>) {
     let mut asked = 0;
     loop {
         let view = cluster.view();
-        if let Some(from) = view.registry.fenced_by().cloned()
+        if let Some(from) = view.registry.superseded_by().cloned()
             && from.survivors.iter().any(|id| is_alive(&view, id))
             && cluster.propose(Change::SetSuccessor { from: Some(from), to: None }).await.is_ok()
         {
             tracing::warn!(
-                "the fence is lifted: only a copy of a member was recovered, and the member is back"
+                "this cluster accepts writes again: only a copy of a member was recovered, and the member is back"
             );
         }
         let all = addresses(cluster, platform::monotonic_ms() - began_ms, &known);
@@ -243,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_recovered_cluster_in_the_place_of_all_its_survivors_fences() {
+    fn only_a_recovered_cluster_in_the_place_of_all_its_survivors_supersedes() {
         let mut registry = Registry { cluster: ClusterId([1; 20]), ..Registry::default() };
         let found = |registry: &Registry, line: &[u8], at, alive| {
             successor(registry, &of(line), NodeId([at; 20]), |id| id.0[0] == alive)

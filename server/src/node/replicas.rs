@@ -40,7 +40,7 @@ impl Node {
         let slots = self.store.slots();
         let Some(source) = slots.import_source() else {
             return slots
-                .fence()
+                .write_block()
                 .map_or(CommandError::ReadOnly, |why| CommandError::Text(format!("READONLY {why}").into()));
         };
         CommandError::Text(match source.strip_prefix(STANDBY_MARK) {

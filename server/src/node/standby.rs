@@ -75,12 +75,14 @@ impl Node {
             let name = match role.standing.phase {
                 Phase::Open => "switching",
                 Phase::Following => "standby",
-                Phase::Fenced => "fenced",
+                Phase::Superseded => "fenced",
             };
             field("standby_role", format_args!("{name}"));
             field("standby_peer", format_args!("{}", one_line(&role.peer_name)));
         }
-        if let (Phase::Fenced, Some(kept)) = (role.standing.phase, role.kept_at(Id(self.store.node_id().0))) {
+        if let (Phase::Superseded, Some(kept)) =
+            (role.standing.phase, role.kept_at(Id(self.store.node_id().0)))
+        {
             field("standby_unsent_writes", format_args!("{}", one_line(kept)));
         }
         if role.standing.phase == Phase::Following {
@@ -93,7 +95,7 @@ impl Node {
                 format_args!("{}", one_line(progress.defect().unwrap_or(&progress.trouble))),
             );
         }
-        if role.is_peer_unfenced {
+        if role.is_peer_writable {
             field("standby_unfenced_source", format_args!("{}", one_line(&role.peer_name)));
         }
         let slowest =

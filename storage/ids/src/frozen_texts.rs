@@ -4,7 +4,7 @@
 //! wording is free. A tidy test checks both rules.
 
 /// A `READONLY` error begins like this if the node stays closed until an operator acts: it is a standby, is
-/// fenced, or is the target of an import.
+/// superseded, or is the target of an import.
 pub const CLOSED_BY_OPERATOR: &str = "this node is";
 /// The `READONLY` error of a replica.
 pub const READ_ONLY_REPLICA: &str = "read only replica";

@@ -45,7 +45,7 @@ pub enum MigrationError {
     /// A command holds the slot for long, for example a script.
     #[error("slot {0} is in use by a long-running command")]
     InUse(SlotId),
-    /// This node is a standby or the target of an import, which rely on its slots; or it is fenced.
+    /// This node is a standby or the target of an import, which rely on its slots; or it is superseded.
     #[error("slots cannot move while holdfast import runs, or while this cluster is a standby or fenced")]
     ImportRunning,
     /// This node is not the master of its shard, or a new master is being chosen.

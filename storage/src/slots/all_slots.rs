@@ -25,7 +25,7 @@ use crate::types::prefetch::prefetch_all;
 use crate::types::table::KeyInElement;
 
 const IMPORT_TARGET: u8 = 1;
-const FENCED: u8 = 2;
+const WRITE_BLOCKED: u8 = 2;
 
 /// All slots of a node.
 pub struct Slots {
@@ -52,8 +52,8 @@ pub struct Slots {
     /// The text of the note [`IMPORT_NOTE`], and whether there is one.
     import_source: Mutex<Option<String>>,
     /// Why the cluster takes no writes.
-    fence: Mutex<Option<String>>,
-    /// [`IMPORT_TARGET`] and [`FENCED`]. Every write reads both at once.
+    write_block: Mutex<Option<String>>,
+    /// [`IMPORT_TARGET`] and [`WRITE_BLOCKED`]. Every write reads both at once.
     refusals: AtomicU8,
     /// Number of slots in [`MigrationPhase::ArrivedUndecided`].
     undecided: AtomicUsize,
@@ -83,7 +83,7 @@ impl Default for Slots {
             format_level: AtomicU16::new(FormatLevel::newest().0),
             reloads: AtomicU64::new(0),
             import_source: Mutex::default(),
-            fence: Mutex::default(),
+            write_block: Mutex::default(),
             refusals: AtomicU8::new(0),
             undecided: AtomicUsize::new(0),
             observer: OnceLock::new(),
@@ -526,18 +526,18 @@ impl Slots {
     }
 
     /// Says why the cluster takes no writes, or with `None` that it does. Commands that have begun go on.
-    pub fn set_fence(&self, why: Option<String>) {
-        let mut fence = self.fence.lock();
-        self.set_refusal(FENCED, why.is_some());
-        *fence = why;
+    pub fn set_write_block(&self, why: Option<String>) {
+        let mut write_block = self.write_block.lock();
+        self.set_refusal(WRITE_BLOCKED, why.is_some());
+        *write_block = why;
     }
 
-    /// What [`Self::set_fence`] has said.
-    pub fn fence(&self) -> Option<String> {
-        self.fence.lock().clone()
+    /// What [`Self::set_write_block`] has said.
+    pub fn write_block(&self) -> Option<String> {
+        self.write_block.lock().clone()
     }
 
-    /// Whether this node is an import target or fenced. It then begins no write, and expires no key.
+    /// Whether this node is an import target or write-blocked. It then begins no write, and expires no key.
     #[inline]
     pub fn refuses_writes(&self) -> bool {
         self.refusals.load(Ordering::Relaxed) != 0

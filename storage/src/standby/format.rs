@@ -164,7 +164,8 @@ pub enum Phase {
     /// It is a standby.
     Following,
     /// The other cluster was promoted. This one may have writes that the other lacks.
-    Fenced,
+    #[serde(rename = "Fenced")]
+    Superseded,
 }
 
 /// The part of a [`Role`] that decides who may write (`tools/src/standby/rules/mod.rs`).
@@ -208,8 +209,8 @@ pub struct Role {
     pub kept: Option<String>,
     /// The node that has them.
     pub kept_by: Id,
-    /// This cluster was promoted, and the other one is not known to be fenced: both may take writes.
-    pub is_peer_unfenced: bool,
+    /// This cluster was promoted, and the other one is not known to reject writes: both may take writes.
+    pub is_peer_writable: bool,
 }
 
 impl Role {
@@ -580,10 +581,10 @@ mod tests {
     #[test]
     fn notes_and_steps_have_the_bytes_of_the_samples() {
         let (id, position) = (Id([7; 20]), Position { lsn: 900, epoch: 3 });
-        let standing = Standing { phase: Phase::Fenced, term: 5, switch: 4, is_switching: true };
+        let standing = Standing { phase: Phase::Superseded, term: 5, switch: 4, is_switching: true };
         let (peer_name, kept, users) = ("a:1".into(), Some("/d".into()), vec!["app".into()]);
         let asked = Some(Asked { until_ms: 3, pause_ms: 2 });
-        let (answer, is_peer_unfenced) = ("no".into(), true);
+        let (answer, is_peer_writable) = ("no".into(), true);
         let role = Role {
             standing,
             peer: id,
@@ -594,7 +595,7 @@ mod tests {
             users,
             kept,
             kept_by: id,
-            is_peer_unfenced,
+            is_peer_writable,
         };
         let (complete, is_mixed) = (Position { lsn: 800, epoch: 2 }, true);
         let shard = ShardProgress {

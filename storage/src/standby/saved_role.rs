@@ -1,6 +1,6 @@
 //! A second copy of a node's [`Role`], in the file `standby-role` of its directory. The role is stored as a
 //! note in slot 0, and a salvage may lose that note or roll it back. Without the second copy, a standby or a
-//! node of a fenced source cluster would then accept writes.
+//! node of a superseded source cluster would then accept writes.
 
 use std::io;
 use std::path::Path;

@@ -197,7 +197,7 @@ pub(super) fn role_notes(role: &Role) -> [Mutation<'static>; 2] {
         }
         Phase::Open => closed(format!("switching over to its standby {peer}")),
         Phase::Following => closed(format!("a standby of {peer}")),
-        Phase::Fenced => closed(format!("fenced, because {peer} was promoted")),
+        Phase::Superseded => closed(format!("fenced, because {peer} was promoted")),
     };
     [string(ROLE, encode(role)), write_block]
 }

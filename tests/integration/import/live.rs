@@ -126,7 +126,7 @@ fn nothing_is_lost_or_doubled_when_the_import_the_link_a_master_and_the_source_f
     assert!(assert_same("all keys", &[&source], &masters(&cluster), details(&peer)) > 5);
     source.kill();
     source.start();
-    assert!(source.say("SET k v").starts_with("NOREPLICAS"), "the fence outlasts a restart");
+    assert!(source.say("SET k v").starts_with("NOREPLICAS"), "the write block outlasts a restart");
 }
 
 #[test]
@@ -206,7 +206,7 @@ fn source_and_target_never_both_take_writes_whenever_the_import_is_stopped() {
         writer.wait_for_more();
         let options = ["--switch", "--max-pause", "2s"];
         let mut running = Import::start(&from, &target, &options);
-        // The fence is noted just before the pause.
+        // The write block is noted just before the pause.
         let mut asking = target.client();
         wait_for("the switch to begin", TIMEOUT, || {
             let is_noted = |_| {
@@ -305,10 +305,10 @@ fn what_holdfast_cannot_hold_ends_the_import_unless_it_is_left_out() {
 }
 
 #[test]
-fn a_switch_is_refused_while_a_replica_cannot_be_fenced_and_a_failed_hook_is_reported_to_who_asked() {
+fn a_switch_is_refused_while_a_replica_cannot_be_blocked_and_a_failed_hook_is_reported_to_who_asked() {
     let peer = newest_peer();
-    let (source, target) = (server(&peer, "unfenced", &[]), lone_node("unfenced"));
-    let replica = server(&peer, "unfenced-replica", &["--replicaof", "127.0.0.1", &source.port.to_string()]);
+    let (source, target) = (server(&peer, "unblocked", &[]), lone_node("unblocked"));
+    let replica = server(&peer, "unblocked-replica", &["--replicaof", "127.0.0.1", &source.port.to_string()]);
     wait_for_answer(&replica, "INFO replication", "master_link_status:up");
     let user = "ACL SETUSER mover on >p ~* +@all";
     source.say(user);
@@ -323,7 +323,7 @@ fn a_switch_is_refused_while_a_replica_cannot_be_fenced_and_a_failed_hook_is_rep
             Some(text_of(&output)).filter(|text| !text.contains(part))
         });
     };
-    fails_with("a replica cannot be fenced");
+    fails_with("a replica cannot be write-blocked");
     replica.say(user);
     fails_with("--on-switch has failed");
     assert!(target.say("SET k v") == "OK" && running.end(false).contains("switched:"));

@@ -156,7 +156,7 @@ fn every_command_of_the_page_works() {
     assert!(target.say("GET later") == "v" && replica.say("SET k w").starts_with("NOREPLICAS"));
     drop((sentinel, replica));
     reader.run("REPLICAOF NO ONE");
-    assert!(source.say("SET k w").starts_with("NOREPLICAS"), "the replica was fenced, too");
+    assert!(source.say("SET k w").starts_with("NOREPLICAS"), "the replica was write-blocked, too");
     reader.run("min-replicas-to-write 0");
     reader.run("CONFIG REWRITE");
     empty_target();

@@ -140,8 +140,8 @@ fn sidekiq_moves_in_as_the_recipe_says_although_both_sides_fail_over() {
     wait_for_more_jobs();
     drop(producer.0.stdin.take());
     assert!(producer.0.wait().unwrap().success());
-    // Redis checks the fence (NOREPLICAS) before the client pause, so some writes may be refused. The recipe
-    // says so.
+    // Redis checks the write block (NOREPLICAS) before the client pause, so some writes may be refused. The
+    // recipe says so.
     let refused = failures().split_off(failed_before);
     assert!(refused.iter().all(|line| line.contains("NOREPLICAS")), "{refused:?}");
 
@@ -195,7 +195,7 @@ fn the_switch_needs_most_sentinels_to_agree_and_leaves_them_no_server_to_promote
     fails_with("--on-switch has failed");
     let screen = running.end(false);
     for warning in [
-        format!("the replica {} is not fenced", old.servers[1].address()),
+        format!("the replica {} is not write-blocked", old.servers[1].address()),
         format!("the Sentinel {} may still name", old.sentinels[2].address()),
     ] {
         assert!(screen.contains(&warning), "{screen}");

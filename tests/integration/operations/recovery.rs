@@ -25,14 +25,14 @@ fn write(set: &ReplicaSet, members: [usize; 2]) -> String {
 }
 
 #[test]
-fn lost_members_that_return_are_fenced_until_an_operator_lifts_that() {
+fn lost_members_that_return_are_superseded_until_an_operator_lifts_that() {
     let mut set = ReplicaSet::formed(SUITE, "return", &[]);
     set.wait_until_settled();
     set.client(0).run_all(&["SET kept 1"]);
     set.kill9_all();
     recover(set.nodes[2].directory(), &set.nodes[2]);
     [2, 0, 1].into_iter().for_each(|member| set.restart(member));
-    status_says(&set.nodes[2], "are back, with their data, and fenced");
+    status_says(&set.nodes[2], "are back, with their data, and reject writes");
     let metadata = format!("wal dump {}/metadata", set.directory_of(0).display());
     wait_until("the registry to have it", || tool(&metadata).unwrap().contains("SetSuccessor"));
     set.kill9_all();
@@ -66,7 +66,7 @@ fn a_recovered_copy_raises_an_alarm_on_both_sides_and_stops_no_writes() {
 }
 
 #[test]
-fn a_recovered_source_is_fenced_and_its_unsent_jobs_join_the_live_queue() {
+fn a_recovered_source_is_superseded_and_its_unsent_jobs_join_the_live_queue() {
     let mut set = ReplicaSet::formed(SUITE, "source", &["--at-least-once-keys", "jobs*"]);
     let ((mut standby, to), from) = (lone_node("of-recovered", &[]), set.nodes[0].address().to_string());
     set.wait_until_settled();

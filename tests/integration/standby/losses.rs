@@ -278,7 +278,7 @@ fn the_old_source_becomes_a_standby_within_the_same_maxmemory() {
 }
 
 #[test]
-fn each_master_of_a_fenced_shard_quarantines_the_unsent_writes_and_no_other_keys() {
+fn each_master_of_a_superseded_shard_quarantines_the_unsent_writes_and_no_other_keys() {
     let (old, new) = (ReplicaSet::formed(SUITE, "unsent-old", &SMALL[..2]), cluster("unsent-new", 1, 0));
     let (to, new) = (new.addresses().remove(0), &new.nodes[0]);
     let (from, mut client) = (old.addresses().join(","), old.client(0));

@@ -57,7 +57,7 @@ fn the_region_is_lost_the_application_runs_in_the_other_and_goes_back() {
     let said = succeeded(&operator.run("holdfast standby promote --to", &both[1..]));
     assert_has(
         &said,
-        &["has every write before", "only you can keep clients away", "promoted:", "Nothing fences"],
+        &["has every write before", "only you can keep clients away", "promoted:", "Nothing blocks writes"],
     );
     let prefixes = lists(&west.ports());
     assert_has_all(&prefixes, &acknowledged, reported_ms);
@@ -84,7 +84,7 @@ fn the_region_is_lost_the_application_runs_in_the_other_and_goes_back() {
         (east.client(0).info::<u64>("blocked_clients") == 0).then(String::new)
     });
     let services = follow();
-    services[0].wait_for("is fenced. To make it the standby");
+    services[0].wait_for("is superseded. To make it the standby");
     wait_for("the alarm to end", TIMEOUT, || Some(west_status()).filter(|it| it.contains("TWO CLUSTERS")));
     assert!(waiting.read().is_err(), "a blocked client is sent away");
     wait_for("the unsent writes", TIMEOUT, || {
@@ -128,7 +128,7 @@ fn the_region_is_lost_the_application_runs_in_the_other_and_goes_back() {
 }
 
 #[test]
-fn an_incomplete_copy_is_opened_only_when_that_is_asked_for_and_a_living_source_is_fenced() {
+fn an_incomplete_copy_is_opened_only_when_that_is_asked_for_and_a_living_source_is_superseded() {
     let ((source, from), (standby, to)) =
         (lone_node("partial-source", &[]), lone_node("partial-standby", &[]));
     source.client().run_all(&["SET k v", "ACL SETUSER blind on nopass ~* +@all -hf.standby|copy"]);
@@ -141,7 +141,7 @@ fn an_incomplete_copy_is_opened_only_when_that_is_asked_for_and_a_living_source_
     assert_has(&tool(&format!("standby promote --yes --to {to}")).unwrap_err(), &["--partial"]);
     tool(&format!("standby promote --yes --partial --to {to}")).unwrap();
     assert_eq!(standby.say("SET k w"), "OK");
-    service.wait_for("is fenced");
+    service.wait_for("is superseded");
     assert_has(&source.say("SET k v"), &["READONLY"]);
     // The standby's position is past this write, but it never got the slot.
     assert_has(&unsent_writes(&service), &["\"k\""]);
@@ -178,11 +178,11 @@ fn a_standby_that_is_copied_again_in_part_says_so_and_the_source_keeps_what_it_l
     wait_for("the user to go", TIMEOUT, || Some(source.say("ACL USERS")).filter(|it| it != "default"));
     service.wait_until_caught_up(&from);
 
-    // A service that has been running all along only fences.
+    // A service that has been running all along only blocks the old source's writes.
     tool(&format!("standby switch --max-pause 20s --to {from}")).unwrap();
     service.wait_until_caught_up(&to);
     tool(&format!("standby promote --yes --to {to}")).unwrap();
-    service.wait_for(&format!("{from} is fenced. To make it the standby"));
+    service.wait_for(&format!("{from} is superseded. To make it the standby"));
 }
 
 #[test]
@@ -205,7 +205,7 @@ fn shards_that_come_and_go_after_a_promotion_hide_neither_the_winner_nor_unsent_
         tool(&format!("cluster {line} --port {}", cluster.nodes[0].port)).unwrap();
     }
     let remove = format!("cluster remove {to} --port {}", new.nodes[1].port);
-    assert_has(&tool(&remove).unwrap_err(), &["must be fenced"]);
+    assert_has(&tool(&remove).unwrap_err(), &["must be blocked"]);
     assert_has(&tool(&format!("standby status --to {to}")).unwrap_err(), &["BOTH MAY TAKE WRITES"]);
     let service = Service::follow(&from, &to, &[]);
     service.wait_for(&format!("{drained} has writes"));

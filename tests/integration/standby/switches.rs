@@ -172,7 +172,7 @@ fn a_switch_without_a_service_is_withdrawn_and_a_frozen_source_can_be_opened_by_
     tool(&format!("standby copy-again --from {from} --to {to}")).unwrap();
     service.wait_until_caught_up(&to);
     assert_eq!([standby.say("GET k"), standby.say("EXISTS only")], ["3", "0"]);
-    assert_has(&service.screen(), &["fenced", "holdfast wal diff"]);
+    assert_has(&service.screen(), &["superseded", "holdfast wal diff"]);
 }
 
 #[test]

@@ -58,7 +58,7 @@ enum ClusterVerb {
     /// Make a new cluster from the surviving nodes when a majority of voters is permanently lost. Without
     /// --keep or --lost, only show the cluster state that is stored in a stopped node's directory
     Recover(recover::RecoverArguments),
-    /// Let a cluster accept writes again after a recovery on other nodes has fenced it
+    /// Let a cluster accept writes again after a recovery on other nodes has superseded it
     Unfence(recover::UnfenceArguments),
 }
 

@@ -65,15 +65,22 @@ pub(super) fn unfence(
 ) -> Result<()> {
     let at =
         arguments.node.connect()?.fields(&["INFO", "safety"])?.remove("recovered_at").unwrap_or_default();
-    ensure!(!at.is_empty(), "{} is not fenced by a recovery: holdfast status", arguments.node.address());
+    ensure!(
+        !at.is_empty(),
+        "{} is not superseded by a recovered cluster: holdfast status",
+        arguments.node.address()
+    );
     writeln!(
         out,
         "This cluster was recovered at {at}, and this cluster lacks all data written there since the recovery.\n\
-         The recovered cluster is NOT FENCED: stop its nodes first, or both clusters will accept writes."
+         The recovered cluster is NOT BLOCKED: stop its nodes first, or both clusters will accept writes."
     )?;
     confirm(arguments.yes, input, out)?;
     arguments.node.connect()?.call::<()>(&["HF.UNFENCE"])?;
-    Ok(writeln!(out, "The fence is lifted. Replace the members that were recovered by empty nodes.")?)
+    Ok(writeln!(
+        out,
+        "The cluster accepts writes again. Replace the members that were recovered by empty nodes."
+    )?)
 }
 
 pub(super) fn recover(

@@ -54,14 +54,14 @@ pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
             "{node} is the last replica in sync, so it holds the only copy besides the master's. Wait until another replica is in sync, or first remove the replicas that are out of sync"
         );
     }
-    let unfenced_source = |line: &NodeLine| {
+    let writable_source = |line: &NodeLine| {
         let mut node = NodeClient::connect(&line.host, line.port, &cluster.login).ok()?;
         node.fields(&["INFO", "replication"]).ok()?.remove("standby_unfenced_source")
     };
-    if let Some(source) = Some(leaving).filter(|line| !line.has("fail")).and_then(unfenced_source) {
+    if let Some(source) = Some(leaving).filter(|line| !line.has("fail")).and_then(writable_source) {
         ensure!(
-            lines.iter().any(|line| line.id != leaving.id && unfenced_source(line).is_some()),
-            "only {node} knows that this cluster was promoted, and that {source} must be fenced. First start holdfast standby follow. If \
+            lines.iter().any(|line| line.id != leaving.id && writable_source(line).is_some()),
+            "only {node} knows that this cluster was promoted, and that writes at {source} must be blocked. First start holdfast standby follow. If \
              {source} is gone for good: holdfast standby end"
         );
     }

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_server::platform::time::utc;
 
 use super::batches::Position;
-use super::fence;
+use super::write_block;
 use super::live::shards_in;
 use super::switch::FINISHED;
 use super::target::{Master, State, Target};
@@ -128,7 +128,7 @@ pub(crate) fn open_without_source(servers: Servers, ask: impl FnOnce(bool) -> Re
     let last = applied_ms
         .map_or("Nothing has arrived".to_owned(), |ms| format!("The last change arrived at {}", utc(ms)));
     print_line(format!(
-        "{last}. Later writes are lost. Nothing fences {source}: if it comes back, keep clients away from it."
+        "{last}. Later writes are lost. Nothing blocks writes at {source}: if it comes back, keep clients away from it."
     ));
     ask(is_complete)?;
     let summary = format!("it was opened without its source. {last}");
@@ -139,17 +139,17 @@ pub(crate) fn open_without_source(servers: Servers, ask: impl FnOnce(bool) -> Re
     Ok(true)
 }
 
-/// Empties and opens the target, and lifts a fence left by an interrupted switch. `source` maps the source's
-/// name, as stored at the target, to its servers and their login.
+/// Empties and opens the target, and lifts a write block left by an interrupted switch. `source` maps the
+/// source's name, as stored at the target, to its servers and their login.
 pub(super) fn cancel(target: &Arc<Target>, source: impl FnOnce(&str) -> Result<Servers>) -> Result<()> {
     let state = target.masters()[0].change(&["CANCEL"])?;
     if state.get("phase") != "cancelled" {
         bail!("{}. Nothing was changed", no_import(target, &state));
     }
     target.change_all(&["CANCEL"])?;
-    if !state.at(fence::STREAM).is_empty() {
-        fence::lift(&source(state.get("source"))?, state.at(fence::STREAM)).context(
-"the target is empty and open, but the source is still fenced. Run --cancel again, with the --from options of the import")?;
+    if !state.at(write_block::STREAM).is_empty() {
+        write_block::lift(&source(state.get("source"))?, state.at(write_block::STREAM)).context(
+"the target is empty and open, but the source is still write-blocked. Run --cancel again, with the --from options of the import")?;
     }
     print_line(format!(
         "cancelled: {} takes writes, and has no keys or functions of {} any more",

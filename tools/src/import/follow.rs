@@ -11,13 +11,13 @@ use anyhow::{Context as _, Result, ensure};
 
 use super::compare::Comparison;
 use super::control::{self, ASKED, REFUSED, TAKEN};
-use super::fence::{self, Fence};
 use super::live::{Live, moves_slots};
 use super::replay::Tally;
 use super::sentinels::Sentinels;
 use super::switch::{FINISHED, Outcome, Switch, Terms, leave_source, run_hook};
 use super::target::{StartOver, State, Target};
 use super::users::copy_users;
+use super::write_block::{self, WriteBlock};
 use crate::client::libraries::libraries;
 use crate::client::servers::{Layout, Servers, keyspace};
 use crate::print::{counted, grouped, human_bytes, print_line};
@@ -98,10 +98,10 @@ impl Follow {
                 "at the switch the Sentinels forget {name}: to be able to roll back, keep a copy of their configuration files"
             ));
         }
-        // Report problems with the fence now, rather than at the switch.
-        match Fence::plan(&self.source, &layout) {
-            Ok(fence) => fence.warnings.iter().for_each(|warning| print_line(format!("warning: {warning}"))),
-            Err(_) if !states[0].at(fence::STREAM).is_empty() => {}
+        // Report problems with the write block now, rather than at the switch.
+        match WriteBlock::plan(&self.source, &layout) {
+            Ok(block) => block.warnings.iter().for_each(|warning| print_line(format!("warning: {warning}"))),
+            Err(_) if !states[0].at(write_block::STREAM).is_empty() => {}
             Err(error) => print_line(format!("warning: the switch would be refused: {error:#}")),
         }
         let mut screen =
@@ -276,12 +276,12 @@ impl Follow {
                 "running --on-switch and the steps at the source now, because the run that switched has not finished them",
             );
             run_hook(&self.terms, &self.source, target)?;
-            let note = state.at(fence::STREAM);
+            let note = state.at(write_block::STREAM);
             let masters = if self.terms.keeps_source {
                 vec![self.source.first()?]
             } else if self.source.has_sentinels() {
-                // Take the master from the fence's note: the Sentinels may have forgotten it already.
-                fence::servers_in(note).take(1).map(|(address, _)| address.to_owned()).collect()
+                // Take the master from the write block's note: the Sentinels may have forgotten it already.
+                write_block::servers_in(note).take(1).map(|(address, _)| address.to_owned()).collect()
             } else {
                 self.source.layout()?.masters
             };
@@ -297,8 +297,8 @@ impl Follow {
     /// Undoes an earlier run's preparations for a switch that was never decided.
     fn undo_leftovers(&self, state: &State) -> Result<()> {
         let mut first = self.target.masters().remove(0);
-        if !state.at(fence::STREAM).is_empty() {
-            match fence::lift(&self.source, state.at(fence::STREAM)) {
+        if !state.at(write_block::STREAM).is_empty() {
+            match write_block::lift(&self.source, state.at(write_block::STREAM)) {
                 Ok(()) => print_line(
                     "the last run was interrupted during the switch: the source takes writes again",
                 ),
@@ -308,7 +308,7 @@ impl Follow {
             }
         }
         for stream in
-            [fence::STREAM, control::STREAM].into_iter().filter(|stream| !state.at(stream).is_empty())
+            [write_block::STREAM, control::STREAM].into_iter().filter(|stream| !state.at(stream).is_empty())
         {
             first.note(&self.target.run, stream, state.at(stream), "")?;
         }

@@ -40,7 +40,7 @@ mod compare;
 /// The Sentinels of a source, at the switch.
 mod sentinels;
 /// FORMAT: keeps clients from writing to the source.
-mod fence;
+mod write_block;
 /// The switch of writes from source to target.
 mod switch;
 /// `--switch` and `--cancel`, and opening the target when the source is lost.

@@ -1,11 +1,11 @@
-//! The switch: the source stops accepting writes, and the target starts accepting them. The *fence* in this
-//! table is the setting that blocks writes at the source.
+//! The switch: the source stops accepting writes, and the target starts accepting them. The *write block* is
+//! the setting that makes the source reject writes.
 //!
 //! | step | if the process ends here |
 //! |---|---|
-//! | 1. the fence is noted at the target, and raised at the source's replicas | the next run, or `--cancel`, lifts it |
+//! | 1. the write block is noted at the target, and raised at the source's replicas | the next run, or `--cancel`, lifts it |
 //! | 2. the source's writers are paused; the target catches up; both are compared | the pause ends automatically |
-//! | 3. the fence is raised at the masters; the target catches up with what may have slipped through | as 1; until then no client can write |
+//! | 3. the write block is raised at the masters; the target catches up with what may have slipped through | as 1; until then no client can write |
 //! | 4. the target's first master is opened: this is the commit point | the next run opens the others |
 //! | 5. the others are opened, the hook runs, Sentinels forget the source, its clients are disconnected | the next run does all of this |
 
@@ -16,15 +16,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 
 use super::compare::Comparison;
-use super::fence::{self, Fence};
 use super::live::{Live, moves_slots};
 use super::sentinels::Sentinels;
 use super::target::{State, Target};
+use super::write_block::{self, WriteBlock};
 use crate::client::nodes::{NodeClient, parse_address};
 use crate::client::servers::Servers;
 use crate::wait::wait_until;
 
-/// The requested pause is this much longer than its limit, to cover the fence and the hook.
+/// The requested pause is this much longer than its limit, to cover the write block and the hook.
 const PAUSE_MARGIN: Duration = Duration::from_secs(4);
 
 /// The stream that records that step 5 is done. Its position holds the text that was printed then.
@@ -65,8 +65,8 @@ impl Switch<'_> {
         let layout = &self.live.layout;
         let run = &self.target.run;
         let planned =
-            Fence::plan(self.source, layout).and_then(|fence| Ok((fence, comparison.sample(layout)?)));
-        let (mut fence, sample) = match planned {
+            WriteBlock::plan(self.source, layout).and_then(|block| Ok((block, comparison.sample(layout)?)));
+        let (mut block, sample) = match planned {
             Ok(planned) => planned,
             Err(error) => return Ok(Outcome::Undone(format!("{error:#}"))),
         };
@@ -74,24 +74,24 @@ impl Switch<'_> {
         // Open the connections now, so that the pause is short.
         masters.iter_mut().try_for_each(|master| master.change(&["STATE"]).map(drop))?;
         ensure!(
-            masters[0].note(run, fence::STREAM, "", &fence.note)?,
-            "the target records that another switch has fenced the source"
+            masters[0].note(run, write_block::STREAM, "", &block.note)?,
+            "the target records that another switch has blocked writes at the source"
         );
         let mut paused = Instant::now();
         let prepared = (|| {
-            fence.raise(false)?;
+            block.raise(false)?;
             paused = Instant::now();
             let deadline = paused + self.terms.max_pause;
             let pause_ms = (self.terms.max_pause + PAUSE_MARGIN).as_millis().to_string();
-            fence
+            block
                 .masters
                 .iter_mut()
                 .try_for_each(|master| master.call(&["CLIENT", "PAUSE", &pause_ms, "WRITE"]))?;
-            self.catch_up(&mut fence.masters, deadline)?;
+            self.catch_up(&mut block.masters, deadline)?;
             let found = comparison.at_rest(layout, &sample, self.terms.counts_keys, deadline)?;
-            fence.raise(true)?;
-            self.check_masters(&mut fence)?;
-            self.catch_up(&mut fence.masters, deadline)?;
+            block.raise(true)?;
+            self.check_masters(&mut block)?;
+            self.catch_up(&mut block.masters, deadline)?;
             ensure!(Instant::now() < deadline, "the switch takes longer than --max-pause");
             Ok(found)
         })();
@@ -100,11 +100,11 @@ impl Switch<'_> {
             Err(error) => {
                 // End the pause first, because the next request may take seconds. Errors are ignored here:
                 // `lift` reports them.
-                fence.masters.iter_mut().for_each(|master| drop(master.call::<()>(&["CLIENT", "UNPAUSE"])));
-                ensure!(!self.is_fence_of_another(), "another holdfast import has taken over");
-                fence::lift(self.source, &fence.note)
+                block.masters.iter_mut().for_each(|master| drop(master.call::<()>(&["CLIENT", "UNPAUSE"])));
+                ensure!(!self.is_block_of_another(), "another holdfast import has taken over");
+                write_block::lift(self.source, &block.note)
                     .with_context(|| format!("the switch has failed ({error:#})"))?;
-                masters[0].note(run, fence::STREAM, &fence.note, "")?;
+                masters[0].note(run, write_block::STREAM, &block.note, "")?;
                 return Ok(Outcome::Undone(format!("{error:#}")));
             }
         };
@@ -113,8 +113,8 @@ impl Switch<'_> {
             let Err(error) = master.change(&["END", run, &summary]) else { continue };
             let is_given_up = |state: State| state.get("phase") == "cancelled" || state.get("run") != run;
             if index == 0 && master.change(&["STATE"]).is_ok_and(is_given_up) {
-                ensure!(!self.is_fence_of_another(), error);
-                fence::lift(self.source, &fence.note)?;
+                ensure!(!self.is_block_of_another(), error);
+                write_block::lift(self.source, &block.note)?;
                 return Err(error);
             }
             bail!(
@@ -128,13 +128,13 @@ impl Switch<'_> {
             self.terms,
             self.source,
             self.target,
-            &mut fence.masters,
-            fence.sentinels,
-            &fence.note,
+            &mut block.masters,
+            block.sentinels,
+            &block.note,
         );
         lines.extend(left.as_ref().ok().cloned());
         lines.extend(
-            fence
+            block
                 .warnings
                 .into_iter()
                 .filter(|_| !self.terms.keeps_source)
@@ -144,13 +144,13 @@ impl Switch<'_> {
         Ok(Outcome::Switched(lines, finished.map(drop)))
     }
 
-    /// Whether another process has switched, or is switching, while this one was stalled; its fence must then
-    /// stay. `false` if the target does not answer, so that the source does not stay fenced.
-    fn is_fence_of_another(&self) -> bool {
+    /// Whether another process has switched, or is switching, while this one was stalled; its write block
+    /// must then stay. `false` if the target does not answer, so that the source does not stay write-blocked.
+    fn is_block_of_another(&self) -> bool {
         let is_of_another = |state: State| {
             state.get("run") != self.target.run
                 && state.get("phase") != "cancelled"
-                && !state.at(fence::STREAM).is_empty()
+                && !state.at(write_block::STREAM).is_empty()
         };
         self.target.glance().is_ok_and(is_of_another)
     }
@@ -177,19 +177,19 @@ impl Switch<'_> {
         Ok(())
     }
 
-    /// With the fence raised, checks that no server can have accepted writes that the streams miss.
-    fn check_masters(&self, fence: &mut Fence) -> Result<()> {
+    /// With the write block raised, checks that no server can have accepted writes that the streams miss.
+    fn check_masters(&self, block: &mut WriteBlock) -> Result<()> {
         let before = &self.live.layout;
         let now = self.source.layout()?;
         ensure!(
             now.masters == before.masters && now.owners == before.owners,
             "the source has other masters now"
         );
-        for replica in &mut fence.replicas {
+        for replica in &mut block.replicas {
             let is_replica = replica.fields(&["INFO", "replication"])?.contains_key("master_host");
             ensure!(is_replica, "{} has become a master", replica.address);
         }
-        for master in fence.masters.iter_mut().filter(|_| now.is_cluster) {
+        for master in block.masters.iter_mut().filter(|_| now.is_cluster) {
             ensure!(!moves_slots(master)?, "slots are moving at the source");
         }
         Ok(())
@@ -251,7 +251,7 @@ pub(super) fn leave_source(
         ]);
         tls.or_else(|error| if login.uses_tls() { Err(error) } else { Ok(()) })?;
         master.call::<()>(&["REPLICAOF", &host, &port.to_string()])?;
-        fence::lift(source, note)?;
+        write_block::lift(source, note)?;
         Ok(format!(
             "{} is a replica of the target now. To roll back: stop the writers, then run REPLICAOF NO ONE on that replica",
             master.address

@@ -45,16 +45,16 @@ fn check_standby(side: &Side) -> Result<()> {
         return Ok(());
     };
     // The master that was promoted may have given its slots away since.
-    let other = side.all().find(|it| it.state.role.is_peer_unfenced).unwrap_or(other);
+    let other = side.all().find(|it| it.state.role.is_peer_writable).unwrap_or(other);
     let name = &side.name;
     let Role { standing, peer_name: peer, .. } = &other.state.role;
     match standing.phase {
-        Phase::Fenced => bail!(
-            "{name} is fenced, because {peer} was promoted. To make it the standby: {}",
+        Phase::Superseded => bail!(
+            "{name} is superseded, because {peer} was promoted. To make it the standby: {}",
             side.command_from("copy-again", peer, None)
         ),
-        _ if other.state.role.is_peer_unfenced => bail!(
-            "{name} was promoted, and {peer} is not known to be fenced: BOTH MAY TAKE WRITES. Keep clients away from {peer}, and run: {}",
+        _ if other.state.role.is_peer_writable => bail!(
+            "{name} was promoted, and {peer} is not known to reject writes: BOTH MAY TAKE WRITES. Keep clients away from {peer}, and run: {}",
             side.command_from("follow", peer, None)
         ),
         _ if standing.is_switching => bail!("{name} is not a standby. It is switching over to {peer}"),
@@ -99,7 +99,7 @@ pub fn open(side: &mut Side, won: &Role) -> Result<()> {
     loop {
         let is_due = |(_, it): &(usize, &Master)| it.standing().term < won.standing.term;
         let change = |(index, it): (usize, &Master)| {
-            let Role { standing, peer, peer_name, tokens, is_peer_unfenced, .. } = won.clone();
+            let Role { standing, peer, peer_name, tokens, is_peer_writable, .. } = won.clone();
             (
                 index,
                 Role {
@@ -107,7 +107,7 @@ pub fn open(side: &mut Side, won: &Role) -> Result<()> {
                     peer,
                     peer_name,
                     tokens,
-                    is_peer_unfenced,
+                    is_peer_writable,
                     asked: None,
                     ..it.state.role.clone()
                 },

@@ -90,8 +90,8 @@ enum StandbyVerb {
         #[command(flatten)]
         both: Both,
     },
-    /// Quarantine the data that only the standby or a fenced cluster has, and let the service copy all slots
-    /// again
+    /// Quarantine the data that only the standby or a superseded cluster has, and let the service copy all
+    /// slots again
     CopyAgain {
         #[command(flatten)]
         both: Both,
@@ -127,7 +127,8 @@ enum StandbyVerb {
         #[command(flatten)]
         to: To,
     },
-    /// End the pair at the cluster that --to names: it takes writes, and does not fence the other one
+    /// End the pair at the cluster that --to names: it takes writes, and does not block writes at the other
+    /// one
     End {
         /// Do not ask for confirmation
         #[arg(long)]

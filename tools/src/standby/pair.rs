@@ -109,7 +109,7 @@ impl Pair {
         let other = &self.sides[1 - side];
         let winner = self.winner();
         let first = other.first().filter(|it| self.is_paired(1 - side, it)).map(Master::standing);
-        let has_fenced = self.in_phase(side, Phase::Fenced).next().is_some();
+        let has_superseded = self.in_phase(side, Phase::Superseded).next().is_some();
         let change = |(index, master): (usize, &Master)| -> Option<Change> {
             let before = master.standing();
             let role = &master.state.role;
@@ -117,7 +117,7 @@ impl Pair {
             let standing = rules::next((side, before), won, first)
                 .filter(|_| before.takes_writes() || self.is_paired(side, master))?;
             // A master without slots takes no part in a switch. After a promotion it may have unsent writes.
-            if index >= own.masters.len() && standing.phase == Phase::Fenced && !has_fenced {
+            if index >= own.masters.len() && standing.phase == Phase::Superseded && !has_superseded {
                 return None;
             }
             let peer = other.cluster?;
@@ -126,29 +126,29 @@ impl Pair {
             let Some((_, won)) = winner.filter(|_| standing.term > before.term) else {
                 return Some((index, role, Vec::new()));
             };
-            let is_peer_unfenced = won.is_peer_unfenced && standing.phase == Phase::Open;
-            let role = Role { tokens: role.tokens.max(won.tokens), is_peer_unfenced, ..role };
+            let is_peer_writable = won.is_peer_writable && standing.phase == Phase::Open;
+            let role = Role { tokens: role.tokens.max(won.tokens), is_peer_writable, ..role };
             Some(match (before.phase, standing.phase) {
                 (Phase::Open, Phase::Following) => {
                     let role = Role { users: copied_users(other, index), answer: String::new(), ..role };
                     (index, role, self.turned(side, master, standing.term)?)
                 }
-                (Phase::Open, Phase::Fenced) => (index, Role { kept: None, ..role }, Vec::new()),
+                (Phase::Open, Phase::Superseded) => (index, Role { kept: None, ..role }, Vec::new()),
                 _ => (index, role, Vec::new()),
             })
         };
         let changes = Vec::from_iter(own.all().enumerate().filter_map(change));
-        let is_fenced = |it: &Master| it.standing().phase == Phase::Fenced;
-        let unfenced = Vec::from_iter(own.all().map(|it| !is_fenced(it)));
+        let is_superseded = |it: &Master| it.standing().phase == Phase::Superseded;
+        let others = Vec::from_iter(own.all().map(|it| !is_superseded(it)));
         let changed = self.sides[side].change(changes, CHANGE_TIMEOUT);
-        for (master, _) in self.sides[side].all().zip(unfenced).filter(|(it, was)| *was && is_fenced(it)) {
-            print_line(format!("fenced: {} takes no more writes", master.address));
+        for (master, _) in self.sides[side].all().zip(others).filter(|(it, was)| *was && is_superseded(it)) {
+            print_line(format!("superseded: {} takes no more writes", master.address));
         }
         changed
     }
 
-    /// Fences a master of a standby that has got its slots by hand, and so takes writes.
-    pub fn fence_stray(&mut self, side: usize) -> Result<()> {
+    /// Blocks the writes of a master of a standby that has got its slots by hand, and so takes writes.
+    pub fn block_stray(&mut self, side: usize) -> Result<()> {
         // Before the first copy, such a master is one that another service is about to close.
         let Some(model) =
             self.in_phase(side, Phase::Following).find(|it| !it.state.progress.shards.is_empty())
@@ -157,7 +157,7 @@ impl Pair {
         };
         let own = &self.sides[side];
         let Role { standing, peer, peer_name, .. } = &model.state.role;
-        let standing = Standing { phase: Phase::Fenced, term: standing.term, ..Standing::default() };
+        let standing = Standing { phase: Phase::Superseded, term: standing.term, ..Standing::default() };
         let role = Role { standing, peer: *peer, peer_name: peer_name.clone(), ..Role::default() };
         let is_due = |it: &Master| it.standing().takes_writes() && it.state.role.peer == Id::default();
         let due = own.masters.iter().enumerate().filter(|(_, it)| own.stray().is_some() && is_due(it));
@@ -166,17 +166,17 @@ impl Pair {
     }
 
     /// Ends the alarm at a promoted cluster, once all masters of the other one have given way to it.
-    pub fn note_fenced(&mut self, side: usize) -> Result<()> {
+    pub fn note_superseded(&mut self, side: usize) -> Result<()> {
         let other = &self.sides[1 - side];
         let has_given_way = |term| {
             let is_closed = |it: &Master| it.standing().phase != Phase::Open && it.standing().term >= term;
             other.check_whole().is_ok() && other.masters.iter().all(is_closed)
         };
         let is_due = |(_, it): &(usize, &Master)| {
-            it.state.role.is_peer_unfenced && self.is_paired(side, it) && has_given_way(it.standing().term)
+            it.state.role.is_peer_writable && self.is_paired(side, it) && has_given_way(it.standing().term)
         };
         let change = |(index, it): (usize, &Master)| {
-            (index, Role { is_peer_unfenced: false, ..it.state.role.clone() }, Vec::new())
+            (index, Role { is_peer_writable: false, ..it.state.role.clone() }, Vec::new())
         };
         let changes = self.sides[side].all().enumerate().filter(is_due).map(change).collect();
         self.sides[side].change(changes, CHANGE_TIMEOUT)
@@ -216,14 +216,14 @@ impl Pair {
         Some(steps)
     }
 
-    /// Has the fenced masters of `side` quarantine the writes that the other cluster lacks, in the
+    /// Has the superseded masters of `side` quarantine the writes that the other cluster lacks, in the
     /// background.
     pub fn keep_unsent(&mut self, side: usize) {
         self.keeping.retain(|_, thread| !thread.is_finished());
         let other = &self.sides[1 - side];
         let due = self.sides[side]
             .all()
-            .filter(|it| it.standing().phase == Phase::Fenced && self.is_paired(side, it));
+            .filter(|it| it.standing().phase == Phase::Superseded && self.is_paired(side, it));
         let due = due.filter(|it| it.state.role.kept_at(it.state.node).is_none());
         let due = due.filter(|it| other.check_whole().is_ok() && !self.keeping.contains_key(&it.state.shard));
         for Master { address, state, .. } in Vec::from_iter(due.cloned()) {
@@ -260,8 +260,8 @@ impl Pair {
         }
     }
 
-    /// Makes the `--to` cluster a standby of the other: if it is empty, or fenced and has nothing that the
-    /// other lacks; or with `copies_again` if it takes no writes.
+    /// Makes the `--to` cluster a standby of the other: if it is empty, or superseded and has nothing that
+    /// the other lacks; or with `copies_again` if it takes no writes.
     ///
     /// # Errors
     /// [`Refused`] if it is none of these, or does not fit the source.
@@ -274,7 +274,7 @@ impl Pair {
         if let Some(closed) = source.masters.iter().find(|it| !it.standing().takes_writes()) {
             ensure!(!self.is_paired(0, closed), "{from} takes no writes yet");
             return refuse(format!(
-                "{from} is a standby of {} or fenced by it: follow that cluster",
+                "{from} is a standby of {} or superseded by it: follow that cluster",
                 closed.state.role.peer_name
             ));
         }
@@ -294,22 +294,25 @@ impl Pair {
                 ));
             }
         }
-        let is_fenced = |it: &&Master| it.standing().phase == Phase::Fenced && self.is_paired(1, it);
-        let fenced = || standby.all().filter(is_fenced).map(|it| it.state.role.kept_at(it.state.node));
-        ensure!(fenced().all(|kept| kept.is_some()), "{to} is quarantining the writes that only it has");
-        // Otherwise the source may have lost data that it had got from the fenced cluster.
+        let is_superseded = |it: &&Master| it.standing().phase == Phase::Superseded && self.is_paired(1, it);
+        let superseded =
+            || standby.all().filter(is_superseded).map(|it| it.state.role.kept_at(it.state.node));
+        ensure!(superseded().all(|kept| kept.is_some()), "{to} is quarantining the writes that only it has");
+        // Otherwise the source may have lost data that it had got from the superseded cluster.
         let has_all = source.has_opened_whole();
         ensure!(
             copies_again
-                || fenced().flatten().all(|kept| kept.is_empty() && (has_all || standby.stray().is_some())),
-            "{to} is fenced, and may have data that {from} lacks. To quarantine that data, and make {to} the standby: {again}"
+                || superseded()
+                    .flatten()
+                    .all(|kept| kept.is_empty() && (has_all || standby.stray().is_some())),
+            "{to} is superseded, and may have data that {from} lacks. To quarantine that data, and make {to} the standby: {again}"
         );
         let is_open = due().any(|(_, it)| it.standing().takes_writes());
         if is_open && due().count() == standby.masters.len() && standby.survey(CHANGE_TIMEOUT)?.keys > 0 {
             return refuse(format!("{to} is not empty. A new standby must have no keys and no functions"));
         }
         let closed = due().filter(|(_, it)| copies_again && !it.standing().takes_writes());
-        let closed = closed.filter(|(_, it)| !(is_fenced(it) && has_all));
+        let closed = closed.filter(|(_, it)| !(is_superseded(it) && has_all));
         let kept = in_parallel(closed, |(_, it)| keep(&it.address, &standby.login, &[]));
         kept.into_iter().try_for_each(|kept| kept.map(drop))?;
         let term =
@@ -333,7 +336,7 @@ impl Pair {
                     asked: None,
                     kept: None,
                     users,
-                    is_peer_unfenced: false,
+                    is_peer_writable: false,
                     ..role.clone()
                 },
                 steps,

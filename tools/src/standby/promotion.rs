@@ -62,18 +62,18 @@ fn check_complete(is_complete: bool, partial: bool) -> Result<()> {
     Ok(())
 }
 
-/// Makes the cluster independent of the other one: it takes writes, and neither fences the other nor keeps
-/// log for it.
+/// Makes the cluster independent of the other one: it takes writes, and neither supersedes the other nor
+/// keeps log for it.
 pub fn end(mut side: Side, yes: bool, partial: bool) -> Result<()> {
     look_at_all(&mut side)?;
     let name = side.name.clone();
     if side.masters.iter().all(|it| it.standing().takes_writes()) {
         print_line(format!(
-            "{name} continues to take writes. It stops keeping log for standbys, and no longer fences an old source."
+            "{name} continues to take writes. It stops keeping log for standbys, and no longer blocks writes at an old source."
         ));
     } else {
         print_line(format!(
-            "{name} begins to take writes. The other cluster is NOT FENCED, and may take writes, too."
+            "{name} begins to take writes. The other cluster is NOT BLOCKED, and may take writes, too."
         ));
         if let Some(lag) = lag_of(&side) {
             print_line(lag.line(&name));
@@ -158,7 +158,7 @@ pub fn promote(mut side: Side, yes: bool, partial: bool, is_dry: bool) -> Result
         (None, Phase::Following) => {
             print_line(format!("A promotion of {name} was interrupted: not all of its masters take writes."))
         }
-        (None, Phase::Fenced) => print_line(format!(
+        (None, Phase::Superseded) => print_line(format!(
             "WARNING: {source} HAS TAKEN OVER, and the application may be running there. {name} lacks all that was written since.\n\
              To go back to {name} without loss, do not promote it. Run {}, and then {}",
             side.command_from("copy-again", source, None),
@@ -168,9 +168,9 @@ pub fn promote(mut side: Side, yes: bool, partial: bool, is_dry: bool) -> Result
             "{name} takes no writes, because {source} may have taken over. It lacks whatever {source} has acknowledged since."
         )),
     }
-    let is_fenced = "It is fenced as soon as holdfast standby follow reaches it";
+    let until_blocked = "Its writes are blocked as soon as holdfast standby follow reaches it";
     print_line(format!(
-        "{source} may still take writes. {is_fenced}; until then, only you can keep clients away from it."
+        "{source} may still take writes. {until_blocked}; until then, only you can keep clients away from it."
     ));
     check(lag.as_ref().is_none_or(|lag| is_complete(&side, lag)))?;
     if is_dry {
@@ -183,7 +183,7 @@ pub fn promote(mut side: Side, yes: bool, partial: bool, is_dry: bool) -> Result
     }
     // A tired operator who meant `switch` types yes without reading.
     let is_in_use =
-        closed.standing().phase == Phase::Fenced || lag.as_ref().is_some_and(Lag::is_source_alive);
+        closed.standing().phase == Phase::Superseded || lag.as_ref().is_some_and(Lag::is_source_alive);
     ask(&if is_in_use { format!("fence {source}") } else { "yes".to_owned() })?;
     if !yes {
         // The answer may have taken long.
@@ -198,7 +198,7 @@ pub fn promote(mut side: Side, yes: bool, partial: bool, is_dry: bool) -> Result
         peer: *peer,
         peer_name: source.clone(),
         tokens,
-        is_peer_unfenced: true,
+        is_peer_writable: true,
         ..Role::default()
     };
     open(&mut side, &role)?;
@@ -212,7 +212,7 @@ pub fn promote(mut side: Side, yes: bool, partial: bool, is_dry: bool) -> Result
     }
     if lag.is_some_and(|lag| !lag.is_followed) {
         print_line(format!(
-            "Nothing fences {source} yet. Start: {}",
+            "Nothing blocks writes at {source} yet. Start: {}",
             side.command_from("follow", source, None)
         ));
     }

@@ -33,8 +33,8 @@ const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
 struct Service {
     pair: Pair,
     copies_again: bool,
-    /// It has seen the pair work. Only a service that has just been started may replace a fenced cluster's
-    /// data.
+    /// It has seen the pair work. Only a service that has just been started may replace a superseded
+    /// cluster's data.
     has_seen_standby: bool,
     /// The running session, and the index of its standby.
     session: Option<(usize, Session)>,
@@ -204,10 +204,10 @@ impl Service {
         }
         let first = self.pair.winner().map_or(0, |(side, _)| side);
         for side in [first, 1 - first] {
-            done.extend([self.pair.settle(side), self.pair.fence_stray(side)]);
+            done.extend([self.pair.settle(side), self.pair.block_stray(side)]);
             self.pair.keep_unsent(side);
         }
-        done.push(self.pair.note_fenced(first));
+        done.push(self.pair.note_superseded(first));
         done.into_iter().collect()
     }
 
@@ -227,18 +227,18 @@ impl Service {
         if let Err(error) = old.check_whole() {
             ensure!(!is_switched, error);
             bail!(
-                "{to} {how}. Until all of {from} is reached and fenced, keep clients away from it ({error:#})"
+                "{to} {how}. Until all of {from} is reached and rejects writes, keep clients away from it ({error:#})"
             );
         }
         let again = old.command_from("copy-again", to, Some(&self.pair.sides[side].login));
-        if let Some(stray) = old.stray().filter(|it| it.standing().phase == Phase::Fenced) {
+        if let Some(stray) = old.stray().filter(|it| it.standing().phase == Phase::Superseded) {
             bail!(
-                "{} is fenced, and may have data that {to} lacks. To let it follow again: {again}",
+                "{} is superseded, and may have data that {to} lacks. To let it follow again: {again}",
                 stray.address
             );
         }
-        ensure!(self.pair.in_phase(1 - side, Phase::Fenced).count() == old.masters.len(), "{to} {how}");
-        Ok(format!("{to} {how}, and {from} is fenced. To make it the standby: {again}"))
+        ensure!(self.pair.in_phase(1 - side, Phase::Superseded).count() == old.masters.len(), "{to} {how}");
+        Ok(format!("{to} {how}, and {from} is superseded. To make it the standby: {again}"))
     }
 
     fn run_session(&mut self, side: usize, names: &[String; 2]) -> Result<String> {
@@ -274,7 +274,7 @@ impl Service {
         if let Some(master) = other.masters.iter().find(is_foreign) {
             self.session = None;
             bail!(
-                "{} is itself a standby of {}, or fenced by it",
+                "{} is itself a standby of {}, or superseded by it",
                 master.address,
                 master.state.role.peer_name
             );

@@ -50,8 +50,8 @@ impl Master {
         self.state.role.standing
     }
 
-    /// Whether it has its role because of this cluster. A recovered cluster is fenced as its ancestor would
-    /// be. But it cannot be a source yet: a closed master may have writes that the recovery has lost.
+    /// Whether it has its role because of this cluster. A recovered cluster is superseded as its ancestor
+    /// would be. But it cannot be a source yet: a closed master may have writes that the recovery has lost.
     pub fn has_peer(&self, cluster: Id, ancestors: &[Id]) -> bool {
         let peer = self.state.role.peer;
         peer == cluster || self.standing().phase == Phase::Open && ancestors.contains(&peer)

@@ -83,7 +83,7 @@ impl Cluster {
     ) {
         // Nodes that are being formed into a cluster get their slots last. A fenced cluster leaves new nodes
         // to its successor.
-        if self.registry.slots.assigned() == 0 || self.registry.fenced_by().is_some() {
+        if self.registry.slots.assigned() == 0 || self.registry.superseded_by().is_some() {
             return;
         }
         let to = Target { ip: addresses::ip_seen(&address.ip, &from_ip), bus_port: address.bus_port };

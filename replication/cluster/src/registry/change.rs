@@ -354,7 +354,7 @@ pub enum Change {
     },
     /// Takes over the record of passwords of the lone node from which the cluster has grown.
     InheritPasswords(alloc::sync::Arc<super::passwords::Passwords>),
-    /// Fences the cluster because it was recovered elsewhere, or lifts that fence.
+    /// Marks the cluster as superseded because it was recovered elsewhere, or removes that mark.
     SetSuccessor {
         /// Nothing changes unless the registry has this.
         from: Option<super::relatives::Successor>,

@@ -138,7 +138,7 @@ impl Registry {
     }
 
     /// The successor because of which this cluster takes no writes.
-    pub fn fenced_by(&self) -> Option<&Successor> {
+    pub fn superseded_by(&self) -> Option<&Successor> {
         self.successor.as_ref().filter(|successor| !successor.is_overruled)
     }
 

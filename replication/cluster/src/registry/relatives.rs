@@ -37,7 +37,7 @@ pub struct Successor {
 pub struct PairRole {
     /// The term of the newest switch or promotion.
     pub term: u64,
-    /// The cluster is a standby, or fenced.
+    /// The cluster is a standby, or superseded.
     pub is_closed: bool,
     /// The other cluster.
     pub peer: ClusterId,

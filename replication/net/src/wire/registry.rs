@@ -574,5 +574,5 @@ pub struct Introduction {
     /// It is the only member that its registry has.
     pub is_alone: bool,
     /// It takes no writes, because its cluster has a successor.
-    pub is_fenced: bool,
+    pub is_superseded: bool,
 }

@@ -128,7 +128,7 @@ fn an_introduction_has_the_bytes_of_the_sample() {
         lineage: Lineage(vec![(1, 77)]),
         ancestors: vec![Ancestor { cluster: ClusterId([4; 20]), survivors: [id(1)].into(), lost }],
         is_alone: true,
-        is_fenced: false,
+        is_superseded: false,
     };
     samples::check("introduction", &[samples::of_growing("Introduction", &introduction, decode)]);
 }

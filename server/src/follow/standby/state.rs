@@ -54,7 +54,7 @@ fn check_not_replaced(node: &Node) -> CommandResult {
     let refusal = |at| {
         Err(CommandError::text(format!("TRYAGAIN This cluster is fenced, because it was recovered at {at}")))
     };
-    node.relatives.fenced_by().map_or(Ok(()), refusal)
+    node.relatives.superseded_by().map_or(Ok(()), refusal)
 }
 
 /// Whether requests for the slot are routed to this node.

@@ -102,8 +102,8 @@ impl Transition {
             Phase::Open if was.takes_writes() => Self::NextTerm,
             Phase::Open if is.switch == is.term => Self::Switch,
             Phase::Open => Self::Promotion,
-            Phase::Following | Phase::Fenced if was.phase == Phase::Open => Self::Closing,
-            Phase::Following | Phase::Fenced => Self::Other,
+            Phase::Following | Phase::Superseded if was.phase == Phase::Open => Self::Closing,
+            Phase::Following | Phase::Superseded => Self::Other,
         }
     }
 }
@@ -237,7 +237,7 @@ pub fn follow_registry(node: &Arc<Node>) {
         let request = node.store.lock(&[], platform::wall_clock_ms(), &mut scratch);
         let noted = atomically(node, &request, &all, |data, Notes { role, .. }| {
             if is_due(role.standing) && !data.is_import_target() {
-                let standing = Standing { phase: Phase::Fenced, term: registered.term, ..role.standing };
+                let standing = Standing { phase: Phase::Superseded, term: registered.term, ..role.standing };
                 let peer = Id(registered.peer.0);
                 let peer_name = registered.peer_name.clone();
                 steps::set_role(data, &Role { standing, peer, peer_name, kept: None, ..role })?;
@@ -264,7 +264,7 @@ pub fn scripts(node: &Node, context: &mut DataContext<'_, '_>, texts: &[&[u8]]) 
 pub fn check_following(notes: &Notes) -> CommandResult {
     match notes.role.standing.phase {
         Phase::Following => Ok(()),
-        Phase::Open | Phase::Fenced => Err(CommandError::text("STALE This node is not a standby")),
+        Phase::Open | Phase::Superseded => Err(CommandError::text("STALE This node is not a standby")),
     }
 }
 

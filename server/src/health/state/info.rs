@@ -120,7 +120,7 @@ fn state_of_pair_role(role: &str) -> NodeState {
     NodeState::TakesNoWrites(match role {
         "standby" => return NodeState::Standby,
         "switching" => WriteStop::Switching,
-        "fenced" => WriteStop::Fenced,
+        "fenced" => WriteStop::Superseded,
         unknown => WriteStop::UnknownRole(unknown.to_owned()),
     })
 }

@@ -246,7 +246,7 @@ fn relation(log: &Log, objects: &dyn Objects, timeline: &Timeline, is_lone: bool
     let of_index = || timeline.indexes.iter().find(|index| index.end == at).map(|index| index.epoch);
     let is_same_epoch =
         chunk.map(|chunk| chunk.name.epoch).or_else(of_index) == Some(epoch_before(&history, at));
-    // A lone node must not cut off the timeline's end: the node that wrote that end is not fenced, and may
+    // A lone node must not cut off the timeline's end: the node that wrote that end is not blocked, and may
     // still be running.
     let lacks_end = at < timeline.end();
     // After a fork that end may hold acknowledged writes.

@@ -406,7 +406,7 @@ impl LockedSlots<'_> {
     /// Allows changes although the slot is migrating. Only for the migration code.
     pub(super) fn allow_changes_while_moving(&mut self) {
         self.may_change = self.slots.are_open_to_commands();
-        // A migration that began before the node was fenced must be able to end.
+        // A migration that began before the node was write-blocked must be able to end.
         self.scratch.is_of_import = true;
     }
 

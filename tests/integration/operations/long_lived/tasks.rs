@@ -313,8 +313,8 @@ fn lose_majority(pair: &mut Pair) {
     let lost = Vec::from_iter(pair.source.all().filter(|index| *index != survivor));
     // Their units are enabled, and the power returns.
     [survivor].iter().chain(&lost).for_each(|index| pair.source.nodes[*index].start());
-    pair.wait_for_problem(&pair.source.tls(survivor), "are back, with their data, and fenced");
-    pair.wait_for_problem(&pair.source.tls(lost[0]), "FENCED");
+    pair.wait_for_problem(&pair.source.tls(survivor), "are back, with their data, and reject writes");
+    pair.wait_for_problem(&pair.source.tls(lost[0]), "SUPERSEDED");
     lost.iter().for_each(|index| pair.source.nodes[*index].kill());
     lost.iter().for_each(|index| replace_disk(&mut pair.source, *index));
     soon("the new members", || pair.source.ports().iter().try_for_each(|port| ask(*port, "PING").map(drop)));

@@ -12,8 +12,8 @@
 //! | 4. its other masters open, and the source's masters begin to follow: [`next`] | |
 //!
 //! A promotion opens one cluster without asking the other: [`promoted`]. Where both clusters are open, the
-//! one with the higher term wins, and [`next`] fences the other. Terms follow the wall clock, so the winner
-//! is the cluster that an operator opened last.
+//! one with the higher term wins, and [`next`] marks the other as superseded. Terms follow the wall clock, so
+//! the winner is the cluster that an operator opened last.
 
 use holdfast_storage::standby::format::{Phase, Standing};
 
@@ -96,7 +96,7 @@ impl Case {
             (true, _) if has_later_switch => Self::WinnerWithLaterSwitch,
             (true, _) => Self::Winner,
             (false, Phase::Open) if is_frozen && is_by_own_switch => Self::SwitchedOver,
-            (false, Phase::Open | Phase::Fenced) => Self::Superseded,
+            (false, Phase::Open | Phase::Superseded) => Self::Superseded,
             (false, Phase::Following) if has_later_switch => Self::StandbyWithLaterSwitch,
             (false, Phase::Following) => Self::Standby,
         }
@@ -117,7 +117,7 @@ pub fn next(
         Case::WinnerWithLaterSwitch => becomes(Phase::Open, own.switch),
         Case::Winner => becomes(Phase::Open, if won.switch == won.term { won.term } else { 0 }),
         Case::SwitchedOver | Case::Standby => becomes(Phase::Following, own.switch),
-        Case::Superseded => becomes(Phase::Fenced, own.switch),
+        Case::Superseded => becomes(Phase::Superseded, own.switch),
         Case::StandbyWithLaterSwitch => Some(Standing { term: won.term, ..own }),
     }
 }

@@ -98,8 +98,8 @@ impl World {
                 let opened = switched(own[0], term).filter(|_| others.iter().all(was_frozen));
                 all.extend(opened.map(|standing| self.with(first, standing)));
             }
-            // The operator makes a fenced master a standby again.
-            for master in masters_of(side).into_iter().filter(|&it| self.now[it].phase == Phase::Fenced) {
+            // The operator makes a superseded master a standby again.
+            for master in masters_of(side).into_iter().filter(|&it| self.now[it].phase == Phase::Superseded) {
                 all.push(self.with(master, Standing { phase: Phase::Following, ..self.now[master] }));
             }
         }
@@ -134,7 +134,7 @@ impl World {
         let won = self.newest.1;
         if !self.has_promotion && writes(self.now, 0).contains(&true) && writes(self.now, 1).contains(&true) {
             Some("both clusters take writes without a promotion")
-        } else if !self.has_promotion && self.now.iter().any(|one| one.phase == Phase::Fenced) {
+        } else if !self.has_promotion && self.now.iter().any(|one| one.phase == Phase::Superseded) {
             Some("a switch needs a new copy")
         } else if writes(settled, 1 - won).contains(&true) {
             Some("the cluster that has lost still takes writes")
@@ -176,10 +176,10 @@ fn the_model_notices_rules_that_are_too_simple() {
     let trusts_an_old_view: Next = |own, winner, first| {
         next(own, winner, first.map(|first| Standing { switch: first.switch.max(own.1.switch), ..first }))
     };
-    let never_fences: Next =
-        |own, winner, first| next(own, winner, first).filter(|it| it.phase != Phase::Fenced);
+    let never_supersedes: Next =
+        |own, winner, first| next(own, winner, first).filter(|it| it.phase != Phase::Superseded);
     let never_thaws: Next = |own, winner, _| next(own, winner, None);
-    for broken in [thaws_when_cut_off, trusts_an_old_view, never_fences, never_thaws] {
+    for broken in [thaws_when_cut_off, trusts_an_old_view, never_supersedes, never_thaws] {
         assert!(search(2, broken).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! FORMAT: the fence that keeps clients from writing to the source after the switch, so that source and
+//! FORMAT: the write block that keeps clients from writing to the source after the switch, so that source and
 //! target never both accept writes. It is `min-replicas-to-write 100000` at the masters and at their
 //! replicas, which a failover may promote. The import first notes their old settings at the target.
 //!
@@ -20,71 +20,71 @@ pub(super) const STREAM: &str = "fence";
 const SETTINGS: [&str; 2] = ["min-replicas-to-write", "min-replicas-max-lag"];
 const RAISED: [&str; 2] = ["100000", "10"];
 
-/// The servers that are to be fenced.
+/// The servers that are to be write-blocked.
 #[derive(Default)]
-pub(super) struct Fence {
+pub(super) struct WriteBlock {
     pub masters: Vec<NodeClient>,
     pub replicas: Vec<NodeClient>,
     /// The Sentinels that could promote one of these servers.
     pub sentinels: Sentinels,
-    /// The servers' settings before the fence, in the format given in the module docs.
+    /// The servers' settings before the write block, in the format given in the module docs.
     pub note: String,
-    /// Warnings about servers where the fence may not hold.
+    /// Warnings about servers where the write block may not hold.
     pub warnings: Vec<String>,
 }
 
-impl Fence {
+impl WriteBlock {
     /// Finds the servers and reads their settings. Nothing is changed.
     pub fn plan(source: &Servers, layout: &Layout) -> Result<Self> {
-        let mut fence = Self { sentinels: Sentinels::find(source), ..Self::default() };
+        let mut block = Self { sentinels: Sentinels::find(source), ..Self::default() };
         for address in &layout.masters {
-            fence.sentinels.check(address)?;
+            block.sentinels.check(address)?;
             let mut master = source.connect(address)?;
             let info = master.fields(&["INFO", "replication"])?;
             let connected: BTreeSet<String> = info.values().filter_map(|line| replica_in(line)).collect();
-            for replica in connected.union(&fence.sentinels.replicas) {
+            for replica in connected.union(&block.sentinels.replicas) {
                 match source.connect(replica) {
                     Ok(mut client) => {
                         if connected.contains(replica) || is_related(&mut client, address, &info)? {
-                            fence.replicas.push(client)
+                            block.replicas.push(client)
                         } else {
-                            fence.warnings.push(format!(
-                                "{replica} is not fenced: the Sentinels list it as a replica, but it has nothing to do with the master"
+                            block.warnings.push(format!(
+                                "{replica} is not write-blocked: the Sentinels list it as a replica, but it has nothing to do with the master"
                             ))
                         }
                     }
-                    // The replica is running and could be promoted, so it must not stay unfenced.
+                    // The replica is running and could be promoted, so it must not stay writable.
                     Err(error) if !Failure::of(&error).is_unreachable() => {
                         return Err(error.context(
-                            "a replica cannot be fenced; the import's user is needed at each server",
+                            "a replica cannot be write-blocked; the import's user is needed at each server",
                         ));
                     }
-                    Err(error) => fence.warnings.push(format!(
-                        "the replica {replica} is not fenced, so it must not become master: {error:#}"
+                    Err(error) => block.warnings.push(format!(
+                        "the replica {replica} is not write-blocked, so it must not become master: {error:#}"
                     )),
                 }
             }
-            fence.masters.push(master);
+            block.masters.push(master);
         }
-        for node in fence.masters.iter_mut().chain(&mut fence.replicas) {
-            fence.note += &node.address;
+        for node in block.masters.iter_mut().chain(&mut block.replicas) {
+            block.note += &node.address;
             for name in SETTINGS {
                 let (_, value): (String, u64) =
                     node.call(&["CONFIG", "GET", name]).context("the switch needs CONFIG at the source")?;
-                // Refuse a fenced server: its noted "old" settings would be the fence itself.
+                // Refuse a write-blocked server: its noted "old" settings would be the write block itself.
                 ensure!(
                     value.to_string() != RAISED[0],
-                    "{} is fenced by an earlier switch: CONFIG SET {name} 0 there lifts that",
+                    "{} is write-blocked by an earlier switch: CONFIG SET {name} 0 there lifts that",
                     node.address
                 );
-                fence.note += &format!(" {value}");
+                block.note += &format!(" {value}");
             }
-            fence.note.push(';');
+            block.note.push(';');
         }
-        Ok(fence)
+        Ok(block)
     }
 
-    /// Fences the replicas, or the masters.
+    /// Blocks writes at the replicas, or at the masters.
     pub fn raise(&mut self, at_masters: bool) -> Result<()> {
         for node in if at_masters { &mut self.masters } else { &mut self.replicas } {
             if !set(node, RAISED)? {
@@ -126,7 +126,7 @@ fn set(node: &mut NodeClient, values: [&str; 2]) -> Result<bool> {
     Ok(node.call::<()>(&["CONFIG", "REWRITE"]).is_ok())
 }
 
-/// The servers of a note, and their settings before the fence. The masters come first.
+/// The servers of a note, and their settings before the write block. The masters come first.
 pub(super) fn servers_in(note: &str) -> impl Iterator<Item = (&str, [&str; 2])> {
     note.split(';').filter_map(|server| match server.split(' ').collect::<Vec<_>>()[..] {
         [address, replicas, lag] => Some((address, [replicas, lag])),

@@ -1,5 +1,5 @@
-//! What a node knows about related clusters, and whether its own cluster is fenced (rejects writes) because
-//! of them.
+//! What a node knows about related clusters, and whether its own cluster is superseded (rejects writes)
+//! because of them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ impl Relatives {
     /// Closes or opens this node to writes, as the registry says.
     pub fn follow(&self, registry: &Registry) {
         self.change(|state| {
-            state.successors[0] = registry.fenced_by().map(|successor| successor.address.clone());
+            state.successors[0] = registry.superseded_by().map(|successor| successor.address.clone());
             state.source = registry.pair_role.is_closed.then(|| registry.pair_role.peer_name.clone());
         });
     }
@@ -43,7 +43,7 @@ impl Relatives {
     pub(super) fn change(&self, edit: impl FnOnce(&mut State)) {
         let state = &mut *self.state.lock();
         edit(state);
-        self.store.slots().set_fence(match (state.successors.iter().flatten().next(), &state.source) {
+        self.store.slots().set_write_block(match (state.successors.iter().flatten().next(), &state.source) {
             (Some(at), _) => Some(format!("this cluster is fenced, because it was recovered at {at}")),
             (None, Some(at)) => {
                 Some(format!("this node is a standby of {}, or fenced by it", at.escape_debug()))
@@ -53,7 +53,7 @@ impl Relatives {
     }
 
     /// Where the cluster is that has taken the place of this one.
-    pub fn fenced_by(&self) -> Option<String> {
+    pub fn superseded_by(&self) -> Option<String> {
         self.state.lock().successors.iter().flatten().next().cloned()
     }
 
