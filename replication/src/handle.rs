@@ -460,7 +460,8 @@ impl Handle {
         self.ask(AdminRequest::LeaveInSyncSet).await
     }
 
-    /// Sets whether a worker hangs. While one does, this node leads its shard only if no other member can.
+    /// Sets whether a worker hangs. While one does, this node stays master of its shard only if no other
+    /// member can.
     pub fn set_hangs(&self, hangs: bool) {
         self.status.set_hangs(hangs);
     }
@@ -471,13 +472,14 @@ impl Handle {
         self.send_request(Request::PingDriver).await.ok();
     }
 
-    /// CLUSTER FAILOVER. Returns when this node leads its shard, or after [`FAILOVER_TIMEOUT_MS`] with the
-    /// reason why it does not yet. With [`Failover::MasterStops`], and with `only_asks`, it returns at once.
+    /// CLUSTER FAILOVER. Returns when this node is master of its shard, or after [`FAILOVER_TIMEOUT_MS`] with
+    /// the reason why it does not yet. With [`Failover::MasterStops`], and with `only_asks`, it returns at
+    /// once.
     pub async fn failover(&self, mode: Failover) -> Result<(), String> {
         self.ask(AdminRequest::Failover(mode)).await?;
         let asked_ms = platform::now_ms();
         let is_done = matches!(mode, Failover::MasterStops | Failover::AcceptLoss { only_asks: true });
-        while !is_done && !self.leads() {
+        while !is_done && !self.is_master() {
             if platform::now_ms().saturating_sub(asked_ms) >= FAILOVER_TIMEOUT_MS {
                 let why = match self.view().routes.down {
                     Some(down) => down.name(),
@@ -494,7 +496,7 @@ impl Handle {
         Ok(())
     }
 
-    fn leads(&self) -> bool {
+    fn is_master(&self) -> bool {
         let view = self.view();
         let own = view.registry.shard_of(view.routes.me);
         own.is_some_and(|(_, shard_config)| {

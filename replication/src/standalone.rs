@@ -21,13 +21,13 @@ use holdfast_storage::platform::locks::Mutex;
 use holdfast_storage::store::Store;
 
 use crate::stream::member::ShardMember;
-use crate::stream::role::{ROLE_AGAIN_MS, RoleError, begin_to_lead, random_identity};
+use crate::stream::role::{ROLE_AGAIN_MS, RoleError, become_master, random_identity};
 
 /// The role of a lone node.
 pub struct Standalone {
     member: Arc<ShardMember>,
     is_read_only: AtomicBool,
-    /// Held while the node begins to lead, so that two clients do not begin two epochs.
+    /// Held while the node becomes master, so that two clients do not begin two epochs.
     beginning: Mutex<()>,
 }
 
@@ -52,8 +52,8 @@ impl Standalone {
         group.map(|group| group.known().registry.clone()).map_err(|error| error.to_string())
     }
 
-    /// Lets the node lead, unless it has the directory of a member. With a full disk it serves reads, and
-    /// leads as soon as there is room.
+    /// Makes the node master, unless it has the directory of a member. With a full disk it serves reads, and
+    /// accepts writes as soon as there is room.
     ///
     /// # Errors
     /// When the data cannot be loaded, or the log has failed.
@@ -72,11 +72,13 @@ impl Standalone {
             return Ok(this);
         }
         let epoch = this.epoch_at_start()?;
-        match this.lead(epoch) {
+        match this.take_master_role(epoch) {
             Err(RoleError::Append(AppendError::NoSpace)) => {
                 tracing::error!("the disk is full: this node takes no writes until there is room");
                 let node = this.clone();
-                platform::threads::spawn("first-epoch", move || node.lead_when_there_is_room(epoch))?;
+                platform::threads::spawn("first-epoch", move || {
+                    node.become_master_when_there_is_room(epoch)
+                })?;
             }
             result => result?,
         }
@@ -104,7 +106,7 @@ impl Standalone {
     pub fn detach(&self) -> Result<(), RoleError> {
         let _beginning = self.beginning.lock();
         if self.is_read_only() {
-            self.lead(self.member.store.log().epoch().begin(1, random_identity()?).detached())
+            self.take_master_role(self.member.store.log().epoch().begin(1, random_identity()?).detached())
         } else {
             Ok(())
         }
@@ -122,20 +124,20 @@ impl Standalone {
         })
     }
 
-    fn lead(&self, epoch: Epoch) -> Result<(), RoleError> {
+    fn take_master_role(&self, epoch: Epoch) -> Result<(), RoleError> {
         let store = &self.member.store;
         let tokens = TokenBase::of(epoch).at(platform::wall_clock_ms());
-        begin_to_lead(&self.member, store.node_id(), store.shard_id(), |_| epoch, tokens)?;
+        become_master(&self.member, store.node_id(), store.shard_id(), |_| epoch, tokens)?;
         store.log().positions().set_commit_limit(CommitLimit::default());
         store.slots().open_to_commands();
         self.is_read_only.store(false, Ordering::Release);
         Ok(())
     }
 
-    fn lead_when_there_is_room(&self, epoch: Epoch) {
+    fn become_master_when_there_is_room(&self, epoch: Epoch) {
         loop {
             platform::threads::sleep(Duration::from_millis(ROLE_AGAIN_MS));
-            match self.lead(epoch) {
+            match self.take_master_role(epoch) {
                 Err(RoleError::Append(AppendError::NoSpace)) => {}
                 Ok(()) | Err(RoleError::Append(AppendError::Ended)) => return,
                 Err(error) => return tracing::error!(%error, "this node takes no writes: restart it"),

@@ -68,8 +68,8 @@ fn wait(master: &mut NodeClient) -> Result<()> {
         let now = Position::ask(master, "POSITION")?;
         let address = &master.address;
         let is_repairing = now.number("repairing") == 1;
-        let leads = now.number("leads") == 1;
-        if !is_repairing && leads && now.text("state") == "ok" {
+        let is_master = now.number("leads") == 1;
+        if !is_repairing && is_master && now.text("state") == "ok" {
             now.text("repaired").lines().for_each(|line| print_line(format!("{address}: {line}")));
             let since = utc(now.number("restorable_from_ms"));
             print_line(format!(
@@ -77,11 +77,11 @@ fn wait(master: &mut NodeClient) -> Result<()> {
             ));
             return Ok(true);
         }
-        if is_repairing && leads && now.text("error").is_empty() {
+        if is_repairing && is_master && now.text("error").is_empty() {
             was_well = Instant::now();
         }
         if was_well.elapsed() > TIMEOUT {
-            ensure!(leads, "{address} is no longer the master of its shard: run this command again");
+            ensure!(is_master, "{address} is no longer the master of its shard: run this command again");
             anyhow::bail!("{address}: {}: {}", now.text("state"), now.text("trouble"));
         }
         Ok(false)

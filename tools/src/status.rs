@@ -279,7 +279,8 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
     text + &ways_out(cluster)
 }
 
-/// For each shard that waits for a master which may never come back: the command that lets another node lead.
+/// For each shard that waits for a master which may never come back: the command that lets another node
+/// become master.
 fn ways_out(cluster: &ClusterState) -> String {
     let may_succeed = |node: &Node| {
         node.is_well

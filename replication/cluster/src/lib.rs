@@ -104,7 +104,7 @@ pub mod in_sync;
 pub mod registry;
 /// Messages between nodes, failure detection, and the view that clients get.
 pub mod gossip;
-/// Decides which member leads a shard: leases, elections and handovers.
+/// Decides which member is a shard's master: leases, elections and handovers.
 pub mod election;
 /// Nodes that join, restart and leave.
 pub mod membership;

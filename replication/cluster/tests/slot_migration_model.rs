@@ -248,7 +248,7 @@ impl State {
         self.masters[n] = Some(Master { owns, part });
     }
 
-    fn begin_to_lead(&mut self, n: usize) {
+    fn become_master(&mut self, n: usize) {
         self.take_part(n, self.is_owner(n), Part::Nothing);
     }
 
@@ -382,7 +382,7 @@ impl Model {
             }
         };
         need(s.apply(&change))?;
-        s.begin_to_lead(n);
+        s.become_master(n);
         Some(())
     }
 
@@ -485,7 +485,7 @@ impl Model {
             }
             Event::ReadRegistry => {
                 need(part == Part::Nothing && owns != s.is_owner(n))?;
-                s.begin_to_lead(n);
+                s.become_master(n);
             }
             Event::Crash => {
                 need(s.left.crashes > 0)?;

@@ -61,7 +61,7 @@ fn no_longer_master() -> RequestFailure {
 }
 
 impl QueueKeeper {
-    /// The queue is empty until this node leads a shard.
+    /// The queue is empty until this node is master of a shard.
     pub fn new(context: Arc<MigrationContext>, queue: MigrationRunner) -> Self {
         Self { context, queue, read_in: Mutex::new(None) }
     }
@@ -131,7 +131,7 @@ impl QueueKeeper {
     /// begun goes on.
     ///
     /// # Errors
-    /// When this node does not lead its shard.
+    /// When this node is not master of its shard.
     pub async fn withdraw(&self, slots: Vec<SlotId>) -> Result<(), RequestFailure> {
         let locked = self.lock().await?;
         let end = self.delete(&locked, slots).await?;
@@ -145,7 +145,7 @@ impl QueueKeeper {
         Ok(end)
     }
 
-    /// Runs the queued migrations whenever this node leads a shard, until the driver has stopped.
+    /// Runs the queued migrations whenever this node is master of a shard, until the driver has stopped.
     pub async fn run(self: Arc<Self>) {
         let mut mastership = self.context.mastership.clone();
         let mut queue = self.queue().subscribe();
@@ -266,8 +266,8 @@ impl QueueKeeper {
     async fn wait_until_committed(&self, locked: &Locked<'_>, lsn: Lsn) -> Result<(), RequestFailure> {
         let is_committed = self.context.wait_until_committed(lsn, locked.mastership).await;
         // Under another master the log may have other records up to this LSN.
-        let leads = *self.context.mastership.borrow() == Some(locked.mastership);
-        if is_committed && leads { Ok(()) } else { Err(no_longer_master()) }
+        let is_master = *self.context.mastership.borrow() == Some(locked.mastership);
+        if is_committed && is_master { Ok(()) } else { Err(no_longer_master()) }
     }
 
     /// Runs work that locks slots, on a thread that may block.

@@ -42,14 +42,14 @@ pub enum AnswerError {
     SlotSnapshot(#[from] ReplaceSlotSnapshotError),
 }
 
-/// Answers a question from this node's log. `leads` is the epoch at which this node leads the shard, if it
-/// does and has a lease. May wait for the disk.
+/// Answers a question from this node's log. `master_epoch` is the epoch at which this node is master of the
+/// shard, if it does and has a lease. May wait for the disk.
 ///
 /// # Errors
 /// Why this node does not have the bytes.
 pub fn answer(
     store: &Store,
-    leads: Option<Epoch>,
+    master_epoch: Option<Epoch>,
     question: Message<'_>,
 ) -> Result<Vec<Message<'static>>, AnswerError> {
     let (description, wanted) = LogDescription::read(question).ok_or(AnswerError::NotAQuestion)?;
@@ -76,7 +76,9 @@ pub fn answer(
     if from >= same {
         // Only a master of a later epoch can declare the records void, because it has everything that was
         // acknowledged under older epochs. A replica may just be lagging.
-        return match leads.filter(|epoch| common.is_some() && *epoch > description.span.end.epoch.number()) {
+        return match master_epoch
+            .filter(|epoch| common.is_some() && *epoch > description.span.end.epoch.number())
+        {
             Some(epoch) => Ok(vec![Message::OtherHistory { epoch: epoch.0, same: same.0 }]),
             None => Err(AnswerError::Diverged { same, from }),
         };
@@ -84,11 +86,11 @@ pub fn answer(
     let mut bytes = Vec::new();
     if let Err(error) = log.read_records(from, ANSWER_BYTES, &mut bytes) {
         // A master that has deleted these records still has their effect. It also has everything else that
-        // the asking node acknowledged, if it leads in a later epoch or its log goes at least as far. So the
-        // asking node need not wait for the records.
+        // the asking node acknowledged, if it is master in a later epoch or its log goes at least as far. So
+        // the asking node need not wait for the records.
         let has_everything =
             |epoch: &Epoch| *epoch > description.span.end.epoch.number() || same >= description.span.end.lsn;
-        return match leads.filter(has_everything) {
+        return match master_epoch.filter(has_everything) {
             Some(epoch) if matches!(error, ReadError::TooOld { .. }) => {
                 Ok(vec![Message::OtherHistory { epoch: epoch.0, same: from.0 }])
             }

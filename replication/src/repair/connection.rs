@@ -21,13 +21,13 @@ pub enum LogByteError {
     /// The member is unreachable, lacks the bytes, or breaks the protocol.
     #[error(transparent)]
     Peer(PeerError),
-    /// The member leads the shard and has different records there, because this node's were never
+    /// The member is master of the shard and has different records there, because this node's were never
     /// acknowledged; or it has deleted them.
     #[error(
         "the member is the shard's master at epoch {epoch}, and its log does not contain these records from LSN {same} on"
     )]
     OtherHistory {
-        /// The epoch at which it leads.
+        /// The epoch at which it is master.
         epoch: Epoch,
         /// Up to here the two logs are the same.
         same: Lsn,

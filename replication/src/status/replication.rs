@@ -30,8 +30,8 @@ pub struct ReplicaInfo {
 /// What a write has to wait for before it is acknowledged, and the state of each replica.
 #[derive(Clone, Debug, Default)]
 pub struct SyncState {
-    /// What a write waits for at this node. `None` if no write is acknowledged, because this node does not
-    /// lead now.
+    /// What a write waits for at this node. `None` if no write is acknowledged, because this node is not
+    /// master now.
     pub own: Option<OwnPart>,
     /// For how long writes have stood still for this node's own log since its start, ms.
     pub waited_for_disk_ms: u64,

@@ -47,8 +47,8 @@ impl Acknowledged {
         let (me, log) = (view.routes.me, store.log());
         let Some((_, shard)) = view.registry.shard_of(me) else { return };
         let point = LogPoint { epoch: log.epoch(), lsn: log.positions().committed_lsn() };
-        let leads = shard.master == me && shard.pending.is_none() && point.epoch.number() == shard.epoch;
-        if !leads || shard.write_ack != WriteAck::InSync || shard.in_sync.len() < 2 {
+        let is_master = shard.master == me && shard.pending.is_none() && point.epoch.number() == shard.epoch;
+        if !is_master || shard.write_ack != WriteAck::InSync || shard.in_sync.len() < 2 {
             return;
         }
         // After a start the committed position is 0.

@@ -129,8 +129,8 @@ impl ShardMember {
         self.store.directory().is_log_complete()
     }
 
-    /// Notes durably that the log is complete: this node leads, or has caught up with its master. May wait
-    /// for the disk.
+    /// Notes durably that the log is complete: this node is master, or has caught up with its master. May
+    /// wait for the disk.
     pub fn set_trusted(&self) {
         if let Err(error) = self.store.directory().mark_log_complete() {
             tracing::warn!(%error, "the log is complete, but this state could not be saved: after a restart this node will not trust its log");

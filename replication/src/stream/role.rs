@@ -28,7 +28,7 @@ pub enum RoleAction {
         /// The election's epoch.
         epoch: Epoch,
     },
-    /// Neither lead nor follow until the next role: the cluster does not know this start yet.
+    /// Be neither master nor replica until the next role: the cluster does not know this start yet.
     StepDown,
     /// Take this role.
     Role {
@@ -54,7 +54,7 @@ pub enum RoleAction {
         /// Notified when the slots are closed.
         done: oneshot::Sender<()>,
     },
-    /// This node keeps its data after all. If this node leads, its slots open again, but not during a
+    /// This node keeps its data after all. If this node is master, its slots open again, but not during a
     /// handover or an election.
     Reopen,
     /// Start again with no data (CLUSTER RESET).
@@ -195,7 +195,7 @@ impl RoleKeeper {
         match action {
             RoleAction::Fence { shard, epoch } => self.fence(shard, epoch).await,
             RoleAction::Role { shard, epoch, role: Role::Master, tokens } => {
-                let result = self.lead(shard, epoch, tokens).await;
+                let result = self.take_master_role(shard, epoch, tokens).await;
                 // Retry here: the cluster already counts this node as master and does not repeat the action.
                 let is_full = matches!(result, Err(RoleError::Append(AppendError::NoSpace)));
                 self.pending_role = is_full.then_some((shard, epoch, Role::Master, tokens));
@@ -231,10 +231,10 @@ impl RoleKeeper {
             }
             RoleAction::Reopen => {
                 self.is_resetting = false;
-                // During a handover or an election the successor may lead already.
+                // During a handover or an election the successor may be master already.
                 let fence = self.context.member.fence();
-                let leads = self.mastership.borrow().is_some_and(|leads| leads.epoch >= fence);
-                if leads && self.last_handover.is_none() {
+                let is_master = self.mastership.borrow().is_some_and(|own| own.epoch >= fence);
+                if is_master && self.last_handover.is_none() {
                     self.open_slots();
                 }
                 Ok(())
@@ -294,7 +294,7 @@ impl RoleKeeper {
         if shard != self.context.member.store.shard_id() {
             return Ok(());
         }
-        // An election is under way, so this node must not try again to lead.
+        // An election is under way, so this node must not try again to become master.
         self.pending_role = self.pending_role.filter(|(_, _, role, _)| *role != Role::Master);
         let is_ignored = sabotage::is_on(Switch::FenceIgnored);
         if !is_ignored {
@@ -307,7 +307,7 @@ impl RoleKeeper {
             }
             member.raise_fence(shard, epoch);
             // Write the buffered records, because the reported positions do not count them. If that fails,
-            // the election goes on without them: this node has stopped, and another one can lead.
+            // the election goes on without them: this node has stopped, and another one can become master.
             if let Err(error) = member.write_appended() {
                 tracing::warn!(%error, "the log cannot be written: the election considers only the records that were already written");
             }
@@ -336,13 +336,18 @@ impl RoleKeeper {
         });
     }
 
-    async fn lead(&mut self, shard: ShardId, epoch: Epoch, tokens: TokenBase) -> Result<(), RoleError> {
+    async fn take_master_role(
+        &mut self,
+        shard: ShardId,
+        epoch: Epoch,
+        tokens: TokenBase,
+    ) -> Result<(), RoleError> {
         self.leave_role().await;
         let me = self.context.me.identity().node;
         let begun = epoch.begin(0, random_identity()?);
         // The log has this number already if a full disk has interrupted an earlier attempt.
         let in_log = move |last: Epoch| if last.number() < epoch { begun } else { last };
-        self.run_blocking(move |member| begin_to_lead(member, me, shard, in_log, tokens)).await?;
+        self.run_blocking(move |member| become_master(member, me, shard, in_log, tokens)).await?;
         debug_assert!(
             self.context.member.fence().min(self.context.member.store.log().epoch().number()) >= epoch,
             "a master has fenced older epochs, and has begun its own in the log"
@@ -394,8 +399,8 @@ impl RoleKeeper {
                 let log = member.store.log();
                 if log.fsync_policy() == FsyncPolicy::Always || member.store.directory().acks_wait_for_sync()
                 {
-                    // Sync here: these records are acknowledged as soon as the successor leads, and it may
-                    // not have synced them yet.
+                    // Sync here: these records are acknowledged as soon as the successor is master, and it
+                    // may not have synced them yet.
                     log.sync()?;
                 }
                 Ok(end)
@@ -434,9 +439,9 @@ pub(crate) fn random_identity() -> std::io::Result<u32> {
     Ok(u32::from_le_bytes(bytes))
 }
 
-/// Makes data and log ready for this node to lead `shard`. `epoch_after` gets the log's epoch, and returns
-/// the one in which to go on. The slots must be closed. May wait for the disk.
-pub(crate) fn begin_to_lead(
+/// Makes data and log ready for this node to become master of `shard`. `epoch_after` gets the log's epoch,
+/// and returns the one in which to go on. The slots must be closed. May wait for the disk.
+pub(crate) fn become_master(
     member: &ShardMember,
     me: NodeId,
     shard: ShardId,

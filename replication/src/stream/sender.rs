@@ -49,7 +49,7 @@ const WORKER_BYTES_MAX: u64 = 16 << 10;
 type Reader = BusReader<SharedReadHalf>;
 type Writer = BusWriter<SharedWriteHalf>;
 
-/// The shard that this node leads, and at which epoch.
+/// The shard whose master this node is, and at which epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Mastership {
     /// The shard.
@@ -249,12 +249,12 @@ impl Sender {
     ) -> Result<std::convert::Infallible, SendError> {
         loop {
             let store = self.member.store.clone();
-            // Without a lease another node may have led the shard since: perhaps the asking one, whose
-            // metadata can be older than its log.
-            let leads = (*self.mastership.borrow())
-                .filter(|leads| leads.shard == store.shard_id() && self.replicas.has_lease());
-            let leads = leads.map(|leads| leads.epoch);
-            let work = move || Ok::<_, BodyError>(answer(&store, leads, Message::decode(&question)?));
+            // Without a lease another node may have been master of the shard since: perhaps the asking one,
+            // whose metadata can be older than its log.
+            let mastership = (*self.mastership.borrow())
+                .filter(|own| own.shard == store.shard_id() && self.replicas.has_lease());
+            let master_epoch = mastership.map(|own| own.epoch);
+            let work = move || Ok::<_, BodyError>(answer(&store, master_epoch, Message::decode(&question)?));
             let answered = platform::spawn_blocking(work).await;
             match answered.map_err(|error| SendError::SlotSnapshot(error.to_string()))?? {
                 Ok(messages) => {
@@ -343,7 +343,7 @@ impl Stream {
         self.sender.member.store.log()
     }
 
-    /// Checks that this node still leads in the stream's epoch, with the same log. Every message is sent
+    /// Checks that this node is still master in the stream's epoch, with the same log. Every message is sent
     /// under that epoch.
     fn check_still_master(&self) -> Result<(), SendError> {
         if *self.sender.mastership.borrow() != Some(self.mastership) {
@@ -626,7 +626,7 @@ impl Stream {
         });
     }
 
-    /// Returns when this node stops leading, or when the replica was silent for too long.
+    /// Returns when this node stops being master, or when the replica was silent for too long.
     async fn watch_connection(&self, connection: u64) -> Result<std::convert::Infallible, SendError> {
         let mut mastership = self.sender.mastership.clone();
         let timeout_ms = self.sender.node_timeout_ms;

@@ -45,7 +45,7 @@ pub struct ShardStream {
     pub sender: Arc<Sender>,
     /// Asks other members for log bytes that are damaged here.
     pub byte_source: Arc<LogByteSource>,
-    /// The shard that this node leads.
+    /// The shard whose master this node is.
     pub mastership: watch::Receiver<Option<Mastership>>,
     /// Actions for the task that makes this node master or replica.
     pub actions: mpsc::UnboundedSender<RoleAction>,
@@ -68,7 +68,7 @@ impl ShardStream {
         platform::spawn(async move { watched.watch_pace(&waking.changed).await });
         let sync_mark = SyncMark::new(store.clone(), replicas.clone());
         let byte_source = LogByteSource::new(me.clone(), book.clone(), store);
-        let (leads, mastership) = watch::channel(None);
+        let (mastership_sender, mastership) = watch::channel(None);
         let sender = Sender::new(
             member.clone(),
             replicas.clone(),
@@ -78,7 +78,7 @@ impl ShardStream {
             timeout_ms,
         );
         let context = ReceiverContext::new(me, member.clone(), status, book, timeout_ms, data_port);
-        let (actions, done) = RoleKeeper::start(context, replicas.clone(), leads, hold_writes);
+        let (actions, done) = RoleKeeper::start(context, replicas.clone(), mastership_sender, hold_writes);
         (Self { member, replicas, sync_mark, sender, byte_source, mastership, actions }, done)
     }
 }

@@ -57,7 +57,7 @@ fn position(context: &mut NodeContext<'_, '_, '_>) {
         ("ancestors", Vec::from_iter(node.ancestors().iter().map(ToString::to_string)).join(" ")),
         ("shard", node.store.shard_id().to_string()),
         ("shards", role.shards.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")),
-        ("leads", u8::from(role.leads).to_string()),
+        ("leads", u8::from(role.is_master).to_string()),
         ("paused", u8::from(node.pause.wait_if_held(true, now_ms).is_some()).to_string()),
         ("now_ms", now_ms.to_string()),
         ("end_lsn", end.0.to_string()),

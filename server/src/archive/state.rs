@@ -82,8 +82,8 @@ impl Health {
 
 impl Report {
     /// Records the node's role before a step.
-    pub fn note_role(&mut self, leads: bool, is_replica: bool) {
-        let is_due = leads || self.progress.timeline.is_some();
+    pub fn note_role(&mut self, is_master: bool, is_replica: bool) {
+        let is_due = is_master || self.progress.timeline.is_some();
         self.due_since_ms = is_due.then(|| self.due_since_ms.unwrap_or_else(platform::wall_clock_ms));
         self.is_replica = is_replica;
     }

@@ -37,11 +37,11 @@ const BACKUP_TIMEOUT_MS: u64 = 120_000;
 pub fn role(node: &dyn Host) -> Role {
     let store = node.store();
     let shard = node.store().shard_id();
-    let leads = !node.is_replica() && store.slots().are_open_to_commands() && store.is_complete();
+    let is_master = !node.is_replica() && store.slots().are_open_to_commands() && store.is_complete();
     let Some(cluster) = node.cluster() else {
         return Role {
             cluster: ClusterId(shard.0),
-            leads,
+            is_master,
             follows: false,
             slots: SlotRange::fold(SlotId::all()),
             shards: [shard].into(),
@@ -61,13 +61,13 @@ pub fn role(node: &dyn Host) -> Role {
         assigned => assigned == usize::from(SLOT_COUNT),
     };
     // A shard without slots has no lease, but must still upload the last records of slots that have left.
-    let leads = leads
+    let is_master = is_master
         && is_in_use
         && view.registry.cluster != ClusterId::default()
         && (slots.is_empty() || cluster.has_lease());
     Role {
         cluster: view.registry.cluster,
-        leads,
+        is_master,
         follows: node.is_replica(),
         slots,
         shards: owners.map(|owner| owner.id).collect(),
@@ -208,7 +208,7 @@ fn upload(node: &dyn Host) {
             rest(RETRY_MS);
             continue;
         }
-        report.note_role(role(node).leads, node.is_replica());
+        report.note_role(role(node).is_master, node.is_replica());
         let asked = node.archive().repairs.load(Relaxed);
         if let Some(archive) = archive.as_mut().filter(|_| asked > repair) {
             archive.uploader.repair();
@@ -281,7 +281,7 @@ pub async fn upload_the_rest(node: &dyn Host) {
         if progress.timeline.is_none()
             || progress.published_ms >= asked_ms
             || !error.is_empty()
-            || !role(node).leads
+            || !role(node).is_master
         {
             return;
         }

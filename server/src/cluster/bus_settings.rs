@@ -85,7 +85,7 @@ pub fn core_settings(config: &Config) -> Settings {
             Switch::BootIdIgnored,
             Switch::IncarnationIgnored,
             Switch::IncompleteCopyTrusted,
-            Switch::OlderLogLeads,
+            Switch::OlderLogBecomesMaster,
         ]
         .into_iter()
         .any(sabotage::is_on),

@@ -268,7 +268,7 @@ pub struct Shard {
     pub copies: usize,
     /// The machines that these nodes are on.
     pub machines: BTreeSet<String>,
-    /// The number of these machines that have a node which may lead.
+    /// The number of these machines that have a node which may become master.
     pub leading_machines: usize,
 }
 
@@ -279,7 +279,7 @@ pub struct ReplicaSet {
     pub name: String,
     /// The members' `service-port`s.
     pub service_addresses: Vec<String>,
-    /// Those of them that lead to the master now.
+    /// Those of them that forward to the master now.
     pub open_addresses: Vec<String>,
     /// The members' addresses that answer as a Sentinel.
     pub sentinel_addresses: Vec<String>,

@@ -20,9 +20,9 @@ pub fn shards(nodes: &[Node]) -> Vec<Shard> {
         .map(|owner| {
             let is_member = |node: &&Node| node.id == owner.id || node.master.as_ref() == Some(&owner.id);
             let copies: Vec<&Node> = nodes.iter().filter(is_member).filter(|node| node.is_copy).collect();
-            let may_lead = copies.iter().filter(|node| !node.is_never_promoted);
+            let may_be_master = copies.iter().filter(|node| !node.is_never_promoted);
             Shard {
-                leading_machines: may_lead.map(|node| &node.machine).collect::<BTreeSet<_>>().len(),
+                leading_machines: may_be_master.map(|node| &node.machine).collect::<BTreeSet<_>>().len(),
                 slots: owner.slots.clone(),
                 copies: copies.len(),
                 machines: copies.iter().map(|node| node.machine.clone()).collect(),
@@ -385,7 +385,7 @@ mod tests {
         assert_eq!(spare(&nodes), 1);
         assert_eq!(shards(&nodes)[0].machines.len(), 2);
         nodes[3].is_never_promoted = true;
-        assert_eq!(spare(&nodes), 0, "the only other copy of a shard may not lead");
+        assert_eq!(spare(&nodes), 0, "the only other copy of a shard may not become master");
         (nodes[3].is_never_promoted, nodes[0].cannot_vote) = (false, true);
         assert_eq!(spare(&nodes), 0, "a voter's Raft has stopped");
         (nodes[0].cannot_vote, nodes[3].is_copy) = (false, false);

@@ -56,10 +56,10 @@ fn serves_slots(cluster: &Handle) -> bool {
 fn successor_is_there(cluster: &Handle) -> Option<bool> {
     let view = cluster.view();
     let me = view.routes.me;
-    let may_lead = |node: &&NodeView| node.replica_of == Some(me) && !node.record.no_failover;
+    let may_be_master = |node: &&NodeView| node.replica_of == Some(me) && !node.record.no_failover;
     let streams = |id| cluster.replicas().iter().any(|replica| replica.node == id && replica.online);
     let is_there = |node: &NodeView| node.liveness.health == Health::Fine || streams(node.record.id);
-    view.nodes.iter().filter(may_lead).map(is_there).max()
+    view.nodes.iter().filter(may_be_master).map(is_there).max()
 }
 
 /// Waits until another node is master. Fails with the reason when that will not happen. A refusal is not

@@ -143,7 +143,7 @@ async fn archive(node: Arc<Node>, objects: Arc<dyn Objects>) {
         if REPAIRS.with_borrow_mut(|asked| asked.remove(&id)) {
             uploader.repair();
         }
-        report.note_role(role().leads, node.is_replica());
+        report.note_role(role().is_master, node.is_replica());
         let stepped = uploader.step_and_check(&node.store, &role, settings);
         report.note_step(Some(&uploader), stepped.as_ref().err());
         let said = (report.health(&node.store, &config).name(), report.verdict.is_repairing);

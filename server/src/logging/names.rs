@@ -80,10 +80,10 @@ mod tests {
         let (node, shard) = ("ab".repeat(20), "0c".repeat(20));
         let names = [(node.clone(), "10.0.0.1:7000".to_owned()), (shard.clone(), "0-5460".to_owned())];
         let names = names.into_iter().collect();
-        let line = format!("Shard {shard} is led by {node}, replica={} face 42\n", "ff".repeat(20));
+        let line = format!("Shard {shard} has the master {node}, replica={} face 42\n", "ff".repeat(20));
         assert_eq!(
             replace_ids(&line, &names),
-            format!("Shard 0-5460 is led by 10.0.0.1:7000, replica={} face 42\n", "ff".repeat(20))
+            format!("Shard 0-5460 has the master 10.0.0.1:7000, replica={} face 42\n", "ff".repeat(20))
         );
     }
 }

@@ -32,7 +32,7 @@ impl Wait {
 
 /// The state of a member's shard.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct Leadership {
+pub struct ShardMastership {
     /// The shard's epoch.
     pub epoch: Epoch,
     /// An election or a handover is under way.
@@ -63,7 +63,7 @@ pub struct FailoverGrace {
 
 impl FailoverGrace {
     /// Notes what the member waits for now. Returns `wait`, unless the member counts as ready in spite of it.
-    pub fn judge(&mut self, now_ms: u64, shard: Leadership, wait: Option<Wait>) -> Option<Wait> {
+    pub fn judge(&mut self, now_ms: u64, shard: ShardMastership, wait: Option<Wait>) -> Option<Wait> {
         let end_ms = now_ms + GRACE_MS.max(shard.node_timeout_ms);
         let has_new_epoch = self.epoch.replace(shard.epoch).is_some_and(|before| before != shard.epoch);
         if shard.is_changing || has_new_epoch {
@@ -95,7 +95,9 @@ mod tests {
     fn readiness<const N: usize>(steps: [(u64, u64, Option<Wait>); N]) -> [bool; N] {
         let mut grace = FailoverGrace::default();
         steps.map(|(now_ms, epoch, wait)| {
-            grace.judge(now_ms, Leadership { epoch: Epoch(epoch), ..Leadership::default() }, wait).is_none()
+            grace
+                .judge(now_ms, ShardMastership { epoch: Epoch(epoch), ..ShardMastership::default() }, wait)
+                .is_none()
         })
     }
 

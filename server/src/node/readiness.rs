@@ -7,7 +7,7 @@ use holdfast_cluster::{Liveness, Obstacle};
 use holdfast_replication::Handle;
 
 use super::Node;
-use super::failover_grace::{Leadership, Wait};
+use super::failover_grace::{ShardMastership, Wait};
 use crate::config::WriteAck;
 use crate::platform;
 
@@ -18,7 +18,7 @@ pub fn why_not_serving(node: &Node) -> Option<&'static str> {
     // Lock first, so that no caller notes an older state after a newer one.
     let mut grace = node.readiness.failover_grace.lock();
     let view = cluster.view();
-    let leadership = view.registry.shard_of(view.routes.me).map(|(_, shard_config)| Leadership {
+    let mastership = view.registry.shard_of(view.routes.me).map(|(_, shard_config)| ShardMastership {
         epoch: shard_config.epoch,
         is_changing: shard_config.pending.is_some(),
         node_timeout_ms: node.config.snapshot().cluster_node_timeout,
@@ -28,7 +28,7 @@ pub fn why_not_serving(node: &Node) -> Option<&'static str> {
         // This reason goes first, because a balancer may accept a replica that only catches up.
         wait => why_not_forwarding(node).map(Wait::Other).or(wait),
     };
-    grace.judge(platform::monotonic_ms(), leadership.unwrap_or_default(), wait).map(Wait::text)
+    grace.judge(platform::monotonic_ms(), mastership.unwrap_or_default(), wait).map(Wait::text)
 }
 
 /// Why the clients of this member's `service-port` do not reach a master that serves others.

@@ -67,7 +67,7 @@ impl TestNode {
             cluster = Some(started.expect("the bus starts"));
         } else {
             store.use_format_level(holdfast_ids::FormatLevel::newest()).expect("the header is written");
-            standalone = Some(Standalone::start(store.clone()).expect("the node leads"));
+            standalone = Some(Standalone::start(store.clone()).expect("the node becomes master"));
         }
         let (checkpoint_wanted, _) = mpsc::unbounded_channel();
         let node = Node::new(store, config, cluster, standalone, parts, 1, checkpoint_wanted);

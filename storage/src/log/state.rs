@@ -151,7 +151,7 @@ impl Log {
         Epoch(self.epoch.load(Ordering::Acquire))
     }
 
-    /// The base of fencing tokens in the log's epoch. Where this node does not lead, its clock is old.
+    /// The base of fencing tokens in the log's epoch. Where this node is not master, its clock is old.
     pub fn token_base(&self) -> TokenBase {
         let ((given_in, base), epoch) = (*self.token_base.lock(), self.epoch());
         let known = if given_in == epoch { base } else { TokenBase::of(epoch) };

@@ -102,8 +102,8 @@ pub enum Switch {
     /// A process started on a copy of a node's directory is accepted as that node at once, although the
     /// original is still running.
     CopyTakesPlace,
-    /// A master that starts again leads without comparing its log with those of the other members.
-    OlderLogLeads,
+    /// A master that starts again serves without comparing its log with those of the other members.
+    OlderLogBecomesMaster,
     /// A node may leave its cluster although no other living member has its data.
     LastCopyLeaves,
     /// Slots can be taken from a shard whose master has failed, although a living replica has their keys.
@@ -157,7 +157,7 @@ pub enum Switch {
     MinimumOnlyAtAdmission,
     /// A master blames its late replicas without evidence, and drops them when their time has run out.
     AloneWithoutEvidence,
-    /// A replica leads before it has applied all records of its log.
+    /// A replica becomes master before it has applied all records of its log.
     PromotedBeforeApply,
     /// A newer program logs its new mutations before the upgrade is finished.
     UpgradeNotAwaited,

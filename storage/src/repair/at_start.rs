@@ -61,8 +61,8 @@ pub fn abandon_tail(root: &Path, from: Lsn, damaged: Lsn) -> Result<Abandoned, R
         directory.reset_identity(of.node, of.shard)?;
         return Ok(Abandoned::Everything);
     }
-    // Records that this node acknowledged as a replica may lie after the damage. So the node must not lead
-    // until it has caught up.
+    // Records that this node acknowledged as a replica may lie after the damage. So the node must not become
+    // master until it has caught up.
     directory.mark_log_incomplete()?;
     let kept = abandon_tail::abandon_tail(&directory.wal(), directory.identity().shard, from, damaged)?;
     Ok(Abandoned::Tail(kept))

@@ -407,7 +407,7 @@ pub struct State {
     /// Changes when the members of its cluster do.
     pub registry_version: u64,
     /// It serves as the master of its shard. The fields below are set only then.
-    pub leads: bool,
+    pub is_master: bool,
     /// The node itself.
     pub node: Id,
     /// Its shard.
@@ -450,7 +450,7 @@ pub struct State {
     pub survey: Option<Survey>,
     /// In the answer to ATTACH.
     pub slot_states: BTreeMap<u16, SlotState>,
-    /// The clusters from which its own was recovered. Set also if it does not lead.
+    /// The clusters from which its own was recovered. Set also if it is not master.
     #[serde(default)]
     pub ancestors: Vec<Id>,
     /// The format level that it uses.

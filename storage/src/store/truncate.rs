@@ -109,7 +109,7 @@ impl Store {
     ///
     /// # Panics
     /// When snapshots or log cannot be read, or contradict each other. Then the slots are of no use, and
-    /// another node has to lead.
+    /// another node has to become master.
     pub fn apply_all(&self) -> Result<(), AppendError> {
         let Err(error) = self.apply_waiting() else { return Ok(()) };
         tracing::warn!(%error, "reloading all slots from the slot snapshots and the log: the data in memory do not match the log");
@@ -128,8 +128,8 @@ impl Store {
     /// exist. Returns `false` and does nothing if the data are not outdated.
     ///
     /// # Errors
-    /// When slot snapshots or log cannot be read, or the header cannot be written. The node must not lead
-    /// then.
+    /// When slot snapshots or log cannot be read, or the header cannot be written. The node must not become
+    /// master then.
     pub fn use_outdated(&self) -> Result<bool, RebuildError> {
         let is_outdated = || self.is_damaged() && self.directory.identity().outdated;
         // Check before locking, too, because a checkpoint may hold the lock for a long time.

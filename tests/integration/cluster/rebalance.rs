@@ -32,7 +32,7 @@ fn timed_a_killed_master_that_returns_leads_again_and_no_acknowledged_write_is_l
     cluster.restart(master);
     set_rebalance(&cluster, "no");
     cluster.wait_until_whole();
-    // During this time the old master must not take the lead back.
+    // During this time the old master must not become master again.
     std::thread::sleep(5 * SHORT_NODE_TIMEOUT);
     assert!(cluster.is_master(replica) && !cluster.is_master(master), "rebalanced early\n{}", cluster.logs());
     set_rebalance(&cluster, "yes");

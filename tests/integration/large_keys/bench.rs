@@ -227,7 +227,7 @@ impl Bench {
 
     /// Four nodes that delete gigabytes can stall their common disk for seconds, and the master then hands
     /// over as it should.
-    pub fn lead_again_after_disk_stall(&mut self) {
+    pub fn become_master_again_after_disk_stall(&mut self) {
         if self.size.is_real
             && self.set.nodes[0].log().contains("cannot write its log")
             && self.set.wait_until_settled() != 0

@@ -26,7 +26,7 @@ pub fn check_restore(bench: &mut Bench) {
         let (node, backup) = (&bench.set.addresses()[0], bench.set.directory().join("backup"));
         run(&format!("backup file://{} --node {node}", backup.display()));
         run(&format!("restore --archive file://{} --replace --into {node}", backup.display()));
-        bench.lead_again_after_disk_stall();
+        bench.become_master_again_after_disk_stall();
     });
 }
 

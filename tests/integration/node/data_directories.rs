@@ -221,7 +221,7 @@ fn voters_remember_through_their_own_restart_how_far_the_log_of_a_master_without
     let addresses = cluster.addresses();
     let create = ["--cluster", "create", &addresses[0], &addresses[1], &addresses[2], "--cluster-yes"];
     assert!(redis_cli(&create).status.success());
-    // A snapshot of the only voter would need no other node to lead.
+    // A snapshot of the only voter would need no other node to become master.
     cluster.wait_for_three_voters();
     let key = cluster.key_served_by(0, "remembered");
     let set = |cluster: &ClusterUnderTest, value: &str| {

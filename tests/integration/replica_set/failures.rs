@@ -82,7 +82,7 @@ fn timed_no_acknowledged_write_is_lost_and_none_runs_twice_when_the_master_dies_
 
 #[test]
 fn timed_forwarded_clients_stay_connected_while_the_master_is_busy_for_longer_than_a_link_may_be_silent() {
-    // A sleeping worker counts as hanging, so the master would hand over if a replica could lead.
+    // A sleeping worker counts as hanging, so the master would hand over if a replica could become master.
     let options = ["--cluster-node-timeout", "4000", "--cluster-replica-no-failover", "yes"];
     let set = ReplicaSet::formed(SUITE, "busy", &options);
     let (mut busy, mut blocked) = (set.service_client(1), set.service_client(2));

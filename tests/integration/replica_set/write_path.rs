@@ -32,7 +32,7 @@ fn a_worker_sends_a_small_write_and_takes_its_acknowledgements_without_another_t
 
 #[test]
 fn writes_go_on_while_the_worker_that_has_sent_the_last_one_is_busy() {
-    // A sleeping worker counts as hanging, so the master would hand over if a replica could lead.
+    // A sleeping worker counts as hanging, so the master would hand over if a replica could become master.
     let set = ReplicaSet::formed(
         SUITE,
         "busy-sender",

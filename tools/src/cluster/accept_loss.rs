@@ -35,7 +35,8 @@ pub struct AcceptLossArguments {
 /// Shows what may be lost, asks for confirmation, and promotes the node.
 ///
 /// # Errors
-/// When a member that may have every write can be reached, the node cannot lead, or the answer is not yes.
+/// When a member that may have every write can be reached, the node cannot become master, or the answer is
+/// not yes.
 pub fn accept_loss(
     arguments: &AcceptLossArguments,
     input: &mut dyn BufRead,

@@ -121,14 +121,16 @@ fn plan(machines: &[&str], copies: usize) -> Vec<Vec<usize>> {
     let mut shards: Vec<Vec<usize>> =
         (0..count).map(|shard| lined_up.iter().copied().skip(shard).step_by(count).collect()).collect();
     // Choose each master from the machine with the fewest masters so far. Ties go to the node named first.
-    let mut led: Vec<&str> = Vec::new();
+    let mut master_machines: Vec<&str> = Vec::new();
     for members in &mut shards {
         members.sort_unstable();
     }
     shards.sort_unstable();
     for members in &mut shards {
-        members.sort_by_key(|&node| led.iter().filter(|machine| **machine == machines[node]).count());
-        led.push(machines[members[0]]);
+        members.sort_by_key(|&node| {
+            master_machines.iter().filter(|machine| **machine == machines[node]).count()
+        });
+        master_machines.push(machines[members[0]]);
     }
     shards.sort_unstable();
     shards

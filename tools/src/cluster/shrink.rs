@@ -38,9 +38,9 @@ pub fn shrink(arguments: &ShrinkArguments, out: &mut dyn Write) -> Result<()> {
     let mut clients = addresses.iter().map(connect).collect::<Result<Vec<_>>>()?;
     let is_master = |node: &&Node| !node.slots.is_empty();
     if !staying.iter().any(is_master) {
-        let may_lead = |node: &&Node| node.is_copy && !node.is_never_promoted;
+        let may_be_master = |node: &&Node| node.is_copy && !node.is_never_promoted;
         let successor =
-            staying.iter().position(may_lead).context("none of these members may be the master")?;
+            staying.iter().position(may_be_master).context("none of these members may be the master")?;
         clients[successor].call::<()>(&["CLUSTER", "FAILOVER"])?;
         writeln!(out, "{} takes over", addresses[successor])?;
     }

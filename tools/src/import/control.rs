@@ -8,10 +8,10 @@ use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_server::platform::time::utc;
 
 use super::batches::Position;
-use super::write_block;
 use super::live::shards_in;
 use super::switch::FINISHED;
 use super::target::{Master, State, Target};
+use super::write_block;
 use crate::client::servers::Servers;
 use crate::print::print_line;
 use crate::wait::wait_until;

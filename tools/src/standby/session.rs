@@ -261,7 +261,7 @@ impl Session {
             let Err(error) = connect(&address, &login, SOURCE_TIMEOUT).and_then(|mut client| {
                 let state: State = ask(&mut client, "STATE", &[])?;
                 ensure!(
-                    state.leads && state.shard == shard,
+                    state.is_master && state.shard == shard,
                     "{address} is no longer the master of shard {shard}"
                 );
                 let (mut start, is_well) = (Some(start), || drop(troubles.lock().remove(&shard)));

@@ -164,12 +164,12 @@ impl Side {
             if answer.as_ref().is_err_and(|error| Failure::of(error).is_unknown_command())
                 && client.port_behind_sentinel()?.is_some()
             {
-                // A sentinel-port only leads to the members, which are asked next.
+                // A sentinel-port only names the members, which are asked next.
                 let mut own = client.connect_again(&self.login)?.at_own_port(&self.login)?;
                 let members = own.cluster_nodes()?.iter().map(|node| node.address()).collect();
                 let state: State = ask(&mut own, "STATE", &[])?;
                 ensure!(state.cluster != Id::default(), "{address} {IN_NO_CLUSTER}");
-                return Ok((State { leads: false, ..state }, members));
+                return Ok((State { is_master: false, ..state }, members));
             }
             let state: State = answer.map_err(|error| match Failure::of(&error) {
                 failure if failure.is_unknown_command() => anyhow!(
@@ -231,10 +231,11 @@ impl Side {
         let is_recovered = |it: &State| self.cluster.is_some_and(|own| it.ancestors.contains(&own));
         strangers.retain(|it| answers.is_empty() || is_recovered(it));
         self.stranger = strangers.into_iter().max_by_key(|it| it.role.peer);
-        let mut leaders = Vec::from_iter(answers.into_iter().map(|(it, _)| it).filter(|it| it.state.leads));
+        let mut masters =
+            Vec::from_iter(answers.into_iter().map(|(it, _)| it).filter(|it| it.state.is_master));
         // Of two addresses of one node, use the one that was named: it may be the only way across.
-        leaders.sort_by_key(|it| (it.state.end.epoch, self.seeds.contains(&it.address)));
-        let by_shard = BTreeMap::from_iter(leaders.into_iter().map(|it| (it.state.shard, it)));
+        masters.sort_by_key(|it| (it.state.end.epoch, self.seeds.contains(&it.address)));
+        let by_shard = BTreeMap::from_iter(masters.into_iter().map(|it| (it.state.shard, it)));
         (self.masters, self.idle) = by_shard.into_values().partition(|it| it.state.slots.count() > 0);
         self.masters.sort_by_key(|it| it.state.slots.first());
         self.error = error;

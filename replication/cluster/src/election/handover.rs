@@ -24,7 +24,7 @@ const REPEAT_READY_MS: u64 = 100;
 /// The replica's side of a handover.
 #[derive(Clone, Debug, Default)]
 pub struct ReplicaSide {
-    /// The shard that this node tries to lead, and since when.
+    /// The shard that this node tries to become master of, and since when.
     asked: Option<(ShardId, u64)>,
     /// When this node last gave up. If its handover is committed after that, it aborts the handover.
     gave_up_ms: Option<u64>,
@@ -81,9 +81,9 @@ pub fn handover_to_best_replica(
             shard_config.in_sync.contains(&node).then(Default::default)
         }
     };
-    let may_lead = |node: &&NodeId| registry.nodes.get(node).is_some_and(|record| !record.no_failover);
+    let may_be_master = |node: &&NodeId| registry.nodes.get(node).is_some_and(|record| !record.no_failover);
     let rank = |&node: &NodeId| Some((shard_config.in_sync.contains(&node), freshness(node)?, node));
-    let best = shard_config.replicas.iter().filter(may_lead).filter_map(rank).max();
+    let best = shard_config.replicas.iter().filter(may_be_master).filter_map(rank).max();
     let (.., to) = best.ok_or(Refusal::NoReplicaTakesOver(shard))?;
     Ok(Change::BeginHandover { shard, expected: shard_config.expected(), to })
 }
@@ -103,13 +103,13 @@ pub fn election_when_log_fails(
     if matches!(shard_config.pending, Some(Pending::Election { .. })) {
         return Err(Refusal::ElectionUnderWay(shard));
     }
-    let can_lead = |at: &LogReport| at.shard == shard && at.whole && at.can_write && at.trusted;
-    let may_lead = |node: &&NodeId| {
+    let can_be_master = |at: &LogReport| at.shard == shard && at.whole && at.can_write && at.trusted;
+    let may_be_master = |node: &&NodeId| {
         shard_config.in_sync.contains(*node)
             && registry.nodes.get(node).is_some_and(|record| !record.no_failover)
     };
-    let rank = |&node: &NodeId| Some((positions(node).filter(can_lead)?.freshness(), node));
-    let best = shard_config.replicas.iter().filter(may_lead).filter_map(rank).max();
+    let rank = |&node: &NodeId| Some((positions(node).filter(can_be_master)?.freshness(), node));
+    let best = shard_config.replicas.iter().filter(may_be_master).filter_map(rank).max();
     let (_, candidate) = best.ok_or(Refusal::NoReplicaTakesOver(shard))?;
     Ok(Change::BeginElection { shard, expected: shard_config.expected(), candidate: Some(candidate) })
 }

@@ -8,7 +8,7 @@ use holdfast_ids::ShardId;
 use crate::gossip::message::LogReport;
 use crate::registry::shard_config::ShardConfig;
 
-/// Why a master does not lead before an election has chosen it.
+/// Why a node does not act as master before an election has chosen it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Doubt {
     /// The master's slot snapshots are damaged, or come from an older copy of its directory.
@@ -23,14 +23,15 @@ pub fn is_elected(shard_config: &ShardConfig, log: &LogReport) -> bool {
     log.fence == shard_config.epoch && log.written.epoch < shard_config.epoch
 }
 
-/// Checks that the master may begin to lead at `shard_config.epoch`. `log` describes the master's own log.
+/// Checks that the node may begin to act as master at `shard_config.epoch`. `log` describes the master's own
+/// log.
 ///
 /// # Errors
 /// When an election has to come first.
 pub fn may_begin_epoch(shard: ShardId, shard_config: &ShardConfig, log: &LogReport) -> Result<(), Doubt> {
     let is_elected = is_elected(shard_config, log);
-    // An elected node may lead with outdated data: it can only have won because an operator accepted the
-    // loss.
+    // An elected node may become master with outdated data: it can only have won because an operator accepted
+    // the loss.
     if log.damaged && log.shard == shard && !(is_elected && log.outdated) {
         return Err(Doubt::Damaged);
     }

@@ -2,7 +2,7 @@
 
 /// Decides whether this node may serve now.
 pub mod lease;
-/// Whether a master may begin to lead, or an election has to come first.
+/// Whether a node may begin to act as master, or an election has to come first.
 pub mod may_begin;
 /// Elections: which members may win, and which one is the freshest.
 pub mod promotion;

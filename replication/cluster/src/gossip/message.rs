@@ -41,8 +41,8 @@ pub struct LogReport {
     /// master. `u64::MAX` until a new replica has caught up for the first time, so that it is too stale for
     /// an election.
     pub stream_down_ms: u64,
-    /// The node could lead: its log accepts records, no thread that serves clients hangs, and most voters
-    /// answer it. Otherwise it wins no election.
+    /// The node could become master: its log accepts records, no thread that serves clients hangs, and most
+    /// voters answer it. Otherwise it wins no election.
     pub can_write: bool,
     /// Every acknowledgement of this node has waited for its disk. So its log has them all, even if a power
     /// cut has ended `trusted`.
@@ -87,7 +87,7 @@ impl LogReport {
     }
 
     /// How fresh this member's data are, for comparisons: where its log ends, and among equals how much of
-    /// the log it has applied. A member that has applied more can lead sooner.
+    /// the log it has applied. A member that has applied more can become master sooner.
     pub fn freshness(&self) -> (LogPoint, Lsn) {
         // Records can be applied before they are written, so cap `applied_lsn` at the written LSN.
         (self.written, self.applied_lsn.min(self.written.lsn))

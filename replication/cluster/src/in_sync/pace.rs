@@ -73,15 +73,15 @@ impl Pace {
         }
     }
 
-    /// Compares the replica with the fastest one, which has reached `lead`. Call it every [`STEP_MS`] while
-    /// [`Self::is_undecided`]. `wait_ms` is `None` if the connection has closed.
-    pub fn step(&mut self, acked: Lsn, lead: Lsn, wait_ms: Option<u64>) {
+    /// Compares the replica with the fastest one, which has reached `fastest_lsn`. Call it every [`STEP_MS`]
+    /// while [`Self::is_undecided`]. `wait_ms` is `None` if the connection has closed.
+    pub fn step(&mut self, acked: Lsn, fastest_lsn: Lsn, wait_ms: Option<u64>) {
         let trip_ms = self.shortest_trip_ms().unwrap_or(UNKNOWN_TRIP_MS);
         self.behind = match (self.behind, wait_ms) {
-            _ if acked >= lead => None,
-            (_, None) => Some((lead, 0)),
+            _ if acked >= fastest_lsn => None,
+            (_, None) => Some((fastest_lsn, 0)),
             (Some((lsn, left_ms)), _) => Some((lsn, left_ms.saturating_sub(STEP_MS))),
-            (None, Some(wait_ms)) => Some((lead, wait_ms.saturating_add(2 * trip_ms))),
+            (None, Some(wait_ms)) => Some((fastest_lsn, wait_ms.saturating_add(2 * trip_ms))),
         };
     }
 

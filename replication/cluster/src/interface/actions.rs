@@ -17,7 +17,7 @@ use crate::registry::slot_table::range_len;
 /// This node's role in its shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// It leads the shard.
+    /// It is the shard's master.
     Master,
     /// It follows the shard's master.
     Replica {
@@ -101,7 +101,7 @@ pub enum Action {
     PlanInSyncSet(LagLimits, Verdicts),
     /// Tell the master that this replica wants to be dropped from the in-sync set.
     AskToLeaveInSyncSet,
-    /// Undo [`Work::CloseSlots`]. The slots of a node that does not lead stay closed.
+    /// Undo [`Work::CloseSlots`]. The slots of a node that is not master stay closed.
     OpenSlots,
     /// Do this work in the background, and pass in [`crate::Input::Done`] with its result.
     Do(Job, Work),

@@ -72,7 +72,7 @@ pub enum Event {
     Removed,
     /// This node has found out that its cluster has forgotten it.
     ForgottenWhileAway,
-    /// This node is master by the shard config, and asks for an election instead of leading.
+    /// This node is master by the shard config, and asks for an election instead of acting as master.
     ElectionFirst {
         /// The shard.
         shard: ShardId,

@@ -53,8 +53,8 @@ pub enum Failover {
     Force,
     /// TAKEOVER: the same as FORCE. It needs a majority of the voters, too.
     Takeover,
-    /// TAKEOVER ACCEPT-LOSS: this node leads although it lacks acknowledged writes, because no member that
-    /// may have them can be reached.
+    /// TAKEOVER ACCEPT-LOSS: this node becomes master although it lacks acknowledged writes, because no
+    /// member that may have them can be reached.
     AcceptLoss {
         /// Dry run: nothing changes, and the answer says whether the failover would begin.
         only_asks: bool,

@@ -136,13 +136,13 @@ impl Cluster {
             return Err(Obstacle::NoMaster);
         }
         match vacancy? {
-            Some(shard) if !self.is_led(now_ms, shard) => Err(Obstacle::NoMaster),
+            Some(shard) if !self.has_master(now_ms, shard) => Err(Obstacle::NoMaster),
             _ => Ok(()),
         }
     }
 
     /// Whether the shard's master answers, and has all data.
-    fn is_led(&self, now_ms: u64, shard: ShardId) -> bool {
+    fn has_master(&self, now_ms: u64, shard: ShardId) -> bool {
         self.registry.shards.get(&shard).is_some_and(|its| self.answers_with_all_data(now_ms, its.master))
     }
 
@@ -198,7 +198,7 @@ impl Cluster {
             self.table.get(goes).is_some_and(|peer| peer.is_lost(now_ms, self.node_timeout_ms()))
                 && self.answers_with_all_data(now_ms, stays)
                 && self.can_vote(now_ms, stays)
-                && (self.registry.is_master(goes) || self.is_led(now_ms, shard))
+                && (self.registry.is_master(goes) || self.has_master(now_ms, shard))
         };
         let due = self.registry.superfluous().find(is_due);
         if let Some((node, _)) = due {

@@ -190,7 +190,7 @@ impl Cluster {
 
     /// On a voter, during an election: relays to the metadata leader the reports of shard members that the
     /// leader suspects, because the link between leader and member may be cut. At least one voter hears both,
-    /// since the leader reaches a majority, and so does any member that can lead.
+    /// since the leader reaches a majority, and so does any member that can become master.
     pub(super) fn pass_on_reports(&mut self, now_ms: u64, out: &mut Outputs) {
         let registry = self.registry.clone();
         let Some(leader) = self.leader.filter(|leader| *leader != self.me && self.table.i_vote()) else {
@@ -214,9 +214,10 @@ impl Cluster {
     /// Whether the master of slots has failed and a living replica can take over, or the master has restarted
     /// with a shorter log.
     fn needs_election(&self, shard: ShardId, shard_config: &ShardConfig) -> bool {
-        // The master's fence reaches the present epoch once it leads, or has won an election.
+        // The master's fence reaches the present epoch once it is master, or has won an election.
         let lacks_writes = self.table.get(shard_config.master).is_some_and(|peer| {
-            // A master that is alone in sync may lead after a power cut, but not with an outdated directory.
+            // A master that is alone in sync may stay master after a power cut, but not with an outdated
+            // directory.
             let lacks = if shard_config.in_sync.len() > 1 {
                 peer.lacks.is_some()
             } else {

@@ -122,7 +122,7 @@ pub struct Cluster {
     remembered: BTreeMap<NodeId, SyncedLog>,
     /// The furthest durable position that voters remember of this node's log.
     had_synced: Option<SyncedLog>,
-    /// The cluster's epoch when this node was about to lead with a salvaged log.
+    /// The cluster's epoch when this node was about to become master with a salvaged log.
     salvaged_at: Option<Epoch>,
     holds_keys: bool,
     /// The registry has had this node in the shard whose data it holds. If the node is missing from the
@@ -537,7 +537,7 @@ impl Cluster {
         }
     }
 
-    /// Whether the registry has this node's current incarnation. Until then the node leads nothing and serves
+    /// Whether the registry has this node's current incarnation. Until then the node is not master and serves
     /// nothing.
     fn start_is_recorded(&self) -> bool {
         let record = self.registry.nodes.get(&self.me);

@@ -76,12 +76,12 @@ impl Cluster {
         };
         let (since_ms, first_fence) = *self.unrecorded.get_or_insert((now_ms, shard_config.fence()));
         let waited_ms = now_ms.saturating_sub(since_ms);
-        let leads = shard_config.master == self.me && registry.serves_slots(self.me);
-        if !(leads && mine.outdated) {
+        let is_master = shard_config.master == self.me && registry.serves_slots(self.me);
+        if !(is_master && mine.outdated) {
             let is_in_doubt = !detector(&registry, self, now_ms).has_majority(&self.table)
                 || self.had_synced.is_some() && !self.lease.is_caught_up();
             // No voter's answer reaches a new address, so a replica that has moved would always wait in vain.
-            return is_in_doubt && waited_ms < COMPARE_LOGS_MS && (leads || !has_moved);
+            return is_in_doubt && waited_ms < COMPARE_LOGS_MS && (is_master || !has_moved);
         }
         if shard_config.is_electing() && shard_config.fence() > first_fence {
             return false;
@@ -103,14 +103,14 @@ impl Cluster {
         let Some(((shard, shard_config), mine)) = self.registry.shard_of(self.me).zip(self.positions) else {
             return true;
         };
-        let begins_to_lead = self.reported_role.is_none()
+        let becomes_master = self.reported_role.is_none()
             && self.registry.serves_slots(self.me)
             && !shard_config.is_electing();
         let above = match mine.written.epoch {
             _ if mine.shard != shard => return true,
             _ if mine.fence > shard_config.fence() => mine.fence,
             epoch if epoch > shard_config.epoch => epoch,
-            epoch if epoch == shard_config.epoch && begins_to_lead && mine.written.lsn.0 > 0 => epoch,
+            epoch if epoch == shard_config.epoch && becomes_master && mine.written.lsn.0 > 0 => epoch,
             _ => return true,
         };
         self.propose(now_ms, Change::SkipEpochs { shard, above }, out);

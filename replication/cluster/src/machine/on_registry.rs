@@ -152,11 +152,11 @@ impl Cluster {
             Role::Replica { master: shard_config.master }
         };
         let now = (shard, shard_config.epoch, role);
-        // A node takes its role only once its present start is recorded. A master then leads at the epoch
+        // A node takes its role only once its present start is recorded. A master then serves at the epoch
         // that this record gave it. A replica waits too: its previous start may have reported positions for
         // an election, and only a registry with the new start is sure to show every such election.
         //
-        // A node does not begin to lead during an election. The election relies on the node's report of where
+        // A node does not become master during an election. The election relies on the node's report of where
         // its log ends, and that it serves nothing. It may also have reported that the end of its log is
         // missing.
         //

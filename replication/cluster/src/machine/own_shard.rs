@@ -107,8 +107,8 @@ impl Cluster {
         }
     }
 
-    /// Lets this node lead although it lacks acknowledged writes, unless another member may have them, or has
-    /// more of them.
+    /// Lets this node become master although it lacks acknowledged writes, unless another member may have
+    /// them, or has more of them.
     fn accept_loss(&mut self, now_ms: u64, only_asks: bool) -> Result<(), Refusal> {
         let registry = self.registry.clone();
         let (shard, shard_config) = registry.shard_of(self.me).ok_or(Refusal::UnknownNode(self.me))?;

@@ -396,11 +396,11 @@ fn a_master_that_starts_again_during_an_election_does_not_lead_before_it_ends() 
     let mut c = Cluster::new(node_id(1), myself, Settings::default(), now, 1);
     let is_fenced = |out: &Outputs| out.actions.iter().any(|action| matches!(action, Action::Fence { .. }));
     let leads = |out: &Outputs| {
-        let epoch_led = |action: &Action| match action {
+        let epoch_as_master = |action: &Action| match action {
             Action::Role { epoch, role: Role::Master, .. } => Some(*epoch),
             _ => None,
         };
-        out.actions.iter().find_map(epoch_led)
+        out.actions.iter().find_map(epoch_as_master)
     };
     let out = c.step(1000, Input::Tick);
     assert!(is_fenced(&out) && leads(&out).is_none());

@@ -18,7 +18,7 @@ pub fn shard_config_of_copy(registry: &Registry, node: NodeId) -> Option<&ShardC
 
 /// Whether a member has reported under the shard's present epoch that it has all data. Older reports are
 /// ignored, because a master's restart begins a new epoch and may have cost it the tail of its log. In that
-/// case it does not lead, and an election finds the member with the longer log.
+/// case it does not act as master, and an election finds the member with the longer log.
 pub fn has_everything(reported: Option<LogReport>, shard_config: &ShardConfig) -> bool {
     reported.is_some_and(|at| at.whole && at.trusted && at.fence >= shard_config.epoch)
 }

@@ -208,7 +208,7 @@ pub enum Change {
         /// The only node that may win (CLUSTER FAILOVER FORCE); `None`: any member.
         candidate: Option<NodeId>,
     },
-    /// Ends an election or a handover: `master` leads the shard at the pending epoch.
+    /// Ends an election or a handover: `master` becomes the shard's master at the pending epoch.
     Promote {
         /// The shard.
         shard: ShardId,
@@ -526,7 +526,7 @@ pub enum Refusal {
         /// The address of the fresher member.
         address: String,
     },
-    /// CLUSTER FAILOVER TAKEOVER ACCEPT-LOSS given to the master that leads.
+    /// CLUSTER FAILOVER TAKEOVER ACCEPT-LOSS given to the present master.
     NothingToAccept,
     /// A master is to hand over its shard and has no healthy replica, or the node is not a master.
     NoReplicaTakesOver(ShardId),

@@ -111,7 +111,7 @@ pub struct Registry {
     pub users: StoredUsers,
     /// The leaders that have made this registry.
     pub lineage: Lineage,
-    /// The base of the fencing tokens of a master that begins to lead now.
+    /// The base of the fencing tokens of a node that becomes master now.
     pub token_base: TokenBase,
     /// Settings that hold on all nodes, by name. Only the server understands them.
     pub settings: Arc<BTreeMap<String, String>>,

@@ -46,7 +46,7 @@ impl Pending {
 pub struct ShardConfig {
     /// Grows with every change of master, and when a master with replicas starts again; never decreases.
     pub epoch: Epoch,
-    /// The node that leads the shard.
+    /// The shard's master.
     pub master: NodeId,
     /// The other members; never contains the master.
     pub replicas: BTreeSet<NodeId>,
@@ -70,7 +70,7 @@ pub struct ShardConfig {
     /// is therefore void even when everything else has returned to the same values.
     pub generation: u64,
     /// The slots that have moved to this shard or away from it, unless an operator has assigned or removed
-    /// them since. A member that leads without the newest writes may not know of these migrations.
+    /// them since. A member that becomes master without the newest writes may not know of these migrations.
     pub moved: Vec<SlotRange>,
 }
 

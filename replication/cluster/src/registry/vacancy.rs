@@ -55,8 +55,8 @@ impl Registry {
             (None, Some(old)) => self.nodes[old].shard,
             (None, None) => return Err(Obstacle::NoNamesake),
         };
-        let is_led = self.shards.get(&shard).is_some_and(|shard_config| shard_config.pending.is_none());
-        if is_led { Ok(Some(shard)) } else { Err(Obstacle::NoMaster) }
+        let has_master = self.shards.get(&shard).is_some_and(|shard_config| shard_config.pending.is_none());
+        if has_master { Ok(Some(shard)) } else { Err(Obstacle::NoMaster) }
     }
 
     /// Whether the cluster loses no acknowledged write with this member's disk.

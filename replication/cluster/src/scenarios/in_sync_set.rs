@@ -145,7 +145,7 @@ fn the_write_ack_of_a_shards_own_master_decides_who_may_lead_it() {
         "the metadata leader's own write-ack is no reason to lose another shard's writes"
     );
     let w = kill_master_with_newest_writes(WriteAck::Local, WriteAck::InSync);
-    assert_ne!(w.master_of(1, 2), 1, "its writes waited for no replica, so any of them may lead");
+    assert_ne!(w.master_of(1, 2), 1, "its writes waited for no replica, so any of them may become master");
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn when_the_only_member_in_sync_is_lost_an_operator_lets_another_one_lead() {
     };
     assert!(
         matches!(accept_loss(&mut w, 2), Err(AdminError::Refused(Refusal::NothingToAccept))),
-        "it leads another shard"
+        "it is master of another shard"
     );
     let replica = node_number(*w.registry(2).shards[&shard_id(1)].replicas.first().unwrap());
     assert_eq!(accept_loss(&mut w, replica), Ok(()));

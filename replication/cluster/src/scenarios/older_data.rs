@@ -47,7 +47,7 @@ fn a_master_that_starts_with_less_than_its_replica_does_not_lead_on() {
         w.truncate_log(2, 300);
         (1..=6).filter(|n| w.is_down(*n)).collect::<Vec<_>>().into_iter().for_each(|n| w.start(n));
         w.run(4 * TIMEOUT_MS);
-        assert_eq!(w.master_of(2, 1), 5, "seed {seed}: the newer replica leads");
+        assert_eq!(w.master_of(2, 1), 5, "seed {seed}: the newer replica is master");
         assert!(w.log_of(5) >= newest);
     }
 }

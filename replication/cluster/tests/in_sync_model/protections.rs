@@ -3,7 +3,7 @@
 /// What keeps acknowledged writes safe. When one protection is switched off, a write must get lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Protection {
-    /// A master whose log may have lost its end leads only after an election.
+    /// A master whose log may have lost its end becomes master only after an election.
     AskedFirst,
     /// A replica that is added to the set has everything that was acknowledged, in earlier epochs, too.
     AddedIsComplete,
@@ -45,7 +45,7 @@ pub enum Protection {
     SyncedBeforeMark,
     /// A member with that mark counts only with what is on its disk, whatever its master's `appendfsync` is.
     MarkedAcksDurable,
-    /// A successor with that mark syncs the held writes before it leads.
+    /// A successor with that mark syncs the held writes before it becomes master.
     MarkedSuccessorDurable,
     /// Nothing is acknowledged while the in-sync set has fewer replicas than `min-replicas-to-write`.
     MinimumAtCommit,

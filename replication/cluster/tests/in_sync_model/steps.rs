@@ -558,7 +558,7 @@ impl Model {
             };
             lead.read_shard_config(&shard_config);
             if lead.held != 0 {
-                // The old master acknowledges its held writes as soon as the successor leads, because the
+                // The old master acknowledges its held writes as soon as the successor is master, because the
                 // successor has them all.
                 lead.acknowledged = node.log.len();
             }

@@ -143,7 +143,7 @@ pub enum Message<'a> {
     /// The answer of the shard's master to AskLog, if the asking node's records at the wanted LSN were never
     /// acknowledged, or if the master has already deleted them from its log. (Older versions answer Refused.)
     OtherHistory {
-        /// The epoch at which the sender leads.
+        /// The epoch at which the sender is master.
         epoch: u64,
         /// Up to here the two logs are the same.
         same: u64,

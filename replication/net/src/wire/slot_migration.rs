@@ -45,7 +45,7 @@ pub enum Message<'a> {
         /// The migration's name, by which nodes show it.
         #[serde(with = "serde_bytes")]
         name: Vec<u8>,
-        /// The shard that the target leads.
+        /// The shard whose master the target is.
         #[serde(with = "super::pack")]
         to: ShardId,
         /// The slots that are to move.

@@ -338,7 +338,7 @@ impl Driver {
         if registry.is_founded() {
             let cluster = registry.cluster;
             self.follow_registry(&registry);
-            // Positions first: whether this node may lead depends on them.
+            // Positions first: whether this node may become master depends on them.
             self.feed_positions().await;
             self.feed(Input::Registry(as_the_core_sees(registry))).await;
             if self.group.cluster() != Some(cluster) {

@@ -66,7 +66,7 @@ impl Driver {
     }
 
     /// Checks whether this node's original still runs at its registry address. A cluster's only voter must do
-    /// this itself: it can lead without any other node, so no node would tell it that it is a copy.
+    /// this itself: it can become master without any other node, so no node would tell it that it is a copy.
     pub(super) async fn look_for_original(&mut self, registry: &Registry) {
         let identity = self.me.identity();
         let recorded = self.book.of(identity.node);

@@ -59,7 +59,7 @@ pub struct MigrationContext {
     pub status: Arc<Status>,
     /// The addresses of the other nodes.
     pub book: AddressBook,
-    /// The shard that this node leads.
+    /// The shard whose master this node is.
     pub mastership: watch::Receiver<Option<Mastership>>,
     /// What the metadata group has decided.
     pub group_state: watch::Receiver<GroupState>,
@@ -101,7 +101,7 @@ impl MigrationContext {
 
     /// This node's shard with its shard config. `None` if `mastership` has ended, or an election or handover
     /// is under way.
-    pub fn led_shard(&self, mastership: Mastership) -> Option<(ShardId, Expected)> {
+    pub fn shard_as_master(&self, mastership: Mastership) -> Option<(ShardId, Expected)> {
         let registry = self.registry();
         let (shard, shard_config) = registry.shard_of(self.me.identity().node)?;
         let is_so = *self.mastership.borrow() == Some(mastership)
@@ -205,7 +205,7 @@ impl MigrationContext {
         platform::wait_until(LOOK_AGAIN_MS, || !is_older()).await;
     }
 
-    /// Waits until the log is committed up to `lsn`. Returns `false` if this node does not lead any more.
+    /// Waits until the log is committed up to `lsn`. Returns `false` if this node is not master any more.
     pub async fn wait_until_committed(&self, lsn: Lsn, mastership: Mastership) -> bool {
         let positions = self.member.store.log().positions();
         while positions.committed_lsn() < lsn {
@@ -218,8 +218,8 @@ impl MigrationContext {
     }
 
     /// Waits until the log is on this node's disk up to its end, whatever `appendfsync` is. The replicas'
-    /// disks are not waited for: after a power cut of all members no replica leads before it has asked this
-    /// node.
+    /// disks are not waited for: after a power cut of all members no replica becomes master before it has
+    /// asked this node.
     ///
     /// # Errors
     /// When the disk cannot be written.
@@ -267,7 +267,7 @@ impl MigrationContext {
         Ok(emptied)
     }
 
-    /// Ends interrupted migrations, whenever this node begins to lead, a slot's owner changes, or a migration
+    /// Ends interrupted migrations, whenever this node becomes master, a slot's owner changes, or a migration
     /// has ended.
     pub async fn end_interrupted_migrations(self: Arc<Self>) {
         let mut mastership = self.mastership.clone();
@@ -275,9 +275,9 @@ impl MigrationContext {
         let mut seen = None;
         let mut is_due = false;
         loop {
-            let leads = *mastership.borrow_and_update();
+            let current = *mastership.borrow_and_update();
             let slots = group_state.borrow_and_update().registry.slots.clone();
-            let now = leads.map(|leads| (leads, slots));
+            let now = current.map(|current| (current, slots));
             is_due |= now != seen;
             if is_due && now.is_some() {
                 let context = self.clone();

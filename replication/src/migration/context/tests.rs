@@ -66,7 +66,7 @@ pub(crate) struct Fixture {
 }
 
 impl Fixture {
-    /// A fixture for node `me`, which knows `registry` and leads nothing yet.
+    /// A fixture for node `me`, which knows `registry` and is not master yet.
     pub(crate) fn of(me: u8, registry: &Arc<Registry>) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let store = Store::open(directory.path(), StoreConfig::default()).unwrap().0;

@@ -111,7 +111,7 @@ pub enum SourceError {
     /// This node's shard does not own this slot.
     #[error("this node is not the master of slot {0}")]
     NotMine(SlotId),
-    /// Another node leads this shard, or an election is under way.
+    /// Another node is master of this shard, or an election is under way.
     #[error("this node is no longer the master of its shard")]
     NotMaster,
     /// The target is not a master.
@@ -476,7 +476,7 @@ impl OutgoingMigration<'_> {
     ) -> Result<(), SourceError> {
         // The shard config as it is now. Since this mastership began, no other node can have changed the
         // slots.
-        let own = self.context.led_shard(self.mastership).ok_or(SourceError::NotMaster)?;
+        let own = self.context.shard_as_master(self.mastership).ok_or(SourceError::NotMaster)?;
         let rest = async {
             if !sabotage::is_on(Switch::SlotsMovedTooEarly) {
                 *at = self.send_records(*at, end).await?;
@@ -574,8 +574,8 @@ impl OutgoingMigration<'_> {
         if cancellations.has_changed().unwrap_or(true) {
             return Err(SourceError::Cancelled);
         }
-        let leads = *self.context.mastership.borrow() == Some(self.mastership);
-        if leads { Ok(()) } else { Err(SourceError::NotMaster) }
+        let is_master = *self.context.mastership.borrow() == Some(self.mastership);
+        if is_master { Ok(()) } else { Err(SourceError::NotMaster) }
     }
 
     async fn send(&mut self, message: &Message<'_>) -> Result<(), SourceError> {

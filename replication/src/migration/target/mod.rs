@@ -237,7 +237,7 @@ async fn wait_for_mastership(context: &MigrationContext, shard: ShardId) -> Opti
     let began_ms = platform::now_ms();
     loop {
         let mastership = (*context.mastership.borrow()).filter(|mastership| mastership.shard == shard);
-        let mastership = mastership.filter(|mastership| context.led_shard(*mastership).is_some());
+        let mastership = mastership.filter(|mastership| context.shard_as_master(*mastership).is_some());
         if mastership.is_some() || platform::now_ms().saturating_sub(began_ms) >= TIMEOUT_MS {
             return mastership;
         }
@@ -334,7 +334,7 @@ impl IncomingMigration<'_> {
                         }
                     }
                     self.hold_clients();
-                    let own = self.context.led_shard(self.mastership).ok_or(TargetError::NotMaster)?;
+                    let own = self.context.shard_as_master(self.mastership).ok_or(TargetError::NotMaster)?;
                     self.agreed = Some(own);
                     writer.send(&Message::Ready { number, target: own.1 }.encode()?).await?;
                 }

@@ -101,7 +101,7 @@ async fn clients_wait_here_only_for_a_moment_while_nothing_is_committed_or_decid
     assert!(matches!(written, Some(Ok(AfterWrite::Complete(1, _)))), "clients wait for the commit");
     assert!(store.slots().is_undecided(ids()[0]));
 
-    incoming.agreed = context.led_shard(incoming.mastership);
+    incoming.agreed = context.shard_as_master(incoming.mastership);
     incoming.hold_clients();
     let ended = platform::within_ms(4 * UNDECIDED_MS_MAX, incoming.end()).await;
     assert!(incoming.agreed.is_some() && ended.is_none(), "the slots may still become this shard's");

@@ -77,12 +77,13 @@ struct State {
     replicas_min: usize,
     /// The value before `replicas_min` was raised, until the in-sync set is large enough for the new one.
     earlier_minimum: Option<usize>,
-    /// See [`CommitTerms::released_lsn`]. `None` until this node leads, and again once it follows another.
+    /// See [`CommitTerms::released_lsn`]. `None` until this node is master, and again once it follows
+    /// another.
     released_lsn: Option<Lsn>,
     /// The position at which the commit waits for `min-replicas-to-write`, and since when it has.
     stuck_at: Option<(Lsn, u64)>,
     /// Writes wait until the in-sync set has a replica, whatever `replicas_min` is: the shard has several,
-    /// and `last-replica-wait` has not run out since one was in sync, or since this node began to lead.
+    /// and `last-replica-wait` has not run out since one was in sync, or since this node became master.
     keeps_two_copies: bool,
     /// For how long writes have waited for each replica, and for this node's own log.
     waited_ms: BTreeMap<NodeId, u64>,
@@ -263,7 +264,7 @@ impl Replicas {
     }
 
     /// Counts everything up to `end` as acknowledged, because clients get their answers as soon as another
-    /// node leads after a handover.
+    /// node is master after a handover.
     pub fn count_as_acknowledged(&self, end: Lsn) {
         self.state.lock().keeper.note_acknowledged(end);
     }
@@ -296,8 +297,8 @@ impl Replicas {
         }
     }
 
-    /// Whether this node's lease lets it serve as master at this moment, so that no other node has led the
-    /// shard since its epoch began.
+    /// Whether this node's lease lets it serve as master at this moment, so that no other node has been
+    /// master of the shard since its epoch began.
     pub fn has_lease(&self) -> bool {
         platform::now_ms() < self.status.lease_until_ms()
     }

@@ -81,21 +81,21 @@ impl Replicas {
         let fastest = streaming
             .map(|(node, replica)| (acked_lsn(replica, is_durable), took_ms(node, &replica.pace)))
             .max();
-        let (mut lead, took_ms) = fastest.unwrap_or_default();
+        let (mut fastest_lsn, took_ms) = fastest.unwrap_or_default();
         if is_durable {
             // A replica holds nothing up while this node's own disk is behind, too.
-            lead = lead.min(self.store.log().positions().durable_lsn());
+            fastest_lsn = fastest_lsn.min(self.store.log().positions().durable_lsn());
         }
         let wait_ms = state.slow_wait_ms.saturating_add(took_ms);
         let mut is_held_up = false;
         if state.write_ack == WriteAck::Local || state.members.len() < 2 {
-            lead = Lsn::ZERO;
+            fastest_lsn = Lsn::ZERO;
         }
         for (node, replica) in &mut state.replicas {
             let is_closed = replica.stage == Stage::Away && replica.connection > 0;
             let wait_ms =
                 wait_ms.saturating_add(replica.pace.grace_until_ms().saturating_sub(platform::now_ms()));
-            replica.pace.step(acked_lsn(replica, is_durable), lead, (!is_closed).then_some(wait_ms));
+            replica.pace.step(acked_lsn(replica, is_durable), fastest_lsn, (!is_closed).then_some(wait_ms));
             is_held_up |= replica.pace.is_slow() && state.keeper.waits_for(*node);
         }
         is_held_up

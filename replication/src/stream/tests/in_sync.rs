@@ -26,7 +26,7 @@ fn progress_at(written: Lsn) -> ReplicaProgress {
     ReplicaProgress { written, applied: written, ..ReplicaProgress::default() }
 }
 
-/// The shard config of the shard that node 1 leads.
+/// The shard config of the shard whose master is node 1.
 fn shard_config(in_sync: &[u8], generation: u64) -> ShardConfig {
     let shard_config = ShardConfig::new(NodeId([1; 20]), Epoch(1));
     ShardConfig { in_sync: ids(in_sync), generation, ..shard_config }
@@ -37,7 +37,7 @@ async fn master_of(replicas: &[u8], in_sync: &[u8]) -> Node {
     let mut master = node(1, 1 << 30).await;
     master.replicas.set_write_ack(WriteAck::InSync);
     master.replicas.set_members(ids(replicas), &shard_config(in_sync, 1));
-    master.leads(1).await;
+    master.becomes_master(1).await;
     master
 }
 
@@ -88,7 +88,7 @@ impl Node {
 async fn at_the_start_of_an_epoch_no_replica_that_lacks_acknowledged_writes_joins_the_set() {
     let mut master = master_of(&[2, 3], &[1, 2]).await;
     master.fill(0..10);
-    master.leads(2).await;
+    master.becomes_master(2).await;
     // Replica 2 has everything and is not back yet. Replica 3 lacks the last writes, and connects first.
     let late = NodeId([3; 20]);
     let connection = master.replicas.begin_streaming(late, Lsn(200));
@@ -209,7 +209,7 @@ async fn a_master_asks_to_be_alone_in_sync_only_when_all_acknowledged_writes_are
 #[tokio::test(flavor = "current_thread")]
 async fn a_replica_that_dropped_its_data_is_untrusted_until_it_has_all_of_them_again() {
     let (mut master, mut replica) = (node(1, 1 << 30).await, node(2, 1 << 30).await);
-    master.leads(1).await;
+    master.becomes_master(1).await;
     master.fill(0..100);
     replica.follows(&master, 1).await;
     replica.catches_up_with(&master).await;
@@ -221,7 +221,7 @@ async fn a_replica_that_dropped_its_data_is_untrusted_until_it_has_all_of_them_a
     replica.store.mark_complete().unwrap();
     assert!(!is_trusted(&replica), "it could win an election with a part of the data");
     replica.follows(&master, 2).await;
-    master.leads(2).await;
+    master.becomes_master(2).await;
     replica.catches_up_with(&master).await;
     wait_until("it has everything again", || is_trusted(&replica)).await;
 }
@@ -243,7 +243,7 @@ async fn a_member_that_an_election_fences_syncs_its_log_at_once() {
     let mut member = node(1, 1 << 30).await;
     let began_ms = platform::now_ms();
     for epoch in [1, 3, 5, 7] {
-        member.leads(epoch).await;
+        member.becomes_master(epoch).await;
         member.fill(0..10);
         member.run_action(RoleAction::Fence { shard: SHARD, epoch: Epoch(epoch + 1) }).await;
         wait_until("its log is synced", || member.durable() == member.end()).await;
@@ -278,7 +278,7 @@ async fn writes_held_for_a_handover_count_as_acknowledged() {
 #[tokio::test(flavor = "current_thread")]
 async fn a_failed_reset_opens_no_slots_during_a_handover_or_an_election() {
     let mut master = node(1, 1 << 30).await;
-    master.leads(1).await;
+    master.becomes_master(1).await;
     master.run_action(RoleAction::Pause { epoch: Epoch(2) }).await;
     let store = master.store.clone();
     let is_open = || store.slots().are_open_to_commands();
@@ -299,14 +299,14 @@ async fn a_failed_reset_opens_no_slots_during_a_handover_or_an_election() {
 #[tokio::test(flavor = "current_thread")]
 async fn slots_stay_closed_during_a_reset_when_a_handover_ends_and_in_a_new_role() {
     let mut master = node(1, 1 << 30).await;
-    master.leads(1).await;
+    master.becomes_master(1).await;
     master.run_action(RoleAction::Pause { epoch: Epoch(2) }).await;
     let store = master.store.clone();
     let is_open = || store.slots().are_open_to_commands();
     master.closes_for_reset().await;
     master.actions.send(RoleAction::Resume).unwrap();
     // Actions are carried out one after the other.
-    master.leads(3).await;
+    master.becomes_master(3).await;
     assert!(!is_open(), "the reset would throw away what is written now");
     master.actions.send(RoleAction::Reopen).unwrap();
     wait_until("the reset has failed", is_open).await;
@@ -315,13 +315,13 @@ async fn slots_stay_closed_during_a_reset_when_a_handover_ends_and_in_a_new_role
 #[tokio::test(flavor = "current_thread")]
 async fn a_reset_ends_a_handover_that_was_under_way() {
     let mut master = node(1, 1 << 30).await;
-    master.leads(1).await;
+    master.becomes_master(1).await;
     master.run_action(RoleAction::Pause { epoch: Epoch(2) }).await;
     let (done, is_done) = tokio::sync::oneshot::channel();
     master.actions.send(RoleAction::Reset { node: master.id, shard: SHARD, done }).unwrap();
     is_done.await.unwrap().unwrap();
     assert!(!master.holds_writes.load(Ordering::Relaxed), "clients would wait for the end of the handover");
-    master.leads(1).await;
+    master.becomes_master(1).await;
     let store = master.store.clone();
     let is_open = || store.slots().are_open_to_commands();
     assert!(is_open());
@@ -489,7 +489,7 @@ async fn min_replicas_to_write_holds_a_write_through_an_election_and_keeps_older
     assert!(master.does_write_wait());
     master.replicas.set_members(ids(&[2]), &shard_config(&[1], 2));
     assert!(master.does_write_wait() && master.store.log().positions().lacks_replicas());
-    master.leads(2).await;
+    master.becomes_master(2).await;
     assert!(master.does_write_wait());
     assert_eq!(master.committed(), acknowledged);
     master.replicas.set_replicas_min(0);

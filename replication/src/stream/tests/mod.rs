@@ -140,7 +140,7 @@ impl Node {
         platform::within_ms(TIMEOUT_MS, self.done.recv()).await.expect("the action is carried out").unwrap();
     }
 
-    async fn leads(&mut self, epoch: u64) {
+    async fn becomes_master(&mut self, epoch: u64) {
         self.run_action(RoleAction::Role {
             shard: SHARD,
             epoch: Epoch(epoch),
@@ -223,7 +223,7 @@ async fn next(connection: &mut BusConnection) -> Option<Message<'static>> {
 #[tokio::test(flavor = "current_thread")]
 async fn a_replica_gets_earlier_and_later_writes() {
     let (mut master, mut replica) = (node(1, 1 << 30).await, node(2, 1 << 30).await);
-    master.leads(1).await;
+    master.becomes_master(1).await;
     master.fill(0..200);
     replica.follows(&master, 1).await;
     replica.catches_up_with(&master).await;
@@ -259,7 +259,7 @@ async fn slow_proxy_to(node: &Node) -> u16 {
 #[tokio::test(flavor = "current_thread")]
 async fn a_record_that_takes_longer_than_the_node_timeout_to_send_arrives() {
     let (mut master, mut replica) = (node(1, 1 << 30).await, node(2, 1 << 30).await);
-    master.leads(1).await;
+    master.becomes_master(1).await;
     master.record.address.bus_port = slow_proxy_to(&master).await;
     replica.follows(&master, 1).await;
     replica.catches_up_with(&master).await;
@@ -270,7 +270,7 @@ async fn a_record_that_takes_longer_than_the_node_timeout_to_send_arrives() {
 #[tokio::test(flavor = "current_thread")]
 async fn a_replica_that_was_away_shortly_gets_only_the_missing_part_of_the_log() {
     let (mut master, mut replica) = (node(1, 1 << 30).await, node(2, 1 << 30).await);
-    master.leads(1).await;
+    master.becomes_master(1).await;
     let shard_config = ShardConfig::new(master.id, Epoch(1));
     master.replicas.set_members([replica.id].into(), &ShardConfig { generation: 1, ..shard_config });
     master.fill(0..100);
@@ -281,7 +281,7 @@ async fn a_replica_that_was_away_shortly_gets_only_the_missing_part_of_the_log()
     master.fill(100..2000);
     master.store.checkpoint().unwrap();
     replica.follows(&master, 2).await;
-    master.leads(2).await;
+    master.becomes_master(2).await;
     replica.catches_up_with(&master).await;
     assert_eq!(replica.store.log().first_lsn(), first, "the log was not begun anew");
 }
@@ -289,7 +289,7 @@ async fn a_replica_that_was_away_shortly_gets_only_the_missing_part_of_the_log()
 #[tokio::test(flavor = "current_thread")]
 async fn a_replica_that_was_away_too_long_gets_a_full_copy_during_writes() {
     let (mut master, mut replica) = (node(1, 0).await, node(2, 0).await);
-    master.leads(1).await;
+    master.becomes_master(1).await;
     master.fill(0..3000);
     master.store.checkpoint().unwrap();
     assert!(master.store.log().first_lsn() > Lsn::ZERO, "the log's beginning is gone");
@@ -306,7 +306,7 @@ async fn a_replica_that_was_away_too_long_gets_a_full_copy_during_writes() {
 #[tokio::test(flavor = "current_thread")]
 async fn the_log_since_a_full_copy_began_is_kept_until_the_replica_has_it() {
     let mut master = node(1, 0).await;
-    master.leads(1).await;
+    master.becomes_master(1).await;
     let (replica, start) = (NodeId([2; 20]), master.end());
     let connection = master.replicas.begin_copying(replica, start);
     master.fill(0..3000);
@@ -325,7 +325,7 @@ async fn the_log_since_a_full_copy_began_is_kept_until_the_replica_has_it() {
 #[tokio::test(flavor = "current_thread")]
 async fn without_a_cluster_log_is_kept_for_a_replica_that_is_away() {
     let mut master = node(1, 1 << 30).await;
-    master.leads(1).await;
+    master.becomes_master(1).await;
     let replica = NodeId([2; 20]);
     let connection = master.replicas.begin_streaming(replica, master.end());
     master.replicas.on_disconnect(replica, connection);
@@ -337,11 +337,11 @@ async fn without_a_cluster_log_is_kept_for_a_replica_that_is_away() {
 #[tokio::test(flavor = "current_thread")]
 async fn the_tail_of_a_deposed_masters_log_is_truncated_and_kept() {
     let (mut old, mut new) = (node(1, 1 << 30).await, node(2, 1 << 30).await);
-    old.leads(1).await;
+    old.becomes_master(1).await;
     old.fill(0..50);
     new.follows(&old, 1).await;
     new.catches_up_with(&old).await;
-    new.leads(2).await;
+    new.becomes_master(2).await;
     new.fill(50..60);
     // The old master does not know that it was replaced. No other node gets this write.
     old.set("lost", "tail");
@@ -359,7 +359,7 @@ async fn the_tail_of_a_deposed_masters_log_is_truncated_and_kept() {
 #[tokio::test(flavor = "current_thread")]
 async fn a_fenced_replica_and_a_master_of_an_older_epoch_refuse_each_other() {
     let (mut master, mut replica) = (node(1, 1 << 30).await, node(2, 1 << 30).await);
-    master.leads(1).await;
+    master.becomes_master(1).await;
     master.fill(0..10);
     replica.follows(&master, 1).await;
     replica.catches_up_with(&master).await;
@@ -379,7 +379,7 @@ async fn a_fenced_replica_and_a_master_of_an_older_epoch_refuse_each_other() {
 #[tokio::test(flavor = "current_thread")]
 async fn acknowledgements_of_another_epoch_are_ignored() {
     let (mut master, replica) = (node(1, 1 << 30).await, node(2, 1 << 30).await);
-    master.leads(3).await;
+    master.becomes_master(3).await;
     master.book.learn([&master.record, &replica.record]);
     let mut connection = replica.raw_connection_to(&master).await;
     let follow = follow_with_empty_log(3, None);
@@ -398,7 +398,7 @@ async fn acknowledgements_of_another_epoch_are_ignored() {
 #[tokio::test(flavor = "current_thread")]
 async fn an_interrupted_full_copy_continues_at_the_next_slot() {
     let (mut master, replica) = (node(1, 0).await, node(2, 0).await);
-    master.leads(1).await;
+    master.becomes_master(1).await;
     master.fill(0..3000);
     master.store.checkpoint().unwrap();
     master.book.learn([&master.record, &replica.record]);
@@ -432,13 +432,13 @@ async fn an_interrupted_full_copy_continues_at_the_next_slot() {
 #[tokio::test(flavor = "current_thread")]
 async fn a_replica_does_not_follow_a_master_that_has_less_data() {
     let (mut master, mut replica) = (node(1, 1 << 30).await, node(2, 1 << 30).await);
-    replica.leads(1).await;
+    replica.becomes_master(1).await;
     replica.fill(0..10);
     let digest = replica.store.digest();
     // The master has the beginning of the replica's epoch, and none of its writes.
-    master.leads(0).await;
+    master.becomes_master(0).await;
     master.store.log().start_epoch(replica.store.log().epoch(), replica.id, 1).unwrap();
-    master.leads(1).await;
+    master.becomes_master(1).await;
     replica.follows(&master, 1).await;
     platform::sleep_ms(500).await;
     assert_eq!(replica.store.digest(), digest, "data were thrown away for a master that has less");
@@ -449,7 +449,7 @@ async fn a_replica_does_not_follow_a_master_that_has_less_data() {
 async fn a_replica_notes_a_fork_and_quarantines_its_side_when_an_epoch_was_used_twice() {
     let (mut master, mut replica) = (node(1, 1 << 30).await, node(2, 1 << 30).await);
     for (member, keys) in [(&mut replica, 0..10), (&mut master, 20..25)] {
-        member.leads(1).await;
+        member.becomes_master(1).await;
         member.fill(keys);
     }
     replica.follows(&master, 1).await;

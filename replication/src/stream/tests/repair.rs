@@ -40,7 +40,7 @@ impl Node {
 
 async fn pair() -> (Node, Node) {
     let (mut master, mut replica) = (node(1, 1 << 30).await, node(2, 1 << 30).await);
-    master.leads(1).await;
+    master.becomes_master(1).await;
     master.fill(0..2000);
     replica.follows(&master, 1).await;
     replica.catches_up_with(&master).await;
@@ -99,7 +99,7 @@ async fn log_bytes_of_another_shard_or_beyond_the_common_point_are_refused() {
     let same = replica.end();
     // From here on the master's log has another history.
     drop(replica.actions);
-    master.leads(2).await;
+    master.becomes_master(2).await;
     master.fill(0..100);
     let of = |shard, from| {
         answer(&master.store, None, replica_question(&replica.store, shard, from))
@@ -135,7 +135,7 @@ async fn log_bytes_of_another_shard_or_beyond_the_common_point_are_refused() {
 async fn only_a_master_with_a_lease_says_that_a_log_has_another_history() {
     let (mut master, replica) = pair().await;
     let same = replica.end();
-    master.leads(2).await;
+    master.becomes_master(2).await;
     let question = replica_question(&replica.store, SHARD, same).encode().unwrap();
     for (lease_until_ms, is_sure) in [(0, false), (u64::MAX, true)] {
         master.status.set_lease_until(lease_until_ms);
@@ -209,7 +209,7 @@ async fn a_replica_does_not_wait_for_log_that_its_master_has_released() {
 #[tokio::test(flavor = "current_thread")]
 async fn a_replaced_master_gives_up_a_damaged_end_of_its_log_that_no_member_has() {
     let (mut old, mut new) = (node(1, 1 << 30).await, node(2, 1 << 30).await);
-    old.leads(1).await;
+    old.becomes_master(1).await;
     old.fill(0..50);
     new.follows(&old, 1).await;
     new.catches_up_with(&old).await;
@@ -218,7 +218,7 @@ async fn a_replaced_master_gives_up_a_damaged_end_of_its_log_that_no_member_has(
     old.fill(50..100);
     // Sync, so that bad bytes there count as damage and not as a torn tail.
     old.store.log().sync().unwrap();
-    new.leads(2).await;
+    new.becomes_master(2).await;
     new.status.set_lease_until(u64::MAX);
     let root = tempfile::tempdir().unwrap();
     copy_files(old._directory.path(), root.path());
@@ -244,7 +244,7 @@ async fn a_replaced_master_gives_up_a_damaged_end_of_its_log_that_no_member_has(
 async fn log_that_a_replica_needs_is_repaired_from_another_replica() {
     let (mut master, mut late) = (node(1, 1 << 30).await, node(3, 1 << 30).await);
     let mut replica = node(2, 1 << 30).await;
-    master.leads(1).await;
+    master.becomes_master(1).await;
     master.fill(0..2000);
     replica.follows(&master, 1).await;
     replica.catches_up_with(&master).await;
@@ -260,7 +260,7 @@ async fn log_that_a_replica_needs_is_repaired_from_another_replica() {
 #[tokio::test(flavor = "current_thread")]
 async fn a_replica_gets_a_full_copy_if_the_damaged_log_cannot_be_repaired() {
     let (mut master, mut late) = (node(1, 1 << 30).await, node(3, 1 << 30).await);
-    master.leads(1).await;
+    master.becomes_master(1).await;
     master.fill(0..2000);
     flip_in_sealed(master.store.log(), 1);
     late.follows(&master, 1).await;

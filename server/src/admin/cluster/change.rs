@@ -130,9 +130,9 @@ fn check_given_up(
     view: &View,
     slots: impl Iterator<Item = SlotRange>,
 ) -> CommandResult<()> {
-    let leads = context.node.store.is_complete();
+    let is_master = context.node.store.is_complete();
     let held = slots.flat_map(SlotRange::slots).find_map(|slot| match view.owner(slot) {
-        Owner::Me(route) if leads && !route.electing => None,
+        Owner::Me(route) if is_master && !route.electing => None,
         Owner::Me(route) | Owner::Other(route) | Owner::MyMaster(route) => {
             Some((slot, view.living_holder(route.shard)?))
         }

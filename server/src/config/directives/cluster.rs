@@ -16,7 +16,7 @@ directives! {
     replica_set: String = row("replica-set", ValueKind::Text, "").fixed()
         .note("Only in holdfast. See [replica sets](../concepts/layouts.md#a-replica-set). You do not need \
             to set `cluster-enabled` as well."),
-    /// In a replica set: port for clients that leads to the master, on every member; 0 for none.
+    /// In a replica set: port for clients that forwards to the master, on every member; 0 for none.
     service_port: u16 = row("service-port", ValueKind::PortOrDistance, "0").fixed()
         .note("Only in holdfast. `+100` means 100 above `port`."),
     /// In a replica set: port that answers as a Sentinel; 0 for none.

@@ -21,7 +21,7 @@ use holdfast_storage::standby::steps::{Notes, set_needs};
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use super::state::{led_slots, owns, reply_with, survey};
+use super::state::{owns, reply_with, slots_as_master, survey};
 use crate::admin::context::{Next, encoded};
 use crate::client::session::{Session, SlotCopy};
 use crate::follow::target::under_locks;
@@ -93,7 +93,7 @@ fn check_history(node: &Node, history_version: u64) -> CommandResult {
 
 /// HF.STANDBY READ read
 pub fn read(node: &Arc<Node>, session: &Session, read: Read) -> CommandResult<Next> {
-    let (node, has_slots) = (node.clone(), led_slots(node)?.count() > 0);
+    let (node, has_slots) = (node.clone(), slots_as_master(node)?.count() > 0);
     let log = node.store.log().clone();
     let from = Lsn(read.from.lsn);
     let history_version = log.positions().history_version();
@@ -118,7 +118,7 @@ pub fn read(node: &Arc<Node>, session: &Session, read: Read) -> CommandResult<Ne
         let waited_ms = platform::monotonic_ms() - began_ms;
         // In this order: with the lease, no other master had acknowledged anything by that time.
         let now_ms = platform::wall_clock_ms();
-        let slots = led_slots(&node)?;
+        let slots = slots_as_master(&node)?;
         let end = log.positions().written_lsn();
         let libraries_version = node.store.slots().system_version();
         let users_version = node.users.version() + node.standby.setup_changes();
@@ -256,7 +256,7 @@ pub fn copy(node: &Arc<Node>, session: &mut Session, slots: Vec<u16>) -> Command
         .map(SlotId::new)
         .collect::<Option<_>>()
         .ok_or(CommandError::Syntax)?;
-    led_slots(node)?;
+    slots_as_master(node)?;
     let permit = thread_of(&node.standby.copying)?;
     let making = node.clone();
     let (sender, made) = mpsc::channel(1);
@@ -335,7 +335,7 @@ pub fn copy_more(node: &Arc<Node>, session: &Session) -> CommandResult<Next> {
             check_history(&node, history_version)?;
             platform::sleep_ms(COMMIT_MS).await;
         }
-        led_slots(&node)?;
+        slots_as_master(&node)?;
         let end = position_at(&node.store.log().epoch_history(), end);
         check_history(&node, history_version).map(|()| Copied { end, ..copied })
     }))

@@ -33,11 +33,11 @@ pub fn reply_with(reply: &mut ReplyWriter<'_>, value: &impl Serialize) {
 ///
 /// # Errors
 /// TRYAGAIN otherwise.
-pub fn led_slots(node: &Node) -> CommandResult<SlotList> {
+pub fn slots_as_master(node: &Node) -> CommandResult<SlotList> {
     check_not_replaced(node)?;
     let store = &node.store;
     let shard = node.store.shard_id();
-    let leads = !node.is_replica() && store.slots().are_open_to_commands() && store.is_complete();
+    let is_master = !node.is_replica() && store.slots().are_open_to_commands() && store.is_complete();
     let slots = match &node.cluster {
         None => Some(SlotList::of(&SlotRange::fold(SlotId::all()))),
         Some(cluster) => {
@@ -46,7 +46,7 @@ pub fn led_slots(node: &Node) -> CommandResult<SlotList> {
             own.filter(|own| own.slots.is_empty() || cluster.has_lease()).map(|own| SlotList::of(&own.slots))
         }
     };
-    slots.filter(|_| leads).ok_or(CommandError::text("TRYAGAIN This node is not the master of its shard"))
+    slots.filter(|_| is_master).ok_or(CommandError::text("TRYAGAIN This node is not the master of its shard"))
 }
 
 /// A cluster that a recovered one has replaced lacks writes and takes none, so it is neither side of a pair.
@@ -75,7 +75,7 @@ pub fn is_attached(node: &Node) -> bool {
 /// HF.STANDBY STATE [FULL]. The reply waits until the notes are committed. `request` holds no slots.
 pub fn look(node: &Node, request: &mut LockedSlots<'_>, is_full: bool) -> CommandResult<State> {
     check_not_replaced(node)?;
-    let Ok(slots) = led_slots(node) else { return Ok(identity(node)) };
+    let Ok(slots) = slots_as_master(node) else { return Ok(identity(node)) };
     let wanted: Vec<SlotId> = if is_full { SlotId::all().collect() } else { vec![SlotId::default()] };
     if node.lua.scripts.has_long_running() && !node.store.slots().are_unlocked(&wanted, false) {
         return Err(RunAgain::SlotBusy.into());
@@ -147,7 +147,7 @@ pub fn state(node: &Node, slots: SlotList, notes: Notes) -> State {
     let history = node.store.log().epoch_history();
     let has_keys = |number: &u8| node.store.slots().counts_of(DatabaseId(*number)).0 > 0;
     State {
-        leads: true,
+        is_master: true,
         has_indexes: node.has_index_definitions(),
         cannot_search: node.is_sharded() || !node.config.snapshot().search_indexes,
         has_previous_password: !node.config.snapshot().requirepass_previous.is_empty(),

@@ -16,7 +16,7 @@ use holdfast_storage::standby::format::{Id, Needs, Opened, Phase, Role, SlotList
 use holdfast_storage::standby::source::position_at;
 use holdfast_storage::standby::steps::{self, Comparisons, Notes, StepError};
 
-use super::state::{is_attached, led_slots, reply_with, state, survey};
+use super::state::{is_attached, reply_with, slots_as_master, state, survey};
 use crate::admin::context::{Next, encoded};
 use crate::admin::wait::when_durable;
 use crate::blocking::Answer;
@@ -139,7 +139,7 @@ pub fn change(
     let (was, is) = (from.standing, to.standing);
     let all: Vec<SlotId> = SlotId::all().collect();
     let (reply_period, slots, survey) = atomically(node, context.data, &all, |data, notes| {
-        let slots = led_slots(node)?;
+        let slots = slots_as_master(node)?;
         if notes.role != *from {
             return Err(CommandError::text("STALE This node has another role now"));
         }
@@ -213,7 +213,8 @@ fn news_for_registry(node: &Node, Notes { role, progress, .. }: &Notes) -> Optio
     let own = PairRole { term, is_closed: phase != Phase::Open, peer, peer_name };
     // Until the first copy begins, the service may find that another master is not empty, and undo the role.
     let is_final = phase != Phase::Following || !progress.shards.is_empty();
-    (is_final && own.is_after(&view.registry.pair_role) && led_slots(node).ok()?.count() > 0).then_some(own)
+    (is_final && own.is_after(&view.registry.pair_role) && slots_as_master(node).ok()?.count() > 0)
+        .then_some(own)
 }
 
 async fn register(node: Arc<Node>, role: Option<PairRole>) -> Result<(), String> {
@@ -231,7 +232,7 @@ pub fn follow_registry(node: &Arc<Node>) {
     if let Some(role) = news_for_registry(node, &notes) {
         // After a failure the next call tries again.
         platform::spawn(register(node.clone(), Some(role)));
-    } else if is_due(notes.role.standing) && led_slots(node).is_ok_and(|slots| slots.count() > 0) {
+    } else if is_due(notes.role.standing) && slots_as_master(node).is_ok_and(|slots| slots.count() > 0) {
         let all = Vec::from_iter(SlotId::all());
         let mut scratch = Node::scratch();
         let request = node.store.lock(&[], platform::wall_clock_ms(), &mut scratch);
@@ -272,7 +273,7 @@ pub fn check_following(notes: &Notes) -> CommandResult {
 pub fn attach(node: &Node, session: &Session, context: &mut DataContext<'_, '_>) -> CommandResult {
     let answer = atomically(node, context.data, &[SlotId::default()], |data, notes| {
         check_following(&notes)?;
-        let slots = led_slots(node)?;
+        let slots = slots_as_master(node)?;
         let slot_states = steps::slot_states(data).map_err(CommandError::err)?;
         if is_attached(node) {
             return Err(CommandError::text("BUSY Another holdfast standby follow is attached"));

@@ -34,7 +34,7 @@ const NAME_BYTES_MAX: usize = 128;
 
 const HELP: [&str; 8] = [
     "SENTINEL answers from the registry of this replica set. Its subcommands:",
-    "GET-MASTER-ADDR-BY-NAME <name>: the host and port that lead to the master",
+    "GET-MASTER-ADDR-BY-NAME <name>: the host and port that forward to the master",
     "MASTER <name>, MASTERS: the master's state",
     "REPLICAS <name>, SLAVES <name>: the replicas; with <name>-replicas, by the ports at which they serve reads",
     "SENTINELS <name>: the other members that answer as Sentinels",

@@ -50,7 +50,7 @@ impl<'t> Replies<'t> {
                 ("master-link-status", if replica.is_down { "err" } else { "ok" }.to_owned()),
                 ("master-host", self.master_host.clone()),
                 ("master-port", self.master.port.to_string()),
-                ("slave-priority", if replica.may_lead { "100" } else { "0" }.to_owned()),
+                ("slave-priority", if replica.may_be_master { "100" } else { "0" }.to_owned()),
             ];
             self.entry(reply, &replica.shown(), replica, "slave", &more);
         }

@@ -33,7 +33,7 @@ pub struct Instance {
     /// Whether clients should avoid this instance (`s_down`).
     pub is_down: bool,
     /// Whether the member may become master.
-    pub may_lead: bool,
+    pub may_be_master: bool,
 }
 
 /// What this member tells Sentinel clients.
@@ -82,10 +82,10 @@ impl Topology {
             port,
             own_port: node.record.address.port,
             is_down: is_down || is_silent(node),
-            may_lead: !node.record.no_failover,
+            may_be_master: !node.record.no_failover,
         };
         let route = route_of_set(&view.routes);
-        // A member has one address in both roles. It still leads to the master when an answer is outdated,
+        // A member has one address in both roles. It still forwards to the master when an answer is outdated,
         // and shows no cluster. StackExchange.Redis needs all of that.
         let server = |node: &NodeView, is_down: bool| {
             let port = Some(announced(node).service_port).filter(|port| *port != 0);

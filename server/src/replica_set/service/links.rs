@@ -78,7 +78,8 @@ impl Links {
         links
     }
 
-    /// Dials the successor as soon as a handover begins, so that the handshake is done before it leads.
+    /// Dials the successor as soon as a handover begins, so that the handshake is done before it becomes
+    /// master.
     async fn dial_successors(self: Rc<Self>) {
         let mut service_route = self.node.service.service_route.subscribe();
         while service_route.changed().await.is_ok() {

@@ -40,8 +40,8 @@ async fn try_to_brief(node: &Node, successor: NodeId, epoch: Epoch) -> Result<()
         let mut connection = set.dial_server(successor, FrameKind::Clients).await?;
         send_scripts(node, &mut connection.writer, &mut sent).await.map(|()| connection)
     };
-    // Count subscribers as soon as commands stop. They leave as soon as the successor leads, which on a busy
-    // node can be earlier. So look at those that are here first, and then at those that have left.
+    // Count subscribers as soon as commands stop. They leave as soon as the successor is master, which on a
+    // busy node can be earlier. So look at those that are here first, and then at those that have left.
     let count = async {
         platform::wait_until(CHECK_PERIOD_MS, || !node.store.slots().are_open_to_commands()).await;
         awaited_sessions(node, epoch).await

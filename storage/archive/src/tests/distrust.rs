@@ -167,8 +167,13 @@ fn a_garbled_snapshot_is_found_without_being_asked_and_a_loss_is_reported_until_
     let name = first_named(&objects, ".img");
     garble(&objects, &name);
     let shards = [shard.store.shard_id()].into();
-    let role =
-        Role { cluster: CLUSTER, leads: true, follows: false, slots: SlotRange::fold(SlotId::all()), shards };
+    let role = Role {
+        cluster: CLUSTER,
+        is_master: true,
+        follows: false,
+        slots: SlotRange::fold(SlotId::all()),
+        shards,
+    };
     // A changed `archive-keep` makes a check due at once.
     let often = Settings { delay_ms: 1, keep_ms: Some(2 * DAY_MS), ..settings(RARELY) };
     for _ in 0..100_000 {
@@ -227,7 +232,7 @@ fn a_master_that_sees_nothing_of_another_shard_says_so() {
     let [mut one, mut other] = ["one", "other"].map(|name| Shard::open(&root.path().join(name), &objects));
     let role = Role {
         cluster: CLUSTER,
-        leads: true,
+        is_master: true,
         follows: false,
         slots: SlotRange::fold(SlotId::all()),
         shards: [one.store.shard_id(), other.store.shard_id()].into(),
@@ -280,7 +285,7 @@ fn a_backup_at_the_path_of_an_archive_stays_until_its_own_end() {
     let mut shard = Shard::open(directory.path(), &objects);
     shard.push("list");
     shard.store.log().sync().unwrap();
-    let (role, now_ms) = (|| Role { cluster: CLUSTER, leads: true, ..Role::default() }, wall_clock_ms());
+    let (role, now_ms) = (|| Role { cluster: CLUSTER, is_master: true, ..Role::default() }, wall_clock_ms());
     while shard.uploader.step(&shard.store, &role, Settings { is_backup: true, ..settings(RARELY) }).unwrap()
     {
     }
@@ -427,8 +432,13 @@ fn a_key_that_is_removed_too_early_is_reported_until_it_is_back() {
     // Remove the old key. Only a check that re-reads old objects notices that.
     *file.lock() = new.clone();
     let shards = [shard.store.shard_id()].into();
-    let role =
-        Role { cluster: CLUSTER, leads: true, follows: false, slots: SlotRange::fold(SlotId::all()), shards };
+    let role = Role {
+        cluster: CLUSTER,
+        is_master: true,
+        follows: false,
+        slots: SlotRange::fold(SlotId::all()),
+        shards,
+    };
     // A changed `archive-keep` makes a check due at once.
     let often = Settings { delay_ms: 1, keep_ms: Some(2 * DAY_MS), ..settings(RARELY) };
     let mut error = |settings| {
@@ -452,8 +462,13 @@ fn masters_with_different_keys_say_so() {
     let [mut one, mut other] =
         [0, 1].map(|at| Shard::open(&root.path().join(at.to_string()), &encrypted(&stored, &files[at])));
     let shards = [one.store.shard_id(), other.store.shard_id()].into();
-    let role =
-        Role { cluster: CLUSTER, leads: true, follows: false, slots: SlotRange::fold(SlotId::all()), shards };
+    let role = Role {
+        cluster: CLUSTER,
+        is_master: true,
+        follows: false,
+        slots: SlotRange::fold(SlotId::all()),
+        shards,
+    };
     other.upload(RARELY);
     let mut other_key = || {
         one.uploader.hurry();

@@ -101,7 +101,7 @@ impl Shard {
         self.store.log().sync().unwrap();
         let role = Role {
             cluster: CLUSTER,
-            leads: true,
+            is_master: true,
             follows: false,
             slots: self.slots.clone(),
             shards: [self.store.shard_id()].into(),
@@ -468,7 +468,7 @@ fn a_master_uploads_at_once_when_its_last_slots_have_gone() {
     shard.upload(RARELY);
     shard.push("list");
     shard.store.log().sync().unwrap();
-    let role = || Role { cluster: CLUSTER, leads: true, ..Role::default() };
+    let role = || Role { cluster: CLUSTER, is_master: true, ..Role::default() };
     while shard.uploader.step(&shard.store, &role, settings(RARELY)).unwrap() {}
     let catalog = Catalog::read(objects, CLUSTER, &[]).unwrap();
     assert_eq!(catalog.timelines[0].end(), shard.store.log().end().lsn);

@@ -12,7 +12,7 @@ use holdfast_storage::platform::{clock, random};
 use holdfast_storage::store::Store;
 
 use super::slot_snapshots::Pass;
-use super::step::{Ended, Leading, Role, Settings, Step};
+use super::step::{Ended, MasterState, Role, Settings, Step};
 use crate::branches::{self, heads};
 use crate::check::{Check, Findings, Memory};
 use crate::contents::{self, epoch_before};
@@ -124,11 +124,16 @@ impl Checks {
         if is_awaited { self.absent_pause_ms } else { period_ms }
     }
 
-    pub(super) fn look_if_due(&mut self, step: &Step<'_>, leading: &mut Leading, role: &Role) -> Result<()> {
+    pub(super) fn look_if_due(
+        &mut self,
+        step: &Step<'_>,
+        master: &mut MasterState,
+        role: &Role,
+    ) -> Result<()> {
         if step.settings.is_backup || clock::monotonic_ms() < self.next_look_ms {
             return Ok(());
         }
-        let id = leading.id;
+        let id = master.id;
         let objects = step.objects;
         let mut completes = objects.list(&names::complete_folder(id.cluster), "")?;
         completes.retain(|object| object.name != id.name(Object::Complete));
@@ -138,7 +143,7 @@ impl Checks {
         let absent: Vec<ShardId> =
             role.shards.iter().copied().filter(|shard| *shard != id.shard && !seen.contains(shard)).collect();
         let mut timelines = ShardListing::from_completes(objects, &completes, id.shard)?.timelines;
-        timeline::describe(&mut timelines, [(id, leading.complete.clone())].into());
+        timeline::describe(&mut timelines, [(id, master.complete.clone())].into());
         let tops: Vec<u64> = heads(&timelines).iter().map(|head| head.id.number).collect();
         let is_new = |number: &&u64| **number != id.number && !self.verdict.rivals.contains(number);
         let rivals: Vec<u64> = tops.iter().filter(is_new).copied().collect();
@@ -149,13 +154,13 @@ impl Checks {
             self.running = self.running.map(|_| false);
         }
         let mut listed = Vec::new();
-        if let Some((name, index)) = leading.index.as_ref().filter(|_| self.verdict.damage.is_none()) {
+        if let Some((name, index)) = master.index.as_ref().filter(|_| self.verdict.damage.is_none()) {
             let folder = id.folder();
             if let Some(oldest) = index.objects.iter().min() {
                 let after = format!("{folder}/images/{:020}", oldest.numbers.0);
                 listed = objects.list(&format!("{folder}/images"), &after)?;
             }
-            if name.from < leading.archived {
+            if name.from < master.archived {
                 let epoch = epoch_before(&step.store.log().epoch_history(), name.from);
                 let after = format!("{folder}/log/{:020}-{:020}", epoch.0, name.from.0);
                 listed.extend(objects.list(&format!("{folder}/log"), &after)?);
@@ -166,33 +171,33 @@ impl Checks {
             let read = timeline.read_index(objects, *name);
             if let Err(ArchiveError::Damaged { object, .. }) = &read {
                 // Mark the index as garbled, or the check would accept it just because it is listed.
-                leading.has_news |= leading.complete.garbled.insert(object.clone());
+                master.has_news |= master.complete.garbled.insert(object.clone());
             }
             let whole = read
                 .and_then(|_| timeline.check_slot_snapshots(index))
-                .and_then(|()| timeline.between(name.from, leading.archived));
+                .and_then(|()| timeline.between(name.from, master.archived));
             match whole {
-                Err(error @ ArchiveError::Damaged { .. }) => leading.doubt = Some(error.to_string()),
+                Err(error @ ArchiveError::Damaged { .. }) => master.doubt = Some(error.to_string()),
                 whole => drop(whole?),
             }
         }
-        if let Some(name) = leading.complete.setup.filter(|_| leading.next_setup_ms > 0)
+        if let Some(name) = master.complete.setup.filter(|_| master.next_setup_ms > 0)
             && if_valid(contents::read::<Setup>(objects, &id.name(Object::Setup(name))))?.is_none()
         {
-            leading.next_setup_ms = 0;
+            master.next_setup_ms = 0;
         }
         let requests = 3 + (listed.len() / NAMES_PER_REQUEST) as u64;
         let period_ms = step.settings.delay_ms * LOOK_DELAYS * requests;
         let is_awaited = !absent.is_empty();
         self.next_look_ms = clock::monotonic_ms() + self.note_absent(absent, is_awaited, period_ms);
-        self.note_doubt(leading);
+        self.note_doubt(master);
         Ok(())
     }
 
-    /// Schedules a check at once if `leading` suspects damage. A running check is discarded, because its
+    /// Schedules a check at once if `master` suspects damage. A running check is discarded, because its
     /// listing may predate the damage.
-    pub(super) fn note_doubt(&mut self, leading: &mut Leading) {
-        if let Some(doubt) = leading.doubt.take() {
+    pub(super) fn note_doubt(&mut self, master: &mut MasterState) {
+        if let Some(doubt) = master.doubt.take() {
             self.verdict.damage.get_or_insert(doubt);
             self.verdict.is_reuploading = true;
             self.next_check_ms = 0;
@@ -204,7 +209,7 @@ impl Checks {
         &mut self,
         objects: &Arc<dyn Objects>,
         store: &Store,
-        leading: &Leading,
+        master: &MasterState,
         uploaded_bytes: u64,
         settings: Settings,
     ) -> Option<Check> {
@@ -217,11 +222,11 @@ impl Checks {
         let is_busy = self.running.is_some()
             || self.findings.is_some()
             || !self.holes.is_empty()
-            || leading.needs_index
-            || leading.has_news
-            || leading.complete.keep_ms != settings.keep_ms
-            || leading.ended.is_some();
-        let (name, index) = leading.index.as_ref().filter(|_| !is_busy && !settings.is_backup)?;
+            || master.needs_index
+            || master.has_news
+            || master.complete.keep_ms != settings.keep_ms
+            || master.ended.is_some();
+        let (name, index) = master.index.as_ref().filter(|_| !is_busy && !settings.is_backup)?;
         if now_ms < self.next_check_ms && !prunes {
             return None;
         }
@@ -242,9 +247,9 @@ impl Checks {
         self.running = Some(true);
         Some(Check {
             objects: objects.clone(),
-            own: leading.id,
-            complete: leading.complete.clone(),
-            archived: leading.archived,
+            own: master.id,
+            complete: master.complete.clone(),
+            archived: master.archived,
             history: store.log().epoch_history(),
             index: (*name, index.objects.clone()),
             now_ms: wall_ms,
@@ -276,15 +281,15 @@ impl Checks {
     pub(super) fn act(
         &mut self,
         step: &mut Step<'_>,
-        leading: &mut Leading,
+        master: &mut MasterState,
         pass: &mut Option<Pass>,
         role: &Role,
     ) {
         let Some(mut found) = self.findings.take() else { return };
         self.memory = std::mem::take(&mut found.memory);
-        let before = leading.complete.clone();
+        let before = master.complete.clone();
         let verdict = &mut self.verdict;
-        let complete = &mut leading.complete;
+        let complete = &mut master.complete;
         if found.pruned.deleted > 0 {
             tracing::info!(
                 deleted = found.pruned.deleted,
@@ -313,12 +318,12 @@ impl Checks {
         }
         verdict.rivals = std::mem::take(&mut found.rivals);
         if found.has_foreign_log {
-            leading.ended = Some(Ended::Overwritten);
+            master.ended = Some(Ended::Overwritten);
         }
         let first_lsn = step.store.log().first_lsn();
         self.holes = found.holes.iter().copied().filter(|(from, _)| *from >= first_lsn).collect();
         if found.setup != complete.setup || found.lacks_setup {
-            leading.next_setup_ms = 0;
+            master.next_setup_ms = 0;
         }
         let refills =
             self.holes.first().map(|(from, end)| format!("the log from LSN {from} to {end} is missing"));
@@ -331,11 +336,11 @@ impl Checks {
             );
             verdict.repaired.extend(verdict.is_repairing.then(|| format!("{damage}: uploaded afresh")));
         }
-        if let Some((_, index)) = leading.index.as_mut().filter(|_| found.damage.is_some()) {
+        if let Some((_, index)) = master.index.as_mut().filter(|_| found.damage.is_some()) {
             let is_lost = |object: usize| found.lost_snapshots.contains(&index.objects[object]);
             index.rows.retain(|row| !row.parts.iter().any(|part| is_lost(part.object)));
             // Drop a running pass: it may have reused these rows.
-            leading.needs_index = true;
+            master.needs_index = true;
             *pass = None;
         }
         verdict.is_reuploading =
@@ -349,10 +354,10 @@ impl Checks {
                 complete.given_up_ms = complete.given_up_ms.max(verdict.lost_until_ms.unwrap_or_default());
             }
         }
-        leading.has_news |= *complete != before;
+        master.has_news |= *complete != before;
         verdict.checked_ms = clock::wall_clock_ms();
         // A repair ends with a check that has nothing to change.
-        let is_at_rest = !verdict.is_reuploading && !leading.has_news && !self.reads_all;
+        let is_at_rest = !verdict.is_reuploading && !master.has_news && !self.reads_all;
         if verdict.is_repairing
             && verdict.lost_until_ms.is_some()
             && !verdict.is_reuploading
@@ -371,15 +376,15 @@ impl Checks {
     }
 
     /// Uploads one chunk of missing log again. Returns whether there was one.
-    pub(super) fn refill(&mut self, step: &mut Step<'_>, leading: &mut Leading) -> Result<bool> {
+    pub(super) fn refill(&mut self, step: &mut Step<'_>, master: &mut MasterState) -> Result<bool> {
         self.holes.retain(|(from, end)| from < end && *from >= step.store.log().first_lsn());
         let Some((from, end)) = self.holes.last_mut() else { return Ok(false) };
-        step.check_claim(leading)?;
+        step.check_claim(master)?;
         // Split at the index's `from`: a look lists only the chunks that begin there or later.
-        let border = leading.index.as_ref().map(|(name, _)| name.from).filter(|border| *border > *from);
-        if let Some(name) = step.upload_chunk(leading, *from, border.unwrap_or(*end).min(*end))? {
+        let border = master.index.as_ref().map(|(name, _)| name.from).filter(|border| *border > *from);
+        if let Some(name) = step.upload_chunk(master, *from, border.unwrap_or(*end).min(*end))? {
             *from = name.end;
-            leading.has_news |= leading.complete.garbled.remove(&leading.id.name(Object::Log(name)));
+            master.has_news |= master.complete.garbled.remove(&master.id.name(Object::Log(name)));
         }
         Ok(true)
     }

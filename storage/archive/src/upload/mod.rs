@@ -30,7 +30,7 @@ use crate::timeline::ShardListing;
 use checks::Checks;
 pub use checks::Verdict;
 use slot_snapshots::Pass;
-use step::{Leading, Step, known_shards};
+use step::{MasterState, Step, known_shards};
 pub use step::{Progress, Role, Settings};
 
 /// How often a master writes `complete`, and a replica reads it.
@@ -41,9 +41,9 @@ pub struct Uploader {
     objects: Arc<dyn Objects>,
     /// Distinguishes this uploader's claims from any other writer's.
     writer: u64,
-    leading: Option<Leading>,
+    master: Option<MasterState>,
     /// The timeline that this master had to leave; kept until it has a new one.
-    left: Option<Leading>,
+    left: Option<MasterState>,
     /// The pass that is building the next index.
     pass: Option<Pass>,
     /// When `complete` is written or read next, monotonic clock, ms.
@@ -63,7 +63,7 @@ impl Uploader {
         Self {
             objects,
             writer: random::seed(),
-            leading: None,
+            master: None,
             left: None,
             pass: None,
             next_complete_ms: 0,
@@ -79,7 +79,7 @@ impl Uploader {
     pub fn hurry(&mut self) {
         self.next_complete_ms = 0;
         self.checks.hurry();
-        self.leading.iter_mut().for_each(|leading| (leading.next_round_ms, leading.next_setup_ms) = (0, 0));
+        self.master.iter_mut().for_each(|master| (master.next_round_ms, master.next_setup_ms) = (0, 0));
     }
 
     /// Makes the next check read all objects. Repairable damage is repaired, other losses are accepted, and a
@@ -97,7 +97,7 @@ impl Uploader {
     /// The check that is due, if any. No further check is returned until [`Self::take`] has received its
     /// result.
     pub fn next_check(&mut self, store: &Store, settings: Settings) -> Option<Check> {
-        self.checks.next(&self.objects, store, self.leading.as_ref()?, self.progress.uploaded_bytes, settings)
+        self.checks.next(&self.objects, store, self.master.as_ref()?, self.progress.uploaded_bytes, settings)
     }
 
     /// Takes the result of a check. The next step acts on it.
@@ -131,63 +131,63 @@ impl Uploader {
         let role = role_now();
         let place = (role.cluster, store.shard_id());
         // A handover loses no record, so the old master keeps its history version.
-        let is_over = |own: &mut Leading| {
+        let is_over = |own: &mut MasterState| {
             role.follows || own.history_version != history_version || (own.id.cluster, own.id.shard) != place
         };
-        if self.leading.take_if(is_over).or(self.left.take_if(is_over)).is_some() {
+        if self.master.take_if(is_over).or(self.left.take_if(is_over)).is_some() {
             self.progress.timeline = None;
             self.next_complete_ms = 0;
             self.checks.reset();
         }
-        if !role.leads {
-            if self.leading.is_none() {
+        if !role.is_master {
+            if self.master.is_none() {
                 self.progress.timeline = None;
                 self.follow(&role, place.1, settings)?;
             }
             return Ok(false);
         }
         let mut step = Step { store, objects: &*self.objects, progress: &mut self.progress, settings };
-        let Some(leading) = &mut self.leading else {
-            self.leading =
+        let Some(master) = &mut self.master else {
+            self.master =
                 resume::begin(&mut step, role_now, history_version, self.writer, self.left.as_ref())?;
-            if let Some(leading) = &mut self.leading {
+            if let Some(master) = &mut self.master {
                 self.left = None;
                 self.pass = None;
                 self.next_complete_ms = 0;
                 self.checks.reset();
-                step.upload_setup(leading, self.setup.as_ref())?;
-                self.checks.look_if_due(&step, leading, &role)?;
+                step.upload_setup(master, self.setup.as_ref())?;
+                self.checks.look_if_due(&step, master, &role)?;
             }
-            return Ok(self.leading.is_some());
+            return Ok(self.master.is_some());
         };
-        if !step.can_continue(leading) {
+        if !step.can_continue(master) {
             self.checks.verdict.damage =
                 Some("this master cannot continue its timeline, and looks for another".into());
-            self.left = self.leading.take();
+            self.left = self.master.take();
             return Ok(true);
         }
-        if leading.shards != role.shards {
+        if master.shards != role.shards {
             // Upload at once: a master that has given away its last slots may soon be removed.
-            leading.shards = role.shards.clone();
-            leading.next_round_ms = 0;
+            master.shards = role.shards.clone();
+            master.next_round_ms = 0;
             self.checks.next_look_ms = 0;
         }
-        self.checks.act(&mut step, leading, &mut self.pass, &role);
-        let has_more = step.upload_log(leading)? | self.checks.refill(&mut step, leading)?;
-        let shards = known_shards(&leading.complete, &role);
-        if (&shards, settings.keep_ms) != (&leading.complete.shards, leading.complete.keep_ms) {
-            leading.has_news = true;
+        self.checks.act(&mut step, master, &mut self.pass, &role);
+        let has_more = step.upload_log(master)? | self.checks.refill(&mut step, master)?;
+        let shards = known_shards(&master.complete, &role);
+        if (&shards, settings.keep_ms) != (&master.complete.shards, master.complete.keep_ms) {
+            master.has_news = true;
         }
-        self.checks.look_if_due(&step, leading, &role)?;
-        step.upload_setup(leading, self.setup.as_ref())?;
-        let is_due = clock::monotonic_ms() >= self.next_complete_ms || leading.has_news;
-        if is_due && leading.round.is_none() && leading.next_round_ms > 0 && !settings.is_backup {
-            step.publish(leading, shards)?;
+        self.checks.look_if_due(&step, master, &role)?;
+        step.upload_setup(master, self.setup.as_ref())?;
+        let is_due = clock::monotonic_ms() >= self.next_complete_ms || master.has_news;
+        if is_due && master.round.is_none() && master.next_round_ms > 0 && !settings.is_backup {
+            step.publish(master, shards)?;
             self.next_complete_ms = clock::monotonic_ms() + COMPLETE_PERIOD_MS;
         }
-        let has_more = step.upload_snapshots(leading, &mut self.pass, &role)? || has_more;
-        self.checks.note_doubt(leading);
-        Ok(has_more || !step.can_continue(leading))
+        let has_more = step.upload_snapshots(master, &mut self.pass, &role)? || has_more;
+        self.checks.note_doubt(master);
+        Ok(has_more || !step.can_continue(master))
     }
 
     /// On a replica: reads how far the master has archived, so as to keep the remaining log for a takeover.
@@ -217,24 +217,24 @@ impl Uploader {
 impl Step<'_> {
     fn publish(
         &mut self,
-        leading: &mut Leading,
+        master: &mut MasterState,
         shards: Vec<(contents::ShardBytes, Option<u64>)>,
     ) -> Result<()> {
-        self.check_claim(leading)?;
+        self.check_claim(master)?;
         let complete = Complete {
-            lsn: leading.archived.0,
-            epoch: epoch_before(&self.store.log().epoch_history(), leading.archived).0,
+            lsn: master.archived.0,
+            epoch: epoch_before(&self.store.log().epoch_history(), master.archived).0,
             at_ms: self.progress.complete_ms,
             shards,
             keep_ms: self.settings.keep_ms,
-            ..leading.complete.clone()
+            ..master.complete.clone()
         };
-        let name = leading.id.name(names::Object::Complete);
-        if self.can_continue(leading) {
+        let name = master.id.name(names::Object::Complete);
+        if self.can_continue(master) {
             self.put(&name, contents::encode(&name, &complete))?;
             self.progress.published_ms = complete.at_ms;
-            leading.complete = complete;
-            leading.has_news = false;
+            master.complete = complete;
+            master.has_news = false;
         }
         Ok(())
     }
@@ -242,19 +242,19 @@ impl Step<'_> {
     /// Goes on with the next index, if one is due. Returns whether more of it can be done at once.
     fn upload_snapshots(
         &mut self,
-        leading: &mut Leading,
+        master: &mut MasterState,
         running: &mut Option<Pass>,
         role: &Role,
     ) -> Result<bool> {
         let mut pass = match running.take() {
             Some(pass) => pass,
             // Wait until the log has caught up, or a restore from this index would replay the backlog.
-            None if leading.round.is_none() && slot_snapshots::is_due(self, leading) => {
-                Pass::new(self, leading, role)
+            None if master.round.is_none() && slot_snapshots::is_due(self, master) => {
+                Pass::new(self, master, role)
             }
             None => return Ok(false),
         };
-        let has_more = pass.step(self, leading);
+        let has_more = pass.step(self, master);
         *running = (!pass.is_done).then_some(pass);
         has_more
     }

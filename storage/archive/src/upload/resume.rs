@@ -9,7 +9,7 @@ use holdfast_storage::log::{Log, ReadError, is_forgotten, view_checked_record};
 use holdfast_storage::platform::clock;
 
 use super::slot_snapshots::has_outdated_snapshots;
-use super::step::{CHUNK_WEIGHT_MIN, Ended, Leading, Role, Step, known_shards, node_error};
+use super::step::{CHUNK_WEIGHT_MIN, Ended, MasterState, Role, Step, known_shards, node_error};
 use crate::branches::{self, heads};
 use crate::contents::{self, Claim, Complete, Index, LogChunk, Tip, epoch_before};
 use crate::error::{ArchiveError, Result, if_valid};
@@ -47,15 +47,15 @@ pub(super) fn begin(
     role_now: &dyn Fn() -> Role,
     history_version: u64,
     writer: u64,
-    left: Option<&Leading>,
-) -> Result<Option<Leading>> {
+    left: Option<&MasterState>,
+) -> Result<Option<MasterState>> {
     let log = step.store.log();
     let cluster = role_now().cluster;
     let shard = step.store.shard_id();
     let mut timelines = ShardListing::read(step.objects, cluster, shard)?.timelines;
     // Check the role after listing: if the lease still holds, no listed claim is from a successor.
     let role = role_now();
-    if !role.leads || role.cluster != cluster || log.positions().history_version() != history_version {
+    if !role.is_master || role.cluster != cluster || log.positions().history_version() != history_version {
         return Ok(None);
     }
     if let Some(left) = left
@@ -118,7 +118,7 @@ pub(super) fn begin(
         }
     }
     let safe = log.positions().committed_lsn().min(log.positions().durable_lsn()).max(log.first_lsn());
-    let mut leading = Leading {
+    let mut master = MasterState {
         id,
         history_version,
         archived: continued.map_or(safe, |(_, at)| at),
@@ -139,38 +139,38 @@ pub(super) fn begin(
         ended: None,
     };
     let restorable_from_ms = match continued {
-        Some((timeline, _)) => take_over(step.objects, timeline.clone(), &mut leading)?,
+        Some((timeline, _)) => take_over(step.objects, timeline.clone(), &mut master)?,
         None => None,
     };
     // A new archive needs no slot snapshots if the node still has its log from the first record on.
     let is_empty = timelines.iter().all(|timeline| timeline.objects().next().is_none());
     let first_ms = if is_empty && !id.is_backup { first_record_ms(log)? } else { None };
     if first_ms.is_some() {
-        leading.archived = Lsn::ZERO;
+        master.archived = Lsn::ZERO;
     } else if let Some(left) = left.filter(|_| continued.is_none())
         && timelines.iter().all(|timeline| timeline.id != left.id)
     {
         // The previous timeline was deleted as a whole. Record its tip, so that the loss is reported.
         let was = &left.complete;
-        let now = &mut leading.complete;
+        let now = &mut master.complete;
         let last_ms = was.first_ms.map_or(0, |_| step.progress.complete_ms);
         let tip = Tip { number: left.id.number, lsn: left.archived.0, turn: was.claim.turn, last_ms };
         was.succeeds.iter().chain([&tip]).for_each(|tip| branches::note(&mut now.succeeds, *tip));
         now.given_up_ms = now.given_up_ms.max(was.given_up_ms);
     }
     if is_new {
-        leading.complete.lsn = leading.archived.0;
-        leading.complete.epoch = epoch_before(&log.epoch_history(), leading.archived).0;
-        leading.complete.keep_ms = step.settings.keep_ms;
+        master.complete.lsn = master.archived.0;
+        master.complete.epoch = epoch_before(&log.epoch_history(), master.archived).0;
+        master.complete.keep_ms = step.settings.keep_ms;
     }
-    leading.complete.shards = known_shards(&leading.complete, &role);
+    master.complete.shards = known_shards(&master.complete, &role);
     if !id.is_backup {
         let name = id.name(Object::Complete);
-        step.put(&name, contents::encode(&name, &leading.complete))?;
+        step.put(&name, contents::encode(&name, &master.complete))?;
     }
     match (continued, first_ms, timelines.last()) {
         (Some(_), ..) => {
-            tracing::info!(lsn = leading.archived.0, restorable_from_ms, "this master continues the archive");
+            tracing::info!(lsn = master.archived.0, restorable_from_ms, "this master continues the archive");
         }
         (None, Some(at_ms), _) => {
             let name = IndexName { end: Lsn::ZERO, from: Lsn::ZERO, epoch: Epoch::ZERO, at_ms };
@@ -178,8 +178,8 @@ pub(super) fn begin(
             let index = Index::default();
             step.put(&object, contents::encode(&object, &index))?;
             tracing::info!("the archive begins with this shard's first record");
-            leading.index = Some((name, index));
-            leading.complete.first_ms = Some(at_ms);
+            master.index = Some((name, index));
+            master.complete.first_ms = Some(at_ms);
         }
         (None, None, Some(last)) => tracing::warn!(
             archived_lsn = last.end().0,
@@ -191,9 +191,9 @@ pub(super) fn begin(
         (None, None, None) => {}
     }
     step.progress.timeline = Some(id);
-    step.progress.archived = Some(leading.archived);
+    step.progress.archived = Some(master.archived);
     step.progress.restorable_from_ms = restorable_from_ms.or(first_ms);
-    Ok(Some(leading))
+    Ok(Some(master))
 }
 
 /// The fields that the timeline `id` inherits from the shard's other timelines.
@@ -287,13 +287,13 @@ fn relation(log: &Log, objects: &dyn Objects, timeline: &Timeline, is_lone: bool
 
 /// Adopts the timeline's newest index, if its slot snapshots and all log since are there. Returns the time
 /// from which every moment can be restored, ms since 1970.
-fn take_over(objects: &dyn Objects, mut timeline: Timeline, leading: &mut Leading) -> Result<Option<u64>> {
-    let archived = leading.archived;
+fn take_over(objects: &dyn Objects, mut timeline: Timeline, master: &mut MasterState) -> Result<Option<u64>> {
+    let archived = master.archived;
     if timeline.indexes.first().is_some_and(|index| index.end > archived) {
         // A failover has lost records that the timeline's first slot snapshots contain.
-        leading.complete.first_ms = None;
+        master.complete.first_ms = None;
     }
-    timeline.forget_named(&leading.complete.garbled);
+    timeline.forget_named(&master.complete.garbled);
     // Ignore the end that `complete` reports: any log missing there is uploaded next.
     timeline.complete = None;
     let Some(&name) = timeline.indexes.iter().rfind(|index| index.end <= archived) else { return Ok(None) };
@@ -308,9 +308,9 @@ fn take_over(objects: &dyn Objects, mut timeline: Timeline, leading: &mut Leadin
         }
         checked => checked?,
     };
-    leading.weight = chunks.iter().map(|chunk| chunk.end.since(chunk.first).max(CHUNK_WEIGHT_MIN)).sum();
-    leading.has_outdated_snapshots = has_outdated_snapshots(&index);
-    leading.index = Some((name, index));
-    leading.complete.first_ms = leading.complete.first_ms.or(timeline.first_ms());
+    master.weight = chunks.iter().map(|chunk| chunk.end.since(chunk.first).max(CHUNK_WEIGHT_MIN)).sum();
+    master.has_outdated_snapshots = has_outdated_snapshots(&index);
+    master.index = Some((name, index));
+    master.complete.first_ms = master.complete.first_ms.or(timeline.first_ms());
     Ok(timeline.whole_since_ms(objects, &mut KnownIndexes::new())?.or(Some(name.at_ms)))
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use holdfast_storage::platform::clock;
 
-use super::step::{Leading, Step};
+use super::step::{MasterState, Step};
 use crate::contents;
 use crate::error::{Result, if_valid};
 use crate::names::{Object, SetupName};
@@ -23,31 +23,35 @@ fn is_recent(name: SetupName) -> bool {
 
 impl Step<'_> {
     /// Makes `wanted` the timeline's newest setup, if an upload is due.
-    pub(super) fn upload_setup(&mut self, leading: &mut Leading, wanted: Option<&Arc<Setup>>) -> Result<()> {
+    pub(super) fn upload_setup(
+        &mut self,
+        master: &mut MasterState,
+        wanted: Option<&Arc<Setup>>,
+    ) -> Result<()> {
         let Some(wanted) = wanted else { return Ok(()) };
-        let is_known = leading.setup.as_ref().is_some_and(|known| Arc::ptr_eq(known, wanted))
-            && leading.complete.setup.is_some_and(is_recent);
-        if leading.next_setup_ms > 0 && (is_known || clock::monotonic_ms() < leading.next_setup_ms) {
+        let is_known = master.setup.as_ref().is_some_and(|known| Arc::ptr_eq(known, wanted))
+            && master.complete.setup.is_some_and(is_recent);
+        if master.next_setup_ms > 0 && (is_known || clock::monotonic_ms() < master.next_setup_ms) {
             return Ok(());
         }
-        self.check_claim(leading)?;
-        if !self.can_continue(leading) {
+        self.check_claim(master)?;
+        if !self.can_continue(master) {
             return Ok(());
         }
-        let id = leading.id;
-        let said = leading.complete.setup;
+        let id = master.id;
+        let said = master.complete.setup;
         let newest = setup::list(self.objects, id)?.last().map(Entry::name).max(said);
         let mut stored = None;
         if let Some(name) = newest.map(|newest| id.name(Object::Setup(newest))) {
             stored = if_valid(contents::read::<Setup>(self.objects, &name))?;
-            if let Some(known) = leading.setup.as_ref().filter(|_| stored.is_none() && newest == said) {
+            if let Some(known) = master.setup.as_ref().filter(|_| stored.is_none() && newest == said) {
                 if !self.settings.is_backup {
                     tracing::error!(name, "the archive lacks its users; this master uploads them afresh");
                 }
                 self.put(&name, contents::encode(&name, &**known))?;
                 stored = Some(Setup::clone(known));
             }
-            leading.has_news |= stored.is_some() && leading.complete.garbled.remove(&name);
+            master.has_news |= stored.is_some() && master.complete.garbled.remove(&name);
         }
         let name = match newest {
             Some(newest) if is_recent(newest) && stored.as_ref() == Some(&**wanted) => newest,
@@ -55,17 +59,17 @@ impl Step<'_> {
                 // Start at 1 if earlier setups may be lost, because a restore applies setup 0 to all older
                 // moments too.
                 let number =
-                    newest.map_or(leading.was_undescribed.into(), |newest| newest.number.saturating_add(1));
+                    newest.map_or(master.was_undescribed.into(), |newest| newest.number.saturating_add(1));
                 let name = SetupName { number, at_ms: clock::wall_clock_ms() };
                 let object = id.name(Object::Setup(name));
                 self.put(&object, contents::encode(&object, &**wanted))?;
                 name
             }
         };
-        leading.has_news |= said != Some(name);
-        leading.complete.setup = Some(name);
-        leading.setup = Some(wanted.clone());
-        leading.next_setup_ms = clock::monotonic_ms() + 1 + self.settings.delay_ms / 2;
+        master.has_news |= said != Some(name);
+        master.complete.setup = Some(name);
+        master.setup = Some(wanted.clone());
+        master.next_setup_ms = clock::monotonic_ms() + 1 + self.settings.delay_ms / 2;
         Ok(())
     }
 }

@@ -9,7 +9,7 @@ use holdfast_storage::checkpoint::slot_snapshot_format::{ChunkHeader, SlotSnapsh
 use holdfast_storage::platform::{clock, random};
 use holdfast_storage::store::SendSlotSnapshotError;
 
-use super::step::{Leading, OBJECT_BYTES, Role, Step, node_error};
+use super::step::{MasterState, OBJECT_BYTES, Role, Step, node_error};
 use crate::contents::{self, Index, Row, SlotSnapshotObject, SlotSnapshotPart, epoch_before};
 use crate::error::Result;
 use crate::names::{IndexName, Object, PASSES_PER_MS};
@@ -24,18 +24,18 @@ const OUTDATED_MS_MAX: u64 = 10 * 3_600_000;
 const REUSED_MS_MAX: u64 = 7 * 86_400_000;
 
 /// Whether an index is due.
-pub(super) fn is_due(step: &Step<'_>, leading: &Leading) -> bool {
-    let Some((name, index)) = leading.index.as_ref().filter(|_| !leading.needs_index) else { return true };
+pub(super) fn is_due(step: &Step<'_>, master: &MasterState) -> bool {
+    let Some((name, index)) = master.index.as_ref().filter(|_| !master.needs_index) else { return true };
     let now_ms = clock::wall_clock_ms();
-    let is_long = leading.weight >= step.settings.index_bytes && leading.weight >= index.stored_bytes();
+    let is_long = master.weight >= step.settings.index_bytes && master.weight >= index.stored_bytes();
     let is_worn = || {
-        leading.archived > name.from
+        master.archived > name.from
             || now_ms.abs_diff(name.at_ms) > REUSED_MS_MAX
             || index.objects.iter().any(|object| now_ms.abs_diff(object.made_ms()) > REUSED_MS_MAX)
-            || leading.has_outdated_snapshots
+            || master.has_outdated_snapshots
     };
     !step.settings.is_backup
-        && (is_long && leading.archived > name.end
+        && (is_long && master.archived > name.end
             || now_ms.abs_diff(name.at_ms) > OUTDATED_MS_MAX && is_worn())
 }
 
@@ -62,10 +62,10 @@ pub(super) struct Pass {
 }
 
 impl Pass {
-    pub(super) fn new(step: &Step<'_>, leading: &mut Leading, role: &Role) -> Self {
+    pub(super) fn new(step: &Step<'_>, master: &mut MasterState, role: &Role) -> Self {
         let owned = role.slots.iter().map(|range| (range.first.number(), range.last.number())).collect();
         let (mut live, began_ms) = (BTreeMap::<usize, u64>::new(), clock::wall_clock_ms());
-        if let Some((_, before)) = &leading.index {
+        if let Some((_, before)) = &master.index {
             let is_current = |row: &&Row| {
                 let sequence = |slot| step.store.slots().with(slot, |slot| slot.sequence().0);
                 SlotId::new(row.slot).map(sequence) == Some(row.sequence)
@@ -82,9 +82,9 @@ impl Pass {
                 }
             });
         }
-        leading.weight = 0;
+        master.weight = 0;
         Self {
-            from: leading.archived,
+            from: master.archived,
             number: began_ms.saturating_mul(PASSES_PER_MS).saturating_add(random::seed() % PASSES_PER_MS),
             index: Index { owned, began_ms, ..Index::default() },
             next: 0,
@@ -96,28 +96,28 @@ impl Pass {
     }
 
     /// Uploads about one object. Returns whether more can be done at once.
-    pub(super) fn step(&mut self, step: &mut Step<'_>, leading: &mut Leading) -> Result<bool> {
+    pub(super) fn step(&mut self, step: &mut Step<'_>, master: &mut MasterState) -> Result<bool> {
         if let Some(name) = self.name {
-            return self.finish(step, leading, name);
+            return self.finish(step, master, name);
         }
         let mut builder = SlotSnapshotBuilder::default();
         let uploaded = step.progress.uploaded_objects;
         while let Some(slot) = SlotId::new(self.next) {
-            self.upload_if_full(step, leading, OBJECT_BYTES)?;
+            self.upload_if_full(step, master, OBJECT_BYTES)?;
             if step.progress.uploaded_objects > uploaded {
                 return Ok(true);
             }
             let sequence = step.store.slots().with(slot, |slot| slot.sequence().0);
             if sequence > 0 {
-                let row = match self.reuse(leading, slot, sequence) {
+                let row = match self.reuse(master, slot, sequence) {
                     Some(row) => row,
-                    None => self.make_snapshot(step, leading, slot, &mut builder)?,
+                    None => self.make_snapshot(step, master, slot, &mut builder)?,
                 };
                 self.index.rows.push(row);
             }
             self.next += 1;
         }
-        self.upload_if_full(step, leading, 0)?;
+        self.upload_if_full(step, master, 0)?;
         let log = step.store.log();
         let end = step.store.log().end().lsn;
         log.write_up_to(end).map_err(node_error)?;
@@ -127,14 +127,14 @@ impl Pass {
             epoch: epoch_before(&log.epoch_history(), end),
             at_ms: clock::wall_clock_ms(),
         });
-        if leading.index.is_none() || leading.needs_index {
-            leading.next_round_ms = 0;
+        if master.index.is_none() || master.needs_index {
+            master.next_round_ms = 0;
         }
         Ok(true)
     }
 
-    fn reuse(&mut self, leading: &Leading, slot: SlotId, sequence: u64) -> Option<Row> {
-        let (_, before) = leading.index.as_ref()?;
+    fn reuse(&mut self, master: &MasterState, slot: SlotId, sequence: u64) -> Option<Row> {
+        let (_, before) = master.index.as_ref()?;
         let is_usable = |row: &&Row| {
             row.sequence == sequence && row.parts.iter().all(|part| self.reused.contains_key(&part.object))
         };
@@ -151,7 +151,7 @@ impl Pass {
     fn make_snapshot(
         &mut self,
         step: &mut Step<'_>,
-        leading: &mut Leading,
+        master: &mut MasterState,
         slot: SlotId,
         builder: &mut SlotSnapshotBuilder,
     ) -> Result<Row> {
@@ -159,7 +159,7 @@ impl Pass {
         let mut row = Row { slot: slot.number(), ..Row::default() };
         let mut taken = Ok(());
         let sent = store.send_snapshot(slot, builder, &mut |chunks| {
-            taken = self.take_chunks(step, leading, &mut row, &chunks);
+            taken = self.take_chunks(step, master, &mut row, &chunks);
             taken.is_ok()
         });
         match sent {
@@ -171,7 +171,7 @@ impl Pass {
     fn take_chunks(
         &mut self,
         step: &mut Step<'_>,
-        leading: &mut Leading,
+        master: &mut MasterState,
         row: &mut Row,
         mut chunks: &[u8],
     ) -> Result<()> {
@@ -181,9 +181,9 @@ impl Pass {
             if header.index == 0 {
                 // The snapshot begins anew if the slot was emptied meanwhile.
                 row.parts.clear();
-            } else if self.upload_if_full(step, leading, OBJECT_BYTES)? {
+            } else if self.upload_if_full(step, master, OBJECT_BYTES)? {
                 // Upload log in between: one slot may hold all the data, and must not delay the log.
-                while step.upload_log(leading)? && leading.round.is_some() && step.can_continue(leading) {}
+                while step.upload_log(master)? && master.round.is_some() && step.can_continue(master) {}
             }
             row.sequence = header.stamp.sequence.0;
             row.raw_bytes = header.raw_end();
@@ -207,29 +207,29 @@ impl Pass {
     }
 
     /// Uploads the open object if it has at least `full` bytes. The object stays open if the upload fails.
-    fn upload_if_full(&mut self, step: &mut Step<'_>, leading: &Leading, full: usize) -> Result<bool> {
+    fn upload_if_full(&mut self, step: &mut Step<'_>, master: &MasterState, full: usize) -> Result<bool> {
         let Some((place, bytes)) = self.open.as_ref().filter(|(_, bytes)| bytes.len() >= full) else {
             return Ok(false);
         };
         let object = &mut self.index.objects[*place];
         object.bytes = bytes.len() as u64;
         object.crc = crc32fast::hash(bytes);
-        step.put(&object.name(&leading.id), bytes.clone())?;
+        step.put(&object.name(&master.id), bytes.clone())?;
         self.open = None;
         Ok(true)
     }
 
     /// Uploads the index once the log up to its end is archived, as slot snapshots may hold uncommitted
     /// records.
-    fn finish(&mut self, step: &mut Step<'_>, leading: &mut Leading, name: IndexName) -> Result<bool> {
-        if leading.archived < name.end {
+    fn finish(&mut self, step: &mut Step<'_>, master: &mut MasterState, name: IndexName) -> Result<bool> {
+        if master.archived < name.end {
             return Ok(false);
         }
-        step.check_claim(leading)?;
-        if !step.can_continue(leading) {
+        step.check_claim(master)?;
+        if !step.can_continue(master) {
             return Ok(false);
         }
-        let object = leading.id.name(Object::Index(name));
+        let object = master.id.name(Object::Index(name));
         step.put(&object, contents::encode(&object, &self.index))?;
         if step.progress.restorable_from_ms.is_none() && !step.settings.is_backup {
             tracing::info!(
@@ -238,11 +238,11 @@ impl Pass {
             );
         }
         step.progress.restorable_from_ms.get_or_insert(name.at_ms);
-        leading.has_news |= leading.complete.first_ms.is_none();
-        leading.complete.first_ms.get_or_insert(name.at_ms);
-        leading.needs_index = false;
-        leading.has_outdated_snapshots = has_outdated_snapshots(&self.index);
-        (leading.index, self.is_done) = (Some((name, std::mem::take(&mut self.index))), true);
-        Ok(leading.has_news)
+        master.has_news |= master.complete.first_ms.is_none();
+        master.complete.first_ms.get_or_insert(name.at_ms);
+        master.needs_index = false;
+        master.has_outdated_snapshots = has_outdated_snapshots(&self.index);
+        (master.index, self.is_done) = (Some((name, std::mem::take(&mut self.index))), true);
+        Ok(master.has_news)
     }
 }

@@ -28,8 +28,8 @@ pub struct Role {
     /// The node's cluster id; for a lone node, its shard id.
     pub cluster: ClusterId,
     /// The node is its shard's master now.
-    pub leads: bool,
-    /// The node is a replica. A master that only lacks its lease neither leads nor follows.
+    pub is_master: bool,
+    /// The node is a replica. A master that only lacks its lease is neither master nor replica.
     pub follows: bool,
     /// The slots of its shard.
     pub slots: Vec<SlotRange>,
@@ -76,7 +76,7 @@ pub struct Progress {
 }
 
 /// A master's state of its timeline.
-pub(super) struct Leading {
+pub(super) struct MasterState {
     pub(super) id: TimelineId,
     /// The log's history version for which this state is valid.
     pub(super) history_version: u64,
@@ -165,79 +165,76 @@ impl Step<'_> {
 
     /// Whether the log still continues the timeline, and has the records not yet uploaded. If not, the next
     /// step looks for another place to continue.
-    pub(super) fn can_continue(&self, leading: &Leading) -> bool {
-        leading.ended.is_none()
-            && self.store.log().positions().history_version() == leading.history_version
-            && self.store.log().first_lsn() <= leading.archived
+    pub(super) fn can_continue(&self, master: &MasterState) -> bool {
+        master.ended.is_none()
+            && self.store.log().positions().history_version() == master.history_version
+            && self.store.log().first_lsn() <= master.archived
     }
 
-    /// Checks that the timeline is still this writer's, and sets `leading.ended` if not. This also detects an
+    /// Checks that the timeline is still this writer's, and sets `master.ended` if not. This also detects an
     /// emptied bucket, or another file system mounted at the path.
-    pub(super) fn check_claim(&mut self, leading: &mut Leading) -> Result<()> {
+    pub(super) fn check_claim(&mut self, master: &mut MasterState) -> Result<()> {
         // A backup has no claim to read back: its objects go to the client.
-        if self.settings.is_backup || leading.ended.is_some() {
+        if self.settings.is_backup || master.ended.is_some() {
             return Ok(());
         }
-        let name = leading.id.name(Object::Complete);
-        let own = &leading.complete;
+        let name = master.id.name(Object::Complete);
+        let own = &master.complete;
         let Some(stored) = if_valid(contents::read::<Complete>(self.objects, &name))? else {
             tracing::error!(
                 name,
                 "an object that was uploaded is gone or garbled: the archive was emptied, or was replaced by another archive"
             );
-            leading.ended = Some(Ended::Gone);
+            master.ended = Some(Ended::Gone);
             return Ok(());
         };
         if stored.claim > own.claim {
-            leading.ended = Some(Ended::Claimed);
+            master.ended = Some(Ended::Claimed);
         } else if (stored.claim, stored.epoch, stored.lsn, stored.at_ms)
             < (own.claim, own.epoch, own.lsn, own.at_ms)
         {
             // The previous master's upload came late, or the storage has gone back to an earlier state.
             self.put(&name, contents::encode(&name, own))?;
-            leading.doubt = Some(format!("{name} was older than the version that this master had written"));
+            master.doubt = Some(format!("{name} was older than the version that this master had written"));
         }
         Ok(())
     }
 
     /// Uploads a chunk of log if one is due. Returns whether one was due.
-    pub(super) fn upload_log(&mut self, leading: &mut Leading) -> Result<bool> {
+    pub(super) fn upload_log(&mut self, master: &mut MasterState) -> Result<bool> {
         let log = self.store.log();
-        if leading.round.is_none() && clock::monotonic_ms() >= leading.next_round_ms {
+        if master.round.is_none() && clock::monotonic_ms() >= master.next_round_ms {
             // The last tenth of the delay is for the upload.
-            leading.next_round_ms = clock::monotonic_ms() + self.settings.delay_ms / 10 * 9;
+            master.next_round_ms = clock::monotonic_ms() + self.settings.delay_ms / 10 * 9;
             let at_ms = clock::wall_clock_ms();
             // Not the committed LSN: on a new master, that can be below the last acknowledged write.
             let end = log.positions().written_lsn();
-            leading.round = Some((end, at_ms));
+            master.round = Some((end, at_ms));
             if end > log.positions().durable_lsn() {
                 log.request_sync();
             }
         }
         let safe = self.committed().min(log.positions().durable_lsn());
-        let is_late = clock::monotonic_ms() >= leading.next_round_ms;
-        let is_wanted = leading
-            .round
-            .is_some_and(|(end, _)| leading.archived < end.min(safe) && (end <= safe || is_late));
-        let is_due = is_wanted || safe.0.saturating_sub(leading.archived.0) >= OBJECT_BYTES as u64;
+        let is_late = clock::monotonic_ms() >= master.next_round_ms;
+        let is_wanted =
+            master.round.is_some_and(|(end, _)| master.archived < end.min(safe) && (end <= safe || is_late));
+        let is_due = is_wanted || safe.0.saturating_sub(master.archived.0) >= OBJECT_BYTES as u64;
         if is_due {
-            self.check_claim(leading)?;
-            if let Some(name) =
-                self.upload_chunk(leading, leading.open_end.unwrap_or(leading.archived), safe)?
-            {
+            self.check_claim(master)?;
+            if let Some(name) = self.upload_chunk(master, master.open_end.unwrap_or(master.archived), safe)? {
                 let bytes = name.end.since(name.first);
-                leading.open_end = name.is_open.then_some(name.end);
+                master.open_end = name.is_open.then_some(name.end);
                 if !name.is_open {
-                    leading.archived = name.end;
+                    master.archived = name.end;
                     self.progress.archived = Some(name.end);
                 }
-                leading.weight += bytes.max(CHUNK_WEIGHT_MIN);
+                master.weight += bytes.max(CHUNK_WEIGHT_MIN);
                 self.progress.log_bytes += bytes;
                 let known_ms = name.newest_ms.min(clock::wall_clock_ms()).saturating_sub(1);
                 self.progress.complete_ms = self.progress.complete_ms.max(known_ms);
             }
         }
-        if let Some((_, at_ms)) = leading.round.take_if(|(end, _)| leading.archived >= *end) {
+        if let Some((_, at_ms)) = master.round.take_if(|(end, _)| master.archived >= *end) {
             // Do not lower `complete_ms`: a delayed round may have uploaded records beyond its target LSN.
             let known_ms = Some(self.progress.complete_ms).filter(|ms| *ms <= clock::wall_clock_ms());
             self.progress.complete_ms = at_ms.max(known_ms.unwrap_or_default());
@@ -252,7 +249,7 @@ impl Step<'_> {
     /// Uploads the log from `first` on, at most up to `safe`. `None` if this node cannot continue.
     pub(super) fn upload_chunk(
         &mut self,
-        leading: &Leading,
+        master: &MasterState,
         first: Lsn,
         safe: Lsn,
     ) -> Result<Option<LogName>> {
@@ -265,7 +262,7 @@ impl Step<'_> {
             .find(|start| *start > first)
             .map_or(safe, |start| start.min(safe));
         let records = match cursor.read(log, limit, OBJECT_BYTES) {
-            _ if !self.can_continue(leading) => return Ok(None),
+            _ if !self.can_continue(master) => return Ok(None),
             read => read.map_err(node_error)?,
         };
         let epoch = view_checked_record(records.bytes, first).header.epoch;
@@ -279,7 +276,7 @@ impl Step<'_> {
         }
         history.retain(|(_, start)| *start < first);
         let bytes =
-            encode_log(leading.id.shard, &name, history, &records.bytes[..name.end.since(first) as usize]);
-        self.put(&leading.id.name(Object::Log(name)), bytes).map(|()| Some(name))
+            encode_log(master.id.shard, &name, history, &records.bytes[..name.end.since(first) as usize]);
+        self.put(&master.id.name(Object::Log(name)), bytes).map(|()| Some(name))
     }
 }

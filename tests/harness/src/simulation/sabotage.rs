@@ -96,7 +96,7 @@ pub const ALL: [Sabotage; 67] = [
     broken(Switch::StaleDirectory, ScriptedScenario::DeletedSets, 12, Finding::PartitionedSet),
     broken(Switch::SilentPartIsEmpty, ScriptedScenario::PartsThroughFailovers, 12, Finding::PartitionedSet),
     broken(Switch::CopyTakesPlace, ScriptedScenario::CopyBesideMaster, 3, Finding::CopyTakesPart),
-    broken(Switch::OlderLogLeads, ScriptedScenario::OlderDirectory, 12, Finding::Acknowledged),
+    broken(Switch::OlderLogBecomesMaster, ScriptedScenario::OlderDirectory, 12, Finding::Acknowledged),
     broken(Switch::LastCopyLeaves, ScriptedScenario::LastCopy, 12, Finding::Acknowledged),
     broken(Switch::HeldSlotsGivenUp, ScriptedScenario::SlotsGivenUp, 12, Finding::Acknowledged),
     broken(Switch::OwnClockTrusted, ScriptedScenario::WrongClock, 3, Finding::WrongTtl),

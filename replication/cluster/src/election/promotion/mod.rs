@@ -153,7 +153,7 @@ impl Election<'_> {
         let leaders: Vec<(&MemberState, LogReport)> = members
             .iter()
             .filter_map(|s| Some((s, self.answer(s)?)))
-            .filter(|(s, positions)| self.may_lead(rules, s, positions))
+            .filter(|(s, positions)| self.may_be_master(rules, s, positions))
             .collect();
         let is_safe = |(s, _): &&(&MemberState, LogReport)| self.keeps_write_ack(s.node);
         let mut eligible: Vec<_> = leaders.iter().filter(is_safe).copied().collect();
@@ -195,13 +195,13 @@ impl Election<'_> {
     fn only_holder_of_writes(
         &self,
         members: &[MemberState],
-        may_lead: &[(&MemberState, LogReport)],
+        may_be_master: &[(&MemberState, LogReport)],
     ) -> Option<NodeId> {
         let has_lost = |s: &MemberState| self.reported(s).is_some_and(|at| !at.whole || !at.trusted);
         if !self.in_sync(members).any(|s| !self.is_barred(s) && has_lost(s)) {
             return None;
         }
-        let known = may_lead.iter().map(|(_, at)| at.written).max();
+        let known = may_be_master.iter().map(|(_, at)| at.written).max();
         let fresher: Vec<_> = self
             .in_sync(members)
             .filter_map(|s| Some((s, self.answer(s)?)))
@@ -227,7 +227,7 @@ impl Election<'_> {
     }
 
     /// Whether the whole in-sync set is lost: each member has failed, or has reported that its data or the
-    /// end of its log are gone. A member that is only late, or that may not lead, is not lost.
+    /// end of its log are gone. A member that is only late, or that may not become master, is not lost.
     fn in_sync_set_is_lost(&self, members: &[MemberState]) -> bool {
         self.all_in_sync(members, |s| self.is_lost(s))
     }
@@ -253,7 +253,7 @@ impl Election<'_> {
         match member {
             Some(member) if wins(member) => Decision::Promote(candidate),
             Some(member) if wins_with_loss(member) => Decision::PromoteUnclean(candidate),
-            // Check `heard` too: a master that waits for an operator stays marked FAIL until it leads,
+            // Check `heard` too: a master that waits for an operator stays marked FAIL until it is master,
             // although it is running.
             Some(s) if (s.health != Health::Failed || s.heard) && self.watched_ms < CANDIDATE_WAIT_MS_MAX => {
                 Decision::Wait
@@ -274,12 +274,13 @@ impl Election<'_> {
         self.reported(member).filter(|positions| positions.whole && positions.can_write)
     }
 
-    fn may_lead(&self, rules: &Rules, member: &MemberState, positions: &LogReport) -> bool {
+    fn may_be_master(&self, rules: &Rules, member: &MemberState, positions: &LogReport) -> bool {
         let is_master = member.node == self.shard_config.master;
         !self.is_barred(member) && (is_master || positions.stream_down_ms <= rules.staleness_ms_max())
     }
 
-    /// Whether the member must not lead (`cluster-replica-no-failover`). That does not apply to the master.
+    /// Whether the member must not become master (`cluster-replica-no-failover`). That does not apply to the
+    /// master.
     fn is_barred(&self, member: &MemberState) -> bool {
         member.no_failover && member.node != self.shard_config.master
     }

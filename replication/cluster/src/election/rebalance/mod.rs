@@ -31,7 +31,7 @@ pub struct Rebalance {
     calm: Option<(u64, u64)>,
     /// The handover that was begun last.
     begun: Option<Move>,
-    /// The last master that a handover installed, and since when it has led.
+    /// The last master that a handover installed, and since when it has been master.
     brought: Option<(NodeId, u64)>,
     failures: u32,
 }
@@ -129,8 +129,8 @@ pub fn next_move(registry: &Registry) -> Option<Move> {
         let from = zone_of(shard_config.master)?;
         *masters.entry(from).or_default() += 1;
         for &to in &shard_config.replicas {
-            let may_lead = registry.nodes.get(&to).is_some_and(|record| !record.no_failover);
-            match zone_of(to).filter(|zone| may_lead && *zone != from) {
+            let may_be_master = registry.nodes.get(&to).is_some_and(|record| !record.no_failover);
+            match zone_of(to).filter(|zone| may_be_master && *zone != from) {
                 Some(zone) => steps.entry(from).or_default().push((zone, Move { shard, to })),
                 None => continue,
             }

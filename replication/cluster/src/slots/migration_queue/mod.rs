@@ -41,7 +41,7 @@ pub struct SlotRequest {
 /// An accepted request to migrate one slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct QueuedMigration {
-    /// The shard that is to get the slot, whichever node leads it by then.
+    /// The shard that is to get the slot, whichever node is its master by then.
     pub to: ShardId,
     /// Bytes of memory that the slot took when it was queued.
     pub bytes: u64,
@@ -112,7 +112,7 @@ pub struct MigrationQueue {
 }
 
 impl MigrationQueue {
-    /// Creates the queue from the migrations that a master finds when it begins to lead.
+    /// Creates the queue from the migrations that a node finds when it becomes master.
     pub fn new(queue: BTreeMap<SlotId, QueuedMigration>) -> Self {
         Self { queue, ..Self::default() }
     }

@@ -14,7 +14,7 @@ const WITNESS: usize = 2;
 /// More than the difference between two simulated clocks.
 const CLOCKS_APART: Duration = Duration::from_secs(15);
 
-/// Takes a lock through this service port as soon as it leads to a master, and returns the token.
+/// Takes a lock through this service port as soon as it forwards to a master, and returns the token.
 async fn lock(address: SocketAddr, name: String) -> i64 {
     loop {
         match ask(address, args(&format!("HF.LOCK {{lock}}{name} me PX 100000000"))).await {

@@ -260,7 +260,7 @@ impl Simulation {
                 }
             };
             self.run_as_operator(timeout, write).ok_or_else(|| {
-                format!("{}: the service port of n{node} does not lead to the master", Finding::WritesHang)
+                format!("{}: the service port of n{node} does not forward to the master", Finding::WritesHang)
             })?;
         }
         Ok(())

@@ -114,7 +114,7 @@ pub enum ScriptedScenario {
     OlderDirectoryRestarts,
     /// A master's machine loses its power, and its replica is reset at once.
     LastCopy,
-    /// A master is killed, and another master is told to take over the slots before the replica leads.
+    /// A master is killed, and another master is told to take over the slots before the replica is master.
     SlotsGivenUp,
     /// The workers of a master hang. It still answers all pings.
     HungMaster,
