@@ -454,7 +454,7 @@ tests:
       - expr: group by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 45s
         exp_samples: [{labels: '{alertname="HoldfastArchiveNotRestorable"}', value: 1}]
-  - name: it has lost moments
+  - name: it has lost points in time
     interval: 5s
     input_series:
       - {series: 'holdfast_archive_lost_until_timestamp_seconds{job="holdfast", instance="a"}', values: 1000x99}

@@ -297,7 +297,7 @@ groups:
         for: 30s
         labels: {severity: warning}
         annotations:
-          summary: "The archive of {{ $labels.instance }} has lost the moments before {{ $value | humanizeTimestamp }}"
+          summary: "The archive of {{ $labels.instance }} has lost the points in time before {{ $value | humanizeTimestamp }}"
           runbook_url: file:///usr/share/doc/holdfast/operations/runbook/alerts-archive.md#holdfastarchivelostmoments
       - alert: HoldfastArchiveSettingsDiffer
         expr: max by (job) (holdfast_archive_keep_seconds) != min by (job) (holdfast_archive_keep_seconds)

@@ -73,7 +73,7 @@ fn wait(master: &mut NodeClient) -> Result<()> {
             now.text("repaired").lines().for_each(|line| print_line(format!("{address}: {line}")));
             let since = utc(now.number("restorable_from_ms"));
             print_line(format!(
-                "{address}: the shard's whole archive was read; every moment since {since} can be restored"
+                "{address}: the shard's whole archive was read; every point in time since {since} can be restored"
             ));
             return Ok(true);
         }

@@ -13,7 +13,7 @@ use holdfast_archive::catalog::{self, Catalog, Occurrence};
 use holdfast_archive::losses::{Loss, losses};
 use holdfast_archive::names::TimelineId;
 use holdfast_archive::objects::Objects;
-use holdfast_archive::plan::{Moment, plan};
+use holdfast_archive::plan::{PointInTime, plan};
 use holdfast_archive::setup;
 use holdfast_archive::timeline::Timeline;
 use holdfast_ids::{ClusterId, ShardId};
@@ -335,7 +335,7 @@ impl Archive {
         format!("{} has several clusters: choose one with --cluster ID\n\n{}", self.url, self.contents())
     }
 
-    /// Which moments each shard has, and the restore points.
+    /// Which points in time each shard has, and the restore points.
     pub fn contents(&self) -> String {
         self.catalogs.iter().map(contents).collect::<Vec<_>>().join("\n\n")
     }
@@ -371,10 +371,10 @@ fn contents(catalog: &Catalog) -> String {
                     utc(first_ms)
                 )
             } else {
-                format!("every moment from {} to {}", utc(first_ms), utc(last_ms))
+                format!("every point in time from {} to {}", utc(first_ms), utc(last_ms))
             }
         };
-        let moments = match timeline.whole_spans(&*catalog.objects) {
+        let points_in_time = match timeline.whole_spans(&*catalog.objects) {
             Err(error) => error.to_string(),
             Ok(spans) if spans.is_empty() => {
                 "no point in time can be restored: the slot snapshots are incomplete, or objects are missing"
@@ -389,7 +389,7 @@ fn contents(catalog: &Catalog) -> String {
             false => "",
         };
         format!(
-            "{moments}{fork}; LSN {} to {}, {}, timeline {}",
+            "{points_in_time}{fork}; LSN {} to {}, {}, timeline {}",
             timeline.first(),
             timeline.end(),
             human_bytes(timeline.bytes),
@@ -426,19 +426,19 @@ fn contents(catalog: &Catalog) -> String {
     lines.join("\n")
 }
 
-/// Checks that the newest moment and each backup can be restored, with their users. A listing does not show
-/// what is gone as a whole, such as a shard. Planning a restore does.
+/// Checks that the newest point in time and each backup can be restored, with their users. A listing does not
+/// show what is gone as a whole, such as a shard. Planning a restore does.
 pub(crate) fn check_restorable(catalog: &Catalog) -> Result<()> {
-    let mut moments = Vec::from_iter(catalog.is_continuous().then_some(Moment::Newest));
+    let mut points_in_time = Vec::from_iter(catalog.is_continuous().then_some(PointInTime::Newest));
     let mut newest_ms = 0;
     for name in &catalog.restore_points {
         let point = catalog.restore_point(name)?;
         if let Some(backup) = &point.backup {
             newest_ms = backup.timelines.iter().map(|it| it.1).fold(newest_ms.max(point.at_ms), u64::max);
-            moments.push(Moment::RestorePoint(point));
+            points_in_time.push(PointInTime::RestorePoint(point));
         }
     }
-    ensure!(!moments.is_empty(), "nothing of the cluster {} can be restored", catalog.cluster);
+    ensure!(!points_in_time.is_empty(), "nothing of the cluster {} can be restored", catalog.cluster);
     let mut later = catalog.timelines.iter().filter(|it| it.id.is_backup && it.id.number > newest_ms);
     if let Some(timeline) = later.next().filter(|_| !catalog.is_continuous()) {
         bail!(
@@ -446,8 +446,8 @@ pub(crate) fn check_restorable(catalog: &Catalog) -> Result<()> {
             timeline.id.folder()
         );
     }
-    for moment in moments {
-        for cut in plan(catalog, &moment)?.iter().filter(|cut| !cut.is_gone) {
+    for point_in_time in points_in_time {
+        for cut in plan(catalog, &point_in_time)?.iter().filter(|cut| !cut.is_gone) {
             setup::at(&*catalog.objects, cut.timeline, None)?;
         }
     }

@@ -22,7 +22,9 @@ use crate::client::login::Login;
 use crate::client::named_node::NamedNode;
 use crate::client::nodes::NodeClient;
 use crate::print::{counted, human_bytes, print_line};
-use crate::restore_point::{RestorePointArguments, connect_to_masters, prepare, present_moment, store};
+use crate::restore_point::{
+    RestorePointArguments, connect_to_masters, prepare, present_point_in_time, store,
+};
 
 /// Timeout for a master's answer, and for its log up to the restore point.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -113,7 +115,7 @@ fn make(
         // Reconnect: the nodes' `timeout` may have closed the idle connections.
         let mut marked = || {
             masters = masters.iter().map(|master| master.connect_again(login)).collect::<Result<_>>()?;
-            present_moment(&mut masters).map(|(restore_point, _)| {
+            present_point_in_time(&mut masters).map(|(restore_point, _)| {
                 backup.restore_point.get_or_init(|| (restore_point, Instant::now()))
             })
         };

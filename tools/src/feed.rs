@@ -44,7 +44,7 @@ pub struct FeedArguments {
     #[arg(long, value_name = "FILE")]
     resume: Option<PathBuf>,
     /// Without a position: begin at this time, such as -10m; default: with the oldest change
-    #[arg(long, value_parser = time::parse, allow_hyphen_values = true, value_name = "MOMENT")]
+    #[arg(long, value_parser = time::parse, allow_hyphen_values = true, value_name = "TIME")]
     since: Option<u64>,
     /// Exit at the end of the archive, instead of waiting for more
     #[arg(long)]
@@ -111,7 +111,7 @@ pub fn feed(arguments: &FeedArguments, out: &mut dyn Write) -> Result<()> {
                 std::thread::sleep(PERIOD);
                 catalog.list_new_log()?;
             } else if let Some(shard) = awaited.map(short) {
-                bail!("the next change is a slot migration, and the archive of the shard {shard} does not reach that moment yet. Run this again later, or with --without {shard}");
+                bail!("the next change is a slot migration, and the archive of the shard {shard} does not reach that point in time yet. Run this again later, or with --without {shard}");
             }
             Ok(())
         });

@@ -34,9 +34,9 @@ mod upgrade;
 mod import;
 /// `holdfast standby`: a second cluster that follows this one, and takes over.
 mod standby;
-/// `holdfast restore` and `holdfast undo`: bring back a past moment, or what an accident has removed.
+/// `holdfast restore` and `holdfast undo`: bring back a past point in time, or what an accident has removed.
 mod restore;
-/// `holdfast restore-point`: names the present moment.
+/// `holdfast restore-point`: names the present point in time.
 mod restore_point;
 /// `holdfast backup`: one backup of a running cluster.
 mod backup;

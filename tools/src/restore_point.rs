@@ -11,7 +11,7 @@ use holdfast_archive::catalog::Catalog;
 use holdfast_archive::contents::{self, RestorePoint};
 use holdfast_archive::names::{is_restore_point_name, restore_points_folder};
 use holdfast_archive::objects::Objects;
-use holdfast_archive::plan::{Moment, plan};
+use holdfast_archive::plan::{PointInTime, plan};
 use holdfast_ids::{ClusterId, ShardId};
 use holdfast_server::platform::time::utc;
 
@@ -71,8 +71,8 @@ pub(crate) fn prepare(
         "{} has no archive. To save the current data without an archive, use `holdfast backup URL`",
         masters[0].address
     );
-    // Upload first: users are not in the log, so a moment has only those uploaded before it. This also waits
-    // for the node to create the archive's folder. Errors are ignored, as a lasting one recurs later.
+    // Upload first: users are not in the log, so a point in time has only those uploaded before it. This also
+    // waits for the node to create the archive's folder. Errors are ignored, as a lasting one recurs later.
     bring_up_to_date(&mut masters, own_url);
     let objects =
         arguments.keys.open(arguments.archive.as_deref().unwrap_or(own_url), false, Some(&first))?;
@@ -90,7 +90,7 @@ pub fn restore_point(arguments: &RestorePointArguments) -> Result<()> {
     let (mut masters, first, objects) = prepare(arguments)?;
     let own_url = first.text("url");
     let cluster = first.text("cluster").parse()?;
-    let (restore_point, waited) = present_moment(&mut masters)?;
+    let (restore_point, waited) = present_point_in_time(&mut masters)?;
     if let Some(trouble) = bring_up_to_date(&mut masters, own_url).first() {
         bail!("no restore point was made, because the archive does not contain the newest writes: {trouble}");
     }
@@ -111,13 +111,13 @@ pub(crate) fn store(
     restore_point: &RestorePoint,
 ) -> Result<()> {
     let catalog = Catalog::read(objects.clone(), cluster, &[])?;
-    plan(&catalog, &Moment::RestorePoint(restore_point.clone())).context("no restore point was made")?;
+    plan(&catalog, &PointInTime::RestorePoint(restore_point.clone())).context("no restore point was made")?;
     let name = format!("{}/{name}", restore_points_folder(cluster));
     Ok(objects.put(&name, contents::encode(&name, restore_point))?)
 }
 
-/// The ends of the masters' logs at one moment, and for how long writes have waited.
-pub(crate) fn present_moment(masters: &mut [NodeClient]) -> Result<(RestorePoint, Duration)> {
+/// The ends of the masters' logs at one point in time, and for how long writes have waited.
+pub(crate) fn present_point_in_time(masters: &mut [NodeClient]) -> Result<(RestorePoint, Duration)> {
     for master in &mut *masters {
         let is_free = Position::ask(master, "POSITION")?.number("paused") == 0;
         ensure!(

@@ -60,7 +60,7 @@ pub enum Health {
     Forked,
     /// This node cannot see, or cannot decrypt, the other nodes' uploads.
     Unshared,
-    /// The present moment cannot be restored, until the snapshots of all slots are uploaded.
+    /// The present point in time cannot be restored, until the snapshots of all slots are uploaded.
     Gap,
 }
 

@@ -233,8 +233,8 @@ pub struct Archive {
     pub state: String,
     /// How far the archive lags behind the acknowledged writes, in seconds.
     pub behind_s: u64,
-    /// From this time on every moment of the node's shard can be restored, ms since 1970. Only masters report
-    /// this.
+    /// From this time on every point in time of the node's shard can be restored, ms since 1970. Only masters
+    /// report this.
     pub restorable_from_ms: Option<u64>,
     /// Times before this cannot be restored, although `archive-keep` covers them; ms since 1970.
     pub lost_until_ms: Option<u64>,

@@ -276,10 +276,10 @@ fn archive(node: &Node, nodes: &[Node]) -> Found {
         "behind" if node.master.is_some() => format!("it does not reach the archive{why}"),
         "behind" => format!("the archive is {} s behind{why}, {used} of {max} backlog used", own.behind_s),
         "gap" => format!(
-            "the present moment cannot be restored, until the archive has the snapshots of all slots{why}"
+            "the present point in time cannot be restored, until the archive has the snapshots of all slots{why}"
         ),
         "starting" => "it has not looked at the archive yet".to_owned(),
-        "damaged" => format!("the present moment may not be restorable from the archive{why}"),
+        "damaged" => format!("the present point in time may not be restorable from the archive{why}"),
         "forked" => {
             format!("the archive has two branches of its shard, so a restore asks which is meant{why}")
         }
@@ -316,7 +316,7 @@ fn archive_loss(node: &Node) -> Found {
     let until = utc(node.stats.as_ref()?.archive.lost_until_ms?);
     Some((
         format!(
-            "objects of the archive were deleted or changed: moments of its shard before {until} are lost"
+            "objects of the archive were deleted or changed: points in time of its shard before {until} are lost"
         ),
         format!(
             "find out who did that, and put the objects back if you can; then holdfast archive repair --node {}",

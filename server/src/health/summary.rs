@@ -87,7 +87,10 @@ pub fn archive(nodes: &[Node]) -> Option<String> {
     let is_shared = nodes.iter().flat_map(|node| &node.stats).all(|own| own.archive.state != "unshared");
     Some(match firsts.filter(|_| is_shared).and_then(|firsts| firsts.into_iter().max()) {
         Some(first_ms) => {
-            format!("{url}  {behind_s} s behind, every moment since {}", crate::platform::time::utc(first_ms))
+            format!(
+                "{url}  {behind_s} s behind, every point in time since {}",
+                crate::platform::time::utc(first_ms)
+            )
         }
         None => format!("{url}  not every shard is known to be restorable now"),
     })

@@ -1,5 +1,5 @@
 //! The catalog of one cluster's archive: its timelines, its restore points, and which shards are needed to
-//! restore a given point in time (a *moment* in the code).
+//! restore a given point in time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

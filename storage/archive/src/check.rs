@@ -58,7 +58,7 @@ pub struct Findings {
     /// The shard's other timelines, and the numbers of those that are heads.
     pub(crate) others: Vec<Tip>,
     pub(crate) rivals: Vec<u64>,
-    /// Predecessors of this timeline that are gone, although their moments should still be restorable.
+    /// Predecessors of this timeline that are gone, although their points in time should still be restorable.
     pub(crate) missed: Vec<Tip>,
     /// Another timeline claims to follow this timeline, or another master has written log into this timeline.
     pub(crate) is_succeeded: bool,
@@ -73,7 +73,7 @@ pub struct Findings {
     /// The newest stored setup, and whether the setup that the master wrote last is missing.
     pub(crate) setup: Option<SetupName>,
     pub(crate) lacks_setup: bool,
-    /// Why the newest moment cannot be restored from the newest index.
+    /// Why the newest point in time cannot be restored from the newest index.
     pub(crate) damage: Option<String>,
     pub(crate) restorable_from_ms: Option<u64>,
     pub(crate) lost_until_ms: Option<u64>,
@@ -184,7 +184,7 @@ impl Check {
     }
 
     /// Reads as much as the budget allows. It rotates between the newest slot snapshots, the log since them,
-    /// and everything else, so two thirds go to objects that the newest moment needs.
+    /// and everything else, so two thirds go to objects that the newest point in time needs.
     fn read_some(&mut self, timelines: &[Timeline]) -> Result<Garbled> {
         let (newest, snapshots) = &self.index;
         let of_index =

@@ -121,7 +121,7 @@ pub struct Complete {
     /// Set if the writer lost another timeline to a second writer: the time, ms since 1970, from which that
     /// timeline no longer holds this writer's log.
     pub displaced_ms: Option<u64>,
-    /// The earliest moment that the timeline has ever had, ms since 1970.
+    /// The earliest point in time that the timeline has ever had, ms since 1970.
     pub first_ms: Option<u64>,
     /// The writer's `archive-keep`, ms; `None`: it deletes nothing.
     pub keep_ms: Option<u64>,
@@ -154,11 +154,11 @@ pub struct Tip {
     pub lsn: u64,
     /// The turn of its claim.
     pub turn: u64,
-    /// Its last moment, ms since 1970; 0 if it had none. Used to detect the loss of a whole timeline.
+    /// Its last point in time, ms since 1970; 0 if it had none. Used to detect the loss of a whole timeline.
     pub last_ms: u64,
 }
 
-/// A moment that is exact across all shards.
+/// A point in time that is exact across all shards.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct RestorePoint {
     /// When it was, ms since 1970.

@@ -22,7 +22,7 @@ pub mod timeline;
 mod branches;
 /// Deletes objects that are not needed to restore any time within `archive-keep`.
 pub mod prune;
-/// Re-reads objects, and finds which moments can be restored.
+/// Re-reads objects, and finds which points in time can be restored.
 mod validity;
 /// A master's check of its shard's archive.
 pub mod check;
@@ -32,11 +32,11 @@ pub mod upload;
 pub mod catalog;
 /// Reads the records of a timeline.
 pub mod records;
-/// Finds the position of a moment in each shard's log.
+/// Finds the position of a point in time in each shard's log.
 pub mod plan;
 /// Finds archived writes that a failover has lost.
 pub mod losses;
-/// Rebuilds the slots as of a moment.
+/// Rebuilds the slots as of a point in time.
 pub mod restore;
 /// Verifies a whole archive, without a node.
 pub mod verify;

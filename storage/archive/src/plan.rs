@@ -12,9 +12,9 @@ use crate::names::{IndexName, Object, TimelineId};
 use crate::records::Records;
 use crate::timeline::{CLOCKS_DIFFER_MS_MAX, Chunk, DISORDER_MS_MAX, Timeline};
 
-/// The moment to restore.
+/// The point in time to restore.
 #[derive(Clone, Debug)]
-pub enum Moment {
+pub enum PointInTime {
     /// Everything in the archive. The shards end at different times.
     Newest,
     /// Each shard up to its first record that is later than this time, ms since 1970.
@@ -23,13 +23,13 @@ pub enum Moment {
     RestorePoint(RestorePoint),
 }
 
-/// Why a moment cannot be restored.
+/// Why a point in time cannot be restored.
 #[derive(Debug, thiserror::Error)]
 pub enum PlanError {
     /// The storage fails, or an object is damaged.
     #[error(transparent)]
     Archive(#[from] ArchiveError),
-    /// The archive does not have this moment of a shard that had slots then.
+    /// The archive does not have this point in time of a shard that had slots then.
     #[error("the archive does not contain this point in time for the shard {0}")]
     Lacks(ShardId),
     /// The shard's history has forked into these timelines.
@@ -64,21 +64,21 @@ pub struct Cut {
     pub at_ms: u64,
     /// The shard had no slots any more at the cut. It contributes only slots that were just migrating away.
     pub is_gone: bool,
-    /// Some log after the cut has a time before the moment, so a master's clock went back.
+    /// Some log after the cut has a time before the point in time, so a master's clock went back.
     pub clock_went_back: bool,
     /// The shards that are restored, if the operator has left some out.
     pub only_shards: Option<Vec<ShardId>>,
 }
 
-/// Finds each shard's cut for `moment`.
+/// Finds each shard's cut for `point_in_time`.
 ///
 /// # Errors
-/// When a shard that had slots at this moment cannot be restored to it.
-pub fn plan(catalog: &Catalog, moment: &Moment) -> Result<Vec<Cut>, PlanError> {
+/// When a shard that had slots at this point in time cannot be restored to it.
+pub fn plan(catalog: &Catalog, point_in_time: &PointInTime) -> Result<Vec<Cut>, PlanError> {
     let mut cuts = Vec::new();
     let shards = catalog.shards();
-    let at_ms = match *moment {
-        Moment::RestorePoint(ref restore_point) => {
+    let at_ms = match *point_in_time {
+        PointInTime::RestorePoint(ref restore_point) => {
             for &(shard, lsn, epoch) in restore_point
                 .shards
                 .iter()
@@ -88,8 +88,8 @@ pub fn plan(catalog: &Catalog, moment: &Moment) -> Result<Vec<Cut>, PlanError> {
             }
             return Ok(cuts);
         }
-        Moment::Time(at_ms) => Some(at_ms),
-        Moment::Newest => None,
+        PointInTime::Time(at_ms) => Some(at_ms),
+        PointInTime::Newest => None,
     };
     let mut firsts = shards.keys().flat_map(|shard| catalog.of_shard(*shard)).filter_map(Timeline::first_ms);
     if at_ms.is_some_and(|at_ms| !firsts.any(|first_ms| first_ms <= at_ms)) {

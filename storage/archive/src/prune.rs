@@ -22,7 +22,7 @@ const INDEXES_READ: usize = 3;
 pub struct Pruned {
     /// Number of objects that it has deleted.
     pub deleted: u64,
-    /// Moments before this time may be gone, ms since 1970.
+    /// Points in time before this time may be gone, ms since 1970.
     pub horizon_ms: u64,
 }
 
@@ -146,7 +146,7 @@ fn last_before(times: impl Iterator<Item = u64>, horizon_ms: u64, now_ms: u64) -
     past.take_while(|(_, at_ms)| *at_ms <= horizon_ms).last().map(|(at, _)| at)
 }
 
-/// The objects that are needed only to restore moments before `horizon_ms`.
+/// The objects that are needed only to restore points in time before `horizon_ms`.
 fn older_objects(
     objects: &dyn Objects,
     timeline: &Timeline,

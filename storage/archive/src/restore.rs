@@ -32,7 +32,7 @@ use crate::timeline::{CLOCKS_DIFFER_MS_MAX, Timeline};
 /// Estimated bytes of memory per byte of uncompressed slot snapshot or log.
 const MEMORY_PER_BYTE: u64 = 2;
 
-/// Some slots as they were at a moment.
+/// Some slots as they were at a point in time.
 #[derive(Default)]
 pub struct Restored {
     /// The clients' data of each slot.
@@ -42,13 +42,13 @@ pub struct Restored {
     pub system: BTreeMap<Vec<u8>, (SlotId, Vec<u8>)>,
     /// The highest fencing token that the shards could give next, in their newest epochs.
     pub next_token: i64,
-    /// Slots that were migrating from a shard that the archive lacks at this moment.
+    /// Slots that were migrating from a shard that the archive lacks at this point in time.
     pub on_their_way: Vec<SlotId>,
     /// The cluster was a standby whose copy was not complete. Only slot 0 shows that.
     pub is_partial_copy: bool,
 }
 
-/// How strong a shard's claim to a slot is at the restored moment. The highest claim wins.
+/// How strong a shard's claim to a slot is at the restored point in time. The highest claim wins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Ownership {
     /// The slot was reassigned without a migration, and the shard still has its old keys.
@@ -212,7 +212,7 @@ pub fn restore(
     if slots.iter().any(is_in_doubt) {
         let mut arriving = Vec::new();
         for cut in cuts.iter().filter(|cut| young.iter().any(|shard| *shard != cut.timeline.shard)) {
-            // Ignore damage after the cut: the moment does not need that log.
+            // Ignore damage after the cut: the point in time does not need that log.
             if_valid(find_arrivals(objects, cut, &young, &mut arriving))?;
         }
         arriving.retain(|slot| slots.binary_search(slot).is_ok() && is_in_doubt(slot));

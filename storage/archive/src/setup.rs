@@ -86,14 +86,15 @@ pub fn at(objects: &dyn Objects, timeline: TimelineId, at_ms: Option<u64>) -> Re
         Some(at) => Some(all[at]).filter(|name| all.get(at + 1).is_none_or(|next| next.follows(name))),
         None => all.first().copied().filter(|first| at_ms >= Some(first.covers_from_ms())),
     };
-    let missing = || damaged(&folder(timeline), "the users and the configuration of this moment are missing");
+    let missing =
+        || damaged(&folder(timeline), "the users and the configuration of this point in time are missing");
     let found = found.ok_or_else(missing)?;
     Ok((found.at_ms, contents::read(objects, &timeline.name(Object::Setup(found)))?))
 }
 
 impl SetupName {
-    /// The first moment to which this setup applies. A timeline's first setup also applies to the log before
-    /// it.
+    /// The first point in time to which this setup applies. A timeline's first setup also applies to the log
+    /// before it.
     pub(crate) fn covers_from_ms(&self) -> u64 {
         if self.number == 0 { 0 } else { self.at_ms }
     }

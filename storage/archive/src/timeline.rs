@@ -18,8 +18,8 @@ use crate::names::{self, IndexName, LogName, Object, SetupName, TimelineId};
 use crate::objects::{Listed, Objects};
 
 /// Clocks are assumed to differ by less than this. Pruning keeps, and a restore prefers, an index at least
-/// this much older than the moment to restore, so that the replayed log includes any slot migration near the
-/// cut.
+/// this much older than the point in time to restore, so that the replayed log includes any slot migration
+/// near the cut.
 pub const CLOCKS_DIFFER_MS_MAX: u64 = 60_000;
 
 /// A record gets its timestamp before its LSN, so timestamps are slightly out of order. A step back of more
@@ -247,9 +247,9 @@ impl Timeline {
         self.chunks.last().map(|chunk| chunk.end).max(of_index).unwrap_or_default()
     }
 
-    /// The first moment that it can restore, ms since 1970. That is the time of its first index, unless the
-    /// clock was ahead then. For example, the founder of a cluster uses its own clock until there are three
-    /// voters.
+    /// The first point in time that it can restore, ms since 1970. That is the time of its first index,
+    /// unless the clock was ahead then. For example, the founder of a cluster uses its own clock until there
+    /// are three voters.
     pub fn first_ms(&self) -> Option<u64> {
         let index = self.indexes.first()?;
         let of_later_log =
@@ -261,13 +261,13 @@ impl Timeline {
         Some(after_step_back.min().unwrap_or(index.at_ms))
     }
 
-    /// The earliest moment that the timeline could ever restore, even if since deleted; ms since 1970.
+    /// The earliest point in time that the timeline could ever restore, even if since deleted; ms since 1970.
     pub(crate) fn had_ms(&self) -> Option<u64> {
         self.complete.as_ref().and_then(|complete| complete.first_ms).or(self.first_ms())
     }
 
-    /// The first and the last moment of each restorable span, ms since 1970. There is one span unless chunks
-    /// are missing.
+    /// The first and the last point in time of each restorable span, ms since 1970. There is one span unless
+    /// chunks are missing.
     pub fn spans(&self) -> Vec<(u64, u64)> {
         self.spans_from(&mut |_| true)
     }
@@ -297,7 +297,7 @@ impl Timeline {
         runs.into_iter().filter_map(span).collect()
     }
 
-    /// The last moment up to which the timeline has all writes, ms since 1970.
+    /// The last point in time up to which the timeline has all writes, ms since 1970.
     pub fn last_ms(&self) -> u64 {
         let of_log = self.chunks.last().map(|chunk| chunk.name.newest_ms.saturating_sub(1));
         let said = self.complete.as_ref().map(|complete| complete.at_ms);

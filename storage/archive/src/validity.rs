@@ -82,15 +82,15 @@ fn is_same_log(objects: &dyn Objects, id: TimelineId, one: LogName, other: LogNa
 pub(crate) type KnownIndexes = BTreeMap<TimelineId, (IndexName, Vec<SlotSnapshotObject>)>;
 
 impl Complete {
-    /// The earliest moment that should be restorable at `now_ms`, given `keep_ms` and accepted losses.
+    /// The earliest point in time that should be restorable at `now_ms`, given `keep_ms` and accepted losses.
     fn promised_ms(&self, now_ms: u64) -> u64 {
         let kept_ms = self.keep_ms.map_or(0, |keep_ms| now_ms.max(self.at_ms).saturating_sub(keep_ms));
         kept_ms.max(self.given_up_ms)
     }
 
-    /// Given that the timeline of `tip` is gone, returns the time up to which promised moments are lost.
-    /// `own` is the timeline of this `complete`. Returns `None` if the missing timeline is newer than `own`
-    /// (it was a rejected branch), or if `archive-keep` is not set (a bucket rule may then delete old
+    /// Given that the timeline of `tip` is gone, returns the time up to which promised points in time are
+    /// lost. `own` is the timeline of this `complete`. Returns `None` if the missing timeline is newer than
+    /// `own` (it was a rejected branch), or if `archive-keep` is not set (a bucket rule may then delete old
     /// timelines).
     pub(crate) fn lost_with(&self, own: TimelineId, tip: &Tip, now_ms: u64) -> Option<u64> {
         (self.keep_ms.is_some() && tip.number < own.number && tip.last_ms > self.promised_ms(now_ms))
@@ -197,8 +197,8 @@ impl Timeline {
         index.objects = objects;
     }
 
-    /// As [`Self::spans`], without the moments whose slot snapshots are missing. It reads indexes, but no
-    /// snapshots.
+    /// As [`Self::spans`], without the points in time whose slot snapshots are missing. It reads indexes, but
+    /// no snapshots.
     ///
     /// # Errors
     /// When the storage does not answer.
@@ -211,7 +211,8 @@ impl Timeline {
         failure.map_or(Ok(spans), Err)
     }
 
-    /// The time from which every moment can be restored, ms since 1970. Reads indexes, but no slot snapshots.
+    /// The time from which every point in time can be restored, ms since 1970. Reads indexes, but no slot
+    /// snapshots.
     pub(crate) fn whole_since_ms(
         &self,
         objects: &dyn Objects,
@@ -252,8 +253,8 @@ impl Timeline {
         said.is_some_and(|said| !self.setups.contains(&said))
     }
 
-    /// The time up to which this timeline has lost moments that should be restorable at `now_ms`. `newest` is
-    /// the shard's newest `complete`; `since_ms` is the result of [`Self::whole_since_ms`].
+    /// The time up to which this timeline has lost points in time that should be restorable at `now_ms`.
+    /// `newest` is the shard's newest `complete`; `since_ms` is the result of [`Self::whole_since_ms`].
     pub(crate) fn lost_until_ms(
         &self,
         objects: &dyn Objects,

@@ -6,7 +6,7 @@ use holdfast_ids::ShardId;
 use crate::catalog::Catalog;
 use crate::error::{ArchiveError, Result};
 use crate::names::TimelineId;
-use crate::plan::{Moment, PlanError, plan};
+use crate::plan::{PlanError, PointInTime, plan};
 use crate::validity::{Garbled, KnownIndexes};
 
 /// The result of a verification.
@@ -14,7 +14,8 @@ use crate::validity::{Garbled, KnownIndexes};
 pub struct Verified {
     /// Garbled objects that no master knows of.
     pub garbled: Garbled,
-    /// Each shard that has lost moments which `archive-keep` promises, and up to which time, ms since 1970.
+    /// Each shard that has lost points in time which `archive-keep` promises, and up to which time, ms since
+    /// 1970.
     pub lost: Vec<(ShardId, u64)>,
     /// For each timeline: its shard, and the start and end of its newest fully restorable span, ms since
     /// 1970.
@@ -61,7 +62,11 @@ pub fn verify(catalog: &Catalog, now_ms: u64, advance: &mut dyn FnMut(u64)) -> R
     for name in &catalog.restore_points {
         let planned = catalog.restore_point(name).map_err(PlanError::from).and_then(|restore_point| {
             let is_promised = restore_point.backup.is_some() || restore_point.at_ms >= promised_ms;
-            if is_promised { plan(catalog, &Moment::RestorePoint(restore_point)).map(drop) } else { Ok(()) }
+            if is_promised {
+                plan(catalog, &PointInTime::RestorePoint(restore_point)).map(drop)
+            } else {
+                Ok(())
+            }
         });
         match planned {
             Err(PlanError::Archive(error)) if !matches!(error, ArchiveError::Damaged { .. }) => {

@@ -66,7 +66,10 @@ fn status_names_folders_that_are_not_shared_and_settings_that_differ() {
     (0..3).for_each(|node| configure(node, "archive", &format!("{}{node}", storage.url())));
     wait_for_state(&cluster, "unshared");
     let said = failed(&status());
-    assert!(said.contains("sees no uploads of the shard") && !said.contains("every moment since"), "{said}");
+    assert!(
+        said.contains("sees no uploads of the shard") && !said.contains("every point in time since"),
+        "{said}"
+    );
     (0..3).for_each(|node| configure(node, "archive", &storage.url()));
     wait_for_state(&cluster, "ok");
     configure(1, "archive-keep", "3");

@@ -297,13 +297,13 @@ fn a_flushall_is_undone_after_a_failover_an_outage_and_migrations() {
     );
 
     let listed = succeeded(&storage.holdfast(&["wal", "ls", &url]));
-    assert_eq!(listed.matches("every moment from").count(), 3, "no gap: {listed}");
+    assert_eq!(listed.matches("every point in time from").count(), 3, "no gap: {listed}");
     let verified = storage
         .documented("holdfast restore --verify", &[("s3://backups/shop", &format!("{url} --node {node}"))]);
     assert!(verified.contains("are equal to their newest slot snapshots"), "{verified}");
     succeeded(&storage.holdfast(&["wal", "verify", &url]));
     let status = text_of(&storage.holdfast(&["status", "--port", &port]));
-    assert!(status.contains("s behind, every moment since"), "{status}");
+    assert!(status.contains("s behind, every point in time since"), "{status}");
 
     // A node that is removed leaves no second cluster in the archive.
     let removed =

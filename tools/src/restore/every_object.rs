@@ -13,7 +13,7 @@ use crate::progress::new_bar;
 /// The most faults that are shown.
 const FAULTS_SHOWN: usize = 20;
 
-/// Reads every object, and reports which moments can be restored.
+/// Reads every object, and reports which points in time can be restored.
 pub(super) fn verify(catalog: &Catalog) -> Result<()> {
     let bar = new_bar(catalog.timelines.iter().map(|timeline| timeline.bytes).sum());
     let verified = holdfast_archive::verify::verify(catalog, wall_clock_ms(), &mut |bytes| bar.inc(bytes));

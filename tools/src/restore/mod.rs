@@ -2,17 +2,17 @@
 //! rebuilt in this program's memory, in rounds if they do not fit. The modules are listed in
 //! layer order, lowest first.
 
-/// Chooses the moment, or explains why it cannot be restored.
-mod moment;
+/// Chooses the point in time, or explains why it cannot be restored.
+mod point_in_time;
 /// Selects the keys, and reads them from the archive.
 mod reading;
 /// Puts keys into a running cluster.
 mod into_cluster;
 /// Puts keys into a new data directory.
 mod into_directory;
-/// What `--verify` checks besides the moment.
+/// What `--verify` checks besides the point in time.
 mod every_object;
-/// The users and the configuration of a moment.
+/// The users and the configuration of a point in time.
 mod setup;
 /// Finds the keys that an accident has removed.
 mod removed;
@@ -54,7 +54,7 @@ pub use undo::{UndoArguments, undo};
 pub struct RestoreArguments {
     /// The point in time: '2026-12-23 14:02:59' (UTC, or with +01:00), -10m for ten minutes ago, or the name
     /// of a restore point or a backup. Default: the newest available
-    #[arg(long, value_name = "MOMENT", allow_hyphen_values = true)]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     until: Option<String>,
     /// After a failover that lost writes: the shard's keys as its old master had them. `holdfast wal ls URL`
     /// shows the name
@@ -124,7 +124,7 @@ pub struct RestoreArguments {
 /// Runs the restore, and prints the result.
 ///
 /// # Errors
-/// When the archive does not have the moment or is damaged, or the target refuses keys.
+/// When the archive does not have the point in time or is damaged, or the target refuses keys.
 pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
     if let Some(into) = &mut arguments.into {
         arguments.from.note_target(into)?;
@@ -172,8 +172,8 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
         catalog.cluster
     );
     let chosen = match &arguments.lost_writes {
-        Some(name) => moment::choose_loss(&archive, catalog, name)?,
-        None => moment::choose(&archive, catalog, arguments.until.as_deref())?,
+        Some(name) => point_in_time::choose_loss(&archive, catalog, name)?,
+        None => point_in_time::choose(&archive, catalog, arguments.until.as_deref())?,
     };
     use_time_of_target();
     chosen.lines.iter().for_each(print_line);
@@ -182,7 +182,7 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
     if arguments.show_config {
         return setups.show();
     }
-    // Only --users asks for the users of the moment, whose passwords may have been retired since.
+    // Only --users asks for the users of the point in time, whose passwords may have been retired since.
     let newest = Setups::newest(catalog);
     let reading = Reading {
         objects: chosen.catalog.objects.clone(),

@@ -79,7 +79,7 @@ impl Wanted {
     }
 }
 
-/// A key as it was at the moment.
+/// A key as it was at the point in time.
 pub(super) struct Key<'k> {
     pub slot: SlotId,
     pub database: DatabaseId,
@@ -134,7 +134,7 @@ pub(super) fn return_in_flight(slot: &mut Slot) -> Result<()> {
     Ok(())
 }
 
-/// A moment's data other than keys.
+/// The data of a point in time, other than keys.
 #[derive(Default)]
 pub(super) struct Extras {
     /// The slot and the stored form of each function library, by name. Empty unless all keys are wanted.
@@ -161,7 +161,7 @@ pub(super) trait Source {
     fn is_all(&self) -> bool;
 }
 
-/// A moment that is being read.
+/// A point in time that is being read.
 pub(super) struct Reading {
     pub objects: Arc<dyn Objects>,
     pub cuts: Vec<Cut>,
@@ -171,7 +171,7 @@ pub(super) struct Reading {
     /// How many databases the archived cluster's nodes had, if that is known.
     pub database_count: Option<u16>,
     pub memory_bytes: u64,
-    /// Reading has shown that the moment is of a standby whose copy was not complete.
+    /// Reading has shown that the point in time is of a standby whose copy was not complete.
     pub is_partial_copy: Cell<bool>,
 }
 
@@ -180,8 +180,8 @@ impl Source for Reading {
         matches!(self.wanted, Wanted::All) && self.databases.is_empty()
     }
 
-    /// Calls `each` with the wanted keys that had not expired at the moment, slot by slot. The parts of
-    /// partitioned sorted sets are among them only if all keys are wanted.
+    /// Calls `each` with the wanted keys that had not expired at the point in time, slot by slot. The parts
+    /// of partitioned sorted sets are among them only if all keys are wanted.
     fn for_each_key(&self, each: EachKey<'_>) -> Result<Extras> {
         let at_ms =
             self.cuts.iter().filter(|cut| !cut.is_gone).map(|cut| cut.at_ms).min().unwrap_or_default();
@@ -206,7 +206,7 @@ impl Source for Reading {
         self.read(&slots, &mut |key| if names.contains(key.name) { each(key) } else { Ok(()) }).map(drop)
     }
 
-    /// Has to read the whole moment, unless the options or the archived setup rule out such databases.
+    /// Has to read the whole point in time, unless the options or the archived setup rule out such databases.
     fn databases_from(&self, first: u8) -> Result<BTreeSet<u8>> {
         let mut found = BTreeSet::new();
         let is_wanted = self.databases.iter().max().is_none_or(|last| *last >= first);

@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use holdfast_archive::ArchiveError;
 use holdfast_archive::catalog::Catalog;
 use holdfast_archive::names::TimelineId;
-use holdfast_archive::plan::{Cut, Moment, cut_at, plan};
+use holdfast_archive::plan::{Cut, PointInTime, cut_at, plan};
 use holdfast_archive::records::Records;
 use holdfast_archive::restore::{rounds, shard_at};
 use holdfast_archive::timeline::{CLOCKS_DIFFER_MS_MAX, Chunk, Timeline};
@@ -403,7 +403,7 @@ impl Source for Accident<'_> {
         let newest = Reading {
             is_partial_copy: Default::default(),
             objects: self.catalog.objects.clone(),
-            cuts: plan(self.catalog, &Moment::Newest)?,
+            cuts: plan(self.catalog, &PointInTime::Newest)?,
             wanted: Wanted::All,
             databases: Vec::new(),
             database_count: None,

@@ -20,7 +20,7 @@ mod verify;
 mod history;
 /// The lines of `diff` for commands that remove much at once.
 mod removals;
-/// `diff`: what has changed between two moments.
+/// `diff`: what has changed between two points in time.
 mod diff;
 
 use std::io::Write;

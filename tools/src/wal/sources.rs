@@ -28,10 +28,10 @@ pub(super) struct Span {
     #[arg(value_name = "DIR")]
     directories: Vec<PathBuf>,
     /// From this time on: '2026-12-23 14:00' (UTC, or with +01:00), or -10m for ten minutes ago
-    #[arg(long, value_parser = time::parse, allow_hyphen_values = true, value_name = "MOMENT", default_value = "-1d")]
+    #[arg(long, value_parser = time::parse, allow_hyphen_values = true, value_name = "TIME", default_value = "-1d")]
     pub since: u64,
     /// Before this time; default: now
-    #[arg(long, value_parser = time::parse, allow_hyphen_values = true, value_name = "MOMENT")]
+    #[arg(long, value_parser = time::parse, allow_hyphen_values = true, value_name = "TIME")]
     pub until: Option<u64>,
     #[command(flatten)]
     pub options: ArchiveOptions,

@@ -97,7 +97,7 @@ fn states(all: &mut Families, node: &Node, fields: &Fields) {
     standby(all, &stats.standby);
     let archive = stats.archive;
     if !archive.url.is_empty() {
-        all.gauge("holdfast_archive_state", "Whether the present moment can be restored").one_of(
+        all.gauge("holdfast_archive_state", "Whether the present point in time can be restored").one_of(
             "state",
             &["ok", "starting", "behind", "gap", "damaged", "forked", "unshared"],
             &archive.state,
@@ -110,18 +110,18 @@ fn states(all: &mut Families, node: &Node, fields: &Fields) {
             .set(&[], archive.backlog_max_bytes);
         all.gauge(
             "holdfast_archive_keep_seconds",
-            "Age back to which every moment is to be kept; 0: for ever",
+            "Age back to which every point in time is to be kept; 0: for ever",
         )
         .set(&[], archive.keep_days * 86_400);
         all.gauge(
             "holdfast_archive_lost_until_timestamp_seconds",
-            "Earlier moments were lost to damage; 0: none",
+            "Earlier points in time were lost to damage; 0: none",
         )
         .set(&[], archive.lost_until_ms.unwrap_or(0) / 1000);
         if let Some(from_ms) = archive.restorable_from_ms {
             all.gauge(
                 "holdfast_archive_restorable_from_timestamp_seconds",
-                "The shard can be restored to any later moment",
+                "The shard can be restored to any later point in time",
             )
             .set(&[], from_ms / 1000);
         }

@@ -42,7 +42,7 @@ fn first_named(objects: &Arc<dyn Objects>, part: &str) -> String {
 
 /// A shard whose first slot snapshots hold a key that never changes, and whose oldest log is gone from its
 /// disk.
-fn with_history(path: &Path, objects: &Arc<dyn Objects>) -> (Shard, Vec<(Moment, Digests)>) {
+fn with_history(path: &Path, objects: &Arc<dyn Objects>) -> (Shard, Vec<(PointInTime, Digests)>) {
     let mut shard = Shard { keep_ms: Some(DAY_MS), ..Shard::open(path, objects) };
     (0..3).for_each(|_| shard.set("cold", &[1; 600_000]));
     shard.store.checkpoint().unwrap();
@@ -79,16 +79,18 @@ fn a_second_writer_is_noticed_wherever_it_begins_and_a_restore_asks_until_one_is
         real.push("orders");
         real.upload(RARELY);
         assert_eq!(real.uploader.verdict().rivals.len(), 1, "{is_behind} {has_new_epoch}");
-        let Err(PlanError::Forked(heads)) = digests(&objects, &Moment::Newest) else { panic!("it must ask") };
+        let Err(PlanError::Forked(heads)) = digests(&objects, &PointInTime::Newest) else {
+            panic!("it must ask")
+        };
         assert_eq!(heads.len(), 2);
         real.repair();
-        assert_eq!(digests(&objects, &Moment::Newest).unwrap(), real.restore_point().1);
+        assert_eq!(digests(&objects, &PointInTime::Newest).unwrap(), real.restore_point().1);
         assert_eq!(digests(&objects, &before.0).unwrap(), before.1);
         assert!(is_verified(&objects));
 
         // If the copied node is still running, the archive forks again, even if that node has no new writes.
         copy.upload(RARELY);
-        assert!(matches!(digests(&objects, &Moment::Newest), Err(PlanError::Forked(_))));
+        assert!(matches!(digests(&objects, &PointInTime::Newest), Err(PlanError::Forked(_))));
     }
 }
 
@@ -117,7 +119,7 @@ fn an_archive_does_not_fork_after_more_failovers_than_the_log_remembers() {
             shard.push("list");
             shard.upload(RARELY);
         }
-        assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.restore_point().1);
+        assert_eq!(digests(&objects, &PointInTime::Newest).unwrap(), shard.restore_point().1);
     }
 }
 
@@ -140,9 +142,9 @@ fn two_logs_in_one_timeline_are_refused() {
     real.set("price", b"29.99");
     real.upload(RARELY);
     carry(&elsewhere, &objects, "/log/");
-    assert!(digests(&objects, &Moment::Newest).unwrap_err().to_string().contains("different logs"));
+    assert!(digests(&objects, &PointInTime::Newest).unwrap_err().to_string().contains("different logs"));
     real.repair();
-    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), real.restore_point().1);
+    assert_eq!(digests(&objects, &PointInTime::Newest).unwrap(), real.restore_point().1);
 }
 
 #[test]
@@ -150,10 +152,10 @@ fn snapshots_that_a_bucket_rule_has_deleted_are_uploaded_afresh_and_younger_mome
     let (directory, objects) = (tempfile::tempdir().unwrap(), storage());
     let (mut shard, moments) = with_history(directory.path(), &objects);
     objects.delete(&first_named(&objects, ".img")).unwrap();
-    assert!(digests(&objects, &Moment::Newest).is_err());
+    assert!(digests(&objects, &PointInTime::Newest).is_err());
     shard.upload(RARELY);
     assert!(shard.uploader.verdict().damage.is_none());
-    for (moment, expected) in moments.iter().chain([&(Moment::Newest, shard.restore_point().1)]) {
+    for (moment, expected) in moments.iter().chain([&(PointInTime::Newest, shard.restore_point().1)]) {
         assert_eq!(digests(&objects, moment).unwrap(), *expected);
     }
 }
@@ -183,7 +185,7 @@ fn a_garbled_snapshot_is_found_without_being_asked_and_a_loss_is_reported_until_
         }
         next_millisecond();
     }
-    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.restore_point().1);
+    assert_eq!(digests(&objects, &PointInTime::Newest).unwrap(), shard.restore_point().1);
     assert_eq!(shard.uploader.verdict().lost_until_ms, shard.uploader.progress.restorable_from_ms);
     assert!(!is_verified(&objects));
     shard.repair();
@@ -197,7 +199,7 @@ fn verify_notices_each_garbled_or_missing_object_and_a_repair_leaves_only_true_c
     let (newest, slots) =
         (shard.restore_point().1, ["cold", "list"].map(|key| SlotId::from_key(key.as_bytes())));
     let slots = Vec::from_iter(std::collections::BTreeSet::from(slots));
-    let found = |objects: &Arc<dyn Objects>, moment: &Moment| {
+    let found = |objects: &Arc<dyn Objects>, moment: &PointInTime| {
         let slots = restored(objects, moment, &slots).ok()?.slots;
         Some(slots.into_iter().map(|(slot, data)| (slot, data.digest())).collect::<Digests>())
     };
@@ -217,10 +219,10 @@ fn verify_notices_each_garbled_or_missing_object_and_a_repair_leaves_only_true_c
         if !name.contains("/complete/") {
             assert!(!is_verified(&objects) || is_deleted && are_all_right(), "{name}");
         }
-        assert!(found(&objects, &Moment::Newest).is_none_or(|found| found == newest), "{name}");
+        assert!(found(&objects, &PointInTime::Newest).is_none_or(|found| found == newest), "{name}");
         shard.uploader = Uploader::new(objects.clone());
         shard.repair();
-        assert_eq!(found(&objects, &Moment::Newest).as_ref(), Some(&newest), "{name}");
+        assert_eq!(found(&objects, &PointInTime::Newest).as_ref(), Some(&newest), "{name}");
         let has_given_up = shard.uploader.verdict().repaired.iter().any(|line| line.contains("are lost"));
         assert!(is_verified(&objects) && (has_given_up || are_all_right()), "{name}");
     }
@@ -268,13 +270,13 @@ fn a_time_that_came_twice_is_refused_until_the_operator_says_which_is_meant() {
         next_millisecond();
         shard.push("too late");
         shard.upload(RARELY);
-        assert!(matches!(digests(&objects, &Moment::Time(at_ms)), Err(PlanError::TimeCameTwice(..))));
+        assert!(matches!(digests(&objects, &PointInTime::Time(at_ms)), Err(PlanError::TimeCameTwice(..))));
         for (occurrence, expected) in [(Occurrence::First, first), (Occurrence::Last, last)] {
             let mut catalog = catalog(&objects);
             catalog.occurrence = Some(occurrence);
-            let lsn = plan(&catalog, &Moment::Time(at_ms)).unwrap()[0].lsn;
+            let lsn = plan(&catalog, &PointInTime::Time(at_ms)).unwrap()[0].lsn;
             let restore_point = RestorePoint { at_ms, shards: vec![shard.place_at(lsn)], backup: None };
-            assert_eq!(digests(&objects, &Moment::RestorePoint(restore_point)).unwrap(), expected);
+            assert_eq!(digests(&objects, &PointInTime::RestorePoint(restore_point)).unwrap(), expected);
         }
     }
 }
@@ -289,7 +291,9 @@ fn a_backup_at_the_path_of_an_archive_stays_until_its_own_end() {
     while shard.uploader.step(&shard.store, &role, Settings { is_backup: true, ..settings(RARELY) }).unwrap()
     {
     }
-    let (Moment::RestorePoint(mut restore_point), expected) = shard.restore_point() else { unreachable!() };
+    let (PointInTime::RestorePoint(mut restore_point), expected) = shard.restore_point() else {
+        unreachable!()
+    };
     let timelines = vec![(shard.store.shard_id().0, shard.uploader.progress.timeline.unwrap().number)];
     (restore_point.at_ms, restore_point.backup) =
         (now_ms, Some(Backup { timelines, keep_until_ms: Some(now_ms + 30 * DAY_MS) }));
@@ -312,7 +316,7 @@ fn a_backup_at_the_path_of_an_archive_stays_until_its_own_end() {
     prune(&*objects, own, now_ms + 20 * DAY_MS, 14 * DAY_MS).unwrap();
     assert_eq!(catalog(&objects).restore_points, ["kept", "newer"]);
     objects.delete(&newer).unwrap();
-    assert_eq!(digests(&objects, &Moment::RestorePoint(restore_point)).unwrap(), expected);
+    assert_eq!(digests(&objects, &PointInTime::RestorePoint(restore_point)).unwrap(), expected);
     prune(&*objects, own, now_ms + 31 * DAY_MS, 14 * DAY_MS).unwrap();
     assert!(
         names_in(&objects).iter().all(|name| !name.contains("backup") && !name.contains("restore-points"))
@@ -407,7 +411,7 @@ fn a_timeline_that_is_deleted_as_a_whole_is_reported_until_that_is_accepted() {
         let is_of_it = |name: &&String| names::parse(name).unwrap().0.number.to_string() == number;
         names_in(&objects).iter().filter(is_of_it).for_each(|name| objects.delete(name).unwrap());
         shard.upload(RARELY);
-        assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.restore_point().1);
+        assert_eq!(digests(&objects, &PointInTime::Newest).unwrap(), shard.restore_point().1);
         assert!(shard.uploader.verdict().lost_until_ms.is_some() && !is_verified(&objects), "{is_own}");
         shard.repair();
         assert!(shard.uploader.verdict().lost_until_ms.is_none() && is_verified(&objects));
@@ -496,8 +500,8 @@ fn a_write_with_a_wrong_time_is_not_left_out_silently_when_no_other_follows_soon
     for _ in 0..2 {
         next_millisecond();
         shard.upload(RARELY);
-        assert!(matches!(digests(&objects, &Moment::Time(after_ms)), Err(PlanError::TimeCameTwice(..))));
-        assert_eq!(digests(&objects, &Moment::Time(before_ms)).unwrap().len(), 1);
+        assert!(matches!(digests(&objects, &PointInTime::Time(after_ms)), Err(PlanError::TimeCameTwice(..))));
+        assert_eq!(digests(&objects, &PointInTime::Time(before_ms)).unwrap().len(), 1);
         shard.push("much later");
     }
 }
@@ -512,10 +516,12 @@ fn without_the_object_complete_a_time_can_still_be_restored() {
     shard.push("list");
     shard.upload(RARELY);
     garble(&objects, &first_named(&objects, "/complete/"));
-    assert!(digests(&objects, &Moment::Newest).unwrap_err().to_string().contains("move this object away"));
+    assert!(
+        digests(&objects, &PointInTime::Newest).unwrap_err().to_string().contains("move this object away")
+    );
     objects.delete(&first_named(&objects, "/complete/")).unwrap();
-    assert!(catalog(&objects).is_continuous() && digests(&objects, &Moment::Newest).is_err());
-    assert_eq!(digests(&objects, &Moment::Time(at_ms)).unwrap(), expected);
+    assert!(catalog(&objects).is_continuous() && digests(&objects, &PointInTime::Newest).is_err());
+    assert_eq!(digests(&objects, &PointInTime::Time(at_ms)).unwrap(), expected);
 }
 
 #[test]
@@ -558,7 +564,7 @@ fn an_object_of_a_newer_version_is_refused_as_such_and_no_repair_touches_it() {
             objects.put(name, bytes).unwrap();
         }
         // One slot of two, so that the restore does not compare the whole object with the CRC in its index.
-        let refusal = restored(&objects, &Moment::Newest, &[SlotId::from_key(b"b")]).err();
+        let refusal = restored(&objects, &PointInTime::Newest, &[SlotId::from_key(b"b")]).err();
         assert!(matches!(refusal, Some(PlanError::Archive(ArchiveError::Newer(_)))), "{kind}: {refusal:?}");
         if kind == "/images/" {
             // The index has the CRC of the older bytes. A newer version's index would have the right one.
@@ -605,7 +611,7 @@ fn in_a_folder_an_empty_index_is_repaired_and_half_an_upload_is_deleted() {
     objects.put(&first_named(&objects, "/index/"), Vec::new()).unwrap();
     shard.upload(RARELY);
     assert!(shard.uploader.verdict().damage.is_none());
-    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.restore_point().1);
+    assert_eq!(digests(&objects, &PointInTime::Newest).unwrap(), shard.restore_point().1);
 
     let [old, young] =
         [1, 2].map(|number| folder.join(format!("{}#{number}", first_named(&objects, "/log/"))));

@@ -25,7 +25,7 @@ use crate::error::ArchiveError;
 use crate::losses::losses;
 use crate::names::{self, Object};
 use crate::objects::{InMemory, Objects};
-use crate::plan::{Cut, Moment, PlanError, plan};
+use crate::plan::{Cut, PlanError, PointInTime, plan};
 use crate::prune::prune;
 use crate::restore::{Rehearsal, Restored, restore, rounds};
 use crate::upload::{Role, Settings, Uploader};
@@ -140,25 +140,29 @@ impl Shard {
     }
 
     /// The present moment, and the digests that a restore of it must give.
-    fn restore_point(&self) -> (Moment, Digests) {
+    fn restore_point(&self) -> (PointInTime, Digests) {
         let restore_point = RestorePoint {
             at_ms: u64::MAX,
             shards: vec![self.place_at(self.store.log().end().lsn)],
             backup: None,
         };
         let digests = SlotId::all().map(|slot| (slot, self.store.slot_digest(slot)));
-        (Moment::RestorePoint(restore_point), digests.filter(|(_, digest)| *digest != 0).collect())
+        (PointInTime::RestorePoint(restore_point), digests.filter(|(_, digest)| *digest != 0).collect())
     }
 }
 
 type Digests = BTreeMap<SlotId, u64>;
 
-fn restored(objects: &Arc<dyn Objects>, moment: &Moment, slots: &[SlotId]) -> Result<Restored, PlanError> {
+fn restored(
+    objects: &Arc<dyn Objects>,
+    moment: &PointInTime,
+    slots: &[SlotId],
+) -> Result<Restored, PlanError> {
     let cuts = plan(&Catalog::read(objects.clone(), CLUSTER, &[])?, moment)?;
     Ok(restore(objects, &cuts, slots, &mut |_| ())?)
 }
 
-fn digests(objects: &Arc<dyn Objects>, moment: &Moment) -> Result<Digests, PlanError> {
+fn digests(objects: &Arc<dyn Objects>, moment: &PointInTime) -> Result<Digests, PlanError> {
     restored(objects, moment, &Vec::from_iter(SlotId::all())).map(digests_of)
 }
 
@@ -210,7 +214,8 @@ fn every_moment_is_restored_and_unchanged_snapshots_are_uploaded_once() {
         shard.push(&format!("list{}", round % 7));
         if round % 9 == 0 {
             let (restore_point, expected) = shard.restore_point();
-            moments.extend([(restore_point, expected.clone()), (Moment::Time(wall_clock_ms()), expected)]);
+            moments
+                .extend([(restore_point, expected.clone()), (PointInTime::Time(wall_clock_ms()), expected)]);
             next_millisecond();
         }
         shard.upload(ALWAYS);
@@ -222,7 +227,7 @@ fn every_moment_is_restored_and_unchanged_snapshots_are_uploaded_once() {
     let catalog = Catalog::read(objects.clone(), CLUSTER, &[]).unwrap();
     let [timeline] = &catalog.timelines[..] else { panic!("a new uploader continues the timeline") };
     assert!(timeline.indexes.len() > 3, "{:?}", timeline.indexes);
-    for (moment, expected) in moments.iter().chain([&(Moment::Newest, shard.restore_point().1)]) {
+    for (moment, expected) in moments.iter().chain([&(PointInTime::Newest, shard.restore_point().1)]) {
         assert_eq!(digests(&objects, moment).unwrap(), *expected, "{moment:?}");
     }
     let all = Vec::from_iter(SlotId::all());
@@ -230,9 +235,12 @@ fn every_moment_is_restored_and_unchanged_snapshots_are_uploaded_once() {
         Rehearsal::of(&catalog, timeline).unwrap().unwrap().compare(&objects, &all, &mut |_| ()).unwrap(),
         8
     );
-    assert!(rounds(&plan(&catalog, &Moment::Newest).unwrap(), &all, 1 << 20).len() > 1);
-    assert!(matches!(digests(&objects, &Moment::Time(wall_clock_ms() + 5000)), Err(PlanError::Lacks(_))));
-    assert!(matches!(digests(&objects, &Moment::Time(1)), Err(PlanError::TooEarly)));
+    assert!(rounds(&plan(&catalog, &PointInTime::Newest).unwrap(), &all, 1 << 20).len() > 1);
+    assert!(matches!(
+        digests(&objects, &PointInTime::Time(wall_clock_ms() + 5000)),
+        Err(PlanError::Lacks(_))
+    ));
+    assert!(matches!(digests(&objects, &PointInTime::Time(1)), Err(PlanError::TooEarly)));
 }
 
 #[test]
@@ -258,7 +266,7 @@ fn only_committed_log_is_uploaded_and_a_newer_epoch_replaces_a_lost_end() {
     shard.store.log().positions().set_commit_limit(CommitLimit::Written { others: committed });
     shard.push("list");
     shard.upload(ALWAYS);
-    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), before);
+    assert_eq!(digests(&objects, &PointInTime::Newest).unwrap(), before);
     assert_eq!(
         names_in(&objects).iter().filter(|name| name.contains("/index/")).count(),
         1,
@@ -269,11 +277,11 @@ fn only_committed_log_is_uploaded_and_a_newer_epoch_replaces_a_lost_end() {
     shard.store.log().positions().set_commit_limit(CommitLimit::default());
     shard.upload(ALWAYS);
     let (lost, with_lost) = shard.restore_point();
-    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), with_lost);
+    assert_eq!(digests(&objects, &PointInTime::Newest).unwrap(), with_lost);
     shard.fail_over(committed);
     (0..3).for_each(|_| shard.push("other"));
     shard.upload(RARELY);
-    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.restore_point().1);
+    assert_eq!(digests(&objects, &PointInTime::Newest).unwrap(), shard.restore_point().1);
     assert!(matches!(digests(&objects, &lost), Err(PlanError::Lacks(_))));
     let timelines = Catalog::read(objects, CLUSTER, &[]).unwrap().timelines;
     assert!(timelines.len() == 1 && timelines[0].has_lost_records());
@@ -332,7 +340,7 @@ fn log_is_kept_up_to_the_backlog_and_a_gap_begins_a_new_timeline() {
         let first = shard.store.log().first_lsn();
         shard.upload(RARELY);
         assert_eq!(Catalog::read(objects.clone(), CLUSTER, &[]).unwrap().timelines.len(), timelines);
-        assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.restore_point().1);
+        assert_eq!(digests(&objects, &PointInTime::Newest).unwrap(), shard.restore_point().1);
         shard.store.set_needed_by_archive(shard.uploader.progress.archived, backlog);
         shard.store.release_archived_log();
         assert!(
@@ -361,10 +369,10 @@ fn an_older_directory_replaces_nothing_even_when_its_log_has_the_same_length() {
     let mut older = Shard::open(&copy, &objects);
     older.set("key", b"six");
     older.upload(RARELY);
-    assert!(matches!(digests(&objects, &Moment::Newest), Err(PlanError::Forked(_))));
+    assert!(matches!(digests(&objects, &PointInTime::Newest), Err(PlanError::Forked(_))));
     older.repair();
-    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), older.restore_point().1);
-    assert_eq!(digests(&objects, &Moment::Time(at_ms)).unwrap(), expected);
+    assert_eq!(digests(&objects, &PointInTime::Newest).unwrap(), older.restore_point().1);
+    assert_eq!(digests(&objects, &PointInTime::Time(at_ms)).unwrap(), expected);
 }
 
 #[test]
@@ -381,7 +389,7 @@ fn an_older_directory_that_begins_an_epoch_hides_none_of_the_later_moments() {
     let (today, expected) = shard.restore_point();
     shard.fail_over(yesterday);
     shard.repair();
-    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.restore_point().1);
+    assert_eq!(digests(&objects, &PointInTime::Newest).unwrap(), shard.restore_point().1);
     assert_eq!(digests(&objects, &today).unwrap(), expected);
 }
 
@@ -397,7 +405,7 @@ fn a_new_master_does_not_call_the_archive_complete_before_it_knows_what_is_commi
     shard.store.log().positions().set_commit_limit(CommitLimit::Nothing);
     shard.uploader = Uploader::new(objects.clone());
     shard.upload(RARELY);
-    assert!(matches!(digests(&objects, &Moment::Time(at_ms)), Err(PlanError::Lacks(_))));
+    assert!(matches!(digests(&objects, &PointInTime::Time(at_ms)), Err(PlanError::Lacks(_))));
 }
 
 #[test]
@@ -413,11 +421,11 @@ fn an_index_does_not_stand_in_for_log_that_was_lost_or_is_missing() {
     let chunk = names_in(&objects).into_iter().rfind(|name| name.ends_with(".lz4")).unwrap();
     let bytes = objects.read(&chunk, None).unwrap();
     objects.delete(&chunk).unwrap();
-    assert!(digests(&objects, &Moment::Time(at_ms)).unwrap_err().to_string().contains("are missing"));
+    assert!(digests(&objects, &PointInTime::Time(at_ms)).unwrap_err().to_string().contains("are missing"));
     objects.put(&chunk, bytes.into()).unwrap();
     shard.fail_over(kept);
     shard.upload(RARELY);
-    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), shard.restore_point().1);
+    assert_eq!(digests(&objects, &PointInTime::Newest).unwrap(), shard.restore_point().1);
 }
 
 #[test]
@@ -433,7 +441,7 @@ fn a_shard_that_others_have_seen_go_counts_until_its_own_log_says_so() {
     complete.at_ms += 10;
     complete.shards.push((drained.store.shard_id().0, Some(complete.at_ms)));
     objects.put(&name, crate::contents::encode(&name, &complete)).unwrap();
-    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), drained.restore_point().1);
+    assert_eq!(digests(&objects, &PointInTime::Newest).unwrap(), drained.restore_point().1);
 }
 
 #[test]
@@ -519,7 +527,7 @@ fn a_cut_at_any_two_records_of_a_migration_neither_loses_nor_doubles_the_slot() 
     from.upload(RARELY);
     to.upload(RARELY);
     let length = |here: Lsn, there: Lsn| {
-        let restore_point = Moment::RestorePoint(RestorePoint {
+        let restore_point = PointInTime::RestorePoint(RestorePoint {
             at_ms: 0,
             shards: vec![from.place_at(here), to.place_at(there)],
             backup: None,
@@ -547,10 +555,14 @@ fn a_cut_at_any_two_records_of_a_migration_neither_loses_nor_doubles_the_slot() 
     }
     let without_target = Catalog::read(objects.clone(), CLUSTER, &[to.store.shard_id().to_string()]).unwrap();
     let keys_of = |cuts: &[Cut]| digests_of(restore(&objects, cuts, &[slot], &mut |_| ()).unwrap());
-    assert_eq!(keys_of(&plan(&without_target, &Moment::Newest).unwrap()), Digests::new(), "they are stale");
+    assert_eq!(
+        keys_of(&plan(&without_target, &PointInTime::Newest).unwrap()),
+        Digests::new(),
+        "they are stale"
+    );
     let without_another = Catalog::read(objects.clone(), CLUSTER, &[ShardId([9; 20]).to_string()]).unwrap();
     let shards = vec![from.place_at(end(&from)), to.place_at(Lsn::ZERO)];
-    let in_between = Moment::RestorePoint(RestorePoint { at_ms: 0, shards, backup: None });
+    let in_between = PointInTime::RestorePoint(RestorePoint { at_ms: 0, shards, backup: None });
     assert_eq!(keys_of(&plan(&without_another, &in_between).unwrap()).len(), 1);
     let kept = end(&from);
     from.push("lost");
@@ -558,8 +570,11 @@ fn a_cut_at_any_two_records_of_a_migration_neither_loses_nor_doubles_the_slot() 
     from.fail_over(kept);
     from.upload(RARELY);
     assert_eq!(lost_states(&objects).unwrap()[0].keys().collect::<Vec<_>>(), [&SlotId::from_key(b"lost")]);
-    let alone =
-        Moment::RestorePoint(RestorePoint { at_ms: 0, shards: vec![to.place_at(of_to[2].0)], backup: None });
+    let alone = PointInTime::RestorePoint(RestorePoint {
+        at_ms: 0,
+        shards: vec![to.place_at(of_to[2].0)],
+        backup: None,
+    });
     assert_eq!(restored(&objects, &alone, &[slot]).unwrap().on_their_way, [slot]);
 }
 
@@ -582,7 +597,7 @@ fn a_slot_that_is_in_no_shard_at_a_time_is_not_restored_as_empty() {
     shards[0].store.checkpoint().unwrap();
     shards.iter_mut().for_each(write_and_upload);
     next_millisecond();
-    let between = Moment::Time(wall_clock_ms());
+    let between = PointInTime::Time(wall_clock_ms());
     next_millisecond();
     let [from, to] = &shards;
     let _coming = IncomingSlots::begin(&to.store, from.store.shard_id(), &[moved], &|_| true).unwrap();
@@ -612,7 +627,7 @@ fn damage_is_an_error_that_names_the_object_and_never_a_smaller_result() {
         {
             let is_deleted = wrong.is_none();
             wrong.map_or_else(|| objects.delete(&name), |bytes| objects.put(&name, bytes)).unwrap();
-            match digests(&objects, &Moment::Newest) {
+            match digests(&objects, &PointInTime::Newest) {
                 Ok(found) => assert_eq!(found, expected, "{name}"),
                 Err(error) => {
                     assert!(is_deleted || error.to_string().contains(&name), "{name}: {error}");
@@ -628,7 +643,7 @@ fn damage_is_an_error_that_names_the_object_and_never_a_smaller_result() {
     objects.delete(names_in(&objects).iter().find(|name| name.ends_with(".img")).unwrap()).unwrap();
     shard.uploader = Uploader::new(objects.clone());
     shard.upload(RARELY);
-    assert_eq!(digests(&objects, &Moment::Newest).unwrap(), expected);
+    assert_eq!(digests(&objects, &PointInTime::Newest).unwrap(), expected);
 }
 
 #[test]

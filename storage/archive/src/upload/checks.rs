@@ -43,11 +43,13 @@ pub struct Verdict {
     pub absent: Vec<ShardId>,
     /// Why this node cannot read another shard's uploads. No restore could then read both shards.
     pub other_key: Option<String>,
-    /// Describes damage that may prevent restoring the newest moment. Set until a check confirms the repair.
+    /// Describes damage that may prevent restoring the newest point in time. Set until a check confirms the
+    /// repair.
     pub damage: Option<String>,
     /// The master is checking or repairing that damage, and needs no help.
     pub is_reuploading: bool,
-    /// Moments up to this time cannot be restored, although `archive-keep` promises them; ms since 1970.
+    /// Points in time up to this time cannot be restored, although `archive-keep` promises them; ms since
+    /// 1970.
     pub lost_until_ms: Option<u64>,
     /// Why the last check has failed.
     pub error: Option<ArchiveError>,

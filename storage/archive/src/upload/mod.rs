@@ -74,8 +74,8 @@ impl Uploader {
         }
     }
 
-    /// Makes the next steps upload everything committed by then, check that the newest moment is complete,
-    /// and publish that to readers of the archive.
+    /// Makes the next steps upload everything committed by then, check that the newest point in time is
+    /// complete, and publish that to readers of the archive.
     pub fn hurry(&mut self) {
         self.next_complete_ms = 0;
         self.checks.hurry();

@@ -266,8 +266,8 @@ fn relation(log: &Log, objects: &dyn Objects, timeline: &Timeline, is_lone: bool
             let Some(last) = chunk.records().find(|record| record.end() == at) else {
                 return Ok(Relation::Diverges);
             };
-            // Continuing here discards the timeline's log after `at`. That is right for the last moments
-            // before a failover, but not for days of log written since this directory was copied.
+            // Continuing here discards the timeline's log after `at`. That is right for the last points in
+            // time before a failover, but not for days of log written since this directory was copied.
             let newest_ms = timeline.chunks.last().map_or(0, |chunk| chunk.name.newest_ms);
             if lacks_end && newest_ms.saturating_sub(last.header.wall_clock_ms) > LOST_MS_MAX {
                 return Ok(Relation::Diverges);
@@ -286,7 +286,7 @@ fn relation(log: &Log, objects: &dyn Objects, timeline: &Timeline, is_lone: bool
 }
 
 /// Adopts the timeline's newest index, if its slot snapshots and all log since are there. Returns the time
-/// from which every moment can be restored, ms since 1970.
+/// from which every point in time can be restored, ms since 1970.
 fn take_over(objects: &dyn Objects, mut timeline: Timeline, master: &mut MasterState) -> Result<Option<u64>> {
     let archived = master.archived;
     if timeline.indexes.first().is_some_and(|index| index.end > archived) {

@@ -57,7 +57,7 @@ impl Step<'_> {
             Some(newest) if is_recent(newest) && stored.as_ref() == Some(&**wanted) => newest,
             _ => {
                 // Start at 1 if earlier setups may be lost, because a restore applies setup 0 to all older
-                // moments too.
+                // points in time too.
                 let number =
                     newest.map_or(master.was_undescribed.into(), |newest| newest.number.saturating_add(1));
                 let name = SetupName { number, at_ms: clock::wall_clock_ms() };

@@ -47,7 +47,7 @@ pub struct Settings {
     pub index_bytes: u64,
     /// This is a backup: it gets one index, and no log from before that.
     pub is_backup: bool,
-    /// Every moment up to this age is kept, ms; `None`: nothing is deleted.
+    /// Every point in time up to this age is kept, ms; `None`: nothing is deleted.
     pub keep_ms: Option<u64>,
     /// Scales how much the checks re-read. With 1 they read one object and 1 MB every 3 × `delay_ms`, plus a
     /// quarter of the uploaded bytes.
@@ -65,7 +65,7 @@ pub struct Progress {
     pub complete_ms: u64,
     /// The value of `complete_ms` that readers of the archive can see.
     pub published_ms: u64,
-    /// The first moment that this timeline can restore; `None` until it has an index.
+    /// The first point in time that this timeline can restore; `None` until it has an index.
     pub restorable_from_ms: Option<u64>,
     /// Bytes of log that were uploaded, before compression.
     pub log_bytes: u64,
@@ -103,7 +103,8 @@ pub(super) struct MasterState {
     pub(super) next_setup_ms: u64,
     /// The timeline's `complete` was missing, so it may have had setups that this master does not know.
     pub(super) was_undescribed: bool,
-    /// The index can no longer restore the newest moment. Its rows with missing slot snapshots were removed.
+    /// The index can no longer restore the newest point in time. Its rows with missing slot snapshots were
+    /// removed.
     pub(super) needs_index: bool,
     /// A reason to suspect that objects are missing. The next check confirms or clears it.
     pub(super) doubt: Option<String>,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use holdfast_archive::catalog::{self, Catalog};
 use holdfast_archive::objects::Objects;
-use holdfast_archive::plan::{Moment, PlanError, plan};
+use holdfast_archive::plan::{PlanError, PointInTime, plan};
 use holdfast_archive::prune::prune;
 use holdfast_archive::restore::{Restored, restore};
 use holdfast_archive::timeline::CLOCKS_DIFFER_MS_MAX;
@@ -30,7 +30,7 @@ pub const WRITTEN_ONCE: &str = "once";
 /// After the last fault the masters have looked at their archive within this time, and repaired it.
 const REUPLOAD_TIME: Duration = Duration::from_secs(8);
 
-fn restored(catalog: &Catalog, moment: &Moment, slots: &[SlotId]) -> Result<Restored, PlanError> {
+fn restored(catalog: &Catalog, moment: &PointInTime, slots: &[SlotId]) -> Result<Restored, PlanError> {
     Ok(restore(&catalog.objects, &plan(catalog, moment)?, slots, &mut |_| ())?)
 }
 
@@ -102,7 +102,7 @@ impl Simulation {
             restore_point.shards.retain(|(shard, ..)| shards.contains(shard));
             self.check_moment(
                 &catalog,
-                &Moment::RestorePoint(restore_point),
+                &PointInTime::RestorePoint(restore_point),
                 &slots,
                 (noted.at, noted.at),
                 load,
@@ -115,7 +115,7 @@ impl Simulation {
             let last = archive.noted.iter().rev().take_while(|noted| noted.clocks.0 > at_ms).last();
             if archive.noted.iter().all(|noted| noted.clocks.1 - noted.clocks.0 < CLOCKS_DIFFER_MS_MAX) {
                 let between = (first.map_or(0, |noted| noted.at), last.map_or(Tick::MAX, |noted| noted.at));
-                self.check_moment(&catalog, &Moment::Time(at_ms), &slots, between, load, archive)?;
+                self.check_moment(&catalog, &PointInTime::Time(at_ms), &slots, between, load, archive)?;
             }
         }
         let horizon_ms = archive.noted[archive.noted.len() * 3 / 4].clocks.0 + CLOCKS_DIFFER_MS_MAX;
@@ -137,7 +137,7 @@ impl Simulation {
     }
 
     fn check_newest(&mut self, catalog: &Catalog, slots: &[SlotId]) -> Result<(), String> {
-        let newest = restored(catalog, &Moment::Newest, slots)
+        let newest = restored(catalog, &PointInTime::Newest, slots)
             .map_err(|error| format!("the newest moment: {error}"))?;
         let mut served = BTreeMap::new();
         for (master, _) in self.shards() {
@@ -163,7 +163,7 @@ impl Simulation {
     fn check_moment(
         &mut self,
         catalog: &Catalog,
-        moment: &Moment,
+        moment: &PointInTime,
         slots: &[SlotId],
         (first, last): (Tick, Tick),
         load: &Load,

@@ -38,10 +38,10 @@ pub(super) struct Filter {
     pub(super) to: Option<u64>,
     /// From this time on: 2026-11-23, 2026-11-23T22:00:00 (UTC), milliseconds since 1970, or -10m for ten
     /// minutes ago
-    #[arg(long, value_parser = time::parse, allow_hyphen_values = true, value_name = "MOMENT")]
+    #[arg(long, value_parser = time::parse, allow_hyphen_values = true, value_name = "TIME")]
     pub(super) since: Option<u64>,
     /// Before this time, written in the same way
-    #[arg(long, value_parser = time::parse, allow_hyphen_values = true, value_name = "MOMENT")]
+    #[arg(long, value_parser = time::parse, allow_hyphen_values = true, value_name = "TIME")]
     pub(super) until: Option<u64>,
     /// Print one JSON object per line. `mutations` has the name of each change and its fields, always in
     /// full: times in milliseconds since 1970, bytes as text, and bytes that are no UTF-8 as {"hex": "00ff"}

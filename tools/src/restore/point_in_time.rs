@@ -5,22 +5,22 @@ use anyhow::{Result, anyhow, bail};
 use holdfast_archive::catalog::Catalog;
 use holdfast_archive::losses::losses;
 use holdfast_archive::names::is_restore_point_name;
-use holdfast_archive::plan::{Cut, Moment, PlanError, plan};
+use holdfast_archive::plan::{Cut, PlanError, PointInTime, plan};
 use holdfast_archive::timeline::CLOCKS_DIFFER_MS_MAX;
 use holdfast_server::platform::time::{self, utc};
 use holdfast_storage::platform::clock::wall_clock_ms;
 
 use crate::archives::{Archive, fork_advice, loss_name, short};
 
-/// A moment that can be restored.
+/// A point in time that can be restored.
 pub(super) struct Chosen<'a> {
     pub catalog: &'a Catalog,
     pub cuts: Vec<Cut>,
-    /// Notes for the operator about this moment.
+    /// Notes for the operator about this point in time.
     pub lines: Vec<String>,
 }
 
-/// The moment `until` of this cluster of the archive.
+/// The point in time `until` of this cluster of the archive.
 pub(super) fn choose<'a>(archive: &Archive, catalog: &'a Catalog, until: Option<&str>) -> Result<Chosen<'a>> {
     let at_ms = until
         .filter(|until| !is_restore_point_name(until))
@@ -37,28 +37,28 @@ pub(super) fn choose<'a>(archive: &Archive, catalog: &'a Catalog, until: Option<
     }
     let url = &archive.url;
     let contents = || contents(archive, catalog);
-    let moment = match (until, at_ms) {
+    let point_in_time = match (until, at_ms) {
         (_, Some(at_ms)) if !catalog.is_continuous() => bail!(
             "{url} does not contain the point in time {}. To restore a backup, give its name\n\n{}",
             utc(at_ms),
             contents()
         ),
-        (_, Some(at_ms)) => Moment::Time(at_ms),
+        (_, Some(at_ms)) => PointInTime::Time(at_ms),
         (Some(name), None) if catalog.restore_points.iter().any(|restore_point| restore_point == name) => {
-            Moment::RestorePoint(catalog.restore_point(name)?)
+            PointInTime::RestorePoint(catalog.restore_point(name)?)
         }
         (Some(name), None) => bail!(
             "{url} has no restore point {name}, and that is not a time such as '2026-12-23 14:02:59' or -10m\n\n{}",
             contents()
         ),
-        (None, None) if catalog.is_continuous() => Moment::Newest,
+        (None, None) if catalog.is_continuous() => PointInTime::Newest,
         (None, None) if let Some(newest) = catalog.restore_points.last() => {
-            Moment::RestorePoint(catalog.restore_point(newest)?)
+            PointInTime::RestorePoint(catalog.restore_point(newest)?)
         }
         (None, None) => bail!("{url} has no complete backup\n\n{}", contents()),
     };
-    let cuts = plan(catalog, &moment).map_err(|error| explain(archive, catalog, &error))?;
-    Ok(Chosen { catalog, lines: describe(archive, &moment, &cuts), cuts })
+    let cuts = plan(catalog, &point_in_time).map_err(|error| explain(archive, catalog, &error))?;
+    Ok(Chosen { catalog, lines: describe(archive, &point_in_time, &cuts), cuts })
 }
 
 /// The last archived state of a master whose newest writes a failover has lost.
@@ -110,24 +110,24 @@ fn explain(archive: &Archive, catalog: &Catalog, error: &PlanError) -> anyhow::E
     anyhow!("{error}. {advice}. Times are UTC\n\n{}", contents(archive, catalog))
 }
 
-fn describe(archive: &Archive, moment: &Moment, cuts: &[Cut]) -> Vec<String> {
+fn describe(archive: &Archive, point_in_time: &PointInTime, cuts: &[Cut]) -> Vec<String> {
     let times = || cuts.iter().filter(|cut| !cut.is_gone).map(|cut| cut.at_ms);
     let first = utc(times().min().unwrap_or_default());
     let last = utc(times().max().unwrap_or_default());
-    let (what, caveat) = match moment {
-        Moment::RestorePoint(_) => (format!("as of {first}, exactly over all shards"), ""),
-        Moment::Time(_) => (
+    let (what, caveat) = match point_in_time {
+        PointInTime::RestorePoint(_) => (format!("as of {first}, exactly over all shards"), ""),
+        PointInTime::Time(_) => (
             format!("as of {first}"),
             "Each shard is restored to this time by its master's clock. If the masters' clocks differed, the shards differ by as much",
         ),
-        Moment::Newest => (
+        PointInTime::Newest => (
             format!("with all archived writes, up to {last}"),
             "Each shard is restored up to its last archived write, so the shards may end at different times",
         ),
     };
     let mut lines = vec![format!("Reading {} {what}", archive.url)];
     if cuts.len() > 1 && !caveat.is_empty() {
-        let earliest = if matches!(moment, Moment::Newest) {
+        let earliest = if matches!(point_in_time, PointInTime::Newest) {
             format!(", the earliest to {first}")
         } else {
             String::new()
