@@ -171,7 +171,7 @@ impl Sources {
     }
 
     /// Whether the files have a password that an operator expects to work, and that does not.
-    fn has_password_in_vain(&self, all: &Passwords, is_on: impl Fn(&str) -> bool) -> bool {
+    fn has_ignored_password(&self, all: &Passwords, is_on: impl Fn(&str) -> bool) -> bool {
         let is_retired =
             |password: &str| all.is_retired(DEFAULT, &format!("#{}", hash_of(password.as_bytes())));
         let changes_back = is_retired(&self.requirepass)
@@ -378,7 +378,7 @@ impl Users {
         FilePasswords {
             differ: is_overridden
                 || is_on(DEFAULT) && sources.has_line_with_more(&passwords_in(&table.users[DEFAULT].text))
-                || sources.has_password_in_vain(all, is_on)
+                || sources.has_ignored_password(all, is_on)
                 || !sources.has_stored_default()
                     && sources.own.iter().any(|(name, own)| all.would_open(name, own))
                 || all.valid.keys().chain(table.users.keys()).filter(|name| is_on(name)).any(differs),

@@ -64,7 +64,7 @@ pub fn shutdown(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let request = ShutdownRequest { checkpoint: !has("NOSAVE"), hand_over: !has("NOW") && !has("FORCE") };
     context.node.shutdown.request(request);
     // Close this connection now, because the shutdown waits for the clients of `service-port`.
-    if context.session.info.is_of_service_port {
+    if context.session.info.via_service_port {
         return Ok(Next::Close);
     }
     // As in Redis, there is no reply: the connection is closed when the node stops.

@@ -42,7 +42,7 @@ pub fn config(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let caller = caller(node, context.session);
     match (arguments[1].to_ascii_lowercase().as_slice(), &arguments[2..]) {
         (b"get", patterns) => get(node, patterns, caller, reply),
-        (b"set", pairs) => return change(context, pairs, context.session.info.is_of_service_port),
+        (b"set", pairs) => return change(context, pairs, context.session.info.via_service_port),
         (b"rewrite", []) => {
             let users = node.users.lines_to_save((*node.users.table().rules).clone());
             let users = users.map_err(CommandError::err)?;

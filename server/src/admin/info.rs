@@ -421,7 +421,7 @@ fn safety(node: &Node, text: &mut String) {
     let related = node.relatives.met();
     fields!(text,
         "settings_stored": node.stored_directives().join(" "),
-        "settings_edited_in_vain": node.settings_edited_in_vain().join(" "),
+        "settings_edited_in_vain": node.overridden_file_settings().join(" "),
         "passwords_differ": u8::from(passwords.differ),
         "passwords_retired_in_files": u8::from(passwords.are_retired),
         "passwords_being_changed": u8::from(!node.config.snapshot().requirepass_previous.is_empty()),

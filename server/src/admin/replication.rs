@@ -23,7 +23,7 @@ pub fn role(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             reply.integer(node.store.log().positions().written_lsn().0 as i64);
         }
         None if (master.is_some() || node.is_member_out_of_service())
-            && !context.session.info.is_of_service_port =>
+            && !context.session.info.via_service_port =>
         {
             let (host, port) = master.as_ref().map_or(("?", 0), |master| (&master.ip, master.port));
             reply.array(5);
@@ -87,12 +87,12 @@ pub fn replicaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 /// `REPLCONF option value [option value …]`
 pub fn replconf(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let (pairs, []) = context.call.arguments[1..].as_chunks() else { return Err(CommandError::Syntax) };
-    let wishes = &mut context.session.transfers.psync_replica;
+    let options = &mut context.session.transfers.psync_replica;
     for [option, value] in pairs {
         match &option.to_ascii_lowercase()[..] {
-            b"listening-port" => wishes.port = u16::try_from(integer(value)?).unwrap_or(0),
-            b"rdb-only" => wishes.is_file_only = integer(value)? != 0,
-            b"rdb-filter-only" if is(value, "functions") => wishes.is_functions_only = true,
+            b"listening-port" => options.port = u16::try_from(integer(value)?).unwrap_or(0),
+            b"rdb-only" => options.is_file_only = integer(value)? != 0,
+            b"rdb-filter-only" if is(value, "functions") => options.is_functions_only = true,
             b"capa"
             | b"ip-address"
             | b"version"
@@ -111,8 +111,8 @@ pub fn replconf(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 
 /// PSYNC id offset, SYNC. The connection takes no more commands; `connection/psync.rs` answers.
 pub fn sync(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
-    let wishes = &mut context.session.transfers.psync_replica;
-    wishes.goes_on_at = match context.call.arguments {
+    let options = &mut context.session.transfers.psync_replica;
+    options.goes_on_at = match context.call.arguments {
         _ if context.in_transaction => return Err(CommandError::NotInTransaction),
         [_] => None,
         [_, id, offset] => Some((String::from_utf8_lossy(id).into_owned(), integer(offset)?)),
@@ -122,7 +122,7 @@ pub fn sync(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             ));
         }
     };
-    wishes.has_asked = true;
+    options.has_asked = true;
     Ok(Next::Close)
 }
 

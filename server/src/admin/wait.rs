@@ -151,7 +151,7 @@ async fn wait_until_enough<R>(
             None => {}
         }
         if node.is_replica() || log.positions().history_version() != history_version {
-            if client.is_of_service_port {
+            if client.via_service_port {
                 // Either the session moves and asks the new master, or the connection is closed.
                 std::future::pending::<()>().await;
             }

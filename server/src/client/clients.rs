@@ -211,7 +211,7 @@ pub struct ServiceFlags {
     pub has_hung_up: AtomicBool,
     /// The client's next SCRIPT KILL or FUNCTION KILL was carried out ahead of time, and has already ended a
     /// script (`scripting/kill.rs`).
-    pub has_killed_ahead: AtomicBool,
+    pub kill_already_applied: AtomicBool,
     /// The member that the client is connected to is stopping. The client's blocking commands, including a
     /// current one, take no more elements and wait until the connection is closed.
     pub gets_no_jobs: AtomicBool,
@@ -331,7 +331,7 @@ impl ClientInfo {
     pub fn is_between_masters(&self) -> bool {
         let has_none =
             self.service.session_epoch.epoch().is_none() && self.is_logged_in.load(Ordering::Relaxed);
-        self.is_of_service_port && (has_none || self.service.session_epoch.is_recalled())
+        self.via_service_port && (has_none || self.service.session_epoch.is_recalled())
     }
 
     /// Recalls the session from its master between two commands, if `is_over` is true for that master's
@@ -514,7 +514,7 @@ impl Clients {
     ) -> Arc<ClientInfo> {
         let new = self.new_client(address, local_address, connected_at_ms);
         new.note_activity();
-        self.enter(ClientInfo { id: id.unwrap_or(new.id), is_of_service_port: true, ..new })
+        self.enter(ClientInfo { id: id.unwrap_or(new.id), via_service_port: true, ..new })
     }
 
     fn enter(&self, mut info: ClientInfo) -> Arc<ClientInfo> {
@@ -584,7 +584,7 @@ impl Clients {
             mail: Mailbox::default(),
             tracking: TrackingFlags::default(),
             killed: AtomicBool::new(false),
-            is_of_service_port: false,
+            via_service_port: false,
             service: ServiceFlags::default(),
             receipts: Receipts::default(),
             socket: OnceLock::new(),

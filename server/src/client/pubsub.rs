@@ -158,7 +158,7 @@ impl Channels {
         let mut queue = self.queue.lock();
         self.deliver_queued(&mut queue);
         let safe = (ReplyPoint { lsn: Lsn::ZERO, reply_period: 0 }, Publication::local(published));
-        self.deliver_to(|client| !client.is_of_service_port, &[safe], hard_bytes);
+        self.deliver_to(|client| !client.via_service_port, &[safe], hard_bytes);
     }
 
     fn deliver_to(&self, is_meant: impl Fn(&ClientInfo) -> bool, queued: &[Queued], hard_bytes: usize) {

@@ -53,7 +53,7 @@ pub fn of_node(node: &Node, nodes: &[Node]) -> Vec<(String, String)> {
             ));
         }
     }
-    for name in own.edited_in_vain.iter().filter(|_| !node.is_witness) {
+    for name in own.overridden_file_settings.iter().filter(|_| !node.is_witness) {
         found.push((
             format!("{name} in its file has no effect, because another value is stored"),
             format!("to go by the files: holdfast config unset {name}. Or choose: holdfast config set {name} VALUE"),

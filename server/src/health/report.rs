@@ -161,7 +161,8 @@ pub struct Safety {
     /// The directives that have a stored value.
     pub stored: Vec<String>,
     /// Those of them whose line in its file was edited since.
-    pub edited_in_vain: Vec<String>,
+    #[serde(rename = "edited_in_vain")]
+    pub overridden_file_settings: Vec<String>,
     /// Its files lack the valid password of a user.
     pub passwords_differ: bool,
     /// Its files have a retired password.

@@ -50,7 +50,7 @@ pub async fn run(node: Arc<Node>, mut offers: UnboundedReceiver<Offer>, is_spare
                     }
                 };
                 match platform::adopt(stream) {
-                    Ok(stream) if client.info.is_of_service_port => {
+                    Ok(stream) if client.info.via_service_port => {
                         tokio::task::spawn_local(service::serve(
                             worker.clone(),
                             links.clone(),

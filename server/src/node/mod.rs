@@ -408,7 +408,7 @@ impl Node {
 
     /// The cluster, if this client may see it. On `service-port` there is none.
     pub fn cluster_of(&self, session: &Session) -> Option<&holdfast_replication::Handle> {
-        self.cluster.as_ref().filter(|_| !session.info.is_of_service_port)
+        self.cluster.as_ref().filter(|_| !session.info.via_service_port)
     }
 
     /// Whether this is a member of a replica set that does not serve as its master now. Such a member never
@@ -490,7 +490,7 @@ impl Node {
     pub fn next_queue_number(&self, client: &ClientInfo) -> u64 {
         let epoch = self.store.log().epoch().number();
         let count = self.queue_numbers.fetch_add(1, Ordering::Relaxed);
-        (epoch.0 << 44) | ((count << 1) % (1 << 44)) | u64::from(client.is_of_service_port)
+        (epoch.0 << 44) | ((count << 1) % (1 << 44)) | u64::from(client.via_service_port)
     }
 
     /// Whether this node is a replica, or only reads a member's directory.

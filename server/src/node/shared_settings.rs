@@ -277,16 +277,16 @@ impl Node {
         self.standby.note_setup_change();
     }
 
-    fn is_edited_in_vain(&self, stored: &Entries, name: &str) -> bool {
+    fn is_overridden_in_file(&self, stored: &Entries, name: &str) -> bool {
         let both = stored.get(name).zip(self.config.configured_value(name));
         both.is_some_and(|(value, own)| *value != own && !has_mark(stored, OVERRIDDEN, name, &own))
     }
 
     /// The directives whose line in this node's file is newer than the stored value, and so has no effect
     /// although an operator expects one.
-    pub fn settings_edited_in_vain(&self) -> Vec<&'static str> {
+    pub fn overridden_file_settings(&self) -> Vec<&'static str> {
         let (stored, mut edited) = (self.stored_settings(), self.shared_settings.lock().edited.clone());
-        edited.retain(|name| self.is_edited_in_vain(&stored, name));
+        edited.retain(|name| self.is_overridden_in_file(&stored, name));
         edited
     }
 
@@ -337,7 +337,7 @@ impl Node {
         let stored = self.stored_settings();
         let edited = storable()
             .map(|directive| directive.name)
-            .filter(|name| self.is_edited_in_vain(&stored, name))
+            .filter(|name| self.is_overridden_in_file(&stored, name))
             .collect();
         self.shared_settings.lock().edited = edited;
         Ok(())

@@ -17,7 +17,7 @@ use holdfast_storage::types::ValueRef;
 
 use super::commands::{BYTES_MAX, Commands, PARTITIONED, UNREADABLE};
 use super::host::Host;
-use super::replicas::{Place, Wishes};
+use super::replicas::{Place, ReplconfOptions};
 use crate::acl::lines::STORED_KEY;
 use crate::config::RdbFormat;
 
@@ -65,7 +65,7 @@ impl Write for Output<'_> {
 /// When the disk fails, the client has left, or the data cannot be expressed for Redis.
 pub fn make_file(
     node: &dyn Host,
-    wishes: &Wishes,
+    options: &ReplconfOptions,
     is_wanted: impl Fn() -> bool,
 ) -> Result<File, Box<dyn std::error::Error + Send + Sync>> {
     let store = &**node.store();
@@ -76,7 +76,7 @@ pub fn make_file(
     let mut writer = PartWriter::new(
         new_file()?,
         match node.config().snapshot().rdb_format {
-            _ if !wishes.is_file_only => Dialect::Oldest,
+            _ if !options.is_file_only => Dialect::Oldest,
             RdbFormat::Redis => Dialect::Redis,
             RdbFormat::Valkey => Dialect::Valkey,
         },
@@ -87,7 +87,7 @@ pub fn make_file(
     let point = snapshot.point;
     let mut returning = std::mem::take(&mut snapshot.returning);
     // A replica's lists must be the master's. It gets an element in flight if that returns.
-    returning.retain(|_, _| wishes.is_file_only && !wishes.is_functions_only);
+    returning.retain(|_, _| options.is_file_only && !options.is_functions_only);
     let mut has_documents = false;
     snapshot.read(|database, key, value, expires_at_ms| {
         match (database, value.whole()) {
@@ -96,10 +96,10 @@ pub fn make_file(
                     library_format::decode(stored.bytes(&mut itoa::Buffer::new())).ok_or(UNREADABLE)?;
                 // Send a replica its libraries as commands: it survives a refused command, but loses its data
                 // if it cannot load the file.
-                if wishes.is_file_only { writer.library(&code)? } else { completing.load_library(&code) }
+                if options.is_file_only { writer.library(&code)? } else { completing.load_library(&code) }
             }
             (DatabaseId::SYSTEM | DatabaseId::IN_FLIGHT | DatabaseId::UNFINISHED, _) => {}
-            _ if wishes.is_functions_only => {}
+            _ if options.is_functions_only => {}
             (DatabaseId::INDEXES, whole) => {
                 for command in Definitions::of_value(whole).commands() {
                     tracing::warn!(
@@ -132,7 +132,7 @@ pub fn make_file(
                     rest.filter(|_| is_list).try_for_each(each)
                 };
                 writer.key_in_parts(database.0, key, parts, expires_at_ms)?;
-                if !wishes.is_file_only {
+                if !options.is_file_only {
                     value.for_each_part(|part| {
                         completing.complete(database, key, part);
                         match completing.length() {

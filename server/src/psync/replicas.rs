@@ -92,7 +92,7 @@ pub fn notes(keys: &Keyspace) -> Vec<(String, Place)> {
 
 /// The options that a client has set with REPLCONF, and its PSYNC or SYNC request.
 #[derive(Clone, Default, Debug)]
-pub struct Wishes {
+pub struct ReplconfOptions {
     /// The port on which it serves its own clients.
     pub port: u16,
     /// It wants the file and no stream.

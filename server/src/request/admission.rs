@@ -48,7 +48,7 @@ pub(super) fn admit(
         .routes
         .as_mut()
         .is_some_and(|routes| waits_for_handover(node, routes.refresh(), session, call));
-    if let (true, Some(routes)) = (session.info.is_of_service_port, &scratch.routes) {
+    if let (true, Some(routes)) = (session.info.via_service_port, &scratch.routes) {
         check_serves(node, routes.known(), session)?;
         if session.info.service.is_closing.load(Ordering::Acquire) && !session.info.is_in_transaction() {
             return Err(Stop::Wait(Box::pin(std::future::pending())));

@@ -96,7 +96,7 @@ pub fn run_request(
     let is_refused = result.is_err();
     let mut outcome = match result {
         Ok(outcome) => outcome,
-        Err(Stop::Refused(CommandError::ReadOnly)) if session.info.is_of_service_port => {
+        Err(Stop::Refused(CommandError::ReadOnly)) if session.info.via_service_port => {
             output.truncate(start);
             return Outcome::Close;
         }
@@ -114,7 +114,7 @@ pub fn run_request(
             match retry::delay(node, stop, session, scratch.config.load()) {
                 Ok(delay) => return Outcome::RetryAfter(delay),
                 // A client library would pass an error on to the application, but reconnects after a close.
-                Err(_) if session.info.is_of_service_port => return Outcome::Close,
+                Err(_) if session.info.via_service_port => return Outcome::Close,
                 Err(error) => {
                     scratch.turn.is_called = false;
                     refuse(node, session, args, &error, output, &scratch.turn)

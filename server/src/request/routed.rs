@@ -79,7 +79,7 @@ pub(super) fn check_route(
     let Some(routes) = routes else { return without_route(node, ids) };
     if ids.is_empty() {
         // On `service-port` even a command without keys must run on the master.
-        let is_routed = session.info.is_of_service_port;
+        let is_routed = session.info.via_service_port;
         return Ok(if is_routed { Routed(Arc::as_ptr(&routes.known)) } else { Routed::ANYWHERE });
     }
     // Another node may ask for several parts of a partitioned sorted set at once. All other requests have one
@@ -98,9 +98,7 @@ pub(super) fn check_route(
             }
             if node.replicas_answer(session) {
                 return match route::on_own_port(routes) {
-                    _ if session.info.is_of_service_port
-                        && !sabotage::is_on(Switch::ServiceReadsOnReplica) =>
-                    {
+                    _ if session.info.via_service_port && !sabotage::is_on(Switch::ServiceReadsOnReplica) => {
                         Err(Stop::TryAgain)
                     }
                     OnOwnPort::AsReplica => without_route(node, ids),

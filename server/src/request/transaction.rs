@@ -198,7 +198,7 @@ fn exec_queue(
         queue.iter().zip(args.iter().map(|args| &args[..])).map(to_call).collect();
     let is_allowed = |call: &Call<'_>| session.login.user.check(&call.subject(session.database())).is_ok();
     if cluster::exec::is_cluster_only(node, queue)
-        && !session.info.is_of_service_port
+        && !session.info.via_service_port
         && session.watching.keys.is_empty()
         && queued.iter().all(is_allowed)
     {

@@ -16,7 +16,8 @@ use crate::platform;
 
 /// Runs the command on the client's worker.
 pub(super) fn run(node: &Node, client: &ClientInfo, target: KillTarget) -> CommandResult {
-    match (node.lua.scripts.kill(target, client.id), client.service.has_killed_ahead.swap(false, SeqCst)) {
+    match (node.lua.scripts.kill(target, client.id), client.service.kill_already_applied.swap(false, SeqCst))
+    {
         (Err(text), false) => Err(CommandError::Text(text.into())),
         _ => Ok(()),
     }
@@ -29,9 +30,9 @@ pub fn run_ahead(node: &Node, client: &ClientInfo, target: KillTarget) {
         client.memory.query_buffer_bytes.load(Relaxed) == 0 && client.transaction.queued.load(Relaxed) == 0;
     if is_next && is_allowed(node, client, target) {
         // Set first, because the worker may answer as soon as the script ends.
-        let had_killed = client.service.has_killed_ahead.swap(true, SeqCst);
+        let had_killed = client.service.kill_already_applied.swap(true, SeqCst);
         if !had_killed && node.lua.scripts.kill(target, client.id).is_err() {
-            client.service.has_killed_ahead.store(false, SeqCst);
+            client.service.kill_already_applied.store(false, SeqCst);
         }
     }
 }

@@ -67,9 +67,9 @@ fn hold(node: &Node, session: &Session, data: &mut LockedSlots<'_>) -> CommandRe
         // the script is only cached.
         Err(CommandError::NoReplicas) if node.store.log().positions().lacks_replicas() => false,
         Ok(()) | Err(CommandError::NoReplicas) => {
-            session.info.is_of_service_port || node.cluster.as_ref().is_none_or(serves)
+            session.info.via_service_port || node.cluster.as_ref().is_none_or(serves)
         }
-        Err(CommandError::ReadOnly) => session.info.is_of_service_port,
+        Err(CommandError::ReadOnly) => session.info.via_service_port,
         Err(_) => false,
     };
     if stores && !data.hold(SlotId::default()) {

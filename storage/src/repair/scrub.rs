@@ -167,7 +167,7 @@ impl Scrub {
 
     /// Counts damage of which the start has left nothing to repair: it has replaced a slot snapshot, or
     /// discarded a part of the log that snapshots cover.
-    pub fn note_overcome(&mut self, damage: String) {
+    pub fn count_repaired_at_start(&mut self, damage: String) {
         self.stats.found += 1;
         self.stats.repaired += 1;
         self.stats.last_damage = damage;

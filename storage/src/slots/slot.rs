@@ -400,9 +400,9 @@ impl Slot {
         self.copies.make_room(bytes, maxmemory);
     }
 
-    /// See [`SlotCopies::let_give_way`].
+    /// See [`SlotCopies::allow_cancel`].
     pub(crate) fn let_copy_give_way(&mut self, copy: CopyNumber) {
-        self.copies.let_give_way(copy);
+        self.copies.allow_cancel(copy);
     }
 
     /// See [`SlotCopies::release`].

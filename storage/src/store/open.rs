@@ -199,7 +199,7 @@ impl Store {
             }),
         };
         if let Some(damage) = &restart.recovery.given_up {
-            store.with_scrub(|scrub| scrub.note_overcome(damage.clone()));
+            store.with_scrub(|scrub| scrub.count_repaired_at_start(damage.clone()));
         }
         // Limits the quarantined data: the recovery after a crash may have added segments.
         store.limit_quarantine();

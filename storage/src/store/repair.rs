@@ -54,7 +54,7 @@ impl Store {
 
     /// Records in INFO's stats that the start found damaged slot snapshots and replaced them.
     pub fn note_snapshots_replaced(&self, damage: String) {
-        self.with_scrub(|scrub| scrub.note_overcome(damage));
+        self.with_scrub(|scrub| scrub.count_repaired_at_start(damage));
     }
 
     /// Stats of the scrub for INFO.

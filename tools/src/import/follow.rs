@@ -14,7 +14,7 @@ use super::control::{self, ASKED, REFUSED, TAKEN};
 use super::live::{Live, moves_slots};
 use super::replay::Tally;
 use super::sentinels::Sentinels;
-use super::switch::{FINISHED, Outcome, Switch, Terms, leave_source, run_hook};
+use super::switch::{FINISHED, Outcome, Switch, SwitchOptions, leave_source, run_hook};
 use super::target::{StartOver, State, Target};
 use super::users::copy_users;
 use super::write_block::{self, WriteBlock};
@@ -70,7 +70,7 @@ pub(super) struct Follow {
     pub target: Arc<Target>,
     pub tally: Arc<Tally>,
     pub spool: PathBuf,
-    pub terms: Terms,
+    pub options: SwitchOptions,
     pub with_users: bool,
     /// Switch as soon as the import is ready.
     pub switches: bool,
@@ -168,7 +168,7 @@ impl Follow {
     fn describe(&self, layout: &Layout) -> Result<(String, bool)> {
         let is_alone = |layout: &Layout| !layout.is_cluster;
         ensure!(
-            !self.terms.keeps_source
+            !self.options.keeps_source
                 || is_alone(layout) && is_alone(&self.target.layout) && !self.source.has_sentinels(),
             "--keep-source requires a source that is one server without Sentinels, and a target that is a lone node or a replica set"
         );
@@ -275,9 +275,9 @@ impl Follow {
             print_line(
                 "running --on-switch and the steps at the source now, because the run that switched has not finished them",
             );
-            run_hook(&self.terms, &self.source, target)?;
+            run_hook(&self.options, &self.source, target)?;
             let note = state.at(write_block::STREAM);
-            let masters = if self.terms.keeps_source {
+            let masters = if self.options.keeps_source {
                 vec![self.source.first()?]
             } else if self.source.has_sentinels() {
                 // Take the master from the write block's note: the Sentinels may have forgotten it already.
@@ -288,7 +288,7 @@ impl Follow {
             let mut masters =
                 masters.iter().map(|address| self.source.connect(address)).collect::<Result<Vec<_>>>()?;
             let sentinels = Sentinels::find(&self.source);
-            print_line(leave_source(&self.terms, &self.source, target, &mut masters, sentinels, note)?);
+            print_line(leave_source(&self.options, &self.source, target, &mut masters, sentinels, note)?);
             first.note(state.get("run"), FINISHED, "", FINISHED)?;
         }
         Ok(true)
@@ -369,7 +369,7 @@ impl Follow {
             let mut trouble =
                 statuses.iter().find_map(|status| status.trouble.clone()).or(target.trouble.lock().clone());
             let tick_end = Instant::now() + TICK;
-            let is_close = live.lag < self.terms.max_pause.min(Duration::from_secs(2)) / 2;
+            let is_close = live.lag < self.options.max_pause.min(Duration::from_secs(2)) / 2;
             while is_copied && is_close && trouble.is_none() && Instant::now() < tick_end {
                 match comparison.step(&live.layout) {
                     Ok(true) => {}
@@ -426,7 +426,7 @@ impl Follow {
                 Some(why) => Outcome::Undone(why),
                 None => {
                     self.copy_users(&live.layout, screen)?;
-                    Switch { source, target, live: &live, terms: &self.terms }.attempt(&mut comparison)?
+                    Switch { source, target, live: &live, options: &self.options }.attempt(&mut comparison)?
                 }
             };
             match outcome {

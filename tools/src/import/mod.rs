@@ -66,7 +66,7 @@ use crate::print::{counted, print_line};
 use copy::{Copier, Counts};
 use follow::Follow;
 use replay::Tally;
-use switch::Terms;
+use switch::SwitchOptions;
 
 /// Arguments of `holdfast import`.
 #[derive(Args)]
@@ -198,7 +198,7 @@ pub fn import(arguments: &ImportArguments) -> Result<()> {
     let max_pause = arguments.max_pause.unwrap_or(Duration::from_secs(1));
     let hook = arguments.on_switch.clone();
     let keeps_source = arguments.keep_source;
-    let terms = Terms { max_pause, hook, keeps_source, counts_keys: arguments.without.is_empty() };
+    let options = SwitchOptions { max_pause, hook, keeps_source, counts_keys: arguments.without.is_empty() };
     let spool = arguments.spool.clone().unwrap_or_else(std::env::temp_dir);
     tempfile::tempfile_in(&spool)
         .with_context(|| format!("cannot write to {}; --spool names another directory", spool.display()))?;
@@ -207,7 +207,7 @@ pub fn import(arguments: &ImportArguments) -> Result<()> {
         target,
         tally,
         spool,
-        terms,
+        options,
         with_users: arguments.with_users,
         switches: arguments.switch,
     }

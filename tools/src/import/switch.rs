@@ -32,7 +32,7 @@ pub(super) const FINISHED: &str = "finished";
 
 /// The operator's options for the switch.
 #[derive(Clone)]
-pub(super) struct Terms {
+pub(super) struct SwitchOptions {
     pub max_pause: Duration,
     pub hook: Option<String>,
     pub keeps_source: bool,
@@ -53,7 +53,7 @@ pub(super) struct Switch<'s> {
     pub source: &'s Servers,
     pub target: &'s Arc<Target>,
     pub live: &'s Live,
-    pub terms: &'s Terms,
+    pub options: &'s SwitchOptions,
 }
 
 impl Switch<'_> {
@@ -81,14 +81,14 @@ impl Switch<'_> {
         let prepared = (|| {
             block.raise(false)?;
             paused = Instant::now();
-            let deadline = paused + self.terms.max_pause;
-            let pause_ms = (self.terms.max_pause + PAUSE_MARGIN).as_millis().to_string();
+            let deadline = paused + self.options.max_pause;
+            let pause_ms = (self.options.max_pause + PAUSE_MARGIN).as_millis().to_string();
             block
                 .masters
                 .iter_mut()
                 .try_for_each(|master| master.call(&["CLIENT", "PAUSE", &pause_ms, "WRITE"]))?;
             self.catch_up(&mut block.masters, deadline)?;
-            let found = comparison.at_rest(layout, &sample, self.terms.counts_keys, deadline)?;
+            let found = comparison.at_rest(layout, &sample, self.options.counts_keys, deadline)?;
             block.raise(true)?;
             self.check_masters(&mut block)?;
             self.catch_up(&mut block.masters, deadline)?;
@@ -121,11 +121,11 @@ impl Switch<'_> {
                 "the switch was interrupted, and the source takes no writes: {error:#}. Run the same command again"
             );
         }
-        let hooked = run_hook(self.terms, self.source, self.target);
+        let hooked = run_hook(self.options, self.source, self.target);
         let mut lines =
             vec![format!("switched: {:.2} s without writes. {found}", paused.elapsed().as_secs_f64())];
         let left = leave_source(
-            self.terms,
+            self.options,
             self.source,
             self.target,
             &mut block.masters,
@@ -137,7 +137,7 @@ impl Switch<'_> {
             block
                 .warnings
                 .into_iter()
-                .filter(|_| !self.terms.keeps_source)
+                .filter(|_| !self.options.keeps_source)
                 .map(|warning| format!("warning: {warning}")),
         );
         let finished = hooked.and(left).and_then(|_| masters[0].note(run, FINISHED, "", &lines.join("\n")));
@@ -197,8 +197,8 @@ impl Switch<'_> {
 }
 
 /// Runs `--on-switch`.
-pub(super) fn run_hook(terms: &Terms, source: &Servers, target: &Target) -> Result<()> {
-    let Some(hook) = &terms.hook else { return Ok(()) };
+pub(super) fn run_hook(options: &SwitchOptions, source: &Servers, target: &Target) -> Result<()> {
+    let Some(hook) = &options.hook else { return Ok(()) };
     let mut shell = Command::new("sh");
     shell.args(["-c", hook]).env("HOLDFAST_FROM", &source.name).env("HOLDFAST_TO", &target.servers.name);
     shell.env_remove(holdfast_server::config::secrets::ARGUMENTS);
@@ -214,7 +214,7 @@ pub(super) fn run_hook(terms: &Terms, source: &Servers, target: &Target) -> Resu
 /// Makes the Sentinels forget the source, and disconnects its clients so that they look up their server
 /// again. Makes the source a psync replica of the target if requested. Returns the source's new role.
 pub(super) fn leave_source(
-    terms: &Terms,
+    options: &SwitchOptions,
     source: &Servers,
     target: &Target,
     masters: &mut [NodeClient],
@@ -231,7 +231,7 @@ pub(super) fn leave_source(
                 .try_for_each(|kind| master.call::<()>(&["CLIENT", "KILL", "TYPE", kind]))?;
             master.call::<()>(&["CLIENT", "UNPAUSE"])?;
         }
-        let (true, [master]) = (terms.keeps_source, masters) else {
+        let (true, [master]) = (options.keeps_source, masters) else {
             return Ok("the source refuses writes (min-replicas-to-write 100000)".to_owned());
         };
         let login = &target.servers.login;

@@ -96,7 +96,7 @@ impl LogReport {
 
 /// Where the bus of a member was found.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Whereabouts {
+pub struct NodeLocation {
     /// The member.
     pub node: NodeId,
     /// Its IP address. The sender of a message may also give a name, or nothing, for itself.
@@ -256,7 +256,7 @@ pub enum Body {
     },
     /// The sender's address, and the addresses of members that it found somewhere other than the registry
     /// says.
-    Addresses(Vec<Whereabouts>),
+    Addresses(Vec<NodeLocation>),
     /// During an election a voter passes on the newest header of a member that the metadata leader does not
     /// hear.
     PassedOn(Header),
@@ -265,7 +265,7 @@ pub enum Body {
     /// Answers an enquiry.
     Vacancy {
         /// Where to send the Meet.
-        seed: Whereabouts,
+        seed: NodeLocation,
         /// Why that would be refused.
         obstacle: Option<Obstacle>,
     },

@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 
 use holdfast_ids::{Epoch, Incarnation, LogPoint, NodeId, Zone};
 
-use crate::gossip::message::{LogReport, Message, SyncedLog, Whereabouts};
+use crate::gossip::message::{LogReport, Message, NodeLocation, SyncedLog};
 use crate::gossip::view::View;
 use crate::in_sync::WriteAck;
 use crate::in_sync::evidence::CommitDelays;
@@ -152,7 +152,7 @@ pub enum Input {
         connected: bool,
     },
     /// The members that were found at other addresses than those in the registry. Passed in every second.
-    Moved(Vec<Whereabouts>),
+    Moved(Vec<NodeLocation>),
     /// An address of `cluster-seeds`. Passed in every few seconds while [`crate::Cluster::seeks_cluster`].
     Seed(Target),
     /// The host of a node refused a connection to the node's bus port. Passed in each time this happens.
@@ -258,7 +258,7 @@ pub struct Outputs {
     pub reconnect: Vec<NodeId>,
     /// Addresses that members report for themselves or others. The driver must verify each one with a
     /// handshake (hello).
-    pub found: Vec<Whereabouts>,
+    pub found: Vec<NodeLocation>,
     /// Messages to send.
     pub send: Vec<Send>,
     /// Answers to [`Input::Asked`], of this step or an earlier one.

@@ -9,7 +9,7 @@ use core::net::IpAddr;
 use holdfast_ids::NodeId;
 
 use super::Cluster;
-use crate::gossip::message::{Body, Whereabouts};
+use crate::gossip::message::{Body, NodeLocation};
 use crate::interface::{Destination, Outputs};
 
 /// How many members are told of moved addresses each second.
@@ -20,7 +20,7 @@ const ADDRESSES_MAX: usize = 100;
 impl Cluster {
     /// Stores the new addresses of members that are not where the registry says, and sends them to a few
     /// random nodes.
-    pub(super) fn on_moved(&mut self, now_ms: u64, moved: Vec<Whereabouts>, out: &mut Outputs) {
+    pub(super) fn on_moved(&mut self, now_ms: u64, moved: Vec<NodeLocation>, out: &mut Outputs) {
         self.moved = moved;
         if self.moved.is_empty() {
             return;
@@ -36,7 +36,7 @@ impl Cluster {
     /// Tells a node where this one is, and where others are that have moved.
     pub(super) fn tell_addresses(&mut self, now_ms: u64, to: NodeId, out: &mut Outputs) {
         let address = &self.myself.address;
-        let me = Whereabouts { node: self.me, ip: address.ip.clone(), bus_port: address.bus_port };
+        let me = NodeLocation { node: self.me, ip: address.ip.clone(), bus_port: address.bus_port };
         let first = self.rng.below(self.moved.len());
         let others = self.moved.iter().cycle().skip(first).take(self.moved.len().min(ADDRESSES_MAX));
         let known = others.filter(|at| at.node != to && at.node != self.me).cloned();
@@ -46,7 +46,7 @@ impl Cluster {
 }
 
 /// Fills in the connection's source address if `at` is about the sender and has no IP address.
-pub(super) fn as_seen(mut at: Whereabouts, sender: NodeId, from_ip: &Option<String>) -> Whereabouts {
+pub(super) fn as_seen(mut at: NodeLocation, sender: NodeId, from_ip: &Option<String>) -> NodeLocation {
     if at.node == sender {
         at.ip = ip_seen(&at.ip, from_ip);
     }

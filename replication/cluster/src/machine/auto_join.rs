@@ -10,7 +10,7 @@ use alloc::string::String;
 use holdfast_ids::{NodeId, ShardId};
 
 use super::{Cluster, addresses};
-use crate::gossip::message::{Body, Enquiry, Whereabouts};
+use crate::gossip::message::{Body, Enquiry, NodeLocation};
 use crate::gossip::view::{DownReason, Health};
 use crate::interface::events::Event;
 use crate::interface::{Destination, Outputs};
@@ -112,7 +112,7 @@ impl Cluster {
             };
         }
         let own = &self.myself.address;
-        let seed = Whereabouts { node: self.me, ip: own.ip.clone(), bus_port: own.bus_port };
+        let seed = NodeLocation { node: self.me, ip: own.ip.clone(), bus_port: own.bus_port };
         self.send(now_ms, Destination::Address(to), Body::Vacancy { seed, obstacle }, out);
     }
 
@@ -166,7 +166,7 @@ impl Cluster {
     pub(super) fn on_vacancy(
         &mut self,
         now_ms: u64,
-        seed: Whereabouts,
+        seed: NodeLocation,
         obstacle: Option<Obstacle>,
         out: &mut Outputs,
     ) {

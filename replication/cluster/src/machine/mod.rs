@@ -14,7 +14,7 @@ use crate::election::stalls::{RetreatAttempts, Stalls};
 use crate::gossip::cluster_time::ClusterTime;
 use crate::gossip::failure_detector::Detector;
 use crate::gossip::message::{
-    Body, Header, LogReport, Message, MessageCounts, NodeReport, SyncedLog, Whereabouts,
+    Body, Header, LogReport, Message, MessageCounts, NodeLocation, NodeReport, SyncedLog,
 };
 use crate::gossip::node_table::NodeTable;
 use crate::gossip::pings::{self, Gossip, ReportScope};
@@ -130,7 +130,7 @@ pub struct Cluster {
     was_member: bool,
     proposed: Vec<(Change, u64)>,
     /// Members that were found at other addresses than those in the registry.
-    moved: Vec<Whereabouts>,
+    moved: Vec<NodeLocation>,
     /// Nodes that this node proposed as members, with the address and the token for their welcome.
     welcoming: BTreeMap<NodeId, (Target, u64)>,
     /// This process runs on a copy of a running node's directory.

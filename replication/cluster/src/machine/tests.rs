@@ -448,12 +448,12 @@ fn a_replica_that_does_not_know_of_its_promotion_gets_no_lease_when_it_has_been_
 fn a_node_says_where_it_is_when_it_connects_and_tells_others_of_members_that_have_moved() {
     let registry = cluster(3, 1);
     let mut c = core(1, &registry);
-    let at = |n: u8, ip: &str| Whereabouts {
+    let at = |n: u8, ip: &str| NodeLocation {
         node: node_id(n),
         ip: ip.to_string(),
         bus_port: 17000 + u16::from(n),
     };
-    let told = |out: &Outputs| -> Vec<(Destination, Vec<Whereabouts>)> {
+    let told = |out: &Outputs| -> Vec<(Destination, Vec<NodeLocation>)> {
         let addresses = |send: &Send| match &send.message.body {
             Body::Addresses(addresses) => Some((send.to.clone(), addresses.clone())),
             _ => None,
@@ -477,7 +477,7 @@ fn a_node_says_where_it_is_when_it_connects_and_tells_others_of_members_that_hav
 fn only_members_say_where_members_are() {
     let registry = cluster(3, 1);
     let mut c = core(1, &registry);
-    let at = |n: u8, ip: &str| Whereabouts { node: node_id(n), ip: ip.to_string(), bus_port: 17000 };
+    let at = |n: u8, ip: &str| NodeLocation { node: node_id(n), ip: ip.to_string(), bus_port: 17000 };
     let said = Vec::from([at(2, "two.example"), at(3, "10.0.0.3"), at(4, "four.example")]);
     for (sender, found) in
         [(2, Vec::from([at(2, "10.9.9.9"), at(3, "10.0.0.3"), at(4, "four.example")])), (9, Vec::new())]

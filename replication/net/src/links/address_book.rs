@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use holdfast_cluster::registry::change::{NodeAddress, NodeRecord};
-use holdfast_cluster::{Registry, Whereabouts};
+use holdfast_cluster::{NodeLocation, Registry};
 use holdfast_ids::NodeId;
 use holdfast_storage::platform::locks::RwLock;
 
@@ -149,13 +149,17 @@ impl AddressBook {
     }
 
     /// The members that answer at other addresses than those in the registry.
-    pub fn moved(&self) -> Vec<Whereabouts> {
+    pub fn moved(&self) -> Vec<NodeLocation> {
         let book = self.0.read();
         let moved = book.iter().filter_map(|(node, entry)| {
             let recorded = recorded_bus(&entry.recorded)?;
             let found = entry.places.first()?;
             let has_moved = entry.answers && recorded != *found;
-            has_moved.then(|| Whereabouts { node: *node, ip: found.ip().to_string(), bus_port: found.port() })
+            has_moved.then(|| NodeLocation {
+                node: *node,
+                ip: found.ip().to_string(),
+                bus_port: found.port(),
+            })
         });
         moved.collect()
     }
@@ -236,7 +240,7 @@ mod tests {
             "it has proved nothing there"
         );
         book.note_answer(NODE, place(2));
-        let found = Whereabouts { node: NODE, ip: "127.0.0.2".into(), bus_port: 17000 };
+        let found = NodeLocation { node: NODE, ip: "127.0.0.2".into(), bus_port: 17000 };
         assert_eq!(book.moved(), [found]);
         book.learn([&recorded("127.0.0.1", "")]);
         assert_eq!(book.bus_of(NODE), Some(place(2)), "the registry has nothing new");

@@ -3,7 +3,7 @@
 //! to the end.
 
 use holdfast_cluster::gossip::message::{
-    Body, Enquiry, Header, JoinRequest, LogReport, MeetRefusal, Message, NodeReport, PongClocks, Whereabouts,
+    Body, Enquiry, Header, JoinRequest, LogReport, MeetRefusal, Message, NodeLocation, NodeReport, PongClocks,
 };
 use holdfast_cluster::registry::change::{NodeAddress, NodeRecord, SetMember};
 use holdfast_cluster::registry::obstacle::Obstacle;
@@ -175,8 +175,8 @@ enum ObstacleDef {
 }
 
 #[derive(Serialize, Deserialize)]
-#[serde(remote = "Whereabouts")]
-struct WhereaboutsDef {
+#[serde(remote = "NodeLocation")]
+struct NodeLocationDef {
     #[serde(with = "super::pack")]
     node: NodeId,
     ip: String,
@@ -227,12 +227,12 @@ enum BodyDef {
         epoch: Epoch,
         idle_ms: u64,
     },
-    Addresses(#[serde(with = "super::pack")] Vec<Whereabouts>),
+    Addresses(#[serde(with = "super::pack")] Vec<NodeLocation>),
     PassedOn(#[serde(with = "super::pack")] Header),
     Enquiry(#[serde(with = "super::pack")] Enquiry),
     Vacancy {
         #[serde(with = "super::pack")]
-        seed: Whereabouts,
+        seed: NodeLocation,
         #[serde(with = "super::pack")]
         obstacle: Option<Obstacle>,
     },
@@ -248,7 +248,7 @@ pack_as! {
     SetMember => SetMemberDef,
     NodeRecord => NodeRecordDef,
     JoinRequest => JoinRequestDef,
-    Whereabouts => WhereaboutsDef,
+    NodeLocation => NodeLocationDef,
     Enquiry => EnquiryDef,
     Obstacle => ObstacleDef,
     MeetRefusal => MeetRefusalDef,
@@ -377,11 +377,11 @@ mod tests {
                 end: LogPoint { epoch: Epoch(1), lsn: Lsn(3) },
             },
             Body::LeaseWithheld { shard: ShardId([1; 20]), epoch: Epoch(2), idle_ms: 3 },
-            Body::Addresses(vec![Whereabouts { node: NodeId([5; 20]), ip: "::1".into(), bus_port: 17000 }]),
+            Body::Addresses(vec![NodeLocation { node: NodeId([5; 20]), ip: "::1".into(), bus_port: 17000 }]),
             Body::PassedOn(header()),
             Body::Enquiry(Enquiry { address: record().address, is_open: true, ran_ms: 5 }),
             Body::Vacancy {
-                seed: Whereabouts { node: NodeId([5; 20]), ip: "::1".into(), bus_port: 17000 },
+                seed: NodeLocation { node: NodeId([5; 20]), ip: "::1".into(), bus_port: 17000 },
                 obstacle: Some(Obstacle::OnlyCopy),
             },
             Body::Meet(JoinRequest { is_automatic: true, ..request }),

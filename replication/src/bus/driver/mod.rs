@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 
 use holdfast_cluster::WriteAck;
 use holdfast_cluster::gossip::cluster_time::OwnClocks;
-use holdfast_cluster::gossip::message::Whereabouts;
+use holdfast_cluster::gossip::message::NodeLocation;
 use holdfast_cluster::gossip::view::View;
 use holdfast_cluster::in_sync::evidence::CommitDelays;
 use holdfast_cluster::interface::actions::{Done, Job};
@@ -462,7 +462,7 @@ impl Driver {
                 self.book.note_failure(node, place);
             }
         }
-        for Whereabouts { node, ip, bus_port } in found {
+        for NodeLocation { node, ip, bus_port } in found {
             match ip.parse() {
                 Ok(ip) => self.hear(node, SocketAddr::new(ip, bus_port)),
                 Err(_) => tracing::debug!(%node, ip, "no address"),

@@ -29,7 +29,7 @@ use super::tracking::{Caching, TrackingMode};
 use super::writer_numbers::Grant;
 use crate::archive::state::BackupObject;
 use crate::cluster::migration_states::StateChange;
-use crate::psync::replicas::Wishes;
+use crate::psync::replicas::ReplconfOptions;
 use crate::stats::counters::Stats;
 
 /// A blocked client's position in the queue, and its deadline. Both are kept when the request is run again.

@@ -27,7 +27,7 @@ pub fn stats(own: &Fields) -> NodeStats {
             problems: own.iter().filter(|(name, _)| name.starts_with(PROBLEM_PREFIX)).map(problem).collect(),
             settings: own.iter().filter_map(setting).collect(),
             stored: words("settings_stored"),
-            edited_in_vain: words("settings_edited_in_vain"),
+            overridden_file_settings: words("settings_edited_in_vain"),
             passwords_differ: text("passwords_differ") == "1",
             has_retired_password: text("passwords_retired_in_files") == "1",
             has_previous_password: text("passwords_being_changed") == "1",

@@ -349,7 +349,7 @@ impl Connection {
                         bytes.splice(..CLUSTER_DOWN.len(), *b"-MASTERDOWN ");
                     }
                     self.worker.node.stats.count_late_reply(row, &bytes);
-                    if is_down && self.session.info.is_of_service_port {
+                    if is_down && self.session.info.via_service_port {
                         // The request's outcome is unknown, and closing the connection tells the client
                         // exactly that.
                         return Ok(Then::Close);

@@ -31,7 +31,7 @@ pub(super) fn take(node: &Node, session: &mut Session) -> Option<MovedObservatio
     });
     let tracker = node.tracking.of(info.id);
     let stays = |tracker: &Tracker| {
-        tracker.is_broken() || tracker.redirect.as_ref().is_some_and(|to| !to.is_of_service_port)
+        tracker.is_broken() || tracker.redirect.as_ref().is_some_and(|to| !to.via_service_port)
     };
     if tracker.as_ref().is_some_and(stays) {
         return None;

@@ -110,9 +110,9 @@ impl PsyncConnection<'_> {
     /// Makes and sends the file. Returns the stream that follows it, if the client wants one.
     async fn send_file(&mut self) -> io::Result<Option<PsyncStream>> {
         let node = self.node.clone();
-        let wishes = self.connection.session.transfers.psync_replica.clone();
-        let is_file_only = wishes.is_file_only;
-        let has_psync = wishes.goes_on_at.is_some();
+        let options = self.connection.session.transfers.psync_replica.clone();
+        let is_file_only = options.is_file_only;
+        let has_psync = options.goes_on_at.is_some();
         // Nothing may ever be committed again, and this memory may have the only copy of all that was.
         let is_rescue = |node: &Node| is_file_only && node.store.log().health() == LogHealth::Deleted;
         if node.standby_notes().is_partial_copy() && !is_rescue(&node) {
@@ -128,7 +128,7 @@ impl PsyncConnection<'_> {
             if began_ms < until_ms {
                 return Err(why);
             }
-            make_file(&*node, &wishes, || is_waited_for.strong_count() > 0).map_err(|why| {
+            make_file(&*node, &options, || is_waited_for.strong_count() > 0).map_err(|why| {
                 let took_ms = platform::monotonic_ms() - began_ms;
                 *node.psync_replicas.failure.lock() =
                     (why.to_string(), began_ms + took_ms + (4 * took_ms).min(60_000));

@@ -85,7 +85,7 @@ impl Connection {
                     consumed += length;
                     break StopReason::Close;
                 }
-                Outcome::Later(later) if self.session.info.is_of_service_port && later.only_waits() => {
+                Outcome::Later(later) if self.session.info.via_service_port && later.only_waits() => {
                     break StopReason::Later(later, Some(length));
                 }
                 Outcome::Later(later) => {

@@ -88,7 +88,7 @@ impl Connection {
             if is_recalled && ends_with_recall {
                 break Err(Then::Leave);
             }
-            let is_held = info.is_of_service_port && self.worker.node.service.holds_jobs();
+            let is_held = info.via_service_port && self.worker.node.service.holds_jobs();
             if is_recalled || is_held || info.service.gets_no_jobs.load(Ordering::Acquire) {
                 info.wait.blocked.lock().iter().for_each(|blocked| blocked.withdraw());
             }

@@ -127,7 +127,7 @@ async fn end_transaction(channel: Rc<Channel>) {
 /// drops all of them when one closes.
 async fn hold_jobs(node: Arc<Node>, channel: Rc<Channel>) {
     if node.service.job_holds.fetch_add(1, Ordering::SeqCst) == 0 {
-        for client in node.clients.all().iter().filter(|client| client.is_of_service_port) {
+        for client in node.clients.all().iter().filter(|client| client.via_service_port) {
             client.wait.blocked.lock().iter().for_each(|blocked| blocked.withdraw());
         }
     }

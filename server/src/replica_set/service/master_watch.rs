@@ -275,7 +275,7 @@ pub async fn close_clients(node: &Node) {
     if node.replica_set().is_none() {
         return;
     }
-    let of_service_port = || node.clients.all().into_iter().filter(|client| client.is_of_service_port);
+    let of_service_port = || node.clients.all().into_iter().filter(|client| client.via_service_port);
     let is_moving = |client: Arc<ClientInfo>| {
         client.service.session_epoch.epoch().is_none() || client.service.session_epoch.is_recalled()
     };

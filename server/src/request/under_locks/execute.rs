@@ -209,8 +209,7 @@ fn check_lease(
     turn: &mut Turn,
 ) -> Result<(), Stop> {
     let Some(cluster) = &node.cluster else { return Ok(()) };
-    let needs_lease =
-        has_read(data, reads) || session.info.is_of_service_port && !session.published.is_empty();
+    let needs_lease = has_read(data, reads) || session.info.via_service_port && !session.published.is_empty();
     let is_stale = if !needs_lease || data.has_changes() {
         false
     } else if data.may_change() {

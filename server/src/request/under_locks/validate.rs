@@ -43,7 +43,7 @@ fn check_role(node: &Node, session: &Session, data: &LockedSlots<'_>, needs: Nee
         return Ok(());
     }
     let is_served = match needs.reads {
-        _ if session.info.is_of_service_port && !sabotage::is_on(Switch::ServiceReadsOnReplica) => false,
+        _ if session.info.via_service_port && !sabotage::is_on(Switch::ServiceReadsOnReplica) => false,
         Reads::OnlyWatches | Reads::Nothing => true,
         Reads::Shard | Reads::AnySlot => node.is_replica(),
         Reads::Keys => node.is_replica() && (session.readonly || node.replicas_answer(session)),

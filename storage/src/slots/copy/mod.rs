@@ -89,7 +89,7 @@ struct Running {
     /// The database in which these keys are now (SWAPDB).
     current_database: DatabaseId,
     copy: KeysCopy,
-    /// See [`SlotCopies::let_give_way`].
+    /// See [`SlotCopies::allow_cancel`].
     gives_way: bool,
     /// The most memory that the keys have taken before a mutation, bytes.
     keys_bytes: usize,
@@ -137,7 +137,7 @@ impl SlotCopies {
     }
 
     /// Allows [`Self::give_way`] to end this copy.
-    pub(crate) fn let_give_way(&mut self, number: CopyNumber) {
+    pub(crate) fn allow_cancel(&mut self, number: CopyNumber) {
         self.running.iter_mut().for_each(|running| running.gives_way |= running.number == number);
     }
 

@@ -349,7 +349,7 @@ fn a_value_that_leaves_ends_only_a_copy_that_gives_way() {
     for (key, is_ended) in [("hash", true), ("text", true), ("list", false), ("small 1", false)] {
         let (mut keys, mut copies) = (filled(), SlotCopies::default());
         let (mut firm, willing) = (Copying::begin(&mut copies, &keys), copies.begin([FIRST].into_iter()));
-        copies.let_give_way(willing);
+        copies.allow_cancel(willing);
         copies.release(FIRST, &mut keys, key.as_bytes());
         copies.save_before(FIRST, &mut keys, &deletion(key)).unwrap();
         assert_eq!(keys.digest(), firm.digest, "a copy has taken the value of {key}");
@@ -368,7 +368,7 @@ fn a_copy_that_may_give_way_does_not_keep_a_deleted_value() {
         &Mutation::SpliceString { key: b"long".into(), offset: 1 << 20, bytes: b"x".into() },
     );
     let [willing, other] = [(); 2].map(|()| copies.begin([FIRST].into_iter()));
-    copies.let_give_way(willing);
+    copies.allow_cancel(willing);
     change(&mut copies, &mut keys, &deletion("long"));
     assert!(copies.running.iter().map(|running| running.number).eq([other]));
 }
