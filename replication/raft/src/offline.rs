@@ -46,7 +46,7 @@ pub struct KnownMetadata {
 impl KnownMetadata {
     /// Whether `nodes` are a majority and can continue without recovery. Raft's voters follow the registry's
     /// a moment later, so majorities of both are needed.
-    pub fn can_go_on_with(&self, nodes: &BTreeSet<NodeId>) -> bool {
+    pub fn has_quorum_with(&self, nodes: &BTreeSet<NodeId>) -> bool {
         let is_majority = |of: &BTreeSet<NodeId>| of.intersection(nodes).count() * 2 > of.len();
         is_majority(&self.registry.voters) && self.voting.iter().all(is_majority)
     }

@@ -39,7 +39,7 @@ enum Attempt {
 pub async fn propose(run: &Run, change: Change) -> Result<Outcome, ProposalError> {
     let change = LoggedChange(change);
     let is_forget = matches!(change.0, Change::ForgetNode { .. });
-    let give_up_ms = platform::now_ms() + run.commit_ms() * if is_forget { FORGET_PATIENCE } else { 1 };
+    let deadline_ms = platform::now_ms() + run.commit_ms() * if is_forget { FORGET_PATIENCE } else { 1 };
     // An attempt whose outcome is not known may still take effect, whatever later attempts find.
     let mut failure = ProposalError::NoLeader;
     loop {
@@ -55,12 +55,12 @@ pub async fn propose(run: &Run, change: Change) -> Result<Outcome, ProposalError
             Attempt::Stopped(why) => return Err(ProposalError::Stopped(why)),
             // Retry: a repeated ForgetNode changes nothing, and `redis-cli --cluster del-node` sends it to
             // every node while the leader that it removes steps down.
-            Attempt::Unknown(why) if is_forget && platform::now_ms() < give_up_ms => {
+            Attempt::Unknown(why) if is_forget && platform::now_ms() < deadline_ms => {
                 failure = ProposalError::OutcomeUnknown(why);
                 platform::sleep_ms(PAUSE_MS).await;
             }
             Attempt::Unknown(why) => return Err(ProposalError::OutcomeUnknown(why)),
-            Attempt::Again | Attempt::Unreached if platform::now_ms() >= give_up_ms => return Err(failure),
+            Attempt::Again | Attempt::Unreached if platform::now_ms() >= deadline_ms => return Err(failure),
             // Each attempt connects to every voter, and on slow disks an election takes many seconds.
             Attempt::Again | Attempt::Unreached => {
                 platform::sleep_ms(PAUSE_MS + run.store.disk().sync_ms() / 4).await;

@@ -92,7 +92,7 @@ impl Run {
         let me = raft_id(identity.node);
         let mut stamp = [0; 8];
         platform::random::fill(&mut stamp)?;
-        membership::take_back_own_removal(&mut store.clone(), me).await.map_err(GroupError::raft)?;
+        membership::undo_own_removal(&mut store.clone(), me).await.map_err(GroupError::raft)?;
         let publisher = Publisher::begin(identity.node, group_state, book.clone());
         let state_machine = StateMachine::new(store.clone(), publisher.clone()).map_err(GroupError::raft)?;
         let config = settings.raft_config(cluster)?;

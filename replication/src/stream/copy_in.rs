@@ -28,7 +28,7 @@ pub enum CopyInError {
 
 /// Whether the slot snapshots go beyond the point where this log diverges from the master's. Snapshots hold
 /// only committed records, so in that case the shard has lost acknowledged writes.
-fn has_given_up_changes(store: &Store, history: &EpochHistory) -> bool {
+fn has_discarded_changes(store: &Store, history: &EpochHistory) -> bool {
     let own_epoch = store.log().epoch();
     let next_epoch = history.iter().find(|(epoch, _)| *epoch > own_epoch);
     store.is_complete() && next_epoch.is_some_and(|(_, lsn)| *lsn < store.checkpoint_stats().covered_lsn)
@@ -58,8 +58,8 @@ impl CopyIn {
         start_lsn: Lsn,
         history: EpochHistory,
     ) -> Result<Self, CopyInError> {
-        if store.shard_id() == shard && has_given_up_changes(store, &history) {
-            store.quarantine_given_up_data()?;
+        if store.shard_id() == shard && has_discarded_changes(store, &history) {
+            store.quarantine_discarded_data()?;
         }
         store.restart_as_empty_member(store.node_id(), shard, start_lsn, history)?;
         let receiver = store.snapshot_receiver();

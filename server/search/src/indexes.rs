@@ -302,10 +302,10 @@ impl Indexes {
                 let visited = data.visit_for_index(id, |slot| {
                     let (keys, found) = walk.read(slot, id, cursor);
                     visits += 1 + keys * VISITS_PER_KEY;
-                    let goes_on = visits / VISITS_PER_KEY < keys_max && walk.next != Stage::Built;
+                    let continues = visits / VISITS_PER_KEY < keys_max && walk.next != Stage::Built;
                     let is_taken =
-                        goes_on && found.is_empty() || self.add_built(&mut walk, found, room_bytes);
-                    is_taken && goes_on
+                        continues && found.is_empty() || self.add_built(&mut walk, found, room_bytes);
+                    is_taken && continues
                 });
                 match visited {
                     Some(true) => {}

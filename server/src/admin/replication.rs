@@ -112,7 +112,7 @@ pub fn replconf(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 /// PSYNC id offset, SYNC. The connection takes no more commands; `connection/psync.rs` answers.
 pub fn sync(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let options = &mut context.session.transfers.psync_replica;
-    options.goes_on_at = match context.call.arguments {
+    options.continues_at = match context.call.arguments {
         _ if context.in_transaction => return Err(CommandError::NotInTransaction),
         [_] => None,
         [_, id, offset] => Some((String::from_utf8_lossy(id).into_owned(), integer(offset)?)),

@@ -37,7 +37,7 @@ pub enum HandoverError {
     /// No replica can take over, or the named one cannot.
     NoSuccessor,
     /// The handover was aborted, or an election has replaced it.
-    GivenUp,
+    Aborted,
     /// The handover was aborted at the caller's timeout.
     TimedOut,
     /// The handover's outcome has not arrived in time.
@@ -62,7 +62,7 @@ impl fmt::Display for HandoverError {
             }
             Self::NotAReplica => "ERR FAILOVER target HOST and PORT is not a replica.",
             Self::NoSuccessor => "ERR no such replica can take over now: `holdfast status` shows why",
-            Self::GivenUp => "ERR the handover was aborted before the replica had taken over. Try again",
+            Self::Aborted => "ERR the handover was aborted before the replica had taken over. Try again",
             Self::TimedOut => "ERR the replica has not taken over within the TIMEOUT. The current master remains master",
             Self::Undecided => {
                 "ERR the handover has not ended yet: `holdfast status` shows which node does not answer"
@@ -197,7 +197,7 @@ async fn outcome(cluster: &Handle, epoch: Epoch, to: NodeId) -> Result<(), Hando
         if view.registry.current_epoch >= epoch
             && shard_config.pending != Some(Pending::Handover { epoch, to })
         {
-            return if shard_config.master == to { Ok(()) } else { Err(HandoverError::GivenUp) };
+            return if shard_config.master == to { Ok(()) } else { Err(HandoverError::Aborted) };
         }
         changes.changed().await.map_err(|_| HandoverError::Undecided)?;
     }

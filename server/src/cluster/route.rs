@@ -53,7 +53,7 @@ pub fn endpoint(address: &NodeAddress, preferred: EndpointType) -> &str {
 
 /// Whether a master goes on answering reads although the cluster is down. That is safe only if the cause is
 /// that other slots are unassigned or have failed.
-pub fn reads_go_on(down: DownReason, config: &Config) -> bool {
+pub fn allows_reads(down: DownReason, config: &Config) -> bool {
     config.cluster_allow_reads_when_down && is_down_for_other_slots(down)
 }
 
@@ -81,7 +81,7 @@ pub fn may_serve(
     }
     let reads_old_data = matches!(owner, Owner::MyMaster(_)) && request.readonly_client;
     if let Some(down) = routes.down.filter(|_| !sabotage::is_on(Switch::LeaseIgnored)) {
-        let may_read = reads_go_on(down, config) || reads_old_data && config.cluster_allow_reads_when_down;
+        let may_read = allows_reads(down, config) || reads_old_data && config.cluster_allow_reads_when_down;
         match request.readonly_command {
             true if may_read => {}
             false if may_read => return Err(CommandError::ClusterDownReadOnly),

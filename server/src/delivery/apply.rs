@@ -38,7 +38,7 @@ fn change_slot(
     node: &Node,
     slot: SlotId,
     scratch: &mut Scratch,
-    gives_up: &dyn Fn() -> bool,
+    should_stop: &dyn Fn() -> bool,
     change: impl FnOnce(&mut LockedSlots<'_>),
 ) {
     if !may_write(node) {
@@ -47,7 +47,7 @@ fn change_slot(
     let events = Recorder::new(&node.config.snapshot());
     let store = &node.store;
     let now_ms = platform::wall_clock_ms();
-    let Some(mut data) = store.slots().lock_unless(&[slot], false, now_ms, store.log(), scratch, gives_up)
+    let Some(mut data) = store.slots().lock_unless(&[slot], false, now_ms, store.log(), scratch, should_stop)
     else {
         return;
     };

@@ -401,13 +401,13 @@ async fn pop<M: Masters>(
     let mut popped: Vec<Entry> = Vec::new();
     while (popped.len() as u64) < wanted {
         let taken = take_first(set, wanted - popped.len() as u64, down).await;
-        let (taken, goes_on) = match taken {
+        let (taken, continues) = match taken {
             // Members that were popped are returned in any case, because they are no longer in the set.
             Err(_) if !popped.is_empty() => break,
             taken => taken?,
         };
         popped.extend(taken);
-        if !goes_on {
+        if !continues {
             break;
         }
     }

@@ -129,7 +129,7 @@ enum End {
     /// The other node has closed the connection, or has stopped.
     Closed,
     /// The connection failed, or this node abandoned it. The other node may still receive what was sent.
-    GivenUp,
+    Abandoned,
 }
 
 impl End {
@@ -141,7 +141,7 @@ impl End {
             }
             _ => false,
         };
-        if is_closed { Self::Closed } else { Self::GivenUp }
+        if is_closed { Self::Closed } else { Self::Abandoned }
     }
 }
 
@@ -161,11 +161,11 @@ async fn run(node: Arc<Node>, to: NodeId, mut queued: mpsc::UnboundedReceiver<Ba
         end = send(writer, &mut queued, &unanswered) => end,
         end = receive_until_silent(reader, &unanswered, silence_ms) => end.unwrap_or_else(|| {
             tracing::info!(%to, "reconnecting to a master that holds parts of partitioned sorted sets: the master does not answer on this connection");
-            End::GivenUp
+            End::Abandoned
         }),
         () = replaced(cluster, to) => {
             tracing::debug!(%to, "a master that held parts of partitioned sorted sets was replaced");
-            End::GivenUp
+            End::Abandoned
         }
     };
     let lost = if end == End::Closed { Lost::Unknown } else { Lost::MayRunLate };
@@ -184,7 +184,7 @@ async fn send(
         let first = match platform::within_ms(IDLE_MS, queued.recv()).await {
             Some(Some(batch)) => batch,
             None if !unanswered.borrow().is_empty() => continue,
-            _ => return End::GivenUp,
+            _ => return End::Abandoned,
         };
         // A frame costs as much as several requests. So yield once, and add the requests of the clients that
         // became ready meanwhile. An idle worker returns at once. The busier it is, the more requests share a
@@ -255,7 +255,7 @@ async fn receive(reader: &mut FrameReader<impl AsyncRead + Unpin>, unanswered: &
                 return ended.map_or_else(|error| End::by(&error), |_| End::Closed);
             }
         };
-        let Some(waiters) = unanswered.borrow_mut().pop_front() else { return End::GivenUp };
+        let Some(waiters) = unanswered.borrow_mut().pop_front() else { return End::Abandoned };
         let mut unread = &frame[..];
         let mut is_readable = true;
         for (count, waiter) in waiters {
@@ -268,7 +268,7 @@ async fn receive(reader: &mut FrameReader<impl AsyncRead + Unpin>, unanswered: &
         }
         if !is_readable {
             tracing::warn!("a master's answer about a partitioned sorted set cannot be read");
-            return End::GivenUp;
+            return End::Abandoned;
         }
     }
 }
@@ -344,8 +344,8 @@ mod tests {
             near.write_all(&beginning).await.expect("there is room");
             for _ in 0..10 {
                 near.write_all(b"x").await.expect("there is room");
-                let given_up = platform::within_ms(SILENCE_MS / 5, received.as_mut()).await;
-                assert_eq!(given_up, None, "a long answer arrives");
+                let abandoned = platform::within_ms(SILENCE_MS / 5, received.as_mut()).await;
+                assert_eq!(abandoned, None, "a long answer arrives");
             }
             assert_eq!(platform::within_ms(20_000, received).await, Some(None));
         });
@@ -359,7 +359,7 @@ mod tests {
         assert_eq!(block_on(receive(&mut reader, &Unanswered::default())), End::Closed);
         let by = |kind| End::by(&FrameError::Io(std::io::Error::from(kind)));
         assert_eq!(by(ErrorKind::ConnectionReset), End::Closed);
-        assert_eq!(by(ErrorKind::TimedOut), End::GivenUp, "the other node may only have been cut off");
+        assert_eq!(by(ErrorKind::TimedOut), End::Abandoned, "the other node may only have been cut off");
     }
 
     #[test]

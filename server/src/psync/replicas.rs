@@ -102,7 +102,7 @@ pub struct ReplconfOptions {
     /// It has sent PSYNC or SYNC. The connection takes no more commands.
     pub has_asked: bool,
     /// The arguments of PSYNC: a stream's id, and the number of the next byte, counted from 1.
-    pub goes_on_at: Option<(String, i64)>,
+    pub continues_at: Option<(String, i64)>,
 }
 
 /// A psync replica that is connected.

@@ -210,7 +210,7 @@ impl Needs {
         let down = node.cluster.as_ref().and_then(|cluster| cluster.view().routes.down);
         let is_down = down.is_some_and(|down| match self.reads {
             Reads::Shard => !route::is_down_for_other_slots(down),
-            _ => !route::reads_go_on(down, &node.config.snapshot()),
+            _ => !route::allows_reads(down, &node.config.snapshot()),
         });
         if is_down && !node.is_replica() && !sabotage::is_on(Switch::LeaseIgnored) {
             return Err(CommandError::ClusterDown.into());

@@ -106,7 +106,7 @@ impl Check {
         {
             tracing::warn!(%error, "old objects could not be deleted from the archive; retrying in an hour");
         }
-        self.complete.given_up_ms = self.complete.given_up_ms.max(found.pruned.horizon_ms);
+        self.complete.written_off_ms = self.complete.written_off_ms.max(found.pruned.horizon_ms);
         for tip in self
             .complete
             .succeeds

@@ -127,7 +127,7 @@ pub struct Complete {
     pub keep_ms: Option<u64>,
     /// The shard need not be restorable before this time, ms since 1970: older objects have expired, or the
     /// operator has accepted their loss.
-    pub given_up_ms: u64,
+    pub written_off_ms: u64,
     /// The names of the shard's objects that were found garbled. They count as missing.
     pub garbled: BTreeSet<String>,
     /// The timeline's newest setup, so that a reader notices when that object is missing.
@@ -354,7 +354,7 @@ mod tests {
             displaced_ms: Some(13),
             first_ms: Some(14),
             keep_ms: Some(15),
-            given_up_ms: 16,
+            written_off_ms: 16,
             garbled: ["g".to_owned()].into(),
             setup: Some(SetupName { number: 18, at_ms: 19 }),
         };

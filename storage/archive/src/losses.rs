@@ -43,9 +43,9 @@ pub fn losses(catalog: &Catalog) -> Vec<Loss<'_>> {
             let is_lost = match epochs.peek() {
                 Some(next) => next[0].first < end,
                 None => {
-                    let goes_on =
+                    let continues =
                         |other: &Timeline| other.id > timeline.id && epochs_of(other).any(|own| own == epoch);
-                    others().flat_map(epochs_of).any(|other| other > epoch) && !others().any(goes_on)
+                    others().flat_map(epochs_of).any(|other| other > epoch) && !others().any(continues)
                 }
             };
             found.extend(is_lost.then_some(Loss { timeline, epoch, end, at_ms }));

@@ -85,7 +85,7 @@ impl Complete {
     /// The earliest point in time that should be restorable at `now_ms`, given `keep_ms` and accepted losses.
     fn promised_ms(&self, now_ms: u64) -> u64 {
         let kept_ms = self.keep_ms.map_or(0, |keep_ms| now_ms.max(self.at_ms).saturating_sub(keep_ms));
-        kept_ms.max(self.given_up_ms)
+        kept_ms.max(self.written_off_ms)
     }
 
     /// Given that the timeline of `tip` is gone, returns the time up to which promised points in time are

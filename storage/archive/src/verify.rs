@@ -57,7 +57,7 @@ pub fn verify(catalog: &Catalog, now_ms: u64, advance: &mut dyn FnMut(u64)) -> R
         }
         let kept_ms =
             newest.keep_ms.map_or(since_ms.unwrap_or_default(), |keep_ms| now_ms.saturating_sub(keep_ms));
-        promised_ms = promised_ms.max(kept_ms).max(newest.given_up_ms);
+        promised_ms = promised_ms.max(kept_ms).max(newest.written_off_ms);
     }
     for name in &catalog.restore_points {
         let planned = catalog.restore_point(name).map_err(PlanError::from).and_then(|restore_point| {

@@ -351,7 +351,7 @@ impl DataDir {
     pub fn note_fork(&self) -> Result<(), DataDirError> {
         let path = self.root.join(FORK_FILE);
         tracing::error!(
-            "THE CLUSTER'S HISTORY HAS FORKED: a voter's disk has gone back in time, and the cluster has gone on without what this node knows. This node joins it again. Acknowledged writes may be only in its quarantine: see {}",
+            "THE CLUSTER'S HISTORY HAS FORKED: a voter's disk has gone back in time, and the cluster has continued without what this node knows. This node joins it again. Acknowledged writes may be only in its quarantine: see {}",
             path.display()
         );
         let write = || {

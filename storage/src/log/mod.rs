@@ -74,7 +74,7 @@ mod sealed_segments;
 /// Truncates and replaces the log; keeps the removed parts.
 pub(crate) mod truncate;
 /// Quarantines a damaged beginning of the log if slot snapshots cover it.
-mod give_up;
+mod discard;
 /// Opens a log.
 mod open;
 #[cfg(test)]

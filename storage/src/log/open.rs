@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 
 use holdfast_ids::{BootId, Epoch, LogPoint, Lsn, ShardId};
 
+use super::discard::discard_beginning;
 use super::error::OpenError;
 use super::format::{SEGMENT_HEADER_SIZE, SealBuffers, SegmentHeader, Watermark};
-use super::give_up::give_up_beginning;
 use super::group_commit;
 use super::health::GOOD;
 use super::leftovers::remove_leftovers;
@@ -44,7 +44,7 @@ pub struct Recovery {
     pub is_new: bool,
     /// Describes the damage for which the log's beginning, covered by slot snapshots, was quarantined; `None`
     /// if there was none.
-    pub given_up: Option<String>,
+    pub discarded: Option<String>,
 }
 
 impl Log {
@@ -123,12 +123,12 @@ impl Log {
             torn: found.torn.clone(),
             quarantine: quarantine_tail(directory, &found).map_err(io_error)?,
             is_new: found.segments.is_empty(),
-            given_up: found.given_up.why.clone(),
+            discarded: found.discarded.why.clone(),
         };
         for path in &found.segments_after_end {
             quarantine_file(directory, path).map_err(io_error)?;
         }
-        give_up_beginning(directory, &mut found).map_err(io_error)?;
+        discard_beginning(directory, &mut found).map_err(io_error)?;
         let mut watermark = found.watermark;
         let mut history = found.history.clone();
         let mut sealed: VecDeque<SealedSegment> = VecDeque::new();

@@ -324,7 +324,7 @@ impl IncomingSlots {
     ///
     /// # Errors
     /// When this node cannot write. [`finish_old_migrations`] deletes the data later.
-    pub fn give_up(&mut self, store: &Store) -> Result<(), MigrationError> {
+    pub fn discard(&mut self, store: &Store) -> Result<(), MigrationError> {
         let slots: Vec<SlotId> = self.slots().collect();
         let dropped = slots.iter().try_for_each(|&slot| {
             change(store, slot, &mut self.scratch, |set| {

@@ -241,7 +241,7 @@ fn keys_that_came_in_stay_hidden_on_a_master_that_is_replaced_during_the_migrati
     let mut arrival = begin_arrival(&to).unwrap();
     send_snapshot(&from, &to, &mut arrival);
     to.slots().close_to_commands();
-    assert!(matches!(arrival.give_up(&to), Err(MigrationError::NotMaster)));
+    assert!(matches!(arrival.discard(&to), Err(MigrationError::NotMaster)));
     assert_eq!(to.slots().key_count(), 0);
 }
 

@@ -107,7 +107,7 @@ pub enum Switch {
     /// A node may leave its cluster although no other living member has its data.
     LastCopyLeaves,
     /// Slots can be taken from a shard whose master has failed, although a living replica has their keys.
-    HeldSlotsGivenUp,
+    HeldSlotsReleased,
     /// A master whose workers hang is not replaced as long as it answers pings.
     HangsIgnored,
     /// The manifest is trusted although it is older than the directory's header.

@@ -358,7 +358,7 @@ fn unstage(
             bytes += u32::from_le_bytes(length) as usize;
         }
     }
-    if !data.has_room_to_go_on(bytes) {
+    if !data.has_room_to_continue(bytes) {
         return Err(StepError::Space);
     }
     for _ in 0..count {

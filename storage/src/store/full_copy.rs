@@ -133,7 +133,7 @@ impl Store {
     ///
     /// # Errors
     /// As [`Store::restart_as_empty_member`].
-    pub fn quarantine_given_up_data(&self) -> Result<(), StoreError> {
+    pub fn quarantine_discarded_data(&self) -> Result<(), StoreError> {
         self.start_over(self.node_id(), self.shard_id(), Lsn::ZERO, Vec::new(), true)
     }
 

@@ -198,7 +198,7 @@ impl Store {
                 (false, false) => DataState::Complete,
             }),
         };
-        if let Some(damage) = &restart.recovery.given_up {
+        if let Some(damage) = &restart.recovery.discarded {
             store.with_scrub(|scrub| scrub.count_repaired_at_start(damage.clone()));
         }
         // Limits the quarantined data: the recovery after a crash may have added segments.

@@ -31,7 +31,7 @@ impl Store {
     /// # Panics
     /// When data that were just read and checked cannot be loaded. The slots are then unusable.
     pub fn roll_back(&self, data: &mut LockedSlots<'_>) -> Result<(), RebuildError> {
-        data.take_back(|changed| {
+        data.undo_changes(|changed| {
             // Checked first and then loaded in place: a second copy of the slots might not fit into memory.
             let oldest = changed.values().filter_map(|slot| slot.unsnapshotted_from()).min();
             let from = oldest.unwrap_or(Lsn(u64::MAX));

@@ -165,7 +165,7 @@ mod tests {
     #[test]
     fn with_a_backlog_small_collections_are_freed_at_once_and_large_ones_and_slots_by_another_thread() {
         let _alone = ALONE.lock();
-        let (go_on, slow) = mpsc::channel();
+        let (resume, slow) = mpsc::channel();
         free_later(Slow(slow), BACKLOG_BYTES);
         let (sender, freed) = mpsc::channel();
         free_later(Witness(sender.clone()), BACKLOG_DEFER_BYTES_MIN - 1);
@@ -174,7 +174,7 @@ mod tests {
         assert_eq!(freed.recv().unwrap().as_deref(), Some("free-much"));
         free_slot_later(Witness(sender.clone()), SLOT_BYTES);
         assert_eq!(freed.recv().unwrap().as_deref(), Some("free-much"));
-        go_on.send(()).unwrap();
+        resume.send(()).unwrap();
         while BACKLOG.load(Ordering::Relaxed) >= BACKLOG_BYTES {
             std::thread::yield_now();
         }

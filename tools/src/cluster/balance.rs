@@ -150,7 +150,7 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
             .fields(&["CLUSTER", "INFO"])?
             .get("cluster_down_reason")
             .is_none_or(|it| it != Cause::Minority.name()),
-        "{} hears no majority of the voters, and no node can join without one. Nothing was changed. `holdfast status` says how to go on",
+        "{} hears no majority of the voters, and no node can join without one. Nothing was changed. `holdfast status` says what to do",
         known.address
     );
     let is_replica_set = known.replica_set()?.is_some();
@@ -168,7 +168,7 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
         })?;
         ensure!(
             is_witness || !master.has("fail"),
-            "the master {} has failed, so there is nothing to copy from. Nothing was changed. `holdfast status` says how to go on",
+            "the master {} has failed, so there is nothing to copy from. Nothing was changed. `holdfast status` says what to do",
             master.address()
         );
     }

@@ -114,7 +114,7 @@ pub(super) fn recover(
     );
     let voters_kept = known.registry.voters.intersection(&surviving).count();
     ensure!(
-        !known.can_go_on_with(&surviving) || arguments.force,
+        !known.has_quorum_with(&surviving) || arguments.force,
         "a majority of the voters is left ({voters_kept} of {}): start those voters, and the cluster continues automatically. Only a shard without a \
          member in sync stays down: for such a shard, start a member that was in sync. If that is impossible, --force makes a new cluster of the nodes that \
          are left; data that only the lost nodes held is then lost",

@@ -111,8 +111,8 @@ impl Switch<'_> {
         let summary = format!("{:.2} s without writes. {found}", paused.elapsed().as_secs_f64());
         for (index, master) in masters.iter_mut().enumerate() {
             let Err(error) = master.change(&["END", run, &summary]) else { continue };
-            let is_given_up = |state: State| state.get("phase") == "cancelled" || state.get("run") != run;
-            if index == 0 && master.change(&["STATE"]).is_ok_and(is_given_up) {
+            let is_aborted = |state: State| state.get("phase") == "cancelled" || state.get("run") != run;
+            if index == 0 && master.change(&["STATE"]).is_ok_and(is_aborted) {
                 ensure!(!self.is_block_of_another(), error);
                 write_block::lift(self.source, &block.note)?;
                 return Err(error);

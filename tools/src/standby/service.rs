@@ -198,7 +198,7 @@ impl Service {
             let first = self.pair.sides[side].first().filter(|it| self.pair.is_paired(side, it));
             // A switch that another service is making is left to it.
             let idle = first.filter(|it| is_own || !it.state.is_attached);
-            if let Some(standing) = idle.and_then(|first| rules::given_up(first.standing())) {
+            if let Some(standing) = idle.and_then(|first| rules::aborted(first.standing())) {
                 done.push(self.pair.sides[side].change_first(|role| role.standing = standing));
             }
         }

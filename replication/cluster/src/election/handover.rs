@@ -27,7 +27,7 @@ pub struct ReplicaSide {
     /// The shard that this node tries to become master of, and since when.
     asked: Option<(ShardId, u64)>,
     /// When this node last gave up. If its handover is committed after that, it aborts the handover.
-    gave_up_ms: Option<u64>,
+    abandoned_ms: Option<u64>,
     /// This node has seen its handover in the shard config. If the handover disappears from there, it was
     /// aborted.
     has_begun: bool,
@@ -160,7 +160,7 @@ impl ReplicaSide {
         if mine.is_some() && self.asked.is_none() {
             // Either another node began this handover (to rebalance masters, or because the master stops), or
             // it is this node's own request, committed after this node gave up (`is_late`).
-            let is_late = self.gave_up_ms.is_some_and(|then| now_ms.saturating_sub(then) < HANDOVER_MS_MAX);
+            let is_late = self.abandoned_ms.is_some_and(|then| now_ms.saturating_sub(then) < HANDOVER_MS_MAX);
             self.asked = Some((shard, if is_late { now_ms.saturating_sub(HANDOVER_MS_MAX) } else { now_ms }));
         }
         match (mine, in_time(self.asked)) {
@@ -179,7 +179,7 @@ impl ReplicaSide {
 
     fn stop(&mut self, now_ms: u64) -> ReplicaStep {
         let Some((shard, _)) = self.asked.take() else { return ReplicaStep::Wait };
-        self.gave_up_ms = Some(now_ms);
+        self.abandoned_ms = Some(now_ms);
         ReplicaStep::GaveUp(shard)
     }
 

@@ -103,7 +103,7 @@ impl ReplicaState {
 
     /// Whether the replica may be dropped although `min-replicas-to-write` needs it. No write is acknowledged
     /// then, but the replica can no longer take over.
-    fn is_given_up(&self, lag_max_ms: u64) -> bool {
+    fn is_out_of_reach(&self, lag_max_ms: u64) -> bool {
         self.blame == Blame::DiskLost
             || self.stalled_ms > MINIMUM_WAIT_MS
             || self.blocks_reads && self.stalled_ms > lag_max_ms
@@ -238,7 +238,7 @@ pub fn next_set(
     {
         return Some(change);
     }
-    let given_up_ms = lag_max_ms.max(last_wait_ms);
+    let limit_ms = lag_max_ms.max(last_wait_ms);
     let makes_progress =
         |replica: &ReplicaState| replica.blame == Blame::Unproven && replica.stalled_ms <= lag_max_ms / 2;
     let mut smaller = current.clone();
@@ -246,7 +246,7 @@ pub fn next_set(
         let others = || members().filter(|other| other.node != replica.node && smaller.contains(&other.node));
         let is_dropped = if replica.is_leaving() {
             true
-        } else if others().count() < limits.replicas_min && !replica.is_given_up(lag_max_ms) {
+        } else if others().count() < limits.replicas_min && !replica.is_out_of_reach(lag_max_ms) {
             false
         } else if others().any(keeps_up) {
             // A hiccup must neither cause NOREPLICAS nor cost the only replica that could take over.
@@ -255,9 +255,9 @@ pub fn next_set(
                 && fast().any(|other| !other.no_failover || replica.no_failover);
             replica.lag_ms > lag_max_ms || replica.is_slow && is_spare
         } else if others().any(makes_progress) {
-            replica.lag_ms > given_up_ms
+            replica.lag_ms > limit_ms
         } else if replicas.len() > 1 {
-            replicas.iter().all(ReplicaState::is_to_blame) && replica.stalled_ms > given_up_ms
+            replicas.iter().all(ReplicaState::is_to_blame) && replica.stalled_ms > limit_ms
         } else {
             replica.blame == Blame::Chronic || replica.is_to_blame() && replica.stalled_ms > lag_max_ms
         };
@@ -389,9 +389,10 @@ mod tests {
         let (dead, leaving) = (replica(2, MINIMUM_WAIT_MS, false), replica(2, u64::MAX, false));
         assert_eq!(next_with_minimum(1, &[1, 2], &[dead]), None);
         assert_eq!(next_with_minimum(1, &[1, 2], &[leaving]), Some(SetChange::Shrink(set(&[1]))));
-        for given_up in [replica(2, MINIMUM_WAIT_MS + 1, false), ReplicaState { blocks_reads: true, ..dead }]
+        for out_of_reach in
+            [replica(2, MINIMUM_WAIT_MS + 1, false), ReplicaState { blocks_reads: true, ..dead }]
         {
-            assert_eq!(next_with_minimum(1, &[1, 2], &[given_up]), Some(SetChange::Shrink(set(&[1]))));
+            assert_eq!(next_with_minimum(1, &[1, 2], &[out_of_reach]), Some(SetChange::Shrink(set(&[1]))));
         }
         let beside_healthy = [dead, replica(3, 0, true)];
         assert_eq!(next_with_minimum(2, &[1, 2, 3], &beside_healthy), None);

@@ -29,7 +29,7 @@ const OVERLAP_MS: u64 = 60_000;
 impl Cluster {
     /// Whether this node wants [`crate::Input::Seed`].
     pub fn seeks_cluster(&self) -> bool {
-        self.is_empty_and_alone() && self.auto_join.given_up.is_none()
+        self.is_empty_and_alone() && self.auto_join.stopped_by.is_none()
     }
 
     fn is_empty_and_alone(&self) -> bool {
@@ -43,7 +43,7 @@ impl Cluster {
         if node != self.me {
             return latest;
         }
-        self.is_empty_and_alone().then(|| self.auto_join.given_up.or(latest).unwrap_or(Obstacle::NoAnswer))
+        self.is_empty_and_alone().then(|| self.auto_join.stopped_by.or(latest).unwrap_or(Obstacle::NoAnswer))
     }
 
     /// Notes that this process has been a member, and logs why it is none.
@@ -53,7 +53,7 @@ impl Cluster {
             // One of two namesakes is removed without a person, and may be needed again.
             let is_paired =
                 self.registry.replacements.iter().any(|(old, new)| [old, new].contains(&&self.me));
-            self.auto_join.given_up = (!is_paired).then_some(Obstacle::WasRemoved);
+            self.auto_join.stopped_by = (!is_paired).then_some(Obstacle::WasRemoved);
         }
         self.auto_join.obstacles.retain(|_, (_, at_ms)| now_ms - *at_ms < SHOWN_MS);
         let is_news = |obstacle: &Obstacle| *obstacle != Obstacle::NoAnswer || self.ran_ms(now_ms) > SHOWN_MS;
@@ -179,7 +179,7 @@ impl Cluster {
         };
         self.auto_join.obstacles.insert(self.me, (obstacle, now_ms));
         if obstacle == Obstacle::NameInUse && self.ran_ms(now_ms) > OVERLAP_MS + self.node_timeout_ms() {
-            self.auto_join.given_up = Some(obstacle);
+            self.auto_join.stopped_by = Some(obstacle);
         }
     }
 

@@ -174,7 +174,7 @@ impl Cluster {
             (Stage::MovingVote | Stage::Removing, Done::Decided(Err(error))) => {
                 departure.is_undecided |=
                     matches!((&departure.stage, &error), (Stage::Removing, ProposalError::OutcomeUnknown(_)));
-                self.give_up(departure, AdminError::NotMade(error), out)
+                self.abandon(departure, AdminError::NotMade(error), out)
             }
             (Stage::Removing, Done::Decided(Ok(_)))
             | (Stage::AskingWhetherForgotten(_), Done::Forgotten(true)) => {
@@ -308,7 +308,7 @@ impl Cluster {
                 Goal::Replicate { .. } => AdminError::MasterDoesNotAnswer,
                 _ => AdminError::LastCopy(departure.leaving(self.me)),
             };
-            return self.give_up(departure, error, out);
+            return self.abandon(departure, error, out);
         };
         departure.stage = Stage::Probing { asked, others: nodes };
         departure.job = Some(self.start_work(Work::Probe(asked), out));
@@ -364,7 +364,7 @@ impl Cluster {
         }
         if self.has_timed_out(now_ms, departure) {
             let silent = registry.other_voters(leaving).filter(|voter| !answers(*voter)).collect();
-            return self.give_up(departure, AdminError::VoteNeeded { of: leaving, silent }, out);
+            return self.abandon(departure, AdminError::VoteNeeded { of: leaving, silent }, out);
         }
         departure.stage = Stage::MovingVote;
         if let Some(to) = voters_without(&registry, leaving, answers) {
@@ -414,7 +414,7 @@ impl Cluster {
 
     /// Ends the departure with `error`. A reset first asks other members whether the cluster has already
     /// forgotten this node, which would explain the error.
-    fn give_up(&mut self, departure: &mut Departure, error: AdminError, out: &mut Outputs) -> Progress {
+    fn abandon(&mut self, departure: &mut Departure, error: AdminError, out: &mut Outputs) -> Progress {
         let Goal::Reset { .. } = departure.goal else { return failed(error) };
         departure.stage = Stage::AskingWhetherForgotten(error);
         departure.job = Some(self.start_work(Work::AskWhetherForgotten, out));

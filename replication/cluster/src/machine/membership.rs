@@ -90,9 +90,9 @@ impl Cluster {
             AdminError::NotMade(ProposalError::OutcomeUnknown("this node was reset meanwhile".into()));
         out.answers.extend(self.proposed_for.values().map(|ticket| (*ticket, Err(unknown.clone()))));
         self.fail_users_waits(out);
-        let given_up = self.auto_join.given_up;
+        let stopped_by = self.auto_join.stopped_by;
         *self = Self::new(node, self.myself.clone(), self.settings, registry, self.rng.next_u64());
-        self.auto_join.given_up = given_up;
+        self.auto_join.stopped_by = stopped_by;
         self.started_ms = Some(now_ms);
         self.starting_since_ms = Some(now_ms);
         self.report_role(now_ms, out);

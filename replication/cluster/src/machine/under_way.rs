@@ -141,7 +141,7 @@ pub struct Diagnosis {
 #[derive(Clone, Debug, Default)]
 pub struct AutoJoin {
     /// Why this process asks no more.
-    pub given_up: Option<Obstacle>,
+    pub stopped_by: Option<Obstacle>,
     /// The latest obstacles with their times: this node's own, and those of members' namesakes.
     pub obstacles: BTreeMap<NodeId, (Obstacle, u64)>,
     /// The obstacles that this node has logged. Seeds may differ in their answers, so each is logged once.

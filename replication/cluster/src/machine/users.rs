@@ -49,7 +49,7 @@ impl Cluster {
         self.users_waits.retain_mut(|wait| {
             if wait.is_over(&self.users_lease, &detector, &self.table) {
                 out.answers.push((wait.ticket, Ok(Outcome::Done)));
-            } else if wait.is_given_up(&detector) {
+            } else if wait.has_timed_out(&detector) {
                 out.answers.push((wait.ticket, Err(AdminError::UsersNotConfirmed)));
             } else {
                 due.extend(wait.due_pings(now_ms, &self.table));

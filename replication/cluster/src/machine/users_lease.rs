@@ -195,7 +195,7 @@ impl UsersWait {
     }
 
     /// Whether the wait has taken so long that this node is most likely cut off itself.
-    pub fn is_given_up(&self, detector: &Detector<'_>) -> bool {
+    pub fn has_timed_out(&self, detector: &Detector<'_>) -> bool {
         detector.now_ms - self.began_ms > 3 * expired_after_ms(detector.timeout_ms)
     }
 }

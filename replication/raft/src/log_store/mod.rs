@@ -215,7 +215,7 @@ impl State {
     /// Keeps a restarted leader from resuming as leader, which openraft would allow. Its directory may be an
     /// older copy, and it would then replace committed entries. The others re-elect it only if it has all
     /// committed entries.
-    fn give_up_lead(&mut self) {
+    fn step_down(&mut self) {
         if self.has_other_voters()
             && let Some(vote) = &mut self.vote
         {
@@ -353,7 +353,7 @@ impl LogStore {
         if state.purged.is_some_and(|purged| !state.snapshot_covers(purged)) {
             return Err(LogStoreError::NoSnapshot { path: directory.to_owned() });
         }
-        state.give_up_lead();
+        state.step_down();
         let inner = Inner {
             log,
             state: Mutex::new(state),

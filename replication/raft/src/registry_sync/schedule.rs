@@ -146,13 +146,13 @@ impl SyncSchedule {
         }
         let late = self.ahead.filter(|ahead| now_ms >= ahead.since_ms + BEHIND_MS);
         if let Some(asked) = self.asked {
-            let give_up_ms = asked.at_ms + self.settings.sync_timeout_ms();
-            if now_ms < give_up_ms && (late.is_none() || asked.has_news) {
-                let behind_ms = self.ahead.map_or(give_up_ms, |ahead| ahead.since_ms + BEHIND_MS);
-                let until_ms = if asked.has_news { give_up_ms } else { give_up_ms.min(behind_ms) };
+            let deadline_ms = asked.at_ms + self.settings.sync_timeout_ms();
+            if now_ms < deadline_ms && (late.is_none() || asked.has_news) {
+                let behind_ms = self.ahead.map_or(deadline_ms, |ahead| ahead.since_ms + BEHIND_MS);
+                let until_ms = if asked.has_news { deadline_ms } else { deadline_ms.min(behind_ms) };
                 return Next::Await { ms: until_ms - now_ms };
             }
-            self.give_up(asked);
+            self.abandon(asked);
         } else if let Err(ms) = is_due(self.not_before_ms) {
             return Next::Rest { ms };
         }
@@ -215,7 +215,7 @@ impl SyncSchedule {
     /// Notes that the question failed.
     pub fn on_failure(&mut self, now_ms: u64) {
         if let Some(asked) = self.asked {
-            self.give_up(asked);
+            self.abandon(asked);
         }
         self.not_before_ms = now_ms + RETRY_MS + self.random.below(RETRY_MS as usize) as u64;
     }
@@ -234,7 +234,7 @@ impl SyncSchedule {
         if self.raft_has_stopped { BEHIND_MS } else { self.settings.timeout_ms() }
     }
 
-    fn give_up(&mut self, asked: Asked) {
+    fn abandon(&mut self, asked: Asked) {
         self.asked = None;
         self.sync_source = None;
         self.avoided = Some(asked.node);

@@ -419,7 +419,7 @@ impl IncomingMigration<'_> {
         let Some(mut arrival) = self.arrival.take() else { return Ok(have_moved) };
         if have_moved {
             arrival.open(&store);
-        } else if let Err(error) = platform::spawn_blocking(move || arrival.give_up(&store)).await? {
+        } else if let Err(error) = platform::spawn_blocking(move || arrival.discard(&store)).await? {
             tracing::debug!(%error, "received data of slots that did not move could not be dropped; that is done later");
         }
         Ok(have_moved)

@@ -610,7 +610,7 @@ impl FollowTask {
             }
             Err(RebuildError::Snapshotted { .. }) => {
                 self.copy = None;
-                self.replace_data(Store::quarantine_given_up_data).await??;
+                self.replace_data(Store::quarantine_discarded_data).await??;
                 Err(FollowError::CannotTruncate(lsn))
             }
             Err(RebuildError::Append(error)) => Err(FollowError::Append(error)),

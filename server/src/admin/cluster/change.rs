@@ -50,7 +50,7 @@ pub fn change(
             }
             let own =
                 view.nodes.iter().filter(|node| node.myself).flat_map(|node| node.slots.iter().copied());
-            check_given_up(context, &view, own)?;
+            check_released(context, &view, own)?;
             propose(handle, Change::FlushSlots { node: me })
         }
         (b"set-config-epoch", [epoch]) => match integer(epoch) {
@@ -109,14 +109,14 @@ pub fn propose(handle: Handle, change: Change) -> Answer {
 /// node that gets the command forgets it.
 ///
 /// # Errors
-/// As [`check_given_up`].
+/// As [`check_released`].
 fn unassign(
     context: &NodeContext<'_, '_, '_>,
     handle: Handle,
     view: &View,
     slots: Vec<SlotRange>,
 ) -> CommandResult<Answer> {
-    check_given_up(context, view, slots.iter().copied())?;
+    check_released(context, view, slots.iter().copied())?;
     Ok(propose(handle, Change::UnassignSlots { slots }))
 }
 
@@ -125,7 +125,7 @@ fn unassign(
 /// # Errors
 /// When a live member of a slot's shard has its data, and this node is not the master that serves the slot.
 /// The slots of a shard whose members have all failed can be given up from any node.
-fn check_given_up(
+fn check_released(
     context: &NodeContext<'_, '_, '_>,
     view: &View,
     slots: impl Iterator<Item = SlotRange>,
@@ -138,7 +138,7 @@ fn check_given_up(
         }
         Owner::Unassigned => None,
     });
-    let Some((slot, holder)) = held.filter(|_| !sabotage::is_on(Switch::HeldSlotsGivenUp)) else {
+    let Some((slot, holder)) = held.filter(|_| !sabotage::is_on(Switch::HeldSlotsReleased)) else {
         return Ok(());
     };
     let address = holder.record.address.shown();

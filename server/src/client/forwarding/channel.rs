@@ -253,7 +253,7 @@ impl Channel {
     }
 
     /// Notes that the pop that waited for a probe was taken back.
-    pub fn on_take_back(&self) {
+    pub fn on_pop_undone(&self) {
         self.state.borrow_mut().probing_ms = None;
         self.outbox.is_silent.set(true);
     }

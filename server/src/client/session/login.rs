@@ -141,7 +141,7 @@ impl Session {
             table.stored_since <= self.login.version || on_trial.as_ref().is_none_or(|proof| proof.fits(user))
         });
         match user.filter(|user| {
-            !self.login.has_ended && (Arc::ptr_eq(user, &self.login.user) || self.may_go_on_as(user))
+            !self.login.has_ended && (Arc::ptr_eq(user, &self.login.user) || self.may_continue_as(user))
         }) {
             Some(user) => {
                 // The password may have been removed since the client has connected.
@@ -155,7 +155,7 @@ impl Session {
         }
     }
 
-    fn may_go_on_as(&self, user: &User) -> bool {
+    fn may_continue_as(&self, user: &User) -> bool {
         let id = CommandId::Monitor;
         let monitor = Subject { id, spec: id.spec(), args: &[&b"monitor"[..]], database: self.database };
         let may_hear = |kind| {

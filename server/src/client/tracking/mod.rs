@@ -339,10 +339,10 @@ impl Tracking {
         // them. A replica has no request number, so there the ascending order identifies one flush.
         let request = ACTOR.get();
         let position = slot.map(|slot| (request, slot.number()));
-        let goes_on = |(before, last): (Request, u16), (request, slot): (Request, u16)| {
+        let continues = |(before, last): (Request, u16), (request, slot): (Request, u16)| {
             before == request && (request.1 > 0 || slot > last)
         };
-        let is_notified = state.emptied.zip(position).is_some_and(|(last, now)| goes_on(last, now));
+        let is_notified = state.emptied.zip(position).is_some_and(|(last, now)| continues(last, now));
         state.emptied = position;
         if !is_notified {
             state.trackers.values().for_each(|tracker| self.notify(tracker, None));

@@ -139,7 +139,7 @@ directives! {
         .not_needed("the cluster's state lies in the data directory"),
     integer("cluster-blacklist-ttl", 0, i64::MAX, "60")
         .not_needed("the metadata group forgets a node for all members at once"),
-    count("cluster-manual-failover-timeout", "5000").not_needed("CLUSTER FAILOVER gives up after 5 s"),
+    count("cluster-manual-failover-timeout", "5000").not_needed("CLUSTER FAILOVER times out after 5 s"),
     integer("cluster-compatibility-sample-ratio", 0, 100, "0").not_needed("commands are not sampled"),
     memory("cluster-slot-migration-handoff-max-lag-bytes", "1048576").not_needed(OWN_MIGRATION),
     integer("cluster-slot-migration-write-pause-timeout", 0, i64::MAX, "10000").not_needed(OWN_MIGRATION),

@@ -66,7 +66,7 @@ const ROWS: &[(&str, &str, &str)] = &[
     ("cluster_stats_messages_received", "redis_cluster_messages_received_total", "Gossip that was received"),
     ("master_sync_in_progress", "redis_master_sync_in_progress", "Whether this replica copies everything"),
     ("sync_full", "redis_replica_resyncs_full", "Full copies to replicas"),
-    ("sync_partial_ok", "redis_replica_partial_resync_accepted", "Replicas that went on from the log"),
+    ("sync_partial_ok", "redis_replica_partial_resync_accepted", "Replicas that continued from the log"),
     ("sync_partial_err", "redis_replica_partial_resync_denied", "Replicas that could not"),
     ("cluster_enabled", "redis_cluster_enabled", "Whether the node is in cluster mode"),
     ("cluster_slots_assigned", "redis_cluster_slots_assigned", "Slots with a master"),

@@ -44,7 +44,7 @@ impl Connection {
         drop(waiting);
         if let (true, FromClient::Forwarded(channel)) = (has_pop, &self.input)
             && let channel = channel.clone()
-            && Box::pin(self.take_back_if_silent(channel, answer.bytes.len())).await?
+            && Box::pin(self.undo_pop_if_silent(channel, answer.bytes.len())).await?
         {
             self.session.retry.queue_position = position;
             let outlet = self.outlet.clone();
@@ -82,7 +82,7 @@ impl Connection {
 
     /// Waits until a reply of `length` bytes is sent, or its member is late. Returns whether its pop is
     /// undone.
-    async fn take_back_if_silent(&mut self, channel: Rc<Channel>, length: usize) -> io::Result<bool> {
+    async fn undo_pop_if_silent(&mut self, channel: Rc<Channel>, length: usize) -> io::Result<bool> {
         // A member that is dropped while this pop waits has had its time.
         let gets_time = channel.only_lags();
         let info = self.session.info.clone();
@@ -99,8 +99,8 @@ impl Connection {
             }
             let mut output = self.outlet.output.borrow_mut();
             output.wake_when_sent = false;
-            if output.take_back_pop(length, |pop| delivery::undo_now(&self.worker.node, pop)) {
-                channel.on_take_back();
+            if output.undo_pop(length, |pop| delivery::undo_now(&self.worker.node, pop)) {
+                channel.on_pop_undone();
                 return Ok(true);
             }
             if !is_held(&output) {

@@ -81,7 +81,7 @@ impl PsyncConnection<'_> {
         let node = self.node.clone();
         let psync_replica = self.psync_replica.address;
         node.psync_replicas.keep_log(&node.store, node.config.snapshot().wal_retain_size);
-        let wanted = self.connection.session.transfers.psync_replica.goes_on_at.clone();
+        let wanted = self.connection.session.transfers.psync_replica.continues_at.clone();
         if let Some((id, next @ 1..)) = wanted {
             match self
                 .keep_waiting(off_worker(move || PsyncStream::resume(node, &id, next as u64 - 1)))
@@ -112,7 +112,7 @@ impl PsyncConnection<'_> {
         let node = self.node.clone();
         let options = self.connection.session.transfers.psync_replica.clone();
         let is_file_only = options.is_file_only;
-        let has_psync = options.goes_on_at.is_some();
+        let has_psync = options.continues_at.is_some();
         // Nothing may ever be committed again, and this memory may have the only copy of all that was.
         let is_rescue = |node: &Node| is_file_only && node.store.log().health() == LogHealth::Deleted;
         if node.standby_notes().is_partial_copy() && !is_rescue(&node) {
@@ -170,7 +170,7 @@ impl PsyncConnection<'_> {
         let mut noted_ms = 0;
         let mut noted = stream.place;
         // After SYNC a client sends no acknowledgements, so the bytes sent count as its offset.
-        let is_silent = self.connection.session.transfers.psync_replica.goes_on_at.is_none();
+        let is_silent = self.connection.session.transfers.psync_replica.continues_at.is_none();
         loop {
             // A former master sends nothing until its link to the new master is up: its log may still end in
             // records that the failover has discarded.
@@ -279,7 +279,7 @@ impl PsyncConnection<'_> {
         }
         let session = &connection.session;
         if !session.login.needs_no_check() {
-            let id = if session.transfers.psync_replica.goes_on_at.is_some() {
+            let id = if session.transfers.psync_replica.continues_at.is_some() {
                 CommandId::Psync
             } else {
                 CommandId::Sync

@@ -148,7 +148,7 @@ impl Output {
     /// Discards the reply that is waiting for the forwarding member ([`Self::awaits_member`]). The reply is
     /// discarded only if its `length` bytes are the only unsent output, and if `undo` succeeds in putting its
     /// elements back.
-    pub fn take_back_pop(&mut self, length: usize, undo: impl FnOnce(&Pop) -> bool) -> bool {
+    pub fn undo_pop(&mut self, length: usize, undo: impl FnOnce(&Pop) -> bool) -> bool {
         let is_alone = self.awaits_member && self.pending() == length && self.gates.is_empty();
         let is_undone = is_alone && self.pops.pop_back_if(|(_, pop)| undo(pop)).is_some();
         if is_undone {
@@ -190,7 +190,7 @@ impl Output {
     pub fn truncate(&mut self, start: usize) {
         self.bytes.truncate(start);
         let end = self.end();
-        assert!(self.open <= end, "a reply was taken back after it was released");
+        assert!(self.open <= end, "a reply was withdrawn after it was released");
         self.probe.truncated(self.pending());
         self.gates.iter_mut().rev().take_while(|gate| gate.0 > end).for_each(|gate| gate.0 = end);
     }

@@ -298,7 +298,7 @@ impl Checks {
                 restorable_from_ms = found.restorable_from_ms,
                 "objects older than archive-keep were deleted from the archive"
             );
-            complete.given_up_ms = complete.given_up_ms.max(found.pruned.horizon_ms);
+            complete.written_off_ms = complete.written_off_ms.max(found.pruned.horizon_ms);
         }
         complete.garbled = std::mem::take(&mut found.garbled);
         complete
@@ -353,7 +353,8 @@ impl Checks {
             step.progress.restorable_from_ms = found.restorable_from_ms.or(step.progress.restorable_from_ms);
             verdict.lost_until_ms = found.lost_until_ms;
             if verdict.is_repairing && !self.reads_all {
-                complete.given_up_ms = complete.given_up_ms.max(verdict.lost_until_ms.unwrap_or_default());
+                complete.written_off_ms =
+                    complete.written_off_ms.max(verdict.lost_until_ms.unwrap_or_default());
             }
         }
         master.has_news |= *complete != before;

@@ -156,7 +156,7 @@ pub(super) fn begin(
         let last_ms = was.first_ms.map_or(0, |_| step.progress.complete_ms);
         let tip = Tip { number: left.id.number, lsn: left.archived.0, turn: was.claim.turn, last_ms };
         was.succeeds.iter().chain([&tip]).for_each(|tip| branches::note(&mut now.succeeds, *tip));
-        now.given_up_ms = now.given_up_ms.max(was.given_up_ms);
+        now.written_off_ms = now.written_off_ms.max(was.written_off_ms);
     }
     if is_new {
         master.complete.lsn = master.archived.0;
@@ -206,7 +206,7 @@ fn inherited(timelines: &[Timeline], id: TimelineId) -> Complete {
             complete.succeeds.push(timeline.tip());
         }
         if let Some(said) = &timeline.complete {
-            complete.given_up_ms = complete.given_up_ms.max(said.given_up_ms);
+            complete.written_off_ms = complete.written_off_ms.max(said.written_off_ms);
             complete.garbled.extend(said.garbled.iter().cloned());
             // Keep the tips of timelines that are gone, so that their loss is still reported.
             for tip in

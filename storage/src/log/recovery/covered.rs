@@ -20,7 +20,7 @@ pub const EPOCH_START_SIZE: u64 = (RECORD_HEADER_SIZE + size_of::<NodeId>()) as 
 
 /// The beginning of a log that a start gives up.
 #[derive(Debug, Default)]
-pub struct GivenUp {
+pub struct Discarded {
     /// What is damaged or missing there, and where; `None` when nothing is given up.
     pub why: Option<String>,
     /// The files of segments that are not needed any more.
@@ -30,7 +30,7 @@ pub struct GivenUp {
     pub is_first_damaged: bool,
 }
 
-impl GivenUp {
+impl Discarded {
     /// Notes what is wrong. Only the first place is kept: all others are given up with it.
     pub(super) fn note(&mut self, why: String) {
         self.why.get_or_insert(why);

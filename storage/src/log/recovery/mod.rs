@@ -20,7 +20,7 @@ use super::segment::{lsn_of_name, offset_of};
 use super::segment_scan::{FoundSegment, SegmentScan, end_of_valid_records, read_seal};
 use crate::platform::files;
 use covered::Damage;
-pub use covered::{EPOCH_START_SIZE, GivenUp};
+pub use covered::{Discarded, EPOCH_START_SIZE};
 use rows::{Next, OpenGroup, Place, Row};
 
 /// Receives the records of a log that is read, for example to restart a node or to check the log. It gets
@@ -84,7 +84,7 @@ pub struct FoundLog {
     /// Slot snapshots hold everything below this LSN; the newest of them was made in this epoch.
     pub covered: LogPoint,
     /// The beginning of the log that is to be given up (row J).
-    pub given_up: GivenUp,
+    pub discarded: Discarded,
 }
 
 fn io_error(path: &Path) -> impl FnOnce(std::io::Error) -> OpenError + '_ {
@@ -135,10 +135,10 @@ pub fn find_segments(
             }
             Err(source @ HeaderFault::Damaged(_)) if Some(index) <= first_needed => {
                 let fault = OpenError::Header { path: path.clone(), source };
-                found.given_up.note(fault.to_string());
-                found.given_up.segments.extend(found.segments.drain(..).map(|segment| segment.path));
+                found.discarded.note(fault.to_string());
+                found.discarded.segments.extend(found.segments.drain(..).map(|segment| segment.path));
                 if Some(index) < first_needed {
-                    found.given_up.segments.push(path);
+                    found.discarded.segments.push(path);
                     continue;
                 }
                 // Only the watermarks say how far the log was durable. The rest of the header can be made
@@ -185,7 +185,7 @@ pub fn find_segments(
         if found.watermark.durable_lsn < covered.lsn {
             return Err(fault);
         }
-        found.given_up.is_first_damaged = true;
+        found.discarded.is_first_damaged = true;
     }
     Ok(found)
 }
@@ -244,7 +244,7 @@ fn read_records(
         let fault = loop {
             match scan.next()? {
                 Ok(record) => {
-                    if found.given_up.is_first_damaged {
+                    if found.discarded.is_first_damaged {
                         covered::note_lost_epoch(&mut found.history, &record, damage.take());
                     }
                     note_epoch(&mut found.history, &record);
@@ -253,9 +253,9 @@ fn read_records(
                     last_header = Some(record.header);
                 }
                 Err(fault) => {
-                    let goes_on =
+                    let continues =
                         found.segments.get(index + 1).is_some_and(|next| next.header.first_lsn == end);
-                    if end >= durable && found.watermark.is_of(found.boot) && !goes_on {
+                    if end >= durable && found.watermark.is_of(found.boot) && !continues {
                         let last = found.segments.last().unwrap_or(segment);
                         let written = end_of_valid_records(last, end.max(last.header.first_lsn))?;
                         if written > end && read_again != Some(end) {
@@ -277,7 +277,7 @@ fn read_records(
         let next = found.segments.get(index + 1);
         let next_covered = next.filter(|next| next.header.first_lsn <= covered);
         // If no next segment begins by the covered LSN, the log may resume at that LSN in this segment.
-        let goes_on_here = end < covered && has_reached(segment, covered, durable);
+        let continues_here = end < covered && has_reached(segment, covered, durable);
         let place = Place {
             is_sealed_end: segment.sealed_end == Some(end),
             next: match next {
@@ -292,7 +292,7 @@ fn read_records(
                 Some(start) if start < durable => OpenGroup::BelowWatermark,
                 Some(_) => OpenGroup::AboveWatermark,
             },
-            is_covered: next_covered.is_some() || goes_on_here,
+            is_covered: next_covered.is_some() || continues_here,
         };
         match (place.row(), next) {
             (Row::A, _) => {}
@@ -304,7 +304,7 @@ fn read_records(
                 };
                 let path = segment.path.display();
                 let offset = segment.offset_of(end);
-                found.given_up.note(format!("{path}, offset {offset} (LSN {end}): {what}"));
+                found.discarded.note(format!("{path}, offset {offset} (LSN {end}): {what}"));
                 group = GroupBuffer::default();
                 start = match next_covered {
                     Some(next) => {
@@ -313,9 +313,9 @@ fn read_records(
                         next.header.first_lsn
                     }
                     None => {
-                        let is_history_whole = records > 0 || !found.given_up.is_first_damaged;
+                        let is_history_whole = records > 0 || !found.discarded.is_first_damaged;
                         damage = Some(Damage { begins_at: end, is_history_whole });
-                        found.given_up.is_first_damaged = true;
+                        found.discarded.is_first_damaged = true;
                         // The records between the damage and the slot snapshots' end may say when an epoch
                         // began.
                         scan.skip_covered(covered)?
@@ -374,8 +374,8 @@ fn read_records(
     found.segments_after_end.extend(segments_after_end.into_iter().map(|segment| segment.path));
     found.history.retain(|&(_, start)| start < end || start == Lsn::ZERO);
     found.end_lsn = end;
-    found.given_up.segments.extend(found.segments.drain(..first_needed).map(|segment| segment.path));
-    if found.given_up.is_first_damaged && end == covered {
+    found.discarded.segments.extend(found.segments.drain(..first_needed).map(|segment| segment.path));
+    if found.discarded.is_first_damaged && end == covered {
         // No record says in which epoch the log is.
         covered::note_epoch_before(&mut found.history, found.covered.epoch, covered);
         if damage.is_some() {

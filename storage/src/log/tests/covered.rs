@@ -72,7 +72,7 @@ fn damage_below_the_snapshots_end_is_given_up_and_damage_behind_it_is_refused() 
             let (log, recovery, seen) = opened.unwrap();
             let case = format!("record {damaged}, slot snapshots up to {needed}");
             assert_eq!((&seen[..], recovery.end), (&lsns[needed..], end), "{case}");
-            assert!(recovery.given_up.is_some() && log.first_lsn() <= covered, "{case}");
+            assert!(recovery.discarded.is_some() && log.first_lsn() <= covered, "{case}");
             assert_eq!(log.end(), LogPoint { epoch: Epoch(2), lsn: end }, "{case}");
             // If the very end is lost, another epoch may have begun there.
             let is_end_lost = damaged + 1 == lsns.len();
@@ -80,7 +80,7 @@ fn damage_below_the_snapshots_end_is_given_up_and_damage_behind_it_is_refused() 
             let next = append(&log, 6, b"more");
             drop(log);
             let (log, recovery, seen) = open_covered(copy.path(), covered).unwrap();
-            assert_eq!((recovery.given_up, seen.len()), (None, lsns.len() - needed + 1), "{case}");
+            assert_eq!((recovery.discarded, seen.len()), (None, lsns.len() - needed + 1), "{case}");
             assert_eq!(log.end().lsn, next, "{case}");
         }
     }
@@ -141,12 +141,12 @@ fn a_damaged_header_below_the_snapshots_end_is_given_up_unless_it_has_the_only_w
                 let (log, recovery, seen) = open_covered(copy.path(), covered).unwrap();
                 let needed: Vec<Lsn> = lsns.iter().copied().filter(|lsn| *lsn >= covered).collect();
                 assert_eq!((seen, log.epoch()), (needed, Epoch(2)), "segment {damaged}, byte {at}");
-                assert!(recovery.given_up.is_some());
+                assert!(recovery.discarded.is_some());
                 let kept =
                     copy.path().join(QUARANTINE).join(format!("damaged-before-{:020}", log.first_lsn().0));
                 assert!(kept.join(file_name(damaged)).exists(), "the damaged file is kept");
                 drop(log);
-                assert_eq!(open_covered(copy.path(), covered).unwrap().1.given_up, None);
+                assert_eq!(open_covered(copy.path(), covered).unwrap().1.discarded, None);
             }
         }
     }
@@ -173,7 +173,7 @@ fn a_start_that_fails_on_a_full_disk_takes_no_space() {
         let quarantined = files::list(&copy.path().join(QUARANTINE)).unwrap();
         let new = copy.path().join(file_name(covered).replace(".wal", REPAIR_SUFFIX));
         assert!(quarantined.is_empty() && !new.exists(), "{quarantined:?}");
-        assert!(open_covered(copy.path(), covered).unwrap().1.given_up.is_some());
+        assert!(open_covered(copy.path(), covered).unwrap().1.discarded.is_some());
     }
 }
 
@@ -185,7 +185,7 @@ fn a_segment_may_be_missing_only_below_the_snapshots_end() {
     std::fs::remove_file(copy.path().join(file_name(firsts[1]))).unwrap();
     assert!(matches!(open_covered(copy.path(), lsns[3]), Err(OpenError::Missing { .. })));
     let (log, recovery, _) = open_covered(copy.path(), firsts[2]).unwrap();
-    assert!(recovery.given_up.unwrap().contains("the next segment is missing"));
+    assert!(recovery.discarded.unwrap().contains("the next segment is missing"));
     assert_eq!(log.first_lsn(), firsts[2]);
 }
 

@@ -189,15 +189,15 @@ pub(in crate::platform) fn wait_for_lock<G>(mut try_lock: impl FnMut() -> Option
     let node = world.running_node();
     for _ in 0..TRIES_MAX {
         let jobs: Vec<Rc<Job>> = JOBS.with_borrow(|jobs| jobs.iter().filter_map(Weak::upgrade).collect());
-        let mut has_gone_on = false;
+        let mut has_continued = false;
         for job in jobs.iter().filter(|job| job.node == node) {
-            has_gone_on |= job.coroutine.borrow().is_some();
+            has_continued |= job.coroutine.borrow().is_some();
             job.resume();
             if let Some(guard) = try_lock() {
                 return guard;
             }
         }
-        assert!(has_gone_on, "deadlock: a task waits for a lock that no job of its node can release");
+        assert!(has_continued, "deadlock: a task waits for a lock that no job of its node can release");
     }
     panic!("deadlock: a task waits for a lock that is never released");
 }

@@ -104,10 +104,10 @@ impl<'s> SalvageReplay<'s> {
         let slot = record.header.slot;
         if let Some(held) = self.broken.remove(&slot) {
             let newest = held.last().map(|(lsn, bytes)| view_checked_record(bytes, *lsn).header.sequence);
-            let goes_on = newest.is_some_and(|newest| record.header.sequence == newest.next());
+            let continues = newest.is_some_and(|newest| record.header.sequence == newest.next());
             for (lsn, bytes) in held {
                 let record = view_checked_record(&bytes, lsn);
-                if goes_on || self.later == RecordsAfterGap::Apply {
+                if continues || self.later == RecordsAfterGap::Apply {
                     self.apply_next(&record);
                 } else {
                     self.leave_out(&record);

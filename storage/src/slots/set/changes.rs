@@ -320,7 +320,7 @@ impl LockedSlots<'_> {
     ///
     /// # Errors
     /// The error of `restore`. The records are kept in that case.
-    pub(crate) fn take_back<E>(
+    pub(crate) fn undo_changes<E>(
         &mut self,
         restore: impl FnOnce(&mut BTreeMap<SlotId, &mut Slot>) -> Result<(), E>,
     ) -> Result<(), E> {

@@ -100,18 +100,18 @@ pub(super) enum MultiSlotLock<'a> {
     Alone(#[allow(dead_code, reason = "held")] Box<(ClosedStripes<'a>, RwLockWriteGuard<'a, ()>)>),
 }
 
-/// How long a lock is waited for: in attempts of this length, until `gives_up` says yes after one.
+/// How long a lock is waited for: in attempts of this length, until `should_stop` says yes after one.
 pub(super) struct WaitPolicy<'p> {
     pub(super) attempt: Duration,
-    pub(super) gives_up: &'p dyn Fn() -> bool,
+    pub(super) should_stop: &'p dyn Fn() -> bool,
 }
 
 impl<'p> WaitPolicy<'p> {
     /// The policy of a command.
     #[inline]
-    pub(super) fn until(gives_up: &'p dyn Fn() -> bool) -> Self {
+    pub(super) fn until(should_stop: &'p dyn Fn() -> bool) -> Self {
         // Far longer than a command takes, because each attempt begins at the end of the lock's queue.
-        Self { attempt: Duration::from_millis(100), gives_up }
+        Self { attempt: Duration::from_millis(100), should_stop }
     }
 
     /// Repeats `lock_within` until it gets the lock.
@@ -119,7 +119,7 @@ impl<'p> WaitPolicy<'p> {
     pub(super) fn wait<G>(&self, lock_within: impl Fn(Duration) -> Option<G>) -> Option<G> {
         loop {
             match lock_within(self.attempt) {
-                None if !(self.gives_up)() => {}
+                None if !(self.should_stop)() => {}
                 guard => return guard,
             }
         }
@@ -238,9 +238,9 @@ mod tests {
         std::thread::scope(|scope| {
             let store = &store;
             let other = scope.spawn(move || {
-                let (gives_up, mut scratch) = (|| waits.send(()).is_err(), Scratch::default());
+                let (should_stop, mut scratch) = (|| waits.send(()).is_err(), Scratch::default());
                 let data =
-                    store.slots().lock_unless(&[wanted], false, 1, store.log(), &mut scratch, &gives_up);
+                    store.slots().lock_unless(&[wanted], false, 1, store.log(), &mut scratch, &should_stop);
                 data.map(|data| data.key_count())
             });
             has_waited.recv().expect("the other command is kept out");

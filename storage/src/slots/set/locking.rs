@@ -39,7 +39,7 @@ impl Slots {
     }
 
     /// As [`Self::lock`], or as [`Self::lock_for_script`] with `for_script`. While it waits for a lock, it
-    /// asks `gives_up` ten times a second. If that says yes, it returns `None` and holds nothing.
+    /// asks `should_stop` ten times a second. If that says yes, it returns `None` and holds nothing.
     pub fn lock_unless<'a>(
         &'a self,
         ids: &[SlotId],
@@ -47,13 +47,13 @@ impl Slots {
         now_ms: u64,
         log: &'a Log,
         scratch: &'a mut Scratch,
-        gives_up: &dyn Fn() -> bool,
+        should_stop: &dyn Fn() -> bool,
     ) -> Option<LockedSlots<'a>> {
         debug_assert!(
             ids.is_sorted_by(|a, b| a < b),
             "slots are locked in order, or two commands could block each other"
         );
-        let policy = &WaitPolicy::until(gives_up);
+        let policy = &WaitPolicy::until(should_stop);
         let multi = &self.multi_slot_lock;
         let (multi_slot_lock, held) = match (ids, for_script) {
             (&[id], false) => {

@@ -113,7 +113,7 @@ impl Slots {
         timeout: Duration,
         apply: impl FnOnce(&mut HeldSlots<'_>) -> Result<(), ReplayError>,
     ) -> Result<bool, ReplayError> {
-        let policy = WaitPolicy { attempt: timeout, gives_up: &|| true };
+        let policy = WaitPolicy { attempt: timeout, should_stop: &|| true };
         ids.sort_unstable();
         ids.dedup();
         let locked = match ids[..] {

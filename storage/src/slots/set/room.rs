@@ -46,7 +46,7 @@ impl LockedSlots<'_> {
     }
 
     /// As [`Self::has_room_for`], also after the first change. The caller rolls back if there is none.
-    pub(crate) fn has_room_to_go_on(&mut self, bytes: usize) -> bool {
+    pub(crate) fn has_room_to_continue(&mut self, bytes: usize) -> bool {
         let before = std::mem::replace(&mut self.may_refuse, true);
         let has_room = self.has_room_for(bytes).is_ok();
         self.may_refuse = before;

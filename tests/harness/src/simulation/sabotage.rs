@@ -98,7 +98,7 @@ pub const ALL: [Sabotage; 67] = [
     broken(Switch::CopyTakesPlace, ScriptedScenario::CopyBesideMaster, 3, Finding::CopyTakesPart),
     broken(Switch::OlderLogBecomesMaster, ScriptedScenario::OlderDirectory, 12, Finding::Acknowledged),
     broken(Switch::LastCopyLeaves, ScriptedScenario::LastCopy, 12, Finding::Acknowledged),
-    broken(Switch::HeldSlotsGivenUp, ScriptedScenario::SlotsGivenUp, 12, Finding::Acknowledged),
+    broken(Switch::HeldSlotsReleased, ScriptedScenario::SlotsGivenUp, 12, Finding::Acknowledged),
     broken(Switch::OwnClockTrusted, ScriptedScenario::WrongClock, 3, Finding::WrongTtl),
     broken(Switch::HangsIgnored, ScriptedScenario::HungMaster, 3, Finding::WritesHang),
     broken(Switch::OldUsersTrusted, ScriptedScenario::PasswordChanged, 3, Finding::OldPassword),

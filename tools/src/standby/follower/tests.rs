@@ -163,7 +163,7 @@ impl Source {
             incoming.open(&self.stores[to]);
             self.owner = to;
         } else {
-            incoming.give_up(&self.stores[to]).unwrap();
+            incoming.discard(&self.stores[to]).unwrap();
         }
         outgoing.end(&self.stores[from], &|_| succeeds).unwrap();
         self.note_heads();

@@ -6,7 +6,7 @@
 //!
 //! | step | if it ends here |
 //! |---|---|
-//! | 1. the first master records the switch: [`begun`] | the switch is aborted: [`given_up`] |
+//! | 1. the first master records the switch: [`begun`] | the switch is aborted: [`aborted`] |
 //! | 2. the source's masters stop taking writes: [`frozen`] | as 1, and then they take writes again: [`next`] |
 //! | 3. the standby catches up, and its first master opens: [`switched`] | [`next`] does the rest |
 //! | 4. its other masters open, and the source's masters begin to follow: [`next`] | |
@@ -39,7 +39,7 @@ pub fn frozen(own: Standing, term: u64) -> Option<Standing> {
 }
 
 /// The standby's first master, after its undecided switch was given up. That is safe at any time.
-pub fn given_up(first: Standing) -> Option<Standing> {
+pub fn aborted(first: Standing) -> Option<Standing> {
     (first.phase == Phase::Following && first.is_switching)
         .then_some(Standing { is_switching: false, ..first })
 }
@@ -48,7 +48,7 @@ pub fn given_up(first: Standing) -> Option<Standing> {
 /// [`frozen`] for it, and the standby must have their logs.
 pub fn switched(first: Standing, term: u64) -> Option<Standing> {
     let opened = Standing { phase: Phase::Open, term, switch: term, is_switching: false };
-    given_up(first).filter(|_| first.switch == term && first.term < term).and(Some(opened))
+    aborted(first).filter(|_| first.switch == term && first.term < term).and(Some(opened))
 }
 
 /// A master of a cluster that was promoted with this term.
@@ -125,8 +125,8 @@ pub fn next(
 /// A frozen master takes writes again once its switch can no longer be decided.
 fn thawed(own: Standing, other_first: Option<Standing>) -> Option<Standing> {
     let first = other_first.filter(|first| first.term < own.switch)?;
-    let is_given_up = first.switch > own.switch || first.switch == own.switch && !first.is_switching;
-    (own.phase == Phase::Open && own.is_switching && is_given_up)
+    let is_aborted = first.switch > own.switch || first.switch == own.switch && !first.is_switching;
+    (own.phase == Phase::Open && own.is_switching && is_aborted)
         .then_some(Standing { is_switching: false, ..own })
 }
 

@@ -85,7 +85,7 @@ impl World {
                     all.push(Self { has_promotion: true, ..world.after_command() });
                 }
             }
-            all.extend(given_up(own[0]).map(|standing| self.with(first, standing)));
+            all.extend(aborted(own[0]).map(|standing| self.with(first, standing)));
             for term in
                 self.past[first].iter().filter(|one| one.phase == Phase::Following).map(|one| one.switch)
             {
@@ -120,7 +120,7 @@ impl World {
     fn settled(&self, next: Next) -> [Standing; 4] {
         let mut now = self.now;
         for _ in 0..4 {
-            [0, 2].into_iter().for_each(|first| now[first] = given_up(now[first]).unwrap_or(now[first]));
+            [0, 2].into_iter().for_each(|first| now[first] = aborted(now[first]).unwrap_or(now[first]));
             let winner = winner(MASTERS.map(|it| (side_of(it), now[it])));
             let step = |it: usize| next((side_of(it), now[it]), winner, Some(now[2 * (1 - side_of(it))]));
             now = MASTERS.map(|it| step(it).unwrap_or(now[it]));

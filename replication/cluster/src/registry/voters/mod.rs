@@ -84,9 +84,9 @@ pub fn is_vote_needed(
     node: NodeId,
     is_alive: impl Fn(NodeId) -> bool,
 ) -> bool {
-    let goes_on =
+    let continues =
         |voter: &&NodeId| **voter != node && registry.nodes.contains_key(*voter) && is_alive(**voter);
-    voters.contains(&node) && voters.iter().filter(goes_on).count() * 2 <= voters.len()
+    voters.contains(&node) && voters.iter().filter(continues).count() * 2 <= voters.len()
 }
 
 /// The voters that the metadata group should have without `leaving`. `None` if it is no voter, while an

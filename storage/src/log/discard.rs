@@ -20,14 +20,14 @@ use super::segment_scan::{FoundSegment, rescan};
 use super::truncate::{QUARANTINE, unused_directory};
 use crate::platform::files;
 
-/// Quarantines the files that [`FoundLog::given_up`] names, and begins a new first segment if the first one
+/// Quarantines the files that [`FoundLog::discarded`] names, and begins a new first segment if the first one
 /// is damaged.
 ///
 /// # Errors
 /// When the operating system reports an error. The next start then does the rest.
-pub(super) fn give_up_beginning(directory: &Path, found: &mut FoundLog) -> io::Result<()> {
-    let Some(why) = found.given_up.why.clone() else { return Ok(()) };
-    let is_first_damaged = found.given_up.is_first_damaged;
+pub(super) fn discard_beginning(directory: &Path, found: &mut FoundLog) -> io::Result<()> {
+    let Some(why) = found.discarded.why.clone() else { return Ok(()) };
+    let is_first_damaged = found.discarded.is_first_damaged;
     let begins_at = if is_first_damaged { found.covered.lsn } else { found.segments[0].header.first_lsn };
     let name = format!("damaged-before-{:020}", begins_at.0);
     let quarantined = unused_directory(&directory.join(QUARANTINE), &name)?;
@@ -51,10 +51,10 @@ pub(super) fn give_up_beginning(directory: &Path, found: &mut FoundLog) -> io::R
         files::sync_directory(directory)?;
         let damaged = std::mem::replace(&mut found.segments[0], segment);
         if damaged.path != found.segments[0].path {
-            found.given_up.segments.push(damaged.path);
+            found.discarded.segments.push(damaged.path);
         }
     }
-    for path in &found.given_up.segments {
+    for path in &found.discarded.segments {
         files::rename(path, &quarantined.join(path.file_name().unwrap_or_default()))?;
     }
     files::sync_directory(&quarantined)?;
