@@ -77,7 +77,7 @@ fn on_machine_booted_as(node: &mut Node, boot_id: &Path) {
 }
 
 #[test]
-fn a_master_stopped_cleanly_before_a_reboot_leads_without_its_replica() {
+fn a_master_stopped_cleanly_before_a_reboot_serves_without_its_replica() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let boot_id = directory.path().join("boot_id");
     std::fs::write(&boot_id, "0b5b9a3e-5a6f-4d0c-9d59-4f2a6f0f7a11\n").expect("it can be written");

@@ -17,7 +17,7 @@ fn set_rebalance(cluster: &ClusterUnderTest, value: &str) {
 }
 
 #[test]
-fn timed_a_killed_master_that_returns_leads_again_and_no_acknowledged_write_is_lost() {
+fn timed_a_killed_master_that_returns_serves_again_and_no_acknowledged_write_is_lost() {
     let (mut cluster, shards) =
         ClusterUnderTest::on_three_machines(SUITE.with_short_timers(), "three_machines", &[]);
     let (master, replica) = shards[0];

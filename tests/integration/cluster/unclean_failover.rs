@@ -97,7 +97,7 @@ fn without_unclean_failover_a_shard_stays_down_until_its_in_sync_member_returns(
 }
 
 #[test]
-fn when_the_newest_writes_are_lost_for_good_an_operator_lets_the_stale_replica_lead() {
+fn when_the_newest_writes_are_lost_for_good_an_operator_lets_the_stale_replica_become_master() {
     let Stale { mut cluster, master, replica, key } = stale("accept_loss", "no", "no");
     let accept_loss = |answer: &str| {
         let output = holdfast_answering(&["cluster", "accept-loss", &cluster.addresses()[replica]], answer);

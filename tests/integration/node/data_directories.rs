@@ -93,7 +93,7 @@ fn let_others_hear_of_the_log(directory: &Path) {
 /// A snapshot of a running node records the same starts as the node, so it does not look outdated. Only the
 /// other nodes remember how far its log went.
 #[test]
-fn a_snapshot_of_a_lone_master_leads_only_when_an_operator_accepts_the_loss() {
+fn a_snapshot_of_a_lone_master_serves_only_when_an_operator_accepts_the_loss() {
     let mut cluster = ClusterUnderTest::formed(SUITE.with_medium_timers(), "snapshot", &[]);
     let key = cluster.key_served_by(0, "directories");
     let replica = cluster.replica_of(0, 0);
@@ -154,7 +154,7 @@ fn a_snapshot_of_a_lone_master_leads_only_when_an_operator_accepts_the_loss() {
 
 /// The remedy of the runbook for `may lack its shard's newest writes`.
 #[test]
-fn a_master_that_was_started_on_an_older_directory_leads_again_with_the_newer_one() {
+fn a_master_that_was_started_on_an_older_directory_serves_again_with_the_newer_one() {
     let mut cluster = ClusterUnderTest::formed(SUITE.with_medium_timers(), "newer_back", &[]);
     let (key, replica) = (cluster.key_served_by(0, "directories"), cluster.replica_of(0, 0));
     let directory = cluster.nodes[0].directory().to_owned();

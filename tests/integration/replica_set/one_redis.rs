@@ -80,7 +80,7 @@ fn a_client_gets_no_reply_that_it_has_switched_off_and_no_message_from_before_it
 }
 
 #[test]
-fn every_member_leads_to_one_plain_redis() {
+fn every_member_forwards_to_one_plain_redis() {
     let set = ReplicaSet::formed(SUITE, "plain", &[]);
     for member in 0..3 {
         let mut client = set.service_client(member);

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_log_decides_also_against_a_master_that_led_in_between() {
+    fn the_newest_log_decides_also_against_a_master_that_served_in_between() {
         let shard = epochs(&[&[(1, 0)], &[(1, 0), (2, 50)], &[(1, 0), (3, 80)]]);
         let records = [(1, 60), (1, 80), (2, 50), (3, 80), (4, 90)];
         let discarded = records.map(|(epoch, lsn)| shard.is_discarded(Epoch(epoch), Lsn(lsn)));

@@ -337,7 +337,7 @@ mod tests {
     use crate::testing::{apply_ok, cluster, node_id, shard_id};
 
     #[test]
-    fn a_replica_that_leaves_its_shard_gives_up_to_lead_it_and_leads_no_other_one() {
+    fn a_replica_that_leaves_its_shard_does_not_become_master_of_it_or_of_another_one() {
         let before = cluster(3, 1); // Node 4 replicates node 1.
         let (mut moved, mut removed) = (before.clone(), before.clone());
         let (node, master) = (node_id(4), node_id(2));

@@ -48,7 +48,7 @@ mod tests {
     use crate::testing::{node_id, shard_id};
 
     #[test]
-    fn a_master_whose_data_may_lack_writes_leads_only_after_an_election() {
+    fn a_master_whose_data_may_lack_writes_serves_only_after_an_election() {
         let shard = shard_id(1);
         let alone = ShardConfig::new(node_id(1), Epoch(5));
         let shard_config = ShardConfig { replicas: [node_id(2)].into(), ..alone.clone() };

@@ -377,7 +377,7 @@ fn a_node_takes_its_role_only_after_its_start_is_recorded() {
 }
 
 #[test]
-fn a_master_that_starts_again_during_an_election_does_not_lead_before_it_ends() {
+fn a_master_that_starts_again_during_an_election_does_not_serve_before_it_ends() {
     let mut registry = cluster(3, 1);
     let shard = shard_id(1);
     let seen = |registry: &Registry| registry.shards[&shard].expected();

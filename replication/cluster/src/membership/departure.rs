@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn a_master_that_has_started_again_counts_as_another_copy_only_once_it_leads() {
+    fn a_master_that_has_started_again_counts_as_another_copy_only_once_it_serves() {
         let mut shard_config = ShardConfig::new(node_id(1), Epoch(4));
         shard_config.replicas.insert(node_id(2));
         let report = |fence, trusted| {

@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_outside_the_in_sync_set_leads_only_where_no_other_is_left() {
+    fn a_replica_outside_the_in_sync_set_becomes_master_only_where_no_other_is_left() {
         let mut known = cluster(1, 3); // Master 1, replicas 2 to 4.
         known.shards.get_mut(&shard_id(1)).unwrap().in_sync = kept(&[1, 3]);
         let outcome = |left: &[u8], me| recover(&known, node_id(me), &kept(left), NEW).shards[0].outcome;

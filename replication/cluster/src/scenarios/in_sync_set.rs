@@ -137,7 +137,7 @@ fn kill_master_with_newest_writes(own: WriteAck, others: WriteAck) -> World {
 }
 
 #[test]
-fn the_write_ack_of_a_shards_own_master_decides_who_may_lead_it() {
+fn the_write_ack_of_a_shards_own_master_decides_who_may_become_master() {
     let w = kill_master_with_newest_writes(WriteAck::InSync, WriteAck::Local);
     assert_eq!(
         w.master_of(1, 2),
@@ -149,7 +149,7 @@ fn the_write_ack_of_a_shards_own_master_decides_who_may_lead_it() {
 }
 
 #[test]
-fn when_the_only_member_in_sync_is_lost_an_operator_lets_another_one_lead() {
+fn when_the_only_member_in_sync_is_lost_an_operator_lets_another_one_become_master() {
     let mut w = kill_only_in_sync_member(false);
     let accept_loss = |w: &mut World, n| {
         w.answers.clear();

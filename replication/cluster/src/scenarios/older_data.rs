@@ -35,7 +35,7 @@ fn newest(w: &World) -> LogPoint {
 }
 
 #[test]
-fn a_master_that_starts_with_less_than_its_replica_does_not_lead_on() {
+fn a_master_that_starts_with_less_than_its_replica_does_not_stay_master() {
     for seed in 0..10 {
         let mut w = in_sync_pairs(seed);
         let newest = newest(&w);
@@ -86,7 +86,7 @@ fn an_older_master_does_not_win_because_its_replica_hears_of_the_election_late()
 
 /// Also covers the case where all nodes restart and the master itself then leads the metadata group.
 #[test]
-fn an_older_directory_of_a_master_without_replicas_leads_only_when_an_operator_accepts_the_loss() {
+fn an_older_directory_of_a_master_without_replicas_serves_only_when_an_operator_accepts_the_loss() {
     for (master, all_start_again) in [(1, true), (2, true), (2, false)] {
         let mut w = World::with(cluster(3, 0), 1);
         let slot = slots(6000 * u16::from(master - 1), 6000 * u16::from(master - 1));

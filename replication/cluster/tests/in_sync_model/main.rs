@@ -162,7 +162,7 @@ fn what_is_acknowledged_after_a_change_to_in_sync_is_not_lost() {
 }
 
 #[test]
-fn with_min_replicas_to_write_no_write_is_acknowledged_that_only_the_master_could_lead_with() {
+fn with_min_replicas_to_write_no_write_is_acknowledged_that_only_the_master_would_have() {
     let with_minimum = |model| Model { replicas_min: 1, ..model };
     assert_no_loss(with_minimum(limits(2, 3, [1, 2, 1, 0, 1])), usize::MAX);
     assert_no_loss(with_minimum(limits(3, 2, [1, 2, 0, 0, 0])), usize::MAX);

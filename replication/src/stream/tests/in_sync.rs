@@ -380,7 +380,7 @@ async fn writes_are_acknowledged_while_a_client_of_an_in_sync_replica_reads_for_
 }
 
 #[tokio::test(flavor = "current_thread")]
-async fn what_a_replica_still_receives_while_it_becomes_master_is_applied_before_it_leads() {
+async fn what_a_replica_still_receives_while_it_becomes_master_is_applied_before_it_serves() {
     let (master, mut replica) = master_and_replica().await;
     replica.run_action(RoleAction::Fence { shard: SHARD, epoch: Epoch(2) }).await;
     master.set("key1", "new");
@@ -418,7 +418,7 @@ async fn what_a_replica_still_receives_while_it_becomes_master_is_applied_before
 }
 
 #[tokio::test(flavor = "current_thread")]
-async fn a_replica_that_could_not_apply_a_record_leads_with_all_of_its_log() {
+async fn a_replica_that_could_not_apply_a_record_becomes_master_with_all_of_its_log() {
     let (master, mut replica) = master_and_replica().await;
     let read = begin_long_read(&replica.store, b"key1");
     master.set("key1", "new");

@@ -174,7 +174,7 @@ fn a_copy_interrupted_by_a_crash_is_discarded_at_the_next_start() {
 }
 
 #[test]
-fn a_node_that_leads_with_an_unfinished_copy_keeps_its_data_after_a_restart() {
+fn a_node_that_becomes_master_with_an_unfinished_copy_keeps_its_data_after_a_restart() {
     for are_snapshots_durable in [false, true] {
         let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let (master, replica) = (open(one.path()), open(two.path()));

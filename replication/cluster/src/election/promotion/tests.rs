@@ -298,7 +298,7 @@ fn an_unclean_failover_waits_while_an_in_sync_member_can_be_reached() {
 }
 
 #[test]
-fn an_operator_may_let_a_member_lead_that_lacks_writes_when_no_other_one_can_have_them() {
+fn an_operator_may_let_a_member_become_master_that_lacks_writes_when_no_other_one_can_have_them() {
     // Members 1 and 2 are in sync.
     let decide = |candidate: u8, members: &[MemberState]| {
         let mut shard_config = shard_config();

@@ -247,7 +247,7 @@ fn set_all_in_sync(w: &mut World, founder: u8) {
 }
 
 #[test]
-fn a_machine_that_came_back_leads_again_and_no_acknowledged_write_is_lost() {
+fn a_machine_that_came_back_becomes_master_again_and_no_acknowledged_write_is_lost() {
     for seed in 0..5 {
         let mut w = world(seed, true);
         lose_and_regain_machine_a(&mut w);

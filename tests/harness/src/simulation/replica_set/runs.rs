@@ -77,7 +77,7 @@ impl Simulation {
             note(format_args!("ROUND {round:?}"));
             self.run_fault_round(&round)?;
             self.check_available()?;
-            self.check_every_member_leads_to_the_master()?;
+            self.check_every_member_forwards_to_the_master()?;
             load.check_replies()?;
         }
         self.set_conditions(Conditions::default());
@@ -118,7 +118,7 @@ impl Simulation {
             Trouble::Faults => self.lose_masters(&load.versions)?,
         }
         self.check_available()?;
-        self.check_every_member_leads_to_the_master()?;
+        self.check_every_member_forwards_to_the_master()?;
         self.check_plain_load(&load)?;
         Ok(format!("{} transactions were answered", load.transactions.committed()))
     }
@@ -250,7 +250,7 @@ impl Simulation {
     }
 
     /// Checks that a write through the service port of each member is answered in time.
-    fn check_every_member_leads_to_the_master(&mut self) -> Result<(), String> {
+    fn check_every_member_forwards_to_the_master(&mut self) -> Result<(), String> {
         let timeout = self.conditions.timeline(WHOLE_AFTER);
         for (node, address) in self.service_addresses().into_iter().enumerate() {
             let write = async move {
