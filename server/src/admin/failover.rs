@@ -29,7 +29,7 @@ pub fn unfence(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let from = cluster.view().registry.superseded_by().cloned();
     let successor = from.clone().ok_or_else(|| {
         CommandError::err(
-            "There is no fence to lift: no majority of this cluster has recorded a recovery elsewhere",
+            "This cluster is not superseded: no majority of this cluster has recorded a recovery elsewhere",
         )
     })?;
     let to = Some(Successor { is_overruled: true, ..successor });

@@ -99,7 +99,7 @@ pub struct ClientInfo {
     /// The connection is to be closed.
     pub killed: AtomicBool,
     /// The client has connected to the `service-port` of this member or of another member.
-    pub is_of_service_port: bool,
+    pub via_service_port: bool,
     /// The state that only a client of `service-port` needs.
     pub service: ServiceFlags,
     /// The tickets of the client's elements in flight.

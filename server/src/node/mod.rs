@@ -182,7 +182,7 @@ pub struct Node {
     /// See [`Self::is_sharded`].
     is_sharded: bool,
     /// Other clusters with the same data.
-    pub relatives: Arc<fence::Relatives>,
+    pub relatives: Arc<superseded::Relatives>,
     /// Describes a data file that is missing or truncated, or a directory that cannot be read. It is empty
     /// when there is no such problem, for example after a checkpoint has replaced the file.
     pub missing_file: Mutex<String>,

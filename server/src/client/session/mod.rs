@@ -184,7 +184,7 @@ impl MonitorLines {
 pub struct SlotCopy {
     /// The log's history version when the copy began.
     pub history_version: u64,
-    /// Receives the slot images as they are made.
+    /// Receives the slot snapshots as they are made.
     pub copied: Arc<Mutex<Receiver<Copied>>>,
 }
 
@@ -236,7 +236,7 @@ pub struct TrackingOptions {
 #[derive(Default)]
 pub struct Transfers {
     /// What the client has asked for with REPLCONF, PSYNC or SYNC.
-    pub psync_replica: Wishes,
+    pub psync_replica: ReplconfOptions,
     /// The objects of the backup that the client is making (HF.ARCHIVE BACKUP).
     pub backup: Option<Arc<Mutex<Receiver<BackupObject>>>>,
     /// The slots that the client is copying (HF.STANDBY COPY).
