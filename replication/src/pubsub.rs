@@ -57,7 +57,7 @@ impl Dialer {
             limited.map(|()| connection).map_err(|error| error.to_string())
         });
         ready
-            .inspect_err(|error| tracing::debug!(%error, %node, "published messages do not reach a node"))
+            .inspect_err(|error| tracing::debug!(%error, %node, "published messages cannot be delivered to another node"))
             .ok()
     }
 }
@@ -101,7 +101,7 @@ impl PubSub {
         let connection = match adopt(connection) {
             Ok(connection) => connection,
             Err(error) => {
-                return tracing::warn!(%error, "a connection for messages could not be taken over");
+                return tracing::warn!(%error, "an incoming connection for published messages could not be accepted");
             }
         };
         let BusConnection { peer, mut reader, .. } = connection;
@@ -115,7 +115,7 @@ impl PubSub {
                     }
                 },
                 ended => {
-                    tracing::debug!(?ended, %peer, "a connection for messages ended");
+                    tracing::debug!(?ended, %peer, "a connection for published messages ended");
                     return;
                 }
             }

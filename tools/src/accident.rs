@@ -82,7 +82,7 @@ impl FromStr for Place {
             let place = Self { shard: shard.to_owned(), timeline: timeline.parse().ok()?, lsns };
             (shard.len() >= 8 && !place.lsns.is_empty()).then_some(place)
         };
-        read().ok_or("a place must have the form SHARD/TIMELINE:FROM-END. Copy the command that `holdfast wal diff` prints")
+        read().ok_or("a log range must have the form SHARD/TIMELINE:FROM-END. Copy the command that `holdfast wal diff` prints")
     }
 }
 

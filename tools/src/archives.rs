@@ -206,7 +206,7 @@ impl ArchiveOptions {
         for node in [&target, &self.node].into_iter().filter(|node| node.is_typed) {
             if let Some(database @ 1..) = node.database {
                 bail!(
-                    "keys go back to the databases that they came from: leave /{database} out of the URL. To restore only one database, use holdfast restore --database {database}"
+                    "keys are restored to the databases that they came from: leave /{database} out of the URL. To restore only one database, use holdfast restore --database {database}"
                 );
             }
         }
@@ -367,7 +367,7 @@ fn contents(catalog: &Catalog) -> String {
         let span = |(first_ms, last_ms): (u64, u64)| {
             if timeline.id.is_backup {
                 format!(
-                    "slot snapshots taken at {}, which are a backup only if a restore point follows",
+                    "slot snapshots taken at {}, which can be restored only if the backup has a restore point",
                     utc(first_ms)
                 )
             } else {

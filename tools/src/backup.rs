@@ -64,7 +64,7 @@ pub fn backup(arguments: &BackupArguments) -> Result<()> {
         |restore_point: &RestorePoint| format!("backup-{}", utc(restore_point.at_ms).replace(['-', ':'], ""));
     let name = make(masters, &arguments.node.login, objects, cluster, &name, None)?;
     print_line(format!(
-        "To bring it back: holdfast restore --archive {url} --cluster {cluster:.8} --until {name} --into HOST:PORT",
+        "To restore this backup: holdfast restore --archive {url} --cluster {cluster:.8} --until {name} --into HOST:PORT",
         cluster = cluster.to_string()
     ));
     Ok(())
@@ -156,18 +156,23 @@ impl Backup {
                     .shards
                     .iter()
                     .find(|(id, ..)| shard.is_some_and(|(own, _)| own == *id))
-                    .context("a master has changed its shard")?;
+                    .context("a master has moved to another shard during the backup")?;
                 if end.0 >= place.1 {
                     break;
                 }
-                ensure!(marked.elapsed() < TIMEOUT, "{} does not commit its newest writes", master.address);
+                ensure!(
+                    marked.elapsed() < TIMEOUT,
+                    "{} has not committed its newest writes in time",
+                    master.address
+                );
             }
             let Some((name, bytes)) = master.call::<Option<(String, Vec<u8>)>>(&["HF.ARCHIVE", "BACKUP"])?
             else {
                 continue;
             };
-            let (timeline, object) = names::parse(&name)
-                .with_context(|| format!("{} has sent an object {name:?}", master.address))?;
+            let (timeline, object) = names::parse(&name).with_context(|| {
+                format!("{} has sent an object with the invalid name {name:?}", master.address)
+            })?;
             self.bar.inc(bytes.len() as u64);
             self.objects.put(&name, bytes)?;
             match object {

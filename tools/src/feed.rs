@@ -90,7 +90,7 @@ pub fn feed(arguments: &FeedArguments, out: &mut dyn Write) -> Result<()> {
     let shards = catalog.shards();
     ensure!(
         shard_readers.is_empty() || shard_readers.keys().any(|shard| shards.contains_key(shard)),
-        "the file of --resume is of another cluster"
+        "the --resume file belongs to another cluster"
     );
     let (since_ms, out) =
         (arguments.since.filter(|_| shard_readers.is_empty()).unwrap_or(0), &mut BufWriter::new(out));
@@ -146,7 +146,7 @@ fn read_positions(path: &Path) -> Result<BTreeMap<ShardId, ShardReader>> {
             })
             .collect()
     };
-    read().with_context(|| format!("cannot use the positions in {}", path.display()))
+    read().with_context(|| format!("cannot use the saved feed positions in {}", path.display()))
 }
 
 type Save<'s> = &'s dyn Fn(&BTreeMap<ShardId, ShardReader>, &mut dyn Write) -> Result<()>;
@@ -193,7 +193,7 @@ fn print_all(
             shards.get(shard).copied().flatten().filter(|gone_ms| shard_reader.complete_ms < *gone_ms);
         if gone_ms.is_some_and(|gone_ms| gone_ms >= since_ms && wall_clock_ms() >= gone_ms + GONE_TIMEOUT_MS)
         {
-            let why = "the shard has left before it had uploaded its last changes";
+            let why = "the shard was removed before it had uploaded its last changes";
             writeln!(out, "{}", json!({ "shard": shard.to_string(), "gap": why }))?;
             shard_reader.has_ended = true;
         }
@@ -304,7 +304,7 @@ impl ShardReader {
         };
         if number != timeline.id.number {
             gap(
-                "the archive no longer has the changes that are next: they are older than archive-keep, or it was emptied",
+                "the archive no longer has the next changes: they are older than archive-keep, or it was emptied",
             )?;
             *self = Self::default();
             return self.place(timeline, since_ms, gap);
@@ -312,7 +312,7 @@ impl ShardReader {
         let newer = timeline.chunks.get(timeline.chunks.partition_point(|chunk| chunk.name.epoch.0 <= epoch));
         if let Some(newer) = newer.filter(|newer| epoch > 0 && newer.first.0 < lsn) {
             gap(&format!(
-                "the changes from LSN {} on that were printed were lost in a failover",
+                "the changes from LSN {} on, which the feed has already printed, were lost in a failover",
                 newer.first
             ))?;
             (self.position, self.read) = (Some((number, newer.first.0, 0)), Some(newer.first));

@@ -36,7 +36,7 @@ pub fn check_owner(directory: &Path) -> Result<()> {
     // A missing directory is reported when it is opened.
     match directory.join("node").metadata().map(|header| header.uid()) {
         Ok(owner) if owner != 0 && geteuid().is_root() => bail!(
-            "{} belongs to the user {owner}, and the node could not read files that root creates there. Run this command with sudo -u '#{owner}'",
+            "{} belongs to the user {owner}, so the node would be unable to read files that root creates there. Run this command with sudo -u '#{owner}'",
             directory.display()
         ),
         _ => Ok(()),

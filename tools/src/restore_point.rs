@@ -60,7 +60,7 @@ pub(crate) fn prepare(
     let name = &arguments.name;
     ensure!(
         is_restore_point_name(name),
-        "a restore point's name begins with a letter, and has up to 100 letters, digits, `-`, `_` and `.`"
+        "a restore point's name must begin with a letter, and may have up to 100 letters, digits, `-`, `_` and `.`"
     );
     let mut masters = connect_to_masters(&arguments.node)?;
     let first = Position::ask(&mut masters[0], "POSITION")?;

@@ -85,7 +85,10 @@ pub fn salvage(arguments: &SalvageArguments, out: &mut dyn Write) -> Result<()> 
             salvage.keys()
         )?;
     } else if losses.need_no_salvage() && !has_metadata {
-        bail!("the data in {} need no salvage, and a salvage cannot restore the metadata", dir.display());
+        bail!(
+            "the data in {} need no salvage. Only the metadata are damaged, and a salvage cannot restore the metadata",
+            dir.display()
+        );
     } else if losses.need_no_salvage() && losses.harmless.is_empty() {
         bail!("the log in {} is valid: start the node", dir.display());
     }
@@ -298,7 +301,7 @@ fn describe_losses(losses: &Losses, keys: u64) -> String {
         lines.push(format!("LOST: {what}. It is unknown which slots are rolled back or empty"));
     }
     lines.extend(losses.places.iter().take(LINES_MAX).map(lost_place));
-    lines.extend(and_more(losses.places.len(), "places that cannot be read"));
+    lines.extend(and_more(losses.places.len(), "parts of the log that cannot be read"));
     lines.extend(losses.slots.iter().take(LINES_MAX).map(|(slot, ended)| slot_with_gap(*slot, ended)));
     lines.extend(and_more(losses.slots.len(), "slots that are rolled back"));
     if !losses.doubtful.is_empty() {

@@ -78,7 +78,7 @@ pub fn status(arguments: &StatusArguments) -> Result<ExitCode> {
 pub(crate) fn ask(host: &str, port: u16, login: &Login) -> Result<ClusterState> {
     let entry = NodeClient::connect_within(ANSWER_TIMEOUT, host, port, login).map_err(|error| {
         if matches!(Failure::of(&error), Failure::NotListening | Failure::ConnectionLost) {
-anyhow!("{error}.\nOr ask another node, with --node HOST:PORT. Without a master, only the members' own ports answer")
+anyhow!("{error}.\nYou can also ask another node, with --node HOST:PORT. Without a master, only the members' own ports answer")
 } else {
 error
 }
@@ -108,7 +108,7 @@ error
         let is_silent = distance != 0 && matches!(answer, Err(NoAnswer::Silent | NoAnswer::NotListening));
         ensure!(
             !is_silent || !is_stopped(host, port.wrapping_add(distance)) || is_stopped(host, *port),
-            "{host}:{port} runs, but has no such tls-port yet: ask without TLS until all members have one"
+            "{host}:{port} is running, but does not listen on the expected tls-port yet: connect without TLS until all members have a tls-port"
         );
     }
     Ok(ClusterState::of(&info, lines, answers))
@@ -182,7 +182,7 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
     match cluster.problems.len().saturating_sub(PROBLEMS_SHOWN) {
         0 if cluster.problems.is_empty() => {}
         0 => text += "\n",
-        more => text += &format!("\n… and {more} more: holdfast status --json\n\n"),
+        more => text += &format!("\n… and {more} more problems; holdfast status --json shows all\n\n"),
     }
     text.extend(summary::addresses(cluster).iter().map(|(kind, all)| format!("{kind:8} {all}\n")));
     text += &format!("copies   {}\n", summary::copies(cluster));
@@ -204,13 +204,13 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
     text.extend(standby::summary(&cluster.nodes).map(|standby| format!("standby  {standby}\n")));
     for (node, stats) in stats(&cluster.nodes).filter(|(_, stats)| !stats.quarantine.is_empty()) {
         text += &format!(
-            "kept     {}  quarantined in {}: may hold deleted values. holdfast restore --quarantine brings keys back\n",
+            "kept     {}  quarantined in {}: these files may hold deleted values. holdfast restore --quarantine brings keys back\n",
             node.address, stats.quarantine
         );
     }
     if let Some((_, stats)) = stats(&cluster.nodes).find(|(_, stats)| !stats.safety.stored.is_empty()) {
         text += &format!(
-            "stored   {}: the files do not count; holdfast config show\n",
+            "stored   {}: these stored settings override the configuration files; see holdfast config show\n",
             stats.safety.stored.join(" ")
         );
     }
@@ -238,13 +238,18 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
     }
     for (node, stats) in stats(&cluster.nodes) {
         if let Some(percent) = stats.safety.index_built_percent {
-            text += &format!("search   {} builds an index ({percent} %); its searches wait\n", node.address);
+            text += &format!(
+                "search   {} is building an index ({percent} %); searches in that index wait\n",
+                node.address
+            );
         }
     }
     text += &versions(cluster, wide);
     let certificates = stats(&cluster.nodes).filter_map(|(_, stats)| stats.certificate_ends_at);
     text.extend(
-        certificates.min().map(|end| format!("tls      certificates last until {}\n", safety::date(end))),
+        certificates
+            .min()
+            .map(|end| format!("tls      certificates are valid until {}\n", safety::date(end))),
     );
     if !cluster.voter_zones.is_empty() {
         text += &format!(
@@ -262,7 +267,7 @@ fn text(cluster: &ClusterState, painter: Painter, wide: bool) -> String {
     }
     let with_old_secret = stats(&cluster.nodes).map(|(_, stats)| stats.nodes_with_old_secret).max();
     if let Some(count) = with_old_secret.filter(|count| *count > 0) {
-        text += &format!("secret   being changed; nodes that may have only the old one: {count}\n");
+        text += &format!("secret   being changed; nodes that may have only the old secret: {count}\n");
     }
     text += "\n";
     let mut head = vec!["address", "role", "slots", "keys", "behind", "state"];
@@ -301,7 +306,7 @@ fn ways_out(cluster: &ClusterState) -> String {
         let choice = if cluster.nodes.iter().any(was_in_sync) {
             format!("may lack its shard's newest writes: start its master, or {POWER_CUT_PRICE}")
         } else {
-            "lacks its shard's newest writes: start its master. If the master's data are lost for good"
+            "lacks its shard's newest writes: start its master. If the master's data are permanently lost, run"
                 .to_owned()
         };
         format!("{address} {choice}:\n  holdfast cluster accept-loss {address}\n")
@@ -333,12 +338,12 @@ fn versions(cluster: &ClusterState, wide: bool) -> String {
         text += &format!("version  {version}, up to format level {level}: {members}\n");
     }
     if is_unfinished {
-        text += "upgrade  not finished, so each node can go back. When all run the new version: holdfast upgrade finish\n";
+        text += "upgrade  not finished, so each node can still be downgraded. When all nodes run the new version, run holdfast upgrade finish\n";
         for (node, _) in
             stats(nodes).filter(|(_, it)| it.safety.directory_format_level > it.safety.format_level)
         {
             text += &format!(
-                "         EXCEPT {}: its directory has had newer formats, so it would have to start empty\n",
+                "         EXCEPT {}: its directory has already used newer formats, so it would have to start empty\n",
                 node.address
             );
         }

@@ -140,7 +140,7 @@ pub async fn follow(
         let now = metrics.borrow().clone();
         let step = next_step(&now, &publisher.newest(), &progress, &mut leaving, platform::now_ms());
         if let Some(step) = step {
-            tracing::debug!(?step, "Raft's membership follows the registry");
+            tracing::debug!(?step, "updating Raft's membership to match the registry");
             let done = match step {
                 Step::Add(id, member) => raft.add_learner(id, member, false).await,
                 Step::Voters(voters) => raft.change_membership(voters, true).await,
@@ -151,7 +151,9 @@ pub async fn follow(
             };
             match done {
                 Ok(_) => continue,
-                Err(error) => tracing::debug!(%error, "Raft's membership does not follow yet"),
+                Err(error) => {
+                    tracing::debug!(%error, "Raft's membership could not be updated to match the registry yet")
+                }
             }
         }
         // Poll Raft's metrics at this interval instead of watching them, because they change all the time.

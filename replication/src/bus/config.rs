@@ -66,10 +66,11 @@ pub enum StartError {
     Group(#[from] holdfast_raft::GroupError),
     /// The metadata group's log is missing.
     #[error(
-        "{path} is empty, but this node has been a member of a cluster; refusing to begin a cluster of its own with its \
-         data. Restore the directory; or move the node's whole directory away, start the node empty and add it as a new \
-         replica (CLUSTER FORGET its old id); or, if no other node has its data, start it with --cluster-enabled no and copy \
-         its keys with `holdfast import`; or, when a majority of the voters is gone for good, see `holdfast cluster recover`",
+        "{path} is empty, but this node has been a member of a cluster; refusing to create a new cluster from \
+         its data. Restore the directory; or move the node's whole directory away, start the node empty and add \
+         it as a new replica (CLUSTER FORGET its old id); or, if no other node has its data, start it with \
+         --cluster-enabled no and copy its keys with `holdfast import`; or, when a majority of the voters is \
+         gone for good, see `holdfast cluster recover`",
         path = path.display()
     )]
     MetadataLost {
@@ -107,9 +108,9 @@ pub enum StartError {
     WitnessWithData,
     /// The cluster has members on other machines, and there is no secret to tell nodes from strangers.
     #[error(
-        "this node's cluster has members on other machines ({ip}), and the node has no cluster-secret. Give every node of the cluster the \
-         same one, made with `openssl rand -hex 32`, in its configuration file: cluster-secret SECRET. How to do that while the cluster \
-         serves: docs/operations/secret.md"
+        "this node's cluster has members on other machines ({ip}), and the node has no cluster-secret. Give \
+         every node of the cluster the same secret, generated with `openssl rand -hex 32`, in its configuration \
+         file: cluster-secret SECRET. To do that without downtime, see docs/operations/secret.md"
     )]
     NoSecret {
         /// The address of one such member.

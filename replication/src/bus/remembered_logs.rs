@@ -37,7 +37,7 @@ pub fn open(metadata: PathBuf) -> watch::Sender<RememberedLogs> {
             let written = platform::spawn_blocking(move || write(&metadata, &text)).await;
             let error = written.map_err(io::Error::other).flatten().err();
             if let (Some(error), false) = (&error, has_failed) {
-                tracing::warn!(%error, "the log positions of other nodes cannot be stored: after a restart this node may not notice that a snapshot of a master was put back");
+                tracing::warn!(%error, "the log positions of other nodes cannot be stored: after a restart this node may not notice that a master's disk was restored to an older state");
             }
             has_failed = error.is_some();
         }

@@ -42,7 +42,7 @@ pub type SetStatus<'a> = &'a dyn Fn(&str);
 
 /// The status text while the log waits to be repaired.
 const WAITING_STATUS: &str =
-    "waiting for another member of its shard, to repair its damaged log with that member's copy";
+    "waiting for another member of its shard, to repair this node's damaged log with that member's copy";
 
 /// This node's shard, as far as the node's own metadata knows it.
 struct KnownShard {
@@ -69,8 +69,9 @@ pub fn open_without_repair(root: &Path, config: &StoreConfig) -> Result<(Arc<Sto
     match DataDir::open_read_only(root) {
         Ok(directory) if directory.identity().outdated => {
             tracing::warn!(
-                "these data are from before this node's last start: it cannot become master until it has copied everything from another member \
-                 of its shard. If no other member has the data: holdfast salvage {}",
+                "these data are from before this node's last start: this node cannot become master until it has \
+                 copied everything from another member of its shard. If no other member has the data, run \
+                 holdfast salvage {}",
                 root.display()
             );
             Store::open_outdated(root, config.clone())
@@ -217,7 +218,7 @@ fn replace_snapshots(store: &Store, shard: &KnownShard) -> Result<(), String> {
             let mut connection = LogByteConnection::dial(&shard.me, *node, bus).await?;
             while let Some(&slot) = damaged.peek() {
                 store.replace_slot_snapshot(slot, &connection.snapshot(&description, slot).await?)?;
-                tracing::warn!(%slot, member = %node, "a damaged slot snapshot was replaced by another member's");
+                tracing::warn!(%slot, member = %node, "a damaged slot snapshot was replaced by another member's copy");
                 damaged.next();
             }
             Ok::<(), Box<dyn std::error::Error>>(())

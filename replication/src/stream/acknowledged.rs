@@ -36,7 +36,7 @@ impl Acknowledged {
     pub fn new(root: &Path) -> Self {
         let this = Self { path: root.join("acknowledged"), newest: Mutex::default(), saved: Arc::default() };
         let saved = this.read().unwrap_or_else(|error| {
-            tracing::warn!(%error, path = %this.path.display(), "after a restart this node may not notice a fork");
+            tracing::warn!(%error, path = %this.path.display(), "cannot read the file that records acknowledged writes: after a restart this node may not notice a fork");
             None
         });
         Self { newest: Mutex::new(saved), ..this }
@@ -65,7 +65,7 @@ impl Acknowledged {
         platform::spawn_blocking(move || {
             let written = files::open_read_write(&path).and_then(|it| it.write_all_at(&bytes, 0));
             if let (Err(error), false) = (&written, saved.1) {
-                tracing::warn!(%error, path = %path.display(), "after a restart this node may not notice a fork");
+                tracing::warn!(%error, path = %path.display(), "cannot read the file that records acknowledged writes: after a restart this node may not notice a fork");
             }
             *saved = (Some(newest), written.is_err());
         });

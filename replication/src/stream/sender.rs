@@ -196,7 +196,7 @@ impl Sender {
         let Message::Follow { shard, history, first_lsn, end_epoch, end_lsn, fence, copy, data_port } =
             first_message
         else {
-            return Err(PeerError::UnexpectedMessage("the first message is not Follow").into());
+            return Err(PeerError::UnexpectedMessage("the first message is not a Follow request").into());
         };
         let mastership = (*self.mastership.borrow())
             .filter(|mastership| mastership.shard.0 == *shard)

@@ -57,8 +57,9 @@ pub fn create(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
         let needed = estimated_bytes(context.call, &schema);
         let free = context.free_bytes;
         if needed > free {
-            let text =
-                format!("OOM the index would take about {needed} bytes, and {free} are left of 'maxmemory'");
+            let text = format!(
+                "OOM the index would take about {needed} bytes, but only {free} are left below 'maxmemory'"
+            );
             return Err(CommandError::OwnLimit(text.into()));
         }
     }
@@ -171,7 +172,7 @@ fn put_alias(context: &mut SearchContext<'_, '_, '_>, may_exist: bool) -> Comman
     let (definitions, name) = find(context, arguments[2])?;
     let alias = utf8(arguments[1])?;
     if definitions.get(Part::Indexes, alias).is_some() {
-        return Err(CommandError::err("the alias is the name of an index"));
+        return Err(CommandError::err("the alias is already in use as the name of an index"));
     }
     if definitions.get(Part::Aliases, alias).is_some() {
         if !may_exist {

@@ -147,7 +147,7 @@ impl Entry {
                 Err(CommandError::err(format_args!("{what}. Shorten or delete the key '{}'", shown(key))))
             }
             (Some((what, remedy)), None) => {
-                Err(CommandError::err(format_args!("{what}. To search it, {remedy}")))
+                Err(CommandError::err(format_args!("{what}. To search this index, {remedy}")))
             }
         }
     }

@@ -126,7 +126,7 @@ impl Schema {
             Ok(schema)
         } else {
             Err(CommandError::err(format_args!(
-                "an index has 1 to {FIELDS_MAX} fields, and at most {PREFIXES_MAX} prefixes"
+                "an index must have 1 to {FIELDS_MAX} fields, and at most {PREFIXES_MAX} prefixes"
             )))
         }
     }

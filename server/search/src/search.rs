@@ -129,7 +129,7 @@ impl<'a> Request<'a> {
             }
         }
         if names.len() > PROPERTIES_MAX {
-            return Err(CommandError::err(format_args!("RETURN names at most {PROPERTIES_MAX} fields")));
+            return Err(CommandError::err(format_args!("RETURN may name at most {PROPERTIES_MAX} fields")));
         }
         let mut named: Vec<(Vec<u8>, Property)> = Vec::new();
         for (shown, name) in names {
@@ -245,7 +245,7 @@ pub(crate) fn check_growth(data: &LockedSlots<'_>, bytes: usize, checked: &mut u
     const STEP_BYTES: usize = 8 << 20;
     if bytes > ROW_BYTES_MAX {
         return Err(CommandError::err(format_args!(
-            "the matches take more than {ROW_BYTES_MAX} bytes: narrow the query, or load less"
+            "the matches take more than {ROW_BYTES_MAX} bytes: narrow the query, or load fewer fields"
         )));
     }
     if bytes > *checked + STEP_BYTES {

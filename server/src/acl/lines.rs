@@ -45,7 +45,7 @@ pub fn read_configured(config: &Config, user_lines: &[Line]) -> Result<UserRules
     let Some(path) = aclfile(config) else { return read(user_lines, config) };
     if let Some(line) = user_lines.first() {
         return Err(format!(
-            "{}: users stand either in the configuration or in aclfile; move this line there",
+            "{}: users must be defined either in the configuration or in aclfile, not in both; move this line to aclfile",
             line.origin
         ));
     }

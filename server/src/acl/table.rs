@@ -286,7 +286,7 @@ impl Users {
         } else if sources.stored.is_none() && !ignored.is_empty() {
             tracing::warn!(
                 users = ?ignored,
-                "the users in this node's files differ from the stored users, which apply. ACL SAVE updates aclfile, and ACL LOAD stores its users. Without aclfile, CONFIG REWRITE updates the configuration"
+                "the users in this node's files differ from the stored users, and the stored users take precedence. ACL SAVE updates aclfile, and ACL LOAD stores its users. Without aclfile, CONFIG REWRITE updates the configuration"
             );
         }
         sources.stored = Some(stored.clone());
@@ -542,7 +542,7 @@ impl Users {
                 tracing::error!(
                     user = name,
                     %why,
-                    "another version has stored this user, who has no permissions on this node"
+                    "this user was stored by another version and cannot be read, so the user has no permissions on this node"
                 );
             });
             let is_unreadable = user.is_err();

@@ -146,10 +146,10 @@ fn not_for_all(directive: &Directive) -> CommandError {
             format!("{name} is a secret: see docs/operations/secret.md")
         }
         _ if !directive.changes_at_run_time => {
-            format!("{name} needs a restart: change it in each node's file")
+            format!("{name} needs a restart: change it in each node's configuration file")
         }
         _ => format!(
-            "each node has its own {name}: send CONFIG SET to the node's own port, and change its file"
+            "each node has its own {name}: send CONFIG SET to the node's own port, and change its configuration file"
         ),
     })
 }
@@ -286,7 +286,9 @@ async fn move_ports(node: Arc<Node>, before: Before) -> Result<(), String> {
     let pairs = Vec::from_iter(before.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())));
     // Only the certificates are loaded again. The old ports cannot be tried, as this node may hold them.
     let undone = node.config.set_if(&pairs, Caller::ADMINISTRATOR, |_, old| node.ports.prepare(old, old));
-    node.apply_config(&undone.map_err(|error| format!("{why}; the old values were refused, too: {error}"))?);
+    node.apply_config(
+        &undone.map_err(|error| format!("{why}; restoring the old values failed, too: {error}"))?,
+    );
     node.ports.reopen().await.and(Err(why))
 }
 

@@ -19,9 +19,12 @@ const HELP: [(&str, &str); 10] = [
     ("OBJECT <key>", "Shows a key's encoding, size and idle time, even after it has expired."),
     ("PANIC", "Ends this node at once, as a bug would."),
     ("PROTOCOL <type>", "Sends a sample of one RESP type, for testing a client's parser."),
-    ("SET-ACTIVE-EXPIRE (0|1)", "With 0, expired keys stay until a command touches them."),
-    ("SET-DISABLE-DENY-SCRIPTS (0|1)", "With 1, scripts may call the commands that have the flag noscript."),
-    ("SLEEP <seconds>", "Blocks this connection's worker thread, and so its other clients."),
+    ("SET-ACTIVE-EXPIRE (0|1)", "With the argument 0, expired keys stay until a command touches them."),
+    (
+        "SET-DISABLE-DENY-SCRIPTS (0|1)",
+        "With the argument 1, scripts may call the commands that have the flag noscript.",
+    ),
+    ("SLEEP <seconds>", "Blocks this connection's worker thread, and with it all clients of that thread."),
     ("SLOT-DIGEST <slot>", "Computes a checksum of one slot's data."),
 ];
 

@@ -29,7 +29,7 @@ pub fn unfence(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let from = cluster.view().registry.superseded_by().cloned();
     let successor = from.clone().ok_or_else(|| {
         CommandError::err(
-            "This cluster is not superseded: no majority of this cluster has recorded a recovery elsewhere",
+            "This cluster is not superseded: its voters have not recorded that a recovered cluster replaces it",
         )
     })?;
     let to = Some(Successor { is_overruled: true, ..successor });

@@ -462,7 +462,7 @@ fn safety(node: &Node, text: &mut String) {
     }
     if let Some(why) = readiness::why_not_forwarding(node) {
         let what = format!("this node cannot forward its clients' requests, and is not ready: {why}");
-        let remedy = "check its network to the master for a cut, packet loss and a wrong MTU (docs/operations/runbook/slow.md)";
+        let remedy = "check the network between this node and the master for an outage, packet loss and a wrong MTU (docs/operations/runbook/slow.md)";
         line(text, format_args!("{PROBLEM_PREFIX}forwarding:{what}{BEFORE_REMEDY}{remedy}"));
     }
     for name in crate::health::differences::COMPARED {

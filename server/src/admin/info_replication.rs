@@ -141,10 +141,11 @@ pub fn slow_writes_problem(node: &Node) -> Option<(String, String)> {
         Culprit::OwnDisk => "its disk stands still".to_owned(),
         Culprit::OwnLink => "its own network loses or delays large packets".to_owned(),
         Culprit::PathToVoters => {
-            "no replica answers, and large packets do not pass between it and the other voters".to_owned()
+            "no replica answers, and large packets do not pass between this master and the other voters"
+                .to_owned()
         }
         Culprit::FullLink => "its replies, a full copy or a slot migration fill its network link".to_owned(),
-        Culprit::Backlog => "large values or migrating slots take long to reach its replicas".to_owned(),
+        Culprit::Backlog => "large values or migrating slots are slow to reach its replicas".to_owned(),
         Culprit::Replica(replica) => {
             let view = cluster.view();
             let address = &view.node(replica)?.record.address;

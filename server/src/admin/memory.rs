@@ -13,8 +13,8 @@ use crate::node::Node;
 use crate::platform;
 
 const DOCTOR: &[u8] =
-    b"Memory is allocated by mimalloc, which is not examined here. MEMORY STATS has the totals, \
-    MEMORY USAGE a key's share.\n";
+    b"Memory is allocated by mimalloc, which is not examined here. MEMORY STATS shows the totals, and MEMORY \
+    USAGE shows the size of one key.\n";
 
 /// The node's memory at one moment, in bytes.
 pub struct MemoryStats {

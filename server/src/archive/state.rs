@@ -141,7 +141,10 @@ impl Report {
                 let own = self.progress.timeline.unwrap_or_default().number;
                 let others = rivals.iter();
                 let others: Vec<String> = others.map(u64::to_string).collect();
-                format!("this node writes the timeline {own}, and another log is in {}", others.join(" and "))
+                format!(
+                    "this node writes the timeline {own}, but a different log was found in {}",
+                    others.join(" and ")
+                )
             }
             Health::Damaged if !self.lacks_key => damage
                 .clone()
@@ -152,7 +155,7 @@ impl Report {
             Health::Unshared => {
                 let shards: Vec<String> =
                     absent.iter().map(|shard| shard.to_string()[..8].to_owned()).collect();
-                format!("this node sees no uploads of the shard {}", shards.join(" and "))
+                format!("this node sees no uploads of the shard {} in the archive", shards.join(" and "))
             }
             _ => self.error.clone(),
         }

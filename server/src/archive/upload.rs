@@ -165,7 +165,7 @@ pub async fn look_after(node: Arc<dyn Host>) {
                 tracing::warn!(
                     behind_s,
                     error,
-                    "the archive is behind; this node keeps the log for it, up to archive-backlog"
+                    "the archive is behind; this node keeps the log that is not archived yet, up to archive-backlog"
                 );
             }
             (Health::Behind, Health::Gap) if !error.is_empty() => {
@@ -334,7 +334,7 @@ impl Objects for ToClient {
 /// When another backup is being made, or no thread can be started.
 pub fn begin_backup(node: Arc<dyn Host>) -> Result<mpsc::Receiver<BackupObject>, String> {
     match &mut *node.archive().backup.lock() {
-        Some(_) => return Err("Another backup is being made of this node".into()),
+        Some(_) => return Err("Another backup of this node is in progress".into()),
         free => *free = Some(node.store().log().first_lsn()),
     }
     node.archive().keep_log(node.store(), &node.config().snapshot());
@@ -371,7 +371,7 @@ fn back_up(node: &dyn Host, client: &Arc<ToClient>) -> Result<()> {
         let archived = uploader.progress.archived;
         if timeline.is_none() || *first.get_or_insert(timeline) != timeline {
             return Err(ArchiveError::Node(
-                "this node is not a master with slots now, or has released log that the backup lacks".into(),
+                "this node is no longer a master with slots, or has already deleted log records that the backup needs".into(),
             ));
         }
         *node.archive().backup.lock() = archived;

@@ -52,7 +52,9 @@ pub fn restore(node: &Node, context: &mut DataContext<'_, '_>) -> CommandResult 
     data.take_piece(transfer, number(arguments[3])?, piece, room).map_err(|fault| match fault {
         PieceFault::Refused(why) => why.into(),
         PieceFault::NoRoom => CommandError::Oom,
-        PieceFault::Stale => CommandError::Text("STALE The earlier pieces of this value are gone".into()),
+        PieceFault::Stale => {
+            CommandError::Text("STALE The earlier pieces of this value are no longer available".into())
+        }
         PieceFault::Invalid => CommandError::Text("ERR Bad data format".into()),
         PieceFault::Exists => CommandError::Text("BUSYKEY Target key name already exists.".into()),
     })?;

@@ -255,7 +255,7 @@ pub fn send_to_clients<'c>(
                 client = %client.address,
                 bytes,
                 limit = hard_bytes,
-                "closing a subscriber that leaves more unread than client-output-buffer-limit allows"
+                "closing a subscriber whose unread messages exceed client-output-buffer-limit"
             );
             client.kill_for_output();
         } else {

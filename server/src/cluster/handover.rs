@@ -61,7 +61,7 @@ impl fmt::Display for HandoverError {
                 "ERR the master does not answer, so it cannot hand over. Wait for an election to replace the master"
             }
             Self::NotAReplica => "ERR FAILOVER target HOST and PORT is not a replica.",
-            Self::NoSuccessor => "ERR no such replica can take over now: `holdfast status` shows why",
+            Self::NoSuccessor => "ERR no matching replica can take over now: `holdfast status` shows why",
             Self::Aborted => "ERR the handover was aborted before the replica had taken over. Try again",
             Self::TimedOut => "ERR the replica has not taken over within the TIMEOUT. The current master remains master",
             Self::Undecided => {

@@ -32,7 +32,7 @@ pub fn apply(config: &Config) {
         tracing::warn!(
             wanted,
             limit,
-            "fewer file descriptors than maxclients needs; raise LimitNOFILE or ulimit -n"
+            "the process has fewer file descriptors than maxclients needs; raise LimitNOFILE or ulimit -n"
         );
     }
 }

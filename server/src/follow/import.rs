@@ -164,7 +164,7 @@ fn change_phase(
         (b"begin", _) if is_closed(state) => {
             let source = String::from_utf8_lossy(source);
             return Err(CommandError::text(format!(
-                "ERR This node is importing from {source}; holdfast import --cancel ends that"
+                "ERR This node is importing from {source}; to end the import, run holdfast import --cancel"
             )));
         }
         (b"begin", _) if data.is_import_target() => {

@@ -45,24 +45,24 @@ pub fn of_node(node: &Node, nodes: &[Node]) -> Vec<(String, String)> {
             let command = if name.starts_with("tls-") {
                 String::new()
             } else {
-                format!(", or: holdfast config set {name} VALUE")
+                format!(", or run holdfast config set {name} VALUE")
             };
             found.push((
-                format!("it has {name} {value:?}, its master has {other:?}: a failover would change that"),
-                format!("give all members the same line, and finish their restarts{command}"),
+                format!("it has {name} {value:?}, its master has {other:?}: a failover would change the setting"),
+                format!("give all members the same value in their configuration files, and restart those that changed{command}"),
             ));
         }
     }
     for name in own.overridden_file_settings.iter().filter(|_| !node.is_witness) {
         found.push((
             format!("{name} in its file has no effect, because another value is stored"),
-            format!("to go by the files: holdfast config unset {name}. Or choose: holdfast config set {name} VALUE"),
+            format!("to use the configuration files, run holdfast config unset {name}. To store a different value, run holdfast config set {name} VALUE"),
         ));
     }
     if own.prefers_files {
         found.push((
             "it has users-from-file, and ignores stored users and retired passwords".to_owned(),
-            "finish docs/operations/runbook/locked-out.md, remove the directive, and restart it".to_owned(),
+            "finish the steps in docs/operations/runbook/locked-out.md, remove the directive, and restart the node".to_owned(),
         ));
     } else if own.passwords_differ {
         found.push((
@@ -73,20 +73,23 @@ pub fn of_node(node: &Node, nodes: &[Node]) -> Vec<(String, String)> {
         *permissions != own.permissions && permissions.len() == own.permissions.len()
     }) {
         found.push((
-            "the users in its files have other permissions than at its master".to_owned(),
-            "compare ACL LIST at both, give all members the same users, and finish their restarts".to_owned(),
+            "the users in its configuration files have different permissions than the users on its master"
+                .to_owned(),
+            "compare ACL LIST on both nodes, give all members the same users, and restart those that changed"
+                .to_owned(),
         ));
     }
     if own.needs_newer_program {
         found.push((
             "it needs a newer holdfast to read its master's log. Its data are not damaged".to_owned(),
-            "install its master's version, and restart it (docs/operations/upgrade.md)".to_owned(),
+            "install its master's version on this node, and restart the node (docs/operations/upgrade.md)"
+                .to_owned(),
         ));
     }
     if !own.damage.is_empty() {
         found.push((
             format!("its next start may fail: {}", own.damage),
-            "do not stop it. If this lasts, send it BGSAVE (docs/operations/runbook/damaged-log.md)"
+            "do not stop the node. If the problem persists, send the node BGSAVE (docs/operations/runbook/damaged-log.md)"
                 .to_owned(),
         ));
     }
@@ -108,21 +111,25 @@ pub fn related(nodes: &[Node]) -> Vec<Problem> {
     let problem = |(kind, addresses): (&str, BTreeSet<&str>)| {
         let at = Vec::from_iter(addresses).join(" ");
         let both = "TWO CLUSTERS MAY TAKE WRITES";
-        let choose =
-            "stop the nodes of the one that applications must not use; after a drill, the recovered copy";
+        let choose = "stop the nodes of the cluster that applications must not use. After a recovery drill, that is the recovered copy";
         let (what, remedy) = match kind {
             "successor" => (
                 format!("this cluster is SUPERSEDED and takes no writes, because it was recovered at {at}"),
-                "stop its nodes. If it is the one to keep, stop the other, then: holdfast cluster unfence",
+                "stop this cluster's nodes. To keep this cluster instead, stop the other cluster, then run holdfast cluster unfence",
             ),
             "fenced" => (
                 format!(
                     "members from before the recovery are back, with their data, and reject writes: {at}"
                 ),
-                "stop them, and move their directories away before they start again",
+                "stop these members, and move their directories away before they start again",
             ),
-            "original" => (format!("{both}: this one was recovered from one that runs at {at}"), choose),
-            "recovered" => (format!("{both}: one that was recovered from this one runs at {at}"), choose),
+            "original" => (
+                format!("{both}: this cluster was recovered from a cluster that is still running at {at}"),
+                choose,
+            ),
+            "recovered" => {
+                (format!("{both}: a cluster that was recovered from this cluster is running at {at}"), choose)
+            }
             _ => (format!("{both}: the history has forked, and the other side runs at {at}"), choose),
         };
         let remedy = vec![remedy.to_owned(), "docs/operations/runbook/two-clusters.md".to_owned()];

@@ -25,7 +25,7 @@ pub fn warning(limit_bytes: u64, maxmemory: u64) -> Option<String> {
         most => format!("set maxmemory {most}mb or less, or raise the limit"),
     };
     Some(format!(
-        "{has} and a memory limit of {}, at which the kernel kills it: {remedy}",
+        "{has} and a memory limit of {}, at which the kernel kills the process: {remedy}",
         human_bytes(limit_bytes)
     ))
 }

@@ -62,7 +62,7 @@ pub fn doubled(nodes: &[Node]) -> Vec<Problem> {
         masters.filter_map(|master| separate(&members(master, nodes), &shards)).collect();
     // The commands for one shard may move a replica of the next one.
     for later in problems.iter_mut().skip(1) {
-        later.remedy = vec!["after the commands above, ask again: holdfast status".to_owned()];
+        later.remedy = vec!["run the commands above, then check again with holdfast status".to_owned()];
     }
     problems
 }
@@ -76,8 +76,14 @@ pub fn alone(nodes: &[Node]) -> Vec<Problem> {
     }
     let problem = |master: &Node| Problem {
         node: Some(master.address.clone()),
-        what: format!("slots {} have no replica: they are lost with this node", master.slots.join(" ")),
-        remedy: vec![format!("add one: holdfast cluster add NEW:PORT --replica --node {}", master.address)],
+        what: format!(
+            "slots {} have no replica: their keys are lost if this node is lost",
+            master.slots.join(" ")
+        ),
+        remedy: vec![format!(
+            "add a replica: holdfast cluster add NEW:PORT --replica --node {}",
+            master.address
+        )],
     };
     masters().filter(|master| !has_replica(master)).map(problem).collect()
 }
@@ -95,11 +101,16 @@ pub fn indispensable(nodes: &[Node]) -> Vec<Problem> {
         let count = voters.iter().filter(|node| node.machine == *machine).count();
         let remedy = match machines.len() {
             2 => "add a node on a third machine: holdfast cluster add",
-            _ => "nothing if nodes have just moved; else move or remove a node of that machine",
+            _ => "if nodes have just moved, wait. Otherwise move or remove one of that machine's nodes",
         };
         let all = voters.len();
         (2 * count > all).then(|| {
-            (format!("machine {machine} has {count} of {all} voters: without it, no node serves"), remedy)
+            (
+                format!(
+                    "machine {machine} has {count} of {all} voters: if that machine fails, no node can serve"
+                ),
+                remedy,
+            )
         })
     });
     let shards = shards(nodes);
@@ -138,7 +149,7 @@ fn separate(shard: &Members<'_>, shards: &[Members<'_>]) -> Option<Problem> {
         Some(other) => vec![command(replica, other.master)],
         None => others().find_map(|other| {
             let back = other.replicas.iter().find(|back| !taken.contains(&*back.machine))?;
-            let second = format!("when it is in sync: {}", command(back, shard.master));
+            let second = format!("when that replica is in sync, run: {}", command(back, shard.master));
             Some(vec![command(replica, other.master), second])
         })?,
     };
@@ -204,7 +215,7 @@ mod tests {
             );
             Vec::from_iter(all.into_iter().filter(|what| what.starts_with("machine")))
         };
-        let voters = "machine a has 2 of 3 voters: without it, no node serves";
+        let voters = "machine a has 2 of 3 voters: if that machine fails, no node can serve";
         assert_eq!([found(["a", "b", "c"], "m"), found(["a"; 3], "m")], [[""; 0]; 2]);
         assert_eq!(found(["a", "b", "a"], "m"), [voters]);
         assert_eq!(found(["a", "a", "b"], "none"), [voters, "machine a has all copies of slots 0-9"]);
@@ -232,7 +243,7 @@ mod tests {
         let good = [("m1", "a", ""), ("r1", "b", "m1"), ("m2", "b", ""), ("r2", "a", "m2")];
         assert_eq!(remedies(&good), [[""; 0]; 0]);
         let both = [("m1", "a", ""), ("r1", "a", "m1"), ("m2", "b", ""), ("r2", "b", "m2")];
-        let back = format!("when it is in sync: {}", replicate("b", "m1"));
+        let back = format!("when that replica is in sync, run: {}", replicate("b", "m1"));
         assert_eq!(remedies(&both)[0], [replicate("a", "m2"), back]);
         let mut grown = cluster(&[("m1", "a", ""), ("r1", "b", "m1"), ("new", "d", ""), ("r2", "d", "new")]);
         grown[2].slots.clear();

@@ -7,11 +7,11 @@ use super::report::{AfterPowerCut, Node, POWER_CUT_PRICE};
 use super::standby;
 
 const START_MISSING_NODES: &str = "start the nodes that do not answer";
-const RESTORE_MAJORITY: &str = "start the nodes that do not answer; if most are lost for good: holdfast cluster recover (docs/operations/runbook/majority-lost.md)";
-const CHECK_NETWORK: &str = "look at the network between the nodes, and at its log";
+const RESTORE_MAJORITY: &str = "start the nodes that do not answer; if most of them are permanently lost, run holdfast cluster recover (docs/operations/runbook/majority-lost.md)";
+const CHECK_NETWORK: &str = "check the network between the nodes, and this node's log";
 const CHECK_SECRET: &str =
-    "if it lasts, look at its log, its cluster-secret and the network between the nodes";
-const READ_LOG: &str = "nothing if it was just started; else its log says why";
+    "if this persists, check the node's log, its cluster-secret and the network between the nodes";
+const READ_LOG: &str = "if the node has just started, wait. Otherwise see its log for the reason";
 
 /// What is wrong with the node's state, and the remedy. `None` if the node is well. `nodes` is its whole
 /// cluster.
@@ -40,11 +40,11 @@ pub(super) fn for_state(node: &Node, nodes: &[Node]) -> Option<(String, String)>
         }
         NodeState::NoReport(Silence::CutOff, _) | NodeState::UnheardByVoters => CHECK_NETWORK,
         NodeState::NoReport(_, _) if node.is_late => {
-            "it is not marked as failed, so it may only be slow: check its process, disk and network (docs/operations/runbook/slow.md). If it is down, start it"
+            "the node is not marked as failed, so it may only be slow: check its process, disk and network (docs/operations/runbook/slow.md). If it is down, start it"
         }
-        NodeState::NoReport(_, _) => "start it; if its disk or machine is lost, replace it",
+        NodeState::NoReport(_, _) => "start the node; if its disk or machine is lost, replace it",
         NodeState::Hangs => {
-            "bring its disk back. If a master's disk hangs for long, a replica in sync takes over"
+            "make the node's disk respond again. If a master's disk hangs for a long time, an in-sync replica takes over"
         }
         NodeState::WritesPaused | NodeState::AllPaused => {
             "wait for the end of CLIENT PAUSE, or send this node CLIENT UNPAUSE"
@@ -73,14 +73,14 @@ pub(super) fn for_state(node: &Node, nodes: &[Node]) -> Option<(String, String)>
             "start or add replicas, or lower min-replicas-to-write"
         }
         NodeState::TakesNoWrites(WriteStop::Import { .. }) => {
-            "holdfast import --switch, or --cancel (docs/operations/import-live.md)"
+            "finish the import with holdfast import --switch, or abort it with --cancel (docs/operations/import-live.md)"
         }
         NodeState::MasterGone(takeover) => for_takeover(*takeover),
-        NodeState::BehindSlowMaster => "repair its master; this replica then returns by itself",
+        NodeState::BehindSlowMaster => "repair its master; this replica then gets back in sync automatically",
         NodeState::OutOfSync(Some(absence))
             if absence.cause.is_one_of(&[Cause::Silent, Cause::Lag, Cause::Disk]) =>
         {
-            "it returns when it keeps up: check its processor, disk and network (docs/operations/runbook/slow.md)"
+            "the replica gets back in sync once it can keep up: check its processor, disk and network (docs/operations/runbook/slow.md)"
         }
         NodeState::OutOfSync(_) | NodeState::Joining | NodeState::LinkDown => READ_LOG,
         NodeState::Ok | NodeState::Standby | NodeState::InSync | NodeState::Follows => return None,
@@ -97,13 +97,13 @@ fn do_most_voters_run(nodes: &[Node]) -> bool {
 
 fn for_takeover(takeover: Takeover) -> &'static str {
     match takeover {
-        Takeover::Expected => "nothing: it takes over in a moment",
+        Takeover::Expected => "no action is needed: this replica is about to take over",
         Takeover::AwaitsLeader => {
-            "it takes over when the voters have elected a leader. If this lasts, check their disks and the network between them"
+            "this replica takes over once the voters have elected a leader. If this persists, check the voters' disks and the network between them"
         }
         Takeover::NoMajority => RESTORE_MAJORITY,
         Takeover::Forbidden => {
-            "start its master, or send this replica CLUSTER FAILOVER FORCE: it has replica-priority 0 or cluster-replica-no-failover"
+            "start its master, or send this replica CLUSTER FAILOVER FORCE. The replica does not take over automatically, because it has replica-priority 0 or cluster-replica-no-failover"
         }
         Takeover::OutOfSync => START_MISSING_NODES,
     }
@@ -111,30 +111,30 @@ fn for_takeover(takeover: Takeover) -> &'static str {
 
 fn for_unassigned_slots(node: &Node, nodes: &[Node]) -> &'static str {
     if nodes.len() == 1 {
-        "it is in no cluster: holdfast cluster create, or add it to one: holdfast cluster add"
+        "the node is not in a cluster: form one with holdfast cluster create, or add the node to one with holdfast cluster add"
     } else if !node.is_of_replica_set {
         "give the slots a master: CLUSTER ADDSLOTSRANGE"
     } else if nodes.iter().any(|node| !node.slots.is_empty()) {
         // A member that is joining may not know the master yet.
-        "nothing if it has just joined; else its log says why"
+        "if the node has just joined, wait. Otherwise see its log for the reason"
     } else {
-        "the replica set has no master: holdfast cluster create, with all its members"
+        "the replica set has no master: run holdfast cluster create with all its members"
     }
 }
 
 /// The remedy for a member at whose address another node answers.
 fn for_taken_address(gone: &Node, nodes: &[Node]) -> String {
     if nodes.iter().any(|new| new.is_alive && new.address == gone.address) {
-        return "nothing if the new member has cluster-auto-join; else, when it is in sync: holdfast cluster remove".to_owned();
+        return "if the new member has cluster-auto-join, no action is needed. Otherwise wait until the new member is in sync, then remove the old member with holdfast cluster remove".to_owned();
     }
     let remedy = format!(
-        "bring its directory back; if that is lost: CLUSTER FORGET {}, then holdfast cluster add",
+        "restore the node's directory. If the directory is lost, run CLUSTER FORGET {}, then holdfast cluster add",
         gone.id
     );
     let mut members = nodes.iter().flat_map(|node| &node.stats).map(|stats| &stats.safety);
     match members.find(|member| member.format_level > u64::from(FormatLevel::FIRST.0)) {
         Some(member) => {
-            format!("{remedy}. First install holdfast {}: an older one cannot join", member.version)
+            format!("{remedy}. First install holdfast {}: an older version cannot join", member.version)
         }
         None => remedy,
     }
@@ -144,12 +144,12 @@ fn for_taken_address(gone: &Node, nodes: &[Node]) -> String {
 fn for_lacking_writes(master: &Node, nodes: &[Node]) -> String {
     let members = || nodes.iter().filter(|node| node.master.as_ref() == Some(&master.id)).chain([master]);
     if members().any(|node| node.after_power_cut == Some(AfterPowerCut::Synced) && !node.is_never_promoted) {
-        return "nothing: a member has synced every write, so the election ends by itself".to_owned();
+        return "no action is needed: a member has synced every write, so the election will finish automatically".to_owned();
     }
     let choice = if members().any(|node| node.after_power_cut.is_some()) {
         format!("start the nodes that do not answer, or {POWER_CUT_PRICE}")
     } else {
-        "start the nodes that have the newest writes; if their data are lost for good".to_owned()
+        "start the nodes that have the newest writes; if their data are permanently lost, run".to_owned()
     };
     // Name the member with the longest log, because `accept-loss` is refused for any other.
     let fullest = members().max_by_key(|node| node.written_lsn).unwrap_or(master);

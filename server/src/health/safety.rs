@@ -128,23 +128,26 @@ fn fork(node: &Node) -> Found {
 fn vote(node: &Node) -> Found {
     (node.cannot_vote && node.state != NodeState::FILES_DELETED).then(|| {
         let what = "it cannot vote: its metadata log cannot be written, or it is stopping";
-        (what.to_owned(), "look at its log and its disk, and restart it".to_owned())
+        (what.to_owned(), "check the node's log and disk, and restart the node".to_owned())
     })
 }
 
 fn keys_without_slots(node: &Node) -> Found {
     let keys = node.keys.filter(|keys| *keys > 0 && node.master.is_none() && node.slots.is_empty())?;
-    let what = format!("it has no slots, but {keys} keys that no client reaches");
+    let what = format!("it has no slots, but still holds {keys} keys that clients cannot access");
     Some((
         what,
-        "CLUSTER FORGET of its shard's nodes quarantines them; FLUSHALL there deletes them".to_owned(),
+        "to quarantine the keys, run CLUSTER FORGET for the nodes of its shard. To delete the keys, run FLUSHALL on this node".to_owned(),
     ))
 }
 
 fn service_port(node: &Node) -> Found {
     node.stats.as_ref()?.cannot_open_service_port.then(|| {
         let what = "it cannot open its service-port: clients may reach another program there";
-        (what.to_owned(), "stop the program that has the port; the node opens it by itself".to_owned())
+        (
+            what.to_owned(),
+            "stop the program that is using the port; the node then opens the port automatically".to_owned(),
+        )
     })
 }
 
@@ -159,7 +162,7 @@ fn databases(node: &Node, nodes: &[Node]) -> Found {
             format!(
                 "it has {directive} {own}, others have {most}: while it is master, clients cannot use the higher databases"
             ),
-            format!("restart it with {directive} {most}"),
+            format!("restart the node with {directive} {most}"),
         )
     })
 }
@@ -171,7 +174,7 @@ fn write_ack(node: &Node, nodes: &[Node]) -> Found {
     let shard = |node: &Node| node.master.clone().unwrap_or_else(|| node.id.clone());
     (is_local(node)? && nodes.iter().any(|other| is_local(other) == Some(false) && shard(other) == shard(node))).then(|| {
         let what = "it has write-ack local, others have in-sync: if it fails as master, acknowledged writes are lost";
-        (what.to_owned(), "restart it with write-ack in-sync".to_owned())
+        (what.to_owned(), "restart the node with write-ack in-sync".to_owned())
     })
 }
 
@@ -211,7 +214,8 @@ fn disk(node: &Node) -> Found {
 fn slow_disk(node: &Node) -> Found {
     let ms = node.stats.as_ref()?.slow_fsync_ms;
     (ms > 0).then(|| {
-        let what = format!("its disk is slow: an fsync takes {ms} ms, and a failover needs up to a dozen");
+        let what =
+            format!("its disk is slow: an fsync takes {ms} ms, and a failover needs up to a dozen fsyncs");
         (what, "find out what else uses the disk, or whether its provider throttles it".to_owned())
     })
 }
@@ -222,16 +226,19 @@ fn checkpoints(node: &Node) -> Found {
         1 => "its last checkpoint has failed".to_owned(),
         count => format!("its last {count} checkpoints have failed"),
     };
-    Some((what, "its log says why; until a checkpoint succeeds, the disk fills".to_owned()))
+    Some((
+        what,
+        "see the node's log for the reason; the disk keeps filling until a checkpoint succeeds".to_owned(),
+    ))
 }
 
 fn rollbacks(node: &Node) -> Found {
     let count = node.stats.as_ref()?.recent_rollbacks;
     (count > 1).then(|| {
-        let what = format!("{count} scripts or transactions were rolled back lately: a queue may be stuck");
+        let what = format!("{count} scripts or transactions were rolled back recently: a queue may be stuck");
         (
             what,
-            "its log names the limit: raise it, or split the work (docs/operations/runbook/alerts.md)"
+            "the node's log names the limit that was exceeded: raise that limit, or split the work (docs/operations/runbook/alerts.md)"
                 .to_owned(),
         )
     })
@@ -242,7 +249,7 @@ fn certificate(node: &Node, now_s: u64) -> Found {
     let verb = if ends_at_s <= now_s { "ended" } else { "ends" };
     (ends_at_s < now_s + CERTIFICATE_S_MIN).then(|| {
         let what = format!("its TLS certificate {verb} on {}", date(ends_at_s));
-        (what, "renew the file of tls-cert-file; the node reads it again by itself".to_owned())
+        (what, "renew the certificate in tls-cert-file; the node reloads the file automatically".to_owned())
     })
 }
 
@@ -252,7 +259,10 @@ fn secret(node: &Node) -> Found {
     (refused > 0).then(|| {
         let nodes = if refused == 1 { "a node".to_owned() } else { format!("{refused} nodes") };
         let what = format!("it and {nodes} refuse each other: they have different secrets");
-        (what, "give all nodes the same cluster-secret; its log names them".to_owned())
+        (
+            what,
+            "give all nodes the same cluster-secret; this node's log names the nodes that differ".to_owned(),
+        )
     })
 }
 
@@ -273,39 +283,37 @@ fn archive(node: &Node, nodes: &[Node]) -> Found {
     let max = human_bytes(own.backlog_max_bytes);
     let why = if own.error.is_empty() { String::new() } else { format!(" ({})", own.error) };
     let what = match own.state.as_str() {
-        "behind" if node.master.is_some() => format!("it does not reach the archive{why}"),
+        "behind" if node.master.is_some() => format!("it cannot reach the archive{why}"),
         "behind" => format!("the archive is {} s behind{why}, {used} of {max} backlog used", own.behind_s),
         "gap" => format!(
-            "the present point in time cannot be restored, until the archive has the snapshots of all slots{why}"
+            "the current point in time cannot be restored until the archive has the snapshots of all slots{why}"
         ),
-        "starting" => "it has not looked at the archive yet".to_owned(),
+        "starting" => "it has not checked the archive yet".to_owned(),
         "damaged" => format!("the present point in time may not be restorable from the archive{why}"),
         "forked" => {
-            format!("the archive has two branches of its shard, so a restore asks which is meant{why}")
+            format!("the archive has two branches of its shard, so a restore asks which branch to use{why}")
         }
         "unshared" => {
-            format!(
-                "the archive that this node sees is not whole, so nothing can be restored from there{why}"
-            )
+            format!("the archive that this node sees is incomplete, so nothing can be restored from it{why}")
         }
         _ => return None,
     };
     let repair = format!("holdfast archive repair --node {}", node.address);
     let remedy = match own.state.as_str() {
         "damaged" => format!(
-            "nothing, if the master repairs it in a moment. Else give it the key if one is missing, or run {repair}"
+            "the master may repair the archive shortly. If it does not, give the master the encryption key if one is missing, or run {repair}"
         ),
         "forked" => format!(
-            "stop any node that runs on a copy of a directory; if this node has the right data: {repair}"
+            "stop any node that runs on a copy of a directory; if this node has the right data, run {repair}"
         ),
         "unshared" => {
             "give all nodes the same mounted folder or S3 endpoint, and the same archive-key-file".to_owned()
         }
         _ if own.error.is_empty() => {
-            "nothing, if the archive catches up; else check the storage and the network to it".to_owned()
+            "wait for the archive to catch up. If it does not, check the archive's storage and the network to it".to_owned()
         }
         _ => {
-            "make the storage answer; nothing is lost while the backlog has room (docs/operations/archive.md)"
+            "make the archive's storage available again; nothing is lost while the backlog has room (docs/operations/archive.md)"
                 .to_owned()
         }
     };
@@ -319,7 +327,7 @@ fn archive_loss(node: &Node) -> Found {
             "objects of the archive were deleted or changed: points in time of its shard before {until} are lost"
         ),
         format!(
-            "find out who did that, and put the objects back if you can; then holdfast archive repair --node {}",
+            "find out who deleted or changed the objects, and put them back if you can; then run holdfast archive repair --node {}",
             node.address
         ),
     ))
@@ -342,7 +350,7 @@ fn archive_settings(node: &Node, nodes: &[Node]) -> Found {
     let (own, usual) = own.iter().zip(usual).find(|(own, usual)| own != usual)?;
     Some((
         format!("it has {own}, others have {usual}"),
-        "give all nodes the same settings of the archive".to_owned(),
+        "give all nodes the same archive settings".to_owned(),
     ))
 }
 

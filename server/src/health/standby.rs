@@ -10,7 +10,8 @@ const SILENT_S_MAX: u64 = 60;
 /// The percentage of `standby-backlog` from which it is a problem.
 const BACKLOG_PERCENT_MAX: u64 = 80;
 
-const LOOK: &str = "start holdfast standby follow, or read what it prints (docs/operations/standby.md)";
+const LOOK: &str =
+    "start holdfast standby follow, or check its output if it is running (docs/operations/standby.md)";
 
 fn of(node: &Node) -> Option<&Standby> {
     Some(&node.stats.as_ref().filter(|_| !node.slots.is_empty())?.standby)
@@ -39,19 +40,29 @@ pub fn backlog(node: &Node) -> Option<(String, String)> {
     let max = human_bytes(own.backlog_max_bytes);
     let what = match own.backlog_max_bytes {
         _ if !is_full && own.silent_s <= SILENT_S_MAX => return None,
-        0 => "its standby needs a new copy: the log that it lacks is not kept".to_owned(),
+        0 => "its standby needs a new copy: the log records that the standby lacks are no longer kept"
+            .to_owned(),
         _ => {
-            format!("its standby was heard {} s ago, and needs {used} of {max} standby-backlog", own.silent_s)
+            format!(
+                "its standby was last heard from {} s ago, and needs {used} of {max} standby-backlog",
+                own.silent_s
+            )
         }
     };
-    Some((what, format!("{LOOK}; if it is gone for good, on this node: HF.STANDBY FORGET {}", own.slowest)))
+    Some((
+        what,
+        format!(
+            "{LOOK}. If the standby is permanently gone, send this node HF.STANDBY FORGET {}",
+            own.slowest
+        ),
+    ))
 }
 
 /// The alarm at a promoted cluster, and what to do.
 pub fn writable_source(node: &Node) -> Option<(String, String)> {
     let source = of(node).map(|own| &own.unfenced_source).filter(|source| !source.is_empty())?;
     let remedy = format!(
-        "keep clients away from the old source, and let holdfast standby follow reach it. If it is gone for good: holdfast standby end --to {}",
+        "keep clients away from the old source, and let holdfast standby follow reach it. If the old source is permanently gone, run holdfast standby end --to {}",
         node.address
     );
     Some((
@@ -68,17 +79,18 @@ pub fn closed(node: &Node) -> Option<(String, String)> {
     let address = &node.address;
     if own.role == "switching" {
         let remedy = format!(
-            "nothing, if it ends in a moment; else {LOOK}. If {peer} is lost: holdfast standby promote --to {address}"
+            "wait a few seconds for the switch to finish. If it does not, {LOOK}. If {peer} is lost, run holdfast standby promote --to {address}"
         );
         return Some((format!("{state} over to {peer}"), remedy));
     }
     let kept = match own.unsent_writes.as_deref() {
         None | Some("") => String::new(),
         Some(paths) => format!(
-            ". The writes that only it has are in {paths}: holdfast restore --quarantine brings them back"
+            ". The writes that only this node has are in {paths}: holdfast restore --quarantine brings them back"
         ),
     };
-    let remedy = format!("make it the standby: holdfast standby copy-again --from {peer} --to {address}");
+    let remedy =
+        format!("make this cluster the standby: holdfast standby copy-again --from {peer} --to {address}");
     Some((format!("{state}, because {peer} was promoted{kept}"), remedy))
 }
 
@@ -98,7 +110,7 @@ pub fn summary(nodes: &[Node]) -> Option<String> {
     let slowest =
         masters().flatten().filter(|own| !own.slowest.is_empty()).max_by_key(|own| own.backlog_bytes)?;
     Some(format!(
-        "another cluster follows this one; heard {} s ago, needs up to {} of log",
+        "another cluster follows this one; it was last heard from {} s ago, and needs up to {} of log",
         slowest.silent_s,
         human_bytes(slowest.backlog_bytes)
     ))

@@ -88,7 +88,7 @@ pub fn archive(nodes: &[Node]) -> Option<String> {
     Some(match firsts.filter(|_| is_shared).and_then(|firsts| firsts.into_iter().max()) {
         Some(first_ms) => {
             format!(
-                "{url}  {behind_s} s behind, every point in time since {}",
+                "{url}  {behind_s} s behind, restorable to every point in time since {}",
                 crate::platform::time::utc(first_ms)
             )
         }

@@ -37,7 +37,7 @@ pub async fn hand_over(node: &Node) {
     match platform::within_ms(longest_ms, until_replaced(cluster, &mut refusal)).await {
         Some(Ok(())) => {
             let took_ms = now_ms() - began_ms;
-            tracing::info!(took_ms, "handed over before the stop");
+            tracing::info!(took_ms, "this master has handed over its role before stopping");
             redirect_clients(node, redirected).await;
         }
         Some(Err(why)) => tracing::warn!(why, "this master stops without handing over"),

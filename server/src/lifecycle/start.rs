@@ -128,12 +128,12 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     }
     if !snapshot.cluster_secret_previous.is_empty() {
         tracing::warn!(
-            "cluster-secret-previous is set: the cluster bus still accepts the old secret. Remove the directive once all nodes have the new one"
+            "cluster-secret-previous is set: the cluster bus still accepts the old secret. Remove the directive once all nodes have the new secret"
         );
     }
     if !snapshot.requirepass_previous.is_empty() {
         tracing::warn!(
-            "requirepass-previous is set: the old password is still valid, unless it was retired before. Remove the directive once all clients have the new one"
+            "requirepass-previous is set: the old password is still valid, unless it was retired before. Remove the directive once all clients have the new password"
         );
     }
     file_limit::apply(&snapshot);
@@ -143,7 +143,7 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
         tracing::info!(%error, "could not disable huge pages; the system's setting stays in effect");
     }
     if files::exists(&Path::new(&snapshot.dir).join(NewDirectory::UNFINISHED)).unwrap_or(false) {
-        return Err(format!("holdfast restore has not finished {}: run it again", snapshot.dir));
+        return Err(format!("holdfast restore has not finished {}: run the restore again", snapshot.dir));
     }
     // Serve `metrics-port` before loading the data, so that a slow start is not mistaken for a dead process.
     let endpoints = watch(&snapshot)?;
@@ -191,7 +191,7 @@ fn check(config: &Config, lacks_port: bool) -> Result<(), String> {
         }
     })?;
     let said =
-        "the settings are valid; ports, the log file, the data directory and the archive were not tried";
+        "the settings are valid; ports, the log file, the data directory and the archive were not checked";
     writeln!(std::io::stdout(), "{said}").map_err(|error| error.to_string())
 }
 
@@ -557,7 +557,7 @@ pub(crate) async fn stop(node: &Arc<Node>, request: ShutdownRequest) -> Result<(
     }
     let log = node.store.log().clone();
     if let Err(error) = log.write_up_to(log.end().lsn).and_then(|()| log.sync()) {
-        return Err(format!("the log could not be made durable at the stop: {error}"));
+        return Err(format!("the log could not be made durable at shutdown: {error}"));
     }
     upload::upload_the_rest(&**node).await;
     if request.hand_over {
@@ -566,12 +566,12 @@ pub(crate) async fn stop(node: &Arc<Node>, request: ShutdownRequest) -> Result<(
     match log.close() {
         Ok(lsn) => {
             if let Err(error) = node.store.directory().mark_stopped() {
-                tracing::warn!(%error, "after a reboot this node will ask the other members for the end of its log, although its log is complete");
+                tracing::warn!(%error, "could not record the clean shutdown: after a reboot this node will ask the other members for the end of its log, although its log is complete");
             }
             tracing::info!(durable_lsn = lsn.0, "stopped");
             Ok(())
         }
-        Err(error) => Err(format!("the log could not be made durable at the stop: {error}")),
+        Err(error) => Err(format!("the log could not be made durable at shutdown: {error}")),
     }
 }
 

@@ -208,7 +208,7 @@ impl Endpoints {
             }
             _ => Reply::plain(
                 StatusCode::NOT_FOUND,
-                "not found; there are /, /metrics, /healthz, /readyz, /rollout and /writable",
+                "not found; the available paths are /, /metrics, /healthz, /readyz, /rollout and /writable",
             ),
         }
     }

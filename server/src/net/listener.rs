@@ -192,7 +192,7 @@ async fn accept_as(
             // The client may have disconnected already. Nothing depends on this message.
             Err(text) => {
                 if let Err(error) = platform::write_at_once(stream, text.as_bytes()) {
-                    tracing::debug!(%error, "a client that was turned away could not be told why");
+                    tracing::debug!(%error, "could not send the error reply to a rejected client");
                 }
             }
         }

@@ -192,7 +192,10 @@ pub async fn keep_open<F: Future<Output = ()>>(
                 bound
             }
             Err(error) => {
-                tracing::error!(error, "a port cannot be moved as CONFIG SET asks, and stays where it was");
+                tracing::error!(
+                    error,
+                    "a port cannot be changed as CONFIG SET requests; the old port stays in use"
+                );
                 request.send(error).ok();
                 loop {
                     match place.open() {

@@ -90,7 +90,7 @@ impl Tls {
             Some(settings) => {
                 if config.tls_cluster && config.cluster_enabled && !settings.checks_nodes {
                     tracing::warn!(
-                        "tls-cluster is set without an authority: nodes speak TLS and prove cluster-secret, but their certificates are not checked. To check them, set tls-ca-cert-file"
+                        "tls-cluster is set without a certificate authority: nodes use TLS and authenticate with cluster-secret, but their certificates are not checked. To check them, set tls-ca-cert-file"
                     );
                 }
                 let files = settings.read()?;
@@ -159,9 +159,11 @@ impl Settings {
     fn of(config: &Config) -> Result<Option<Self>, String> {
         let has_authority = !config.tls_ca_cert_file.is_empty() || !config.tls_ca_cert_dir.is_empty();
         if config.tls_replication && !has_authority {
-            return Err("tls-replication yes asks nodes for certificates, and there is no authority to check them: set \
-                 tls-ca-cert-file or tls-ca-cert-dir"
-                .to_owned());
+            return Err(
+                "tls-replication yes asks nodes for certificates, and there is no certificate authority to \
+                 check them: set tls-ca-cert-file or tls-ca-cert-dir"
+                    .to_owned(),
+            );
         }
         let is_tls_cluster = config.tls_cluster && config.cluster_enabled;
         let checks_nodes = has_authority && (config.tls_replication || is_tls_cluster);
@@ -239,7 +241,7 @@ impl Settings {
         let certificates = certificates(&files.certificate)
             .map_err(|error| format!("tls-cert-file {}: {error}", self.certificate.display()))?;
         let key = PrivateKeyDer::from_pem_slice(&files.key).map_err(|error| {
-            let hint = "a key in PEM is needed, without a passphrase";
+            let hint = "the file must contain a key in PEM format, without a passphrase";
             format!("tls-key-file {}: {error}: {hint}", self.key.display())
         })?;
         Ok((certificates, key))

@@ -137,7 +137,7 @@ pub fn explain(user: &str, subject: &Subject<'_>, denial: Denial) -> String {
         Denial::Rule(rule) => {
             let name = subject.spec.name;
             format!(
-                "User {user} needs the ACL rule {rule} to run the '{name}' command, which reaches all data"
+                "User {user} needs the ACL rule {rule} to run the '{name}' command, which can access all data"
             )
         }
         Denial::Key(_) => format!("User {user} has no permissions to access the '{object}' key"),

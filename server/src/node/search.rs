@@ -199,7 +199,7 @@ impl Node {
         check_prefix: &dyn Fn(&str, bool) -> CommandResult,
     ) -> CommandResult {
         if self.is_sharded() {
-            let text = "ERR A sharded cluster has no search, because its shards have no common moment. Use a replica set";
+            let text = "ERR A sharded cluster has no search, because its shards cannot be read at one common point in time. Use a replica set";
             return Err(CommandError::Text(text.into()));
         }
         if !self.store.is_complete() {

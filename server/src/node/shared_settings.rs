@@ -202,7 +202,7 @@ impl Node {
 
     /// Refuses a change of users or settings that the rest of REPLICAOF NO ONE would take back.
     pub(super) fn check_not_detaching(&self) -> CommandResult {
-        let refusal = || CommandError::Text("TRYAGAIN REPLICAOF NO ONE has not succeeded yet".into());
+        let refusal = || CommandError::Text("TRYAGAIN REPLICAOF NO ONE has not completed yet".into());
         if self.is_detaching() { Err(refusal()) } else { Ok(()) }
     }
 

@@ -15,7 +15,8 @@ use super::Node;
 use crate::platform;
 
 /// Why a standby that lacks data gives neither a backup nor an RDB file.
-pub const PARTIAL_COPY: &str = "This standby's copy is not complete: holdfast standby status says more";
+pub const PARTIAL_COPY: &str =
+    "This standby's copy is not complete: holdfast standby status shows the details";
 
 impl Node {
     /// The notes; if slot 0 is locked, as they were read last.

@@ -91,7 +91,7 @@ pub fn unready_standby(node: &Node) -> Option<String> {
 
 fn standby_is_not_ready(id: &str, known_by: &str) -> String {
     format!(
-        "the standby {id} is not ready, as far as {known_by} knows: upgrade its nodes and its service, and finish the upgrade there first. If it is gone for good, or that node has no slots any more, send each master HF.STANDBY FORGET {id}"
+        "the standby {id} is not ready, as far as {known_by} knows: upgrade its nodes and its service, and finish the upgrade there first. If the standby is permanently gone, or that node has no slots any more, send each master HF.STANDBY FORGET {id}"
     )
 }
 

@@ -52,7 +52,7 @@ pub fn command(
     let directory = Directory::from_value(data.peek(key)).ok_or(CommandError::Partitioned)?;
     if !id.spec().has(Flag::Write) && may_cache(session) {
         return Err(CommandError::Text(
-            "ERR changes of a partitioned sorted set are not reported to clients with a cache: read it on a connection without CLIENT TRACKING".into(),
+            "ERR changes of a partitioned sorted set are not reported to clients that use client-side caching: read the set on a connection without CLIENT TRACKING".into(),
         ));
     }
     let args: Vec<Vec<u8>> = arguments.iter().map(|word| word.to_vec()).collect();

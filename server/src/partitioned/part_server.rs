@@ -99,7 +99,7 @@ impl PartServer {
         let BusConnection { peer, mut reader, mut writer, .. } = match adopt(connection) {
             Ok(connection) => connection,
             Err(error) => {
-                return tracing::warn!(%error, "a node's connection for partitioned sorted sets could not be accepted");
+                return tracing::warn!(%error, "could not accept another node's connection for requests to partitioned sorted sets");
             }
         };
         if !self.serve_frames(&mut reader, &mut writer, REPLIES_BYTES_MAX).await {

@@ -37,7 +37,7 @@ impl Step {
         let known = || {
             // An alias cannot be restored by itself: the set does not depend on it.
             present.filter(|directory| !directory.is_alias).ok_or(CommandError::Text(
-                "ERR the key is not the first name of a partitioned sorted set: use the original key, not an alias".into(),
+                "ERR the key is not the original name of a partitioned sorted set: use the original key, not an alias".into(),
             ))
         };
         match args {

@@ -69,7 +69,7 @@ pub type NeedsFile = &'static str;
 
 /// The shard has a partitioned sorted set, which Redis cannot hold.
 pub const PARTITIONED: NeedsFile =
-    "Redis cannot hold a partitioned sorted set, and this shard has parts of one";
+    "Redis cannot hold a partitioned sorted set, and this shard has parts of such a set";
 
 /// A value or a library is in a format that this version cannot decode.
 pub const UNREADABLE: NeedsFile = "a newer version has written a value or a library";
@@ -142,7 +142,7 @@ impl Commands {
     /// When commands were left out because they were too long.
     pub fn take(&mut self) -> Result<Vec<u8>, NeedsFile> {
         if self.is_cut {
-            return Err("one change takes too many bytes of commands");
+            return Err("one change is too large to be sent as commands");
         }
         self.database = DatabaseId::ZERO;
         self.select();

@@ -104,7 +104,7 @@ pub fn make_file(
                 for command in Definitions::of_value(whole).commands() {
                     tracing::warn!(
                         ?command,
-                        "a file for Redis cannot hold an index or an alias: run this command on the Redis server to create it"
+                        "the RDB file for Redis cannot contain a search index or an alias: to create the index or alias, run this command on the Redis server"
                     );
                 }
             }
@@ -115,7 +115,7 @@ pub fn make_file(
             (_, whole) => {
                 if matches!(whole, Some(ValueRef::Json(_))) && !std::mem::replace(&mut has_documents, true) {
                     tracing::warn!(
-                        "this file for Redis has JSON documents: a server without the JSON module refuses it"
+                        "the RDB file for Redis contains JSON documents: a server without the JSON module will refuse the file"
                     );
                 }
                 let ends =

@@ -93,8 +93,8 @@ impl Latency {
     /// LATENCY DOCTOR: a report for a person.
     pub fn doctor(&self) -> String {
         if self.threshold_ms.load(Ordering::Relaxed) == 0 {
-            return "Slow events are not recorded, because latency-monitor-threshold is 0. Set it to the milliseconds from \
-                    which an event counts as slow."
+            return "Slow events are not recorded, because latency-monitor-threshold is 0. Set it to the number \
+                    of milliseconds from which an event counts as slow."
                 .to_owned();
         }
         let latest = self.latest();

@@ -56,7 +56,7 @@ impl SlotSnapshotObject {
     /// Checks all its bytes.
     pub(crate) fn check(&self, name: &str, bytes: &[u8]) -> Result<()> {
         if (bytes.len() as u64, crc32fast::hash(bytes)) != (self.bytes, self.crc) {
-            return Err(damaged(name, "its size or its CRC is not what its index says"));
+            return Err(damaged(name, "its size or its CRC does not match its index"));
         }
         // One program wrote the whole object, so its first chunk has the version of all.
         match ChunkHeader::decode(bytes) {
@@ -202,7 +202,7 @@ pub fn decode<T: DeserializeOwned>(name: &str, bytes: &[u8]) -> Result<T> {
     let refused = |error| newer_or_damaged(matches!(error, Unreadable::Newer(_)), name, error);
     match message_pack::decode::<(String, T)>(body).map_err(refused)? {
         (own, fields) if own == name => Ok(fields),
-        (own, _) => Err(damaged(name, format!("it was written as {own}"))),
+        (own, _) => Err(damaged(name, format!("it was written under the name {own}"))),
     }
 }
 
@@ -279,7 +279,7 @@ impl LogChunk {
             HeaderFault::Damaged(_) => wrong(fault.to_string()),
         })?;
         if (header.shard, header.first_lsn, bytes.len() as u64) != (timeline.shard, name.first, length) {
-            return Err(wrong("its shard, its first LSN or its length is not what its name says".into()));
+            return Err(wrong("its shard, its first LSN or its length does not match its name".into()));
         }
         let (chunk, mut at, mut newest_ms) = (Self { first: name.first, bytes }, name.first, 0);
         while at < name.end {
@@ -290,12 +290,12 @@ impl LogChunk {
             let continues = record.header.flags & MORE_FOLLOWS != 0;
             let fits = if name.is_open { continues } else { !continues || record.end() < name.end };
             if record.header.epoch != name.epoch || !fits {
-                return Err(wrong(format!("the record at LSN {at} is not what the name says")));
+                return Err(wrong(format!("the record at LSN {at} does not match the object's name")));
             }
             (at, newest_ms) = (record.end(), newest_ms.max(record.header.wall_clock_ms));
         }
         if newest_ms != name.newest_ms {
-            return Err(wrong("the time of its latest record is not what its name says".into()));
+            return Err(wrong("the time of its latest record does not match its name".into()));
         }
         Ok(chunk)
     }

@@ -58,7 +58,9 @@ impl Keys {
         if !keys.is_empty() && keys.iter().all(|key| key.len() >= KEY_BYTES_MIN) {
             Ok(Self(keys))
         } else {
-            Err("each line must be a key of 32 characters or more, as from `openssl rand -hex 32`")
+            Err(
+                "each line must be a key of 32 characters or more, such as the output of `openssl rand -hex 32`",
+            )
         }
     }
 
@@ -179,7 +181,7 @@ impl Objects for Encryption {
             let found = self.stored.get(name, part)?;
             return match found.as_deref().and_then(header_of) {
                 Some(header) => Err(ArchiveError::Key(format!(
-                    "{name} is encrypted with the key {}, and no key is given. Name its file: `archive-key-file` for a node, --archive-key-file FILE for a command",
+                    "{name} is encrypted with the key {}, but no key is given. Name the key file with `archive-key-file` for a node, or with --archive-key-file FILE for a command",
                     hex(&header[ID])
                 ))),
                 None => Ok(found),

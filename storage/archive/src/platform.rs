@@ -54,7 +54,7 @@ impl<'u> Location<'u> {
                 let is_valid = !bucket.is_empty() && bucket.chars().all(is_name) && Path::parse(path).is_ok();
                 is_valid.then_some(Self::Bucket(bucket, path)).ok_or("this is not a valid s3://bucket/path")
             }
-            _ => Err("give s3://bucket/path, or file:///path with three slashes"),
+            _ => Err("the URL must be s3://bucket/path, or file:///path with three slashes"),
         }
     }
 }
@@ -84,7 +84,7 @@ pub fn read_keys(path: &str) -> Result<Keys> {
 /// Random bytes of the system, for the encryption of one object.
 pub(crate) fn new_salt() -> Result<[u8; 32]> {
     let salt = ring::rand::generate(&ring::rand::SystemRandom::new()).map(ring::rand::Random::expose);
-    salt.map_err(|_| ArchiveError::Key("the system gives no random numbers for encryption".into()))
+    salt.map_err(|_| ArchiveError::Key("the system cannot provide random numbers for encryption".into()))
 }
 
 /// As [`open_as_stored`], but objects are encrypted with the keys in `key_file`, unless that is empty.
@@ -184,7 +184,7 @@ fn failed(action: &str, error: &(dyn std::error::Error + 'static)) -> ArchiveErr
     };
     if error.to_string().contains("169.254.169.254") {
         text = format!(
-            "no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (this machine has no role: {text})"
+            "no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (this machine has no IAM role: {text})"
         );
     }
     ArchiveError::Storage(format!("cannot {action} the archive: {text}"))

@@ -86,8 +86,12 @@ pub fn at(objects: &dyn Objects, timeline: TimelineId, at_ms: Option<u64>) -> Re
         Some(at) => Some(all[at]).filter(|name| all.get(at + 1).is_none_or(|next| next.follows(name))),
         None => all.first().copied().filter(|first| at_ms >= Some(first.covers_from_ms())),
     };
-    let missing =
-        || damaged(&folder(timeline), "the users and the configuration of this point in time are missing");
+    let missing = || {
+        damaged(
+            &folder(timeline),
+            "the users and the configuration for the requested point in time are missing from the archive",
+        )
+    };
     let found = found.ok_or_else(missing)?;
     Ok((found.at_ms, contents::read(objects, &timeline.name(Object::Setup(found)))?))
 }

@@ -12,7 +12,7 @@ pub struct ParseIdError;
 
 impl fmt::Display for ParseIdError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an id is 40 hexadecimal digits")
+        f.write_str("an id must be 40 hexadecimal digits")
     }
 }
 

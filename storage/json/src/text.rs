@@ -130,7 +130,7 @@ struct Writer {
 impl Writer {
     fn put<E: de::Error>(&mut self, pieces: &[&str]) -> Result<(), E> {
         if self.out.len() + pieces.iter().map(|piece| piece.len()).sum::<usize>() > self.bytes_max {
-            return Err(E::custom(format_args!("a document takes at most {BYTES_MAX} bytes")));
+            return Err(E::custom(format_args!("a document may take at most {BYTES_MAX} bytes")));
         }
         pieces.iter().for_each(|piece| self.out.push_str(piece));
         Ok(())

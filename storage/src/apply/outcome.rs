@@ -41,7 +41,7 @@ pub enum ApplyError {
     #[error("{0} has a score that is not a number")]
     Score(&'static str),
     /// A text is not JSON, or the document has no such place.
-    #[error("{0} does not fit its document")]
+    #[error("{0} cannot be applied to its JSON document")]
     Document(&'static str),
     /// The value cannot be read.
     #[error("Restore has a value that cannot be read: {0}")]

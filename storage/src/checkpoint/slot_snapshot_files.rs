@@ -375,7 +375,7 @@ impl SlotSnapshotFile {
         let mut header = [0; FILE_HEADER_SIZE as usize];
         file.read_exact_at(&mut header, 0).map_err(io_error("read", &path))?;
         if header[MAGIC_AT] != MAGIC {
-            return Err(damaged("its first bytes are not those of a slot snapshot file"));
+            return Err(damaged("it does not begin with the signature of a slot snapshot file"));
         }
         if header[CRC] != crc32fast::hash(&header[..CRC.start]).to_le_bytes() {
             return Err(damaged("the header's crc32 differs"));

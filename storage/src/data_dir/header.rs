@@ -204,7 +204,7 @@ pub enum DataDirError {
     },
     /// The directory is new to holdfast and holds data of Redis.
     #[error(
-        "{found} is data of Redis, which holdfast does not read at a start; refusing to begin empty beside it. Give this node another `dir`"
+        "{found} is a Redis data file, which holdfast does not load at startup; refusing to start empty in the same directory. Give this node another `dir`"
     )]
     OfRedis {
         /// The file or directory of Redis that was found.
@@ -279,7 +279,7 @@ fn decode_header(path: &Path, bytes: &[u8]) -> Result<Identity, DataDirError> {
         .filter(|(checked, _)| checked.len() >= VERSION.end)
         .ok_or(damaged("its length is wrong"))?;
     if checked[MAGIC_AT] != MAGIC {
-        return Err(damaged("its first bytes are not those of a header"));
+        return Err(damaged("it does not begin with the signature of a header file"));
     }
     if u32::from_le_bytes(*crc) != crc32fast::hash(checked) {
         return Err(damaged(if bytes.len() == HEADER_SIZE {

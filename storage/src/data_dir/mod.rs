@@ -135,16 +135,18 @@ impl DataDir {
                 format_level: FormatLevel::FIRST,
             },
         };
-        if files::free_bytes(root).map_err(io_error("ask for the free space of", root))? < START_BYTES {
+        if files::free_bytes(root).map_err(io_error("determine the free disk space of", root))? < START_BYTES
+        {
             for log in [WAL, METADATA].map(|name| root.join(name)) {
-                free_space_for_start(&log).map_err(io_error("remove what is not needed in", &log))?;
+                free_space_for_start(&log).map_err(io_error("remove unneeded files from", &log))?;
             }
         }
         if previous.is_some() {
             identity.earlier = identity.earlier.with(identity.incarnation);
         }
         identity.incarnation = later_start(identity.incarnation)?;
-        let boot = machine::boot_id(root).map_err(io_error("read the boot id of the machine of", root))?;
+        let boot =
+            machine::boot_id(root).map_err(io_error("read this machine's boot id while opening", root))?;
         let boot = BootId(boot);
         let was_stopped = previous.is_some_and(|previous| previous.boot == STOPPED);
         if previous.is_none() || was_stopped {
@@ -199,7 +201,8 @@ impl DataDir {
         read_header(root)?;
         let lock = lock(root)?;
         let identity = read_header(root)?;
-        let boot = machine::boot_id(root).map_err(io_error("read the boot id of the machine of", root))?;
+        let boot =
+            machine::boot_id(root).map_err(io_error("read this machine's boot id while opening", root))?;
         Ok(Self {
             root: root.to_owned(),
             identity: Mutex::new(identity),
@@ -351,7 +354,7 @@ impl DataDir {
     pub fn note_fork(&self) -> Result<(), DataDirError> {
         let path = self.root.join(FORK_FILE);
         tracing::error!(
-            "THE CLUSTER'S HISTORY HAS FORKED: a voter's disk has gone back in time, and the cluster has continued without what this node knows. This node joins it again. Acknowledged writes may be only in its quarantine: see {}",
+            "THE CLUSTER'S HISTORY HAS FORKED: a voter's disk has gone back in time, and the cluster has continued without decisions that this node knows. This node is rejoining the cluster. Acknowledged writes may be only in its quarantine: see {}",
             path.display()
         );
         let write = || {

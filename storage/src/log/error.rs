@@ -68,7 +68,7 @@ pub enum AppendError {
     #[error("{cause}: the log accepts no more writes: {0}; restart the node after the disk is repaired or replaced", cause = Cause::DiskFailed)]
     Poisoned(String),
     /// The bytes from the master do not begin at the end of this log.
-    #[error("records for LSN {found} were offered to a log that ends at {end}")]
+    #[error("records for LSN {found} cannot be appended to a log that ends at {end}")]
     Gap {
         /// End of this log.
         end: Lsn,
@@ -76,7 +76,7 @@ pub enum AppendError {
         found: Lsn,
     },
     /// The bytes from the master are not whole, valid records.
-    #[error("the record offered for LSN {lsn} is damaged: {fault}")]
+    #[error("the record received for LSN {lsn} is damaged: {fault}")]
     Damaged {
         /// LSN of the damaged record.
         lsn: Lsn,
@@ -84,13 +84,13 @@ pub enum AppendError {
         fault: RecordFault,
     },
     /// The bytes from the master end inside a group. A group is accepted only as a whole.
-    #[error("the records offered end at LSN {end}, inside a group")]
+    #[error("the received records end at LSN {end}, inside a group")]
     OpenGroup {
         /// LSN at which the bytes end.
         end: Lsn,
     },
     /// The records are of an epoch that has ended.
-    #[error("records of epoch {found} were offered to a log in epoch {known}")]
+    #[error("records of epoch {found} cannot be appended to a log in epoch {known}")]
     OldEpoch {
         /// The newest epoch of the log.
         known: holdfast_ids::Epoch,
@@ -163,9 +163,9 @@ pub enum OpenError {
     },
     /// The newest segment is missing.
     #[error(
-        "{}: the segment after this one, which begins at LSN {end}, is missing: a segment is sealed only when the next one \
-         exists. Restore the missing segment; or, if another member of the shard has the data, move this node's directory \
-         away and let it copy from there",
+        "{}: the segment after this one, which begins at LSN {end}, is missing: a segment is sealed only when \
+         the next one exists. Restore the missing segment; or, if another member of the shard has the data, \
+         move this node's directory away and let the node copy the data from that member",
         path.display()
     )]
     MissingNewest {
@@ -176,8 +176,9 @@ pub enum OpenError {
     },
     /// A segment between two others is missing.
     #[error(
-        "{}: the log goes from LSN {end} to {next}: a segment between them is missing. Restore the missing segment; or, if \
-         another member of the shard has the data, move this node's directory away and let it copy from there",
+        "{}: the log goes from LSN {end} to {next}: a segment between them is missing. Restore the missing \
+         segment; or, if another member of the shard has the data, move this node's directory away and let the \
+         node copy the data from that member",
         path.display()
     )]
     Missing {
@@ -189,7 +190,7 @@ pub enum OpenError {
         next: Lsn,
     },
     /// The log belongs to another shard.
-    #[error("{}: the segment belongs to shard {found}, this node to shard {owner}; was it copied from another node?", path.display())]
+    #[error("{}: the segment belongs to shard {found}, but this node belongs to shard {owner}; was it copied from another node?", path.display())]
     Foreign {
         /// The segment.
         path: PathBuf,

@@ -187,7 +187,7 @@ impl Log {
     pub(super) fn handle_io_error(&self, what: &str, error: &io::Error) -> AppendError {
         if is_full(error) {
             if self.health.compare_exchange(GOOD, NO_SPACE, Ordering::AcqRel, Ordering::Acquire).is_ok() {
-                tracing::error!(cause = %Cause::DiskFull, %error, "{what}: the disk is full; writes are refused, reads served, until there is space");
+                tracing::error!(cause = %Cause::DiskFull, %error, "{what}: the disk is full; writes are refused until there is space, but reads are still served");
             }
             // A failed fsync may have poisoned the log meanwhile; that error takes precedence.
             return self.refusal();

@@ -205,7 +205,7 @@ pub(crate) fn walk_past_damage(
 /// A record whose number does not follow the number of its slot's previous record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "slot {slot}: sequence {found} at LSN {lsn} follows {before}: records between them are missing, or came twice"
+    "slot {slot}: sequence {found} at LSN {lsn} follows {before}: records between them are missing, or are duplicated"
 )]
 pub struct SequenceGap {
     /// The slot.

@@ -254,7 +254,7 @@ impl Log {
             Err(error) => {
                 // The writer reports a full disk when it needs the segment.
                 if !is_full(&error) {
-                    tracing::warn!(%error, "the next segment of the log could not be prepared; it is made when it is needed");
+                    tracing::warn!(%error, "the next segment of the log could not be prepared; it will be created when it is needed");
                 }
                 writer.preparing_failed = true;
                 writer.spares.extend(spare);

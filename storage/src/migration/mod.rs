@@ -67,7 +67,7 @@ pub enum MigrationError {
     #[error("received data for slot {0}, which is not part of this migration")]
     Unannounced(SlotId),
     /// Records are missing between the newest one and the received one.
-    #[error("slot {slot}: record {found} came after {known}")]
+    #[error("slot {slot}: record {found} arrived out of sequence, after record {known}")]
     Gap {
         /// The slot.
         slot: SlotId,

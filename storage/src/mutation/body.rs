@@ -10,7 +10,7 @@ use crate::message_pack::is_cut_short;
 
 /// The body is not an array of known mutations, though the record's CRC was right.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("mutation {index} of the record's body is not one this version knows: {reason}{}", if *.is_newer { format!(": {NEEDS_NEWER}") } else { String::new() })]
+#[error("mutation {index} of the record's body is not known to this version: {reason}{}", if *.is_newer { format!(": {NEEDS_NEWER}") } else { String::new() })]
 pub struct DecodeError {
     /// A later version has written it. Otherwise a part of it is missing.
     pub is_newer: bool,

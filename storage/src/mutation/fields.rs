@@ -115,7 +115,9 @@ impl<'f, 'de, A: SeqAccess<'de>> Elements<'f, A> {
     pub(super) fn next<T: Deserialize<'de>>(&mut self) -> Result<T, A::Error> {
         let element = self.access.next_element()?;
         self.taken += 1;
-        element.ok_or_else(|| de::Error::invalid_length(self.taken - 1, &"one more field of the mutation"))
+        element.ok_or_else(|| {
+            de::Error::invalid_length(self.taken - 1, &"a mutation with at least one more field")
+        })
     }
 
     /// Reads a flat array of numbers in groups of `N`.

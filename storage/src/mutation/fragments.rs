@@ -132,7 +132,7 @@ impl Joiner {
         let end = offset as usize + bytes.len();
         if (begun.bytes.len(), begun.length) != (offset as usize, length) || end > length as usize {
             let reason =
-                format!("its fragment at byte {offset} of {length} does not continue the one before");
+                format!("its fragment at byte {offset} of {length} does not continue the previous fragment");
             return Err(DecodeError { is_newer: false, index: 0, reason });
         }
         // A few bytes that claim to be gigabytes must not allocate these.

@@ -45,7 +45,7 @@ fn end_process(info: &PanicHookInfo<'_>) -> ! {
         thread = thread.name().unwrap_or_default(),
         place,
         message = info.payload_as_str().unwrap_or_default(),
-        "a thread panicked: the node stops at once, because its memory may be wrong; its log on disk is whole"
+        "a thread panicked: the node stops at once, because its memory may be wrong; its log on disk is intact"
     );
     // A core file would contain all data. While it is written, this node's connections stay open, and no
     // replica would take over. The limit is 1, not 0, because 1 also keeps the kernel from piping the core to

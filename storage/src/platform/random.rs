@@ -25,7 +25,7 @@ pub fn fill(bytes: &mut [u8]) -> io::Result<()> {
 pub fn seed() -> u64 {
     let mut seed = [0; 8];
     if let Err(error) = fill(&mut seed) {
-        tracing::warn!(%error, "no random seed for hash tables: the standard library gives one instead");
+        tracing::warn!(%error, "cannot get a random seed for hash tables; using a seed from the standard library instead");
         return std::hash::RandomState::new().build_hasher().finish();
     }
     u64::from_le_bytes(seed)

@@ -43,7 +43,7 @@ impl Drop for KeptCopy {
         if !self.is_needed
             && let Err(error) = files::remove_directory(&self.directory)
         {
-            tracing::warn!(directory = %self.directory.display(), %error, "the copy of a file that is still in place could not be removed");
+            tracing::warn!(directory = %self.directory.display(), %error, "an unneeded copy of a file could not be removed; the original is still in place");
         }
     }
 }

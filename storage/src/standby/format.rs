@@ -315,7 +315,7 @@ impl Progress {
     pub fn defect(&self) -> Option<&str> {
         match self.stopped.as_str() {
             "" if self.is_doubtful => Some(
-                "the standby has lost data, and not all slots have been compared with the source's since",
+                "the standby has lost data, and not all of its slots have been compared with the source since then",
             ),
             "" => None,
             stopped => Some(stopped),

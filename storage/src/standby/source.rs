@@ -153,7 +153,7 @@ fn check_space(store: &Store, bytes: u64) -> io::Result<()> {
         return Ok(());
     }
     let text = format!(
-        "{free} bytes are free on its disk. The quarantine needs {bytes}, and the log and the next checkpoint {needed}"
+        "{free} bytes are free on its disk. The quarantine needs {bytes}, and the log and the next checkpoint need {needed}"
     );
     Err(io::Error::new(io::ErrorKind::StorageFull, text))
 }

@@ -43,7 +43,7 @@ pub enum StepError {
     #[error(transparent)]
     Record(#[from] MigrationError),
     /// They would take the node above its memory margin.
-    #[error("OOM The standby's keys do not fit into its maxmemory: raise it")]
+    #[error("OOM The standby's keys do not fit into its maxmemory: raise maxmemory")]
     Memory,
     /// The log's disk cannot take what is staged.
     #[error("the log's disk has no space for the staged changes")]

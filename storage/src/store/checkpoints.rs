@@ -53,7 +53,7 @@ impl Store {
         // disk.
         let lent = is_full.then(|| self.log.lend_reserve());
         if let Some(Err(error)) = &lent {
-            tracing::warn!(%error, "the space kept for a full disk could not be used for a checkpoint");
+            tracing::warn!(%error, "the reserve of disk space could not be used for a checkpoint");
         }
         let changes = self.changes();
         let source = Source::new(self);

@@ -28,7 +28,7 @@ pub enum ReplaceSlotSnapshotError {
     #[error("{0}")]
     Unavailable(&'static str),
     /// The snapshot is not one of this slot between the damaged snapshot and the log's end.
-    #[error("the slot snapshot does not fit this node's log")]
+    #[error("the slot snapshot does not match this node's log")]
     Unfit,
     /// The slot's snapshot or records cannot be read.
     #[error(transparent)]

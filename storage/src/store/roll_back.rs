@@ -37,7 +37,9 @@ impl Store {
             let from = oldest.unwrap_or(Lsn(u64::MAX));
             self.check_history(changed, from)?;
             if let Err(error) = self.load_again(changed, from) {
-                panic!("slots cannot be loaded again to roll a transaction or script back: {error}");
+                panic!(
+                    "cannot roll back a transaction or script, because reloading its slots failed: {error}"
+                );
             }
             Ok(())
         })

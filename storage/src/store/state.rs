@@ -286,7 +286,7 @@ impl Store {
         if let Err(error) =
             quarantine_limit::keep_within(&folder, "", self.retain_bytes.load(Ordering::Relaxed))
         {
-            tracing::warn!(folder = %folder.display(), %error, "the oldest of the data that were quarantined could not be removed");
+            tracing::warn!(folder = %folder.display(), %error, "the oldest quarantined data could not be removed");
         }
     }
 

@@ -300,10 +300,10 @@ fn a_flushall_is_undone_after_a_failover_an_outage_and_migrations() {
     assert_eq!(listed.matches("every point in time from").count(), 3, "no gap: {listed}");
     let verified = storage
         .documented("holdfast restore --verify", &[("s3://backups/shop", &format!("{url} --node {node}"))]);
-    assert!(verified.contains("are equal to their newest slot snapshots"), "{verified}");
+    assert!(verified.contains("match their newest slot snapshots"), "{verified}");
     succeeded(&storage.holdfast(&["wal", "verify", &url]));
     let status = text_of(&storage.holdfast(&["status", "--port", &port]));
-    assert!(status.contains("s behind, every point in time since"), "{status}");
+    assert!(status.contains("s behind, restorable to every point in time since"), "{status}");
 
     // A node that is removed leaves no second cluster in the archive.
     let removed =

@@ -301,7 +301,7 @@ fn backups_of_replicas_restore_flushed_keys() {
         told[0].contains("parts are missing") && told[0].contains("import the backup of the shard"),
         "{told:?}"
     );
-    assert!(told[told.len() - 1].contains("the set is whole"), "{told:?}");
+    assert!(told[told.len() - 1].contains("the set is complete"), "{told:?}");
     assert_eq!(count(first, &early), Reply::Integer(MEMBERS), "{told:?}");
     assert_eq!(count(last, &further_name), Reply::Integer(MEMBERS), "{told:?}");
     assert!(count(last, &late).is_error_code("ERR"), "a part of the members is no result: {told:?}");

@@ -57,8 +57,8 @@ fn a_recovered_copy_raises_an_alarm_on_both_sides_and_stops_no_writes() {
     copy(&set.directory_of(2), copied.path());
     recover(copied.path(), &set.nodes[2]);
     let drill = Node::started(SUITE.binary, copied.path(), &["--replica-set", "main"]);
-    status_says(&set.nodes[0], "one that was recovered from this one");
-    status_says(&drill, "this one was recovered from one");
+    status_says(&set.nodes[0], "a cluster that was recovered from this cluster");
+    status_says(&drill, "this cluster was recovered from a cluster");
     assert_has(&write(&set, [0, 1]), &["OK"]);
     set.restart(2);
     drop(drill);

@@ -82,7 +82,7 @@ fn an_upgrade_can_be_taken_back_until_it_is_finished_and_loses_nothing() {
     for line in ["INCR later:n", "EVAL return(redis.call('INCR','later:n')) 0", "DEBUG LATER-CHANGE"] {
         shows(FINISH, || set.nodes[1].say(line));
     }
-    shows("not finished, so each node can go back", || super::remedies::status(&set.nodes[0]));
+    shows("not finished, so each node can still be downgraded", || super::remedies::status(&set.nodes[0]));
     finish_says(&set.nodes[0], "runs an older holdfast");
     assert_has(&set.nodes[1].say("HF.FINISHUPGRADE"), &["runs an older holdfast"]);
     set.client(1).run_all(&["SAVE"]);
@@ -220,7 +220,7 @@ fn new_data_have_the_newest_formats_and_an_empty_member_takes_those_of_its_clust
             std::fs::remove_dir_all(set.directory_of(2)).unwrap();
             std::fs::create_dir(set.directory_of(2)).unwrap();
             restart_as(&mut set.nodes[2], false);
-            status_says(&set.nodes[0], "an older one cannot join");
+            status_says(&set.nodes[0], "an older version cannot join");
         } else {
             tool(&format!("cluster add {} --node {}", addresses[3], addresses[0])).unwrap();
             set.wait_until_settled();

@@ -141,7 +141,11 @@ fn a_script_is_killed_through_a_replicas_service_port_and_does_not_hold_up_a_sto
     assert_killed(&mut runs);
     start(&set.nodes[0], &mut runs, &["EVAL", ENDLESS, "0"], 0);
     set.stop(0);
-    assert!(set.nodes[0].log().contains("handed over before the stop"), "{}", set.logs());
+    assert!(
+        set.nodes[0].log().contains("this master has handed over its role before stopping"),
+        "{}",
+        set.logs()
+    );
     assert_eq!(old.say("EXISTS count"), "0");
 }
 

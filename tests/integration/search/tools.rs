@@ -35,7 +35,10 @@ fn documents_and_indexes_reach_a_standby_an_import_a_restore_and_an_undo() {
     tool(&format!("restore-point whole --node {from}")).unwrap();
     for command in [format!("import --from {from} --to"), format!("restore --archive {url} --into")] {
         let target = Node::temporary(SUITE.binary, &[]);
-        assert_has(&tool(&format!("{command} {}", target.address())).unwrap(), &["of search indexes made"]);
+        assert_has(
+            &tool(&format!("{command} {}", target.address())).unwrap(),
+            &["of search indexes created"],
+        );
         check(&mut target.client(), FOUND);
     }
 
@@ -79,7 +82,7 @@ fn a_live_import_builds_the_indexes_before_it_switches() {
     let mut import = Import::start(&source, &target, &["--keep-source", &hook]);
     import.wait_for("ready:");
     check(&mut module.client(), "FT.DROPINDEX shop\nFT.CREATE shop SCHEMA kind TAG");
-    assert_has(&import.switch(&target), &["1 definition of search indexes made"]);
+    assert_has(&import.switch(&target), &["1 definition of search indexes created"]);
     check(&mut target.client(), "FT.SEARCH shop @kind:{tea} NOCONTENT => = 1 item");
 }
 

@@ -212,7 +212,7 @@ fn a_wrong_secret_is_refused_and_logged_only_once() {
         let log = insider.nodes[0].log();
         assert_eq!(count(&log, "WARN", refused), 1, "{name}\n{log}");
         let log = outsider.nodes[0].log();
-        assert!(count(&log, "WARN", "no connection on the bus") <= 1, "{name}\n{log}");
+        assert!(count(&log, "WARN", "cannot connect to another node's cluster bus") <= 1, "{name}\n{log}");
         for node in [&insider, &outsider] {
             let known = cluster_view::nodes(node.nodes[0].port).expect("it answers");
             assert!(known.iter().filter(|line| !line.has("handshake")).count() == 1, "{known:?}");

@@ -262,7 +262,7 @@ END
             testbed.on(master, "systemctl stop %").expect("stopped");
             println!("systemctl stop of a master took {:?}", stopping.elapsed());
             let journal = testbed.journal(master.machine).expect("there is a journal");
-            assert!(journal.contains("handed over before the stop"), "{journal}");
+            assert!(journal.contains("this master has handed over its role before stopping"), "{journal}");
             // How long the node stays away.
             std::thread::sleep(Duration::from_secs(3));
             testbed.on(master, "systemctl start %").expect("started");
@@ -413,7 +413,7 @@ END
         }
         let all = journals.concat();
         for line in [
-            "handed over before the stop",
+            "this master has handed over its role before stopping",
             "Marking node",
             "a replica follows: partial catch-up",
             "Cluster state changed: ok",

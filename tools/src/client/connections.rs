@@ -48,8 +48,8 @@ impl Link {
         let mut node = connect_for_writes(address, login)?;
         let cannot = || {
             format!(
-                "cannot use database {database} of {address} (`databases` says how many a node has, `cluster-databases` how many a \
-                 cluster has)"
+                "cannot use database {database} of {address} (the number of databases is set by `databases` for \
+                 a node, and by `cluster-databases` for a cluster)"
             )
         };
         // The cluster's client would report a refused database like a node that is down.
@@ -76,7 +76,8 @@ fn failed(error: RedisError) -> anyhow::Error {
 
 /// The error for a refusal that ends the tool.
 pub(crate) fn refused(answer: ServerError) -> anyhow::Error {
-    anyhow!(text_of(&answer)).context("the target refused a command; keys that were copied before stay there")
+    anyhow!(text_of(&answer))
+        .context("the target refused a command; keys that were copied earlier remain in the target")
 }
 
 /// The approximate size of a request in bytes.

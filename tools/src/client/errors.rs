@@ -127,16 +127,19 @@ pub(crate) fn describe(error: &RedisError) -> String {
 fn describe_tls(text: &str) -> Option<&'static str> {
     const TEXTS: [(&str, &str); 10] = [
         ("corrupt message", NOT_TLS),
-        ("UnknownIssuer", "the node's certificate is from an unknown authority: name it with --cacert"),
+        (
+            "UnknownIssuer",
+            "the node's certificate is from an unknown authority: give the authority's certificate with --cacert",
+        ),
         ("BadSignature", "the node's certificate is not signed by the authority in --cacert"),
         (
             "not valid for name",
-            "the node's certificate is not valid for this host: use a name that the certificate has",
+            "the node's certificate is not valid for this host: use a name that is listed in the certificate",
         ),
         ("certificate expired", "the node's certificate has expired"),
         (
             "invalid peer certificate",
-            "the node's certificate is not accepted: check --cacert and the clock; a CA's own certificate cannot serve a node",
+            "the node's certificate is not accepted: check --cacert and the clock; a CA's own certificate cannot be used as a node's certificate",
         ),
         ("KeyMismatch", "--key is not the key of --cert"),
         ("CertificateRequired", "the node asks for a certificate: give --cert and --key"),

@@ -38,7 +38,7 @@ pub(crate) fn create(target: &Servers, commands: &[Command]) -> Result<String> {
     let kept = if kept.is_empty() {
         String::new()
     } else {
-        format!("; there already, and not changed: {}", kept.join(" "))
+        format!("; these already existed and were not changed: {}", kept.join(" "))
     };
-    Ok(format!("{made} of search indexes made{kept}"))
+    Ok(format!("{made} of search indexes created{kept}"))
 }

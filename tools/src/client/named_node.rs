@@ -70,7 +70,10 @@ impl NamedNode {
             ["", "redis", "rediss"].contains(&scheme),
             "{scheme}:// does not name a node: write HOST:PORT, redis://HOST:PORT or rediss://HOST:PORT"
         );
-        ensure!(!rest.contains('?'), "a URL takes no ?options here: use the options under Login in --help");
+        ensure!(
+            !rest.contains('?'),
+            "?options are not supported in this URL: use the options that --help lists under Login"
+        );
         let (address, path) = rest.split_once('/').unwrap_or((rest, ""));
         let database = Some(path).filter(|path| !path.is_empty()).map(str::parse).transpose();
         let database = database.ok().context("only the number of a database may follow the / of a URL")?;
@@ -100,7 +103,7 @@ impl NamedNode {
         match (node, host, variable.filter(|text| !text.is_empty())) {
             (Some(node), ..) => Self::parse(&node, login).context("--node"),
             (None, Some(host), _) if has_port(&host) => {
-                ensure!(port.is_none(), "--host has a port already: leave out --port");
+                ensure!(port.is_none(), "--host already includes a port: leave out --port");
                 Self::parse(&host, login).context("--host")
             }
             (None, Some(host), _) => Ok(at(&host, login)),

@@ -22,7 +22,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 pub fn parse_address(address: &str) -> Result<(String, u16)> {
     ensure!(
         !address.contains(['/', '@']),
-        "{address:?} is not HOST:PORT. This argument takes no URL: use the options under Login in --help"
+        "{address:?} is not HOST:PORT. This argument does not accept a URL: use the options that --help lists under Login"
     );
     let wrong = || format!("{address:?} is not HOST:PORT");
     let (host, port) = address.rsplit_once(':').with_context(wrong)?;

@@ -163,10 +163,11 @@ pub(crate) fn copy_parts(
     for (name, directory, members) in done {
         match after.missing(directory) {
             (0, _) if members == 0 => {}
-            (0, _) => outcome.lines.push(format!("{name}: {members} members copied, the set is whole")),
+            (0, _) => outcome.lines.push(format!("{name}: {members} members copied, the set is complete")),
             (missing, about) => outcome.lines.push(format!(
-                "{name}: {members} members copied. {missing} of {} parts are missing, with about {about} members: import the backups of the other \
-                 shards, too. Until then the set answers with errors. If there is no such backup: HF.ZRESTORE {name} ACCEPTLOSS",
+                "{name}: {members} members copied. {missing} of {} parts are missing, with about {about} \
+                 members: import the backups of the other shards, too. Until then the set answers with errors. \
+                 If there is no such backup, run HF.ZRESTORE {name} ACCEPTLOSS",
                 directory.parts
             )),
         }

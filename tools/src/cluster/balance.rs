@@ -138,7 +138,7 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
     let is_replica = *replica || replica_of.is_some();
     let (host, port) = parse_address(node)?;
     let mut new = NodeClient::connect(&host, port, &cluster.login).context(
-        "the new node must run, and have the same login in its own files (requirepass, or a `user` line)",
+        "the new node must be running, and must have the same login in its own configuration (requirepass, or a `user` line)",
     )?;
     new.check_own_port()?;
     let id: String = new.call(&["CLUSTER", "MYID"])?;
@@ -150,7 +150,7 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
             .fields(&["CLUSTER", "INFO"])?
             .get("cluster_down_reason")
             .is_none_or(|it| it != Cause::Minority.name()),
-        "{} hears no majority of the voters, and no node can join without one. Nothing was changed. `holdfast status` says what to do",
+        "{} hears no majority of the voters, and no node can join without that majority. Nothing was changed. `holdfast status` says what to do",
         known.address
     );
     let is_replica_set = known.replica_set()?.is_some();
@@ -164,7 +164,7 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
     if is_replica_set {
         let lines = known.cluster_nodes()?;
         let master = lines.iter().find(|line| !line.slots.is_empty()).with_context(|| {
-            format!("{} is in no replica set that is formed. Nothing was changed. Name a member, or run holdfast cluster create", known.address)
+            format!("{} is not a member of a formed replica set. Nothing was changed. Name a member, or run holdfast cluster create", known.address)
         })?;
         ensure!(
             is_witness || !master.has("fail"),
@@ -218,7 +218,10 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
         )?;
     }
     if is_witness {
-        return Ok(writeln!(out, "{node} is a witness: it holds no data, and votes when a vote is free")?);
+        return Ok(writeln!(
+            out,
+            "{node} is a witness: it holds no data, and becomes a voter when the cluster needs one"
+        )?);
     }
     if is_replica || is_replica_set {
         // A repeated command must not take a replica away from its master, which may have no other.
@@ -281,16 +284,20 @@ fn follow_a_master(
         let lines = cluster.connect()?.cluster_nodes()?;
         ensure!(
             lines.iter().any(|line| line.id == id && line.master.is_some()),
-            "{} is a replica, but not all nodes know that yet: holdfast status",
+            "{} is a replica, but not all nodes know that yet: check with holdfast status",
             new.address
         );
         Ok(())
     })?;
-    writeln!(out, "{} is a replica of {} now; it copies its data", new.address, master.address)?;
+    writeln!(
+        out,
+        "{} is a replica of {} now; it copies its data from that master",
+        new.address, master.address
+    )?;
     if master.slots.is_empty() {
         writeln!(
             out,
-            "{} has no slots yet. When it has all its replicas: holdfast cluster rebalance",
+            "{} has no slots yet. When it has all its replicas, run holdfast cluster rebalance",
             master.address
         )?;
     }
@@ -419,7 +426,7 @@ fn move_slots(source: &mut NodeClient, to: &str, slots: &[u16]) -> Result<()> {
         let is_this =
             |one: &&BTreeMap<String, String>| one["slot_ranges"] == shown && one["target_node"] == to;
         let this =
-            migrations.iter().find(is_this).context("the node does not know of the migration any more")?;
+            migrations.iter().find(is_this).context("the node does not know about the migration any more")?;
         match this["state"].as_str() {
             "failed" => bail!("{}", this["message"]),
             "cancelled" => bail!("the migration was cancelled"),
@@ -437,7 +444,7 @@ fn masters(known: &mut NodeClient, weights: &[(String, f64)]) -> Result<Vec<Mast
     for node in nodes.into_iter().filter(|node| node.master.is_none()) {
         ensure!(
             !node.has("fail") && !node.has("fail?"),
-            "{}:{} does not answer the others",
+            "{}:{} does not answer the other nodes",
             node.host,
             node.port
         );

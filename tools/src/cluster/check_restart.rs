@@ -80,7 +80,11 @@ pub fn check_restart(arguments: &CheckRestartArguments, out: &mut dyn Write) -> 
     let login = &logins.for_nodes(addresses);
     if *for_recovery {
         check_only_survivor(addresses, login)?;
-        return Ok(writeln!(out, "only {} has data: it may be recovered", addresses[0])?);
+        return Ok(writeln!(
+            out,
+            "only {} has data: you can recover the cluster from that node",
+            addresses[0]
+        )?);
     }
     let Some(Survey { cluster, ids }) = survey(addresses, login)? else {
         return Ok(writeln!(out, "{NONE_RUNS}")?);
@@ -112,7 +116,7 @@ fn check_only_survivor(addresses: &[String], login: &Login) -> Result<()> {
         ensure!(at > 0 || !is_empty, "{address} is empty: recover the node that has data");
         ensure!(
             at == 0 || is_empty,
-            "{address} has data, too: it may have newer writes, or serve beside the recovered node"
+            "{address} has data, too: it may have newer writes, or serve at the same time as the recovered node"
         );
     }
     Ok(())
@@ -169,7 +173,7 @@ fn judge(cluster: &ClusterState, named: &[(&str, Option<&str>)]) -> Result<()> {
             format!("holdfast cluster drain {address}, then ")
         };
         bail!(
-            "{address} is a member, and is not named. Name all members, unless this member leaves for good. In that case, first: {drain}holdfast cluster remove {address}"
+            "{address} is a member, but you did not name it. Name all members. If this member is leaving permanently, first run: {drain}holdfast cluster remove {address}"
         );
     }
     if let Some(node) = cluster.nodes.iter().find(|node| node.state == NodeState::FILES_DELETED) {
@@ -195,7 +199,7 @@ fn judge(cluster: &ClusterState, named: &[(&str, Option<&str>)]) -> Result<()> {
     let later = named[first..].iter().find(|(_, id)| !is_well(*id)).map(|(address, _)| *address);
     match later.or_else(|| unnamed().nth(silent_before).map(|node| node.address.as_str())) {
         Some(unwell) => bail!(
-            "{} would be restarted while {unwell} is not well. Repair the unhealthy node first: holdfast status says how",
+            "{} would be restarted while {unwell} is not healthy. Repair the unhealthy node first: holdfast status says how",
             named[first].0
         ),
         None => Ok(()),
@@ -237,8 +241,8 @@ mod tests {
         for (down, order) in [("", "c b a"), ("c", "c b a"), ("cb", "c b a"), ("", "new c b a")] {
             assert_eq!(refusal(down, order), "", "{down}: {order}");
         }
-        assert!(refusal("b", "c b a").starts_with("c would be restarted while b is not well"));
-        assert!(refusal("c", "b a").starts_with("b would be restarted while c is not well"));
+        assert!(refusal("b", "c b a").starts_with("c would be restarted while b is not healthy"));
+        assert!(refusal("c", "b a").starts_with("b would be restarted while c is not healthy"));
         assert!(refusal("", "b a").ends_with("first: holdfast cluster remove c"));
     }
 }

@@ -47,7 +47,10 @@ pub fn create(arguments: &CreateArguments, out: &mut dyn Write) -> Result<()> {
     check_distinct(&nodes)?;
     check_none_waits(&nodes)?;
     if nodes.iter().any(|node| node.replica_set.is_some()) {
-        ensure!(replicas.is_none(), "a replica set takes no --replicas: every member with data holds a copy");
+        ensure!(
+            replicas.is_none(),
+            "a replica set does not accept --replicas: every member with data holds a copy"
+        );
         return create_replica_set::create(&mut nodes, out);
     }
     let copies = usize::from(replicas.unwrap_or(1)) + 1;
@@ -87,7 +90,7 @@ fn is_formed(nodes: &[NodeToJoin]) -> Result<bool> {
     if let Some(member) = nodes.iter().find(has_all) {
         let Some(outside) = nodes.iter().find(|node| !member.knows(node)) else { return Ok(true) };
         bail!(
-            "{} is in a cluster that has all slots, and {} is not. Nothing was changed; to add that node: holdfast cluster add",
+            "{} is in a cluster that has all slots, but {} is not. Nothing was changed; to add that node: holdfast cluster add",
             member.client.address,
             outside.client.address
         );

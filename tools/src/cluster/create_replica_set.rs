@@ -100,8 +100,8 @@ fn choose_master(nodes: &mut [NodeToJoin]) -> Result<usize> {
     }
     if let [one, other, ..] = owners[..] {
         bail!(
-            "{} and {} both have data, or have served. Nothing was changed. Only one member can bring its data: start the others with empty \
-             directories",
+            "{} and {} both have data, or have already served clients. Nothing was changed. Only one member can \
+             bring its data: start the others with empty directories",
             nodes[one].client.address,
             nodes[other].client.address
         );

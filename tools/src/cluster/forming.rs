@@ -171,7 +171,7 @@ pub(super) fn check_none_waits(nodes: &[NodeToJoin]) -> Result<()> {
             node.obstacle.filter(|it| !matches!(it, Obstacle::NoAnswer | Obstacle::WasRemoved))
         {
             bail!(
-                "{} waits to join the cluster of its cluster-seeds: {obstacle}. Nothing was changed. To do: {}",
+                "{} waits to join the cluster of its cluster-seeds: {obstacle}. Nothing was changed. What to do: {}",
                 node.client.address,
                 obstacle.remedy()
             );
@@ -248,7 +248,7 @@ pub(super) fn wait_until_safe(nodes: &mut [NodeToJoin]) -> Result<ClusterState> 
             let unwell = || cluster.nodes.iter().filter(|node| !node.is_well);
             copied = unwell().filter(|node| node.master.is_some()).filter_map(|node| node.keys).sum();
             if let Some(node) = unwell().next() {
-                bail!("the nodes have joined, but {} is not well: {}", node.address, node.state);
+                bail!("the nodes have joined, but {} is not healthy: {}", node.address, node.state);
             }
             let is_complete = cluster.slots_assigned == u32::from(SLOT_COUNT)
                 && (cluster.voters.len() >= voters || began.elapsed() > VOTERS_TIMEOUT);
@@ -267,7 +267,7 @@ pub(super) fn wait_until_safe(nodes: &mut [NodeToJoin]) -> Result<ClusterState> 
 fn step<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
     retry(STEP_TIMEOUT, || match attempt() {
         Err(error) if *Failure::of(&error) == Failure::ConnectionLost => {
-            Ok(Err(error.context("a node has gone away. Run this again when it is back")))
+            Ok(Err(error.context("a node has gone away. Run this command again when the node is back")))
         }
         result => result.map(Ok),
     })?

@@ -67,7 +67,7 @@ pub(super) fn unfence(
         arguments.node.connect()?.fields(&["INFO", "safety"])?.remove("recovered_at").unwrap_or_default();
     ensure!(
         !at.is_empty(),
-        "{} is not superseded by a recovered cluster: holdfast status",
+        "{} is not superseded by a recovered cluster: check with holdfast status",
         arguments.node.address()
     );
     writeln!(
@@ -96,7 +96,7 @@ pub(super) fn recover(
     if group.known().registry.is_founded() {
         write!(out, "{}", show::known(group.known(), me, now_ms))?;
     } else {
-        writeln!(out, "This node ({me}) knows nothing of any cluster.")?;
+        writeln!(out, "This node ({me}) has no record of any cluster.")?;
     }
     if let Some(cluster) = arguments.into {
         return join(arguments, &data, &mut group, cluster, input, out);
@@ -139,8 +139,9 @@ pub(super) fn recover(
     if after.registry.slots.assigned() < known.registry.slots.assigned() {
         writeln!(
             out,
-            "Slots without an owner keep the cluster down (cluster-require-full-coverage): give them to a master with\n  holdfast cli --node HOST:PORT \
-             CLUSTER ADDSLOTSRANGE first last\nThey begin empty."
+            "Slots without an owner keep the cluster down (cluster-require-full-coverage): give them to a \
+             master with\n  holdfast cli --node HOST:PORT CLUSTER ADDSLOTSRANGE first last\nThese slots start \
+             empty."
         )?;
     }
     Ok(())

@@ -61,8 +61,8 @@ pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
     if let Some(source) = Some(leaving).filter(|line| !line.has("fail")).and_then(writable_source) {
         ensure!(
             lines.iter().any(|line| line.id != leaving.id && writable_source(line).is_some()),
-            "only {node} knows that this cluster was promoted, and that writes at {source} must be blocked. First start holdfast standby follow. If \
-             {source} is gone for good: holdfast standby end"
+            "only {node} knows that this cluster was promoted, and that writes at {source} must be blocked. \
+             First start holdfast standby follow. If {source} is permanently gone, run holdfast standby end"
         );
     }
     // A node forgets neither itself nor its master.
@@ -70,7 +70,7 @@ pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
         line.id != leaving.id && line.master.as_ref() != Some(&leaving.id) && !line.has("fail")
     };
     let by = lines.iter().filter(may_forget).max_by_key(|line| line.has("myself"));
-    let by = by.with_context(|| format!("no other member runs that could remove {node}"))?;
+    let by = by.with_context(|| format!("no other member is running that could remove {node}"))?;
     if !by.has("myself") {
         known = NodeClient::connect(&by.host, by.port, &cluster.login)?;
     }

@@ -31,7 +31,10 @@ pub fn shrink(arguments: &ShrinkArguments, out: &mut dyn Write) -> Result<()> {
     let login = &logins.for_nodes(addresses);
     let Some(before) = survey(addresses, login)? else { return Ok(writeln!(out, "{NONE_RUNS}")?) };
     if before.cluster.nodes.len() <= addresses.len() {
-        return Ok(writeln!(out, "there are no more members than you named; nothing was changed")?);
+        return Ok(writeln!(
+            out,
+            "the replica set has no members to remove: you named at least as many members to keep as it has; nothing was changed"
+        )?);
     }
     let staying = staying(&before, addresses).context("no member was removed")?;
     let connect = |address: &String| NodeClient::at(address, login);
@@ -39,8 +42,10 @@ pub fn shrink(arguments: &ShrinkArguments, out: &mut dyn Write) -> Result<()> {
     let is_master = |node: &&Node| !node.slots.is_empty();
     if !staying.iter().any(is_master) {
         let may_be_master = |node: &&Node| node.is_copy && !node.is_never_promoted;
-        let successor =
-            staying.iter().position(may_be_master).context("none of these members may be the master")?;
+        let successor = staying
+            .iter()
+            .position(may_be_master)
+            .context("none of these members is eligible to become master")?;
         clients[successor].call::<()>(&["CLUSTER", "FAILOVER"])?;
         writeln!(out, "{} takes over", addresses[successor])?;
     }
@@ -74,14 +79,14 @@ pub fn shrink(arguments: &ShrinkArguments, out: &mut dyn Write) -> Result<()> {
 fn staying<'s>(survey: &'s Survey, addresses: &[String]) -> Result<Vec<&'s Node>> {
     ensure!(
         survey.cluster.replica_set.is_some(),
-        "this is a sharded cluster. For each node that leaves: holdfast cluster drain, then holdfast cluster remove"
+        "this is a sharded cluster. For each node that leaves, run holdfast cluster drain, then holdfast cluster remove"
     );
     let mut staying: Vec<&Node> = Vec::new();
     for (address, id) in addresses.iter().zip(&survey.ids) {
         let id = id.as_ref().with_context(|| format!("{address} does not answer"))?;
         let node = survey.cluster.nodes.iter().find(|node| node.id == *id);
         let node = node.with_context(|| format!("{address} is not a member"))?;
-        ensure!(node.is_well, "{address} is not well: {}", node.state);
+        ensure!(node.is_well, "{address} is not healthy: {}", node.state);
         ensure!(staying.iter().all(|other| other.id != *id), "{address} is named twice");
         staying.push(node);
     }

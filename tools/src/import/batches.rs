@@ -199,7 +199,7 @@ impl Batches {
     pub fn read(&mut self, master: usize, commands: &[&[&[u8]]]) -> Result<Vec<Value>> {
         ensure!(
             self.is_due(master),
-            StartOver("a master of the target has lost what it had acknowledged".into())
+            StartOver("a master of the target has lost writes that it had acknowledged".into())
         );
         // The reads get their own batch: a batch that was applied before its answer was lost returns no
         // replies when resent.

@@ -380,7 +380,7 @@ let database = part.database;
             let mut of_source = BTreeMap::new();
             sides.sources.iter_mut().try_for_each(|node| libraries(node).map(|found| of_source.extend(found)))?;
             for node in &mut sides.targets {
-                ensure!(libraries(node)? == of_source, "{} has other libraries of functions than the source", node.address);
+                ensure!(libraries(node)? == of_source, "{} has different function libraries than the source", node.address);
             }
             let source = counts(&mut sides.sources)?;
 let target = counts(&mut sides.targets)?;
@@ -401,8 +401,10 @@ fn counts(masters: &mut [NodeClient]) -> Result<BTreeMap<u64, (u64, u64)>> {
     let mut counts: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
     for master in masters {
         for (database, stats) in keyspace(master)? {
-            let (keys, expiring) =
-                stats.get("keys").zip(stats.get("expires")).context("INFO keyspace lacks its stats")?;
+            let (keys, expiring) = stats
+                .get("keys")
+                .zip(stats.get("expires"))
+                .context("INFO keyspace does not contain the expected statistics")?;
             let sums = counts.entry(database).or_default();
             *sums = (sums.0 + keys, sums.1 + expiring);
         }

@@ -46,8 +46,10 @@ pub(super) fn ask_for_switch(target: &Arc<Target>) -> Result<()> {
     let run = state.get("run").to_owned();
     ensure!(first.note(&run, STREAM, state.at(STREAM), ASKED)?, "another command has asked for the switch");
     let began = Instant::now();
-    let if_lost =
-        format!("If the source is lost for good: holdfast standby promote --to {}", target.servers.name);
+    let if_lost = format!(
+        "If the source is permanently lost, run holdfast standby promote --to {}",
+        target.servers.name
+    );
     loop {
         std::thread::sleep(Duration::from_millis(50));
         let state = first.change(&["STATE"])?;
@@ -131,7 +133,7 @@ pub(crate) fn open_without_source(servers: Servers, ask: impl FnOnce(bool) -> Re
         "{last}. Later writes are lost. Nothing blocks writes at {source}: if it comes back, keep clients away from it."
     ));
     ask(is_complete)?;
-    let summary = format!("it was opened without its source. {last}");
+    let summary = format!("the target was opened for writes without a switch from its source. {last}");
     target.change_all(&["END", run, &summary])?;
     // Otherwise a restarted import would go on to run its hook.
     target.masters()[0].note(run, FINISHED, "", &summary)?;

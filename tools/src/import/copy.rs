@@ -147,7 +147,7 @@ impl<'c, 's> Copier<'c, 's> {
         let mut dumped = Vec::new();
         let mut without_payload = Vec::new();
         for name in names {
-            let mut next = || answers.next().context("the source left out an answer");
+            let mut next = || answers.next().context("the source sent fewer replies than expected");
             let ttl_ms: i64 = redis::from_redis_value(next()??).context("PTTL gave no number")?;
             // Use at least 1 for an expiring key, because 0 means no expiry.
             let ttl_ms = u64::try_from(ttl_ms).map_or(0, |ttl_ms| ttl_ms.max(1));

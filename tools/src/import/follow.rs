@@ -273,7 +273,7 @@ impl Follow {
         print_line(format!("switched already: {}", state.get("summary")));
         if state.at(FINISHED).is_empty() {
             print_line(
-                "running --on-switch and the steps at the source now, because the run that switched has not finished them",
+                "running --on-switch and the steps at the source now, because the run that made the switch has not finished them",
             );
             run_hook(&self.options, &self.source, target)?;
             let note = state.at(write_block::STREAM);
@@ -432,7 +432,7 @@ impl Follow {
             match outcome {
                 Outcome::Switched(mut lines, afterwards) => {
                     let made =
-                        format!("{} of search indexes made", counted(indexes.len() as u64, "definition"));
+                        format!("{} of search indexes created", counted(indexes.len() as u64, "definition"));
                     lines.extend((!indexes.is_empty()).then(|| super::indexes::with_advice(&made)));
                     lines.into_iter().chain(self.tally.left_out_line()).for_each(|line| screen.say(line));
                     if let (Err(error), true) = (&afterwards, is_asked) {

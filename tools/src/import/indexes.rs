@@ -30,7 +30,7 @@ pub(super) fn read(source: &mut NodeClient) -> Result<Vec<Command>> {
     let address = source.address.clone();
     let read = |name: &String| {
         source.call::<Vec<Value>>(&["FT.INFO", name]).and_then(|info| command(name, &info)).with_context(|| {
-            format!("holdfast cannot hold the search index {name} of {address} (--without 'FT.*' leaves all out)")
+            format!("holdfast cannot hold the search index {name} of {address} (--without 'FT.*' leaves all indexes out)")
         })
     };
     names.iter().map(read).collect()

@@ -69,7 +69,7 @@ fn resume_at(master: &mut NodeClient, positions: &[String]) -> Result<Position> 
         number("repl_backlog_active")? == 1 && first.offset + 1 >= number("repl_backlog_first_byte_offset")?;
     ensure!(
         is_kept,
-        again("the source has not kept what was written since the last run (repl-backlog-size)")
+        again("the source has not kept the writes that were made since the last run (repl-backlog-size)")
     );
     // Resume at the start of the item, even if some of its steps are done.
     Ok(Position { id: field("master_replid")?.clone(), step: 0, ..first })
@@ -103,7 +103,7 @@ impl Live {
             );
             ensure!(
                 states[0].at(SLOTS_STREAM) == slots,
-                StartOver("the source's shards have other slots than in the last run".into())
+                StartOver("the source's shards own different slots than in the last run".into())
             );
         }
         let mut replays = Vec::new();

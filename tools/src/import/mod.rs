@@ -263,7 +263,7 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
             node.fields(&["INFO", "stats"])?.get("elements_in_flight").filter(|it| *it != "0")
         {
             let text = format!(
-                "{} has {count} popped elements in flight, which were not copied. Stop its workers first, or import a file of redis-cli --rdb, which has them",
+                "{} has {count} popped elements in flight, which were not copied. Stop its queue workers first, or import a file made by redis-cli --rdb, which contains these elements",
                 node.address
             );
             if arguments.pattern == "*" {
@@ -319,8 +319,9 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
     parts.lines.iter().for_each(print_line);
     if parts.without_key > 0 {
         let text = format!(
-            "{} members of partitioned sorted sets were not copied, because {to} does not have the keys of these sets: import the backup of the \
-             shard that has their keys, then this one again. Where {to} has other values under these names, they stay, unless --replace is given",
+            "{} members of partitioned sorted sets were not copied, because {to} does not have the keys of \
+             these sets: import the backup of the shard that has their keys, then import this backup again. If \
+             {to} has other values under these names, those values stay unless --replace is given",
             parts.without_key
         );
         // No error with a pattern: the operator may have left these sets out on purpose.

@@ -96,8 +96,8 @@ impl<'w> Link<'w> {
             ["+CONTINUE", ref id @ ..] => Answer::Continue(id.first().map(|id| (*id).to_owned())),
             ["-LOADING" | "-NOMASTERLINK" | "-MASTERDOWN" | "-BUSY", ..] => bail!("{line}"),
             _ => bail!(Refused(format!(
-                "{address} refuses PSYNC ({line}). The user needs +psync and +replconf. Where a service allows neither, stop \
-                 the writers and import without --follow, or from its dump.rdb"
+                "{address} refuses PSYNC ({line}). The user needs +psync and +replconf. If the service allows \
+                 neither, stop the writers and import without --follow, or from its dump.rdb"
             ))),
         };
         Ok((link, answer))

@@ -94,16 +94,16 @@ impl Sentinels {
             );
             ensure!(
                 named == master,
-                "the Sentinel {sentinel} names {named} as the master, and the import follows {master}. If that lasts, correct or stop \
-                 the Sentinel that is wrong"
+                "the Sentinel {sentinel} names {named} as the master, and the import follows {master}. If this \
+                 persists, correct or stop the Sentinel that is wrong"
             );
             known = known.max(1 + field(entry, "num-other-sentinels").parse::<usize>().unwrap_or(0));
         }
         let silent: Vec<&str> = self.silent.iter().map(|(_, why)| why.as_str()).collect();
         ensure!(
             self.name.is_empty() || 2 * self.watching.len() >= known.max(1),
-            "only {} of {known} Sentinels answer, and the others could replace the master unseen ({}). Name more of them in --from; \
-             SENTINEL RESET {} makes a Sentinel forget those that are gone for good",
+            "only {} of {known} Sentinels answer, and the others could replace the master unnoticed ({}). Name \
+             more of them in --from; SENTINEL RESET {} makes a Sentinel forget those that are gone for good",
             self.watching.len(),
             silent.join("; "),
             self.name
@@ -126,7 +126,7 @@ impl Sentinels {
             let [ip, port, quorum] = ["ip", "port", "quorum"].map(|name| field(master, name));
             let addresses: Vec<&str> = self.watching.iter().map(|one| one.client.address.as_str()).collect();
             lines.push(format!(
-                "the Sentinels {} have forgotten {name}. They had: SENTINEL MONITOR {name} {ip} {port} {quorum}",
+                "the Sentinels {} have forgotten {name}. Their previous setting was: SENTINEL MONITOR {name} {ip} {port} {quorum}",
                 addresses.join(", ")
             ));
         }

@@ -159,12 +159,14 @@ impl Switch<'_> {
     fn catch_up(&self, masters: &mut [NodeClient], deadline: Instant) -> Result<()> {
         for (index, master) in masters.iter_mut().enumerate() {
             let info = master.fields(&["INFO", "replication"])?;
-            let offset: u64 =
-                info.get("master_repl_offset").context("the source reports no offset")?.parse()?;
+            let offset: u64 = info
+                .get("master_repl_offset")
+                .context("the source reports no replication offset")?
+                .parse()?;
             let is_followed = info.get("master_replid") == Some(&self.live.statuses()[index].id);
             ensure!(
                 is_followed && info.get("role").is_some_and(|role| role == "master"),
-                "{} has another role now",
+                "{} has changed its role",
                 master.address
             );
             let left = deadline.saturating_duration_since(Instant::now());
@@ -183,7 +185,7 @@ impl Switch<'_> {
         let now = self.source.layout()?;
         ensure!(
             now.masters == before.masters && now.owners == before.owners,
-            "the source has other masters now"
+            "the source's masters have changed"
         );
         for replica in &mut block.replicas {
             let is_replica = replica.fields(&["INFO", "replication"])?.contains_key("master_host");

@@ -143,7 +143,9 @@ fn refusal(code: &str, text: String) -> anyhow::Error {
     if code == "STALE" {
         StartOver(text).into()
     } else if text.contains(frozen_texts::NO_SUCH_DATABASE) || text.contains("SELECT") {
-        anyhow!("{text} (`databases` says how many a node has, `cluster-databases` how many a cluster has)")
+        anyhow!(
+            "{text} (the number of databases is set by `databases` for a node, and by `cluster-databases` for a cluster)"
+        )
     } else {
         anyhow!(text)
     }
@@ -190,7 +192,7 @@ impl Master {
             let layout = self.target.servers.layout()?;
             ensure!(
                 layout.owners == self.target.layout.owners,
-                "the target's masters have other slots than when the import began"
+                "the target's masters own different slots than when the import began"
             );
             let mut client = self.target.servers.connect(&layout.masters[self.index])?;
             client.set_answer_timeout(answer_timeout)?;

@@ -25,7 +25,9 @@ fn set_users(lines: &[String], target: &Servers) -> Result<String> {
         let words: Vec<&str> = line.split(' ').collect();
         let ["user", name, rules @ ..] = &words[..] else { continue };
         if *name == own {
-            left = format!("; not {own}, because this import is logged in at the target as that user");
+            left = format!(
+                "; the user {own} was not copied, because this import is logged in at the target as that user"
+            );
             if own == "default"
                 && (rules.contains(&"off") || !rules.contains(&"nopass"))
                 && target.login.password.is_none()

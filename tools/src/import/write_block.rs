@@ -49,14 +49,14 @@ impl WriteBlock {
                             block.replicas.push(client)
                         } else {
                             block.warnings.push(format!(
-                                "{replica} is not write-blocked: the Sentinels list it as a replica, but it has nothing to do with the master"
+                                "{replica} is not write-blocked: the Sentinels list it as a replica, but it is not related to the master"
                             ))
                         }
                     }
                     // The replica is running and could be promoted, so it must not stay writable.
                     Err(error) if !Failure::of(&error).is_unreachable() => {
                         return Err(error.context(
-                            "a replica cannot be write-blocked; the import's user is needed at each server",
+                            "a replica cannot be write-blocked; the import's user must exist on each server",
                         ));
                     }
                     Err(error) => block.warnings.push(format!(
@@ -69,12 +69,13 @@ impl WriteBlock {
         for node in block.masters.iter_mut().chain(&mut block.replicas) {
             block.note += &node.address;
             for name in SETTINGS {
-                let (_, value): (String, u64) =
-                    node.call(&["CONFIG", "GET", name]).context("the switch needs CONFIG at the source")?;
+                let (_, value): (String, u64) = node
+                    .call(&["CONFIG", "GET", name])
+                    .context("the switch needs the CONFIG command at the source")?;
                 // Refuse a write-blocked server: its noted "old" settings would be the write block itself.
                 ensure!(
                     value.to_string() != RAISED[0],
-                    "{} is write-blocked by an earlier switch: CONFIG SET {name} 0 there lifts that",
+                    "{} is write-blocked by an earlier switch: to lift the block, send it CONFIG SET {name} 0",
                     node.address
                 );
                 block.note += &format!(" {value}");
@@ -90,7 +91,7 @@ impl WriteBlock {
             if !set(node, RAISED)? {
                 let address = &node.address;
                 self.warnings.push(format!(
-                    "CONFIG REWRITE has failed at {address}: after a restart it takes writes again"
+                    "CONFIG REWRITE has failed at {address}: after a restart that server accepts writes again"
                 ));
             }
         }
@@ -146,7 +147,7 @@ pub(super) fn lift(source: &Servers, note: &str) -> Result<()> {
         });
         let by_hand = format!("CONFIG SET {} {}", SETTINGS[0], values[0]);
         lifted.err().map(|error| {
-            format!("{address} may refuse writes until it is told {by_hand} and CONFIG REWRITE ({error:#})")
+            format!("{address} may refuse writes until you send it {by_hand} and CONFIG REWRITE ({error:#})")
         })
     };
     let failed: Vec<String> = servers_in(note).filter_map(lift).collect();

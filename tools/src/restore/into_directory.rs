@@ -30,7 +30,7 @@ pub(super) fn check(directory: &Path) -> Result<()> {
         .map(|entry| entry.path());
     ensure!(
         found.is_none(),
-        "--dir needs a new or empty directory, and nothing is overwritten: there is {}",
+        "--dir needs a new or empty directory, and nothing is overwritten: {} is in the way",
         found.unwrap_or_default().display()
     );
     Ok(())

@@ -317,12 +317,12 @@ fn verify(reading: &Reading, catalog: &Catalog) -> Result<()> {
     let snapshots = match compared {
         0 => "there are no newer slot snapshots to compare with yet".to_owned(),
         _ => format!(
-            "{} slots that were made from older slot snapshots and log are equal to their newest slot snapshots",
+            "{} slots that were rebuilt from older slot snapshots and the log match their newest slot snapshots",
             grouped(compared)
         ),
     };
     print_line(format!(
-        "{} restored, and every checksum of this point in time is right; {snapshots}",
+        "{} restored, and every checksum of this point in time is correct; {snapshots}",
         counted(keys, "key")
     ));
     Ok(())

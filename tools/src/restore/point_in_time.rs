@@ -48,7 +48,7 @@ pub(super) fn choose<'a>(archive: &Archive, catalog: &'a Catalog, until: Option<
             PointInTime::RestorePoint(catalog.restore_point(name)?)
         }
         (Some(name), None) => bail!(
-            "{url} has no restore point {name}, and that is not a time such as '2026-12-23 14:02:59' or -10m\n\n{}",
+            "{url} has no restore point {name}, and the name is not a time such as '2026-12-23 14:02:59' or -10m\n\n{}",
             contents()
         ),
         (None, None) if catalog.is_continuous() => PointInTime::Newest,
@@ -66,7 +66,7 @@ pub(super) fn choose_loss<'a>(archive: &Archive, catalog: &'a Catalog, name: &st
     let url = &archive.url;
     let Some(loss) = losses(catalog).into_iter().find(|loss| loss_name(loss) == name) else {
         bail!(
-            "{url} has no lost writes named {name}. A loss is listed below once the new master has uploaded\n\n{}",
+            "{url} has no lost writes named {name}. A loss is listed below once the new master has uploaded to the archive\n\n{}",
             contents(archive, catalog)
         );
     };
@@ -115,7 +115,7 @@ fn describe(archive: &Archive, point_in_time: &PointInTime, cuts: &[Cut]) -> Vec
     let first = utc(times().min().unwrap_or_default());
     let last = utc(times().max().unwrap_or_default());
     let (what, caveat) = match point_in_time {
-        PointInTime::RestorePoint(_) => (format!("as of {first}, exactly over all shards"), ""),
+        PointInTime::RestorePoint(_) => (format!("as of {first}, consistent across all shards"), ""),
         PointInTime::Time(_) => (
             format!("as of {first}"),
             "Each shard is restored to this time by its master's clock. If the masters' clocks differed, the shards differ by as much",

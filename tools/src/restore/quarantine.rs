@@ -512,7 +512,7 @@ impl Quarantine {
             let names =
                 Vec::from_iter(sets.iter().take(EXAMPLES).map(|name| format!(" {}", quoted(name)))).concat();
             lacking.push(format!(
-                "a partitioned sorted set comes back only with its key and all parts, so name the quarantines of all masters together:{names}"
+                "a partitioned sorted set can be restored only with its key and all parts, so name the quarantines of all masters together:{names}"
             ));
         }
         let changed = self.names_with(Known::Nothing);
@@ -522,7 +522,7 @@ impl Quarantine {
                 listed(&changed)
             ));
         }
-        ensure!(lacking.is_empty(), "not all of the quarantine has come back: {}", lacking.join("; "));
+        ensure!(lacking.is_empty(), "not all of the quarantine has been restored: {}", lacking.join("; "));
         Ok(())
     }
 }

@@ -91,7 +91,7 @@ impl Queues {
                 let count = counted(equal.len() as u64, "job");
                 let job = quoted(&job[..job.len().min(100)]);
                 print_line(format!(
-                    "  left out: {count} equal to one that waits there, such as {job}. With --equal-jobs all are added, also those that an earlier run has added"
+                    "  left out: {count} equal to a job that is already waiting in the queue, such as {job}. With --equal-jobs all are added, also those that an earlier run has added"
                 ));
             }
             if let older @ 1.. = older.values().sum::<usize>() {

@@ -191,8 +191,8 @@ impl<'c> Accident<'c> {
         let mut accident = Self { catalog, kind, writer, wanted, memory_bytes, replays, databases, sets };
         for place in places {
             let timeline = catalog.timelines.iter().find(|timeline| place.is_in(timeline.id));
-            let timeline =
-                timeline.with_context(|| format!("the archive has no log with the place {place}"))?;
+            let timeline = timeline
+                .with_context(|| format!("the archive has no log that contains the range {place}"))?;
             let mut replay = Replay::new(catalog, timeline, place.lsns.clone())
                 .with_context(|| format!("the archive does not have the keys as they were before {place}"))?;
             let mut slots = BTreeSet::new();
@@ -208,7 +208,7 @@ impl<'c> Accident<'c> {
             })?;
             ensure!(
                 !slots.is_empty(),
-                "no such deletion is at {place}: copy the line that `holdfast wal diff` prints"
+                "there is no such deletion at {place}: copy the line that `holdfast wal diff` prints"
             );
             replay.slots = slots;
             accident.replays.push(replay);

@@ -94,7 +94,7 @@ impl Users<'_> {
         let mut old = Vec::from_iter(rules_of(setup.users.as_bytes()));
         old.retain(|(name, _)| self.wanted.has(name.as_bytes()));
         if old.is_empty() {
-            ensure!(matches!(self.wanted, Wanted::All), "no such user existed then");
+            ensure!(matches!(self.wanted, Wanted::All), "no such user existed at that point in time");
             return Ok(());
         }
         // The logged-in user comes last, because its old rules may forbid the other changes.
@@ -109,7 +109,7 @@ impl Users<'_> {
             let absent = Vec::from_iter(old.iter().map(|it| &*it.0).filter(|it| !present.contains_key(*it)));
             ensure!(
                 absent.is_empty(),
-                "the target has deleted users, so these are left out: {}. With --users, --only NAME chooses among them",
+                "the target has deleted users, so these users are left out: {}. With --users, --only NAME chooses among them",
                 absent.join(" ")
             );
         }

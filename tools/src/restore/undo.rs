@@ -61,7 +61,7 @@ pub fn undo(mut arguments: UndoArguments) -> Result<()> {
     let cluster = into_cluster::cluster_at(into, from.login());
     let mut archive = from.open()?;
     archive.prefer(|catalog| catalog.timelines.iter().any(|timeline| places[0].is_in(timeline.id)));
-    ensure!(archive.catalogs.len() == 1, "{} has no log with the place {}", archive.url, places[0]);
+    ensure!(archive.catalogs.len() == 1, "{} has no log that contains the range {}", archive.url, places[0]);
     let catalog = &archive.catalogs[0];
     ensure!(
         from.cluster.is_some() || cluster == Some(catalog.cluster),

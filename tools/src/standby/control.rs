@@ -61,7 +61,9 @@ fn check_standby(side: &Side) -> Result<()> {
         _ if standing.term > 0 => {
             bail!("{name} is not a standby. It takes writes since {}", utc(standing.term))
         }
-        _ => bail!("{name} is not a standby. --to names the standby, and holdfast standby follow makes one"),
+        _ => bail!(
+            "{name} is not a standby. Name the standby with --to, or create a standby with holdfast standby follow"
+        ),
     }
 }
 
@@ -122,7 +124,8 @@ pub fn open(side: &mut Side, won: &Role) -> Result<()> {
         }
         if let Err(error) = side.change(changes, CHANGE_TIMEOUT) {
             let again = side.command("promote");
-            let ended = || format!("not all masters of {} may be open. Run again: {again}", side.name);
+            let ended =
+                || format!("some masters of {} may not accept writes yet. Run again: {again}", side.name);
             if began.elapsed() > PATIENCE {
                 return Err(error.context(ended()));
             }

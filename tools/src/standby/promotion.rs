@@ -93,7 +93,7 @@ pub fn end(mut side: Side, yes: bool, partial: bool) -> Result<()> {
     };
     side.change(side.all().enumerate().map(change).collect(), CHANGE_TIMEOUT)?;
     print_line(format!(
-        "{name} is independent now. Stop the services of the pair, and run this command for the other cluster, too"
+        "{name} is independent now. Stop the holdfast standby follow services of both clusters, and run this command for the other cluster, too"
     ));
     Ok(())
 }
@@ -105,9 +105,8 @@ pub fn promote(mut side: Side, yes: bool, partial: bool, is_dry: bool) -> Result
     let ask = |answer: &str| confirm_by(answer, yes, &mut std::io::stdin().lock(), &mut std::io::stdout());
     let look = |side: &mut Side| match look_at_all(side) {
         Err(error) if side.masters.is_empty() => Err(error),
-        Err(error) if !partial => {
-            Err(error.context("nothing was changed. --partial opens the masters that answer"))
-        }
+        Err(error) if !partial => Err(error
+            .context("nothing was changed. To open only the masters that answer for writes, add --partial")),
         _ => Ok(()),
     };
     look(&mut side)?;
@@ -207,7 +206,7 @@ pub fn promote(mut side: Side, yes: bool, partial: bool, is_dry: bool) -> Result
     ));
     if let Err(error) = side.check_whole() {
         bail!(
-            "some slots of {name} are not served: {error:#}. holdfast standby follow opens their masters when they are back"
+            "some slots of {name} are not served: {error:#}. holdfast standby follow opens their masters for writes when these masters are back"
         );
     }
     if lag.is_some_and(|lag| !lag.is_followed) {

@@ -129,13 +129,13 @@ impl Service {
         let is_standby = follows(side) == self.pair.sides[side].masters.len() && follows(side) > 0;
         if self.copies_again && self.pair.winner().is_some_and(|(side, _)| side == 1) {
             bail!(Refused(format!(
-                "{} takes the writes now: exchange --from and --to. Nothing was changed",
+                "{} takes the writes now: swap --from and --to. Nothing was changed",
                 names[1]
             )));
         }
         if self.copies_again && side == 0 {
             bail!(Refused(format!(
-                "{} is the standby now: exchange --from and --to. Nothing was changed",
+                "{} is the standby now: swap --from and --to. Nothing was changed",
                 names[0]
             )));
         }
@@ -227,7 +227,7 @@ impl Service {
         if let Err(error) = old.check_whole() {
             ensure!(!is_switched, error);
             bail!(
-                "{to} {how}. Until all of {from} is reached and rejects writes, keep clients away from it ({error:#})"
+                "{to} {how}. Until all masters of {from} have been reached and reject writes, keep clients away from that cluster ({error:#})"
             );
         }
         let again = old.command_from("copy-again", to, Some(&self.pair.sides[side].login));

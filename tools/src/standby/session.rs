@@ -147,7 +147,11 @@ impl Session {
         let attach = |master: &Master| {
             let mut client = connect(&master.address, &standby.login, STANDBY_TIMEOUT)?;
             let state: State = ask(&mut client, "ATTACH", &[])?;
-            ensure!(state.role.peer == master.state.role.peer, "{} has another source now", master.address);
+            ensure!(
+                state.role.peer == master.state.role.peer,
+                "{} follows a different source now",
+                master.address
+            );
             let mut follower = Follower::new(state);
             if makes_room {
                 follower.make_room();

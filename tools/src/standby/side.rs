@@ -211,7 +211,7 @@ impl Side {
                     }
                     Ok((state, _)) => {
                         error = Some(anyhow!(
-                            "another cluster answers at {address}. If it was recovered or rebuilt: holdfast standby copy-again"
+                            "another cluster answers at {address}. If it was recovered or rebuilt, run holdfast standby copy-again"
                         ));
                         strangers.push(state);
                     }

@@ -137,8 +137,9 @@ pub(super) fn check_layout(arguments: &UpArguments) -> Result<()> {
         (None, Some(1), Some(0)) => bail!("one master without replicas is a lone node. Run holdfast server"),
         (None, Some(1), _) => bail!("one master with replicas is a replica set. Run {SET}"),
         (None, Some(masters), _) => bail!(
-            "--masters {masters} is refused: failover needs a majority of masters, and with fewer than three the loss of one \
-             machine leaves none. Take at least three; or, for one master with replicas, run {SET}"
+            "--masters {masters} is refused: failover needs a majority of masters, and with fewer than three \
+             the loss of one machine leaves none. Use at least three masters; or, for one master with replicas, \
+             run {SET}"
         ),
     }
 }

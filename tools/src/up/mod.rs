@@ -61,7 +61,7 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
         u32::from(config.first_port) + u32::from(config.masters) * (1 + u32::from(config.replicas)) + 10_000;
     ensure!(
         last <= 65_536,
-        "--port {} is too high: the bus ports, 10000 above, would pass 65535",
+        "--port {} is too high: the bus ports, 10000 above, would exceed 65535",
         config.first_port
     );
     let running = running_nodes(&arguments.dir, &config);

@@ -102,8 +102,8 @@ fn lines_of(words: &[String]) -> Result<String> {
         match &*line.words[0].to_ascii_lowercase() {
             // The nodes would accept it, and could never form a cluster.
             "witness" => bail!(
-                "options after -- are for every node, and witnesses alone hold no data. To try a witness, start one with \
-                 holdfast server, and run holdfast cluster add"
+                "options after -- are for every node, and a cluster of only witnesses would hold no data. To \
+                 try a witness, start one with holdfast server, and run holdfast cluster add"
             ),
             "replica-set" => bail!("--replica-set is an option of holdfast up itself: put it before --"),
             "port" | "service-port" | "sentinel-port" => {

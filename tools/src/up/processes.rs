@@ -142,7 +142,10 @@ impl LocalNode {
                 connect(host, self.port).and_then(|mut node| node.call::<String>(&["INFO", "cluster"]));
             let Err(error) = answered else { return Ok(true) };
             let failure = Failure::of(&error);
-            ensure!(!failure.has_code(&["NOPERM"]), "{error:#}: give --user with all permissions");
+            ensure!(
+                !failure.has_code(&["NOPERM"]),
+                "{error:#}: use --user to name a user that has all permissions"
+            );
             ensure!(
                 !failure.is_refused_login() || failure.has_code(&["NOAUTH"]) && Instant::now() < opens_by,
                 "the node on port {} rejects the login of holdfast up. If CONFIG SET or ACL has changed the password, or the configured password was replaced earlier, give --password, and perhaps --user",

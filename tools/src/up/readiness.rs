@@ -98,7 +98,7 @@ fn keep_members(config: &LocalClusterConfig, ports: &mut Vec<u16>, progress: &Pr
     for port in ports.extract_if(.., |port| !is_member(&config.host, *port)) {
         progress.print(&format!("the node on port {port} is not a member. To let it join: holdfast down, then holdfast up --replace-lost"));
     }
-    ensure!(!ports.is_empty(), "none of the nodes that run is a member of a cluster: their logs say why");
+    ensure!(!ports.is_empty(), "none of the running nodes is a member of a cluster: their logs say why");
     Ok(())
 }
 

@@ -46,7 +46,7 @@ pub(super) fn ls(directory: &Path, past_damage: bool, out: &mut dyn Write) -> Re
     if let Some(torn) = &found.torn {
         writeln!(
             out,
-            "the log ends at LSN {}: after it {torn} (this is above the durable watermark, so it is no damage)",
+            "the log ends at LSN {}: after it {torn} (this is above the durable watermark, so it is not damage)",
             found.end_lsn
         )?;
     }

@@ -53,5 +53,8 @@ pub(super) fn log_directory(dir: &Path) -> Result<PathBuf> {
             return Ok(candidate);
         }
     }
-    bail!("{} holds no log: neither it nor its wal/ has a file that ends in .wal", dir.display())
+    bail!(
+        "{} holds no log: neither the directory nor its wal/ contains a file that ends in .wal",
+        dir.display()
+    )
 }

@@ -40,7 +40,7 @@ pub(super) fn verify(root: &Path, directory: &Path, out: &mut dyn Write) -> Resu
             error
         } else {
             error.context(format!(
-                "a start would not find all keys; holdfast salvage {} says what is lost",
+                "the node would not find all of its keys at startup; holdfast salvage {} says what is lost",
                 root.display()
             ))
         }
@@ -63,7 +63,7 @@ pub(super) fn verify(root: &Path, directory: &Path, out: &mut dyn Write) -> Resu
     let covered = DataDir::open_read_only(root)?.identity().covered_lsn;
     ensure!(
         first <= Some(covered),
-        "the beginning of the log is missing: a start needs it from LSN {covered} on"
+        "the beginning of the log is missing: to start, the node needs the log from LSN {covered} on"
     );
     if identity.in_group {
         let read = log_directory(&data.metadata()).and_then(|log| verify_log(&log, &mut std::io::sink()));
@@ -73,7 +73,7 @@ pub(super) fn verify(root: &Path, directory: &Path, out: &mut dyn Write) -> Resu
     }
     let slots = counted(rows().len() as u64, "slot");
     let keys = counted(rows().map(|row| row.keys).sum(), "key");
-    Ok(writeln!(out, "the snapshots of {slots} with {keys} are right, and the log continues them")?)
+    Ok(writeln!(out, "the snapshots of {slots} with {keys} are valid, and the log continues from them")?)
 }
 
 /// A running node replaces slot snapshot files, so an error counts only if no file has come or gone
@@ -134,7 +134,7 @@ fn verify_log(directory: &Path, out: &mut dyn Write) -> Result<Lsn> {
     }
     if let Some(torn) = &found.torn {
         let behind = found.cut_end.since(found.end_lsn);
-        writeln!(out, "after it: {torn}. This is a torn tail, no damage")?;
+        writeln!(out, "after it: {torn}. This is a torn tail, not damage")?;
         if behind > 0 {
             writeln!(
                 out,

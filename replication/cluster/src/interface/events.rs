@@ -40,7 +40,9 @@ impl Culprit {
     pub const fn remedy(self) -> &'static str {
         match self {
             Self::OwnProcess => "this machine's CPU limit, steal time and swap",
-            Self::OwnDisk => "what else uses this machine's disk, and whether its provider throttles it",
+            Self::OwnDisk => {
+                "which other programs use this machine's disk, and whether its provider throttles it"
+            }
             Self::OwnLink => "this machine's network for packet loss, delay and a wrong MTU",
             Self::PathToVoters => {
                 "the network of this machine and of the other voters, and start the replica. To continue with one copy instead: CONFIG SET last-replica-wait 0"
@@ -259,7 +261,7 @@ impl fmt::Display for Event {
         match self {
             Self::Removed => f.write_str("This node is no longer a member of its cluster"),
             Self::ForgottenWhileAway => {
-                f.write_str("this node was forgotten by its cluster while it was away")
+                f.write_str("this node was forgotten by its cluster while it was unreachable")
             }
             Self::ElectionFirst { shard, doubt: Doubt::Damaged } => write!(
                 f,
@@ -321,7 +323,7 @@ impl fmt::Display for Event {
             ),
             Self::MigrateReplica { to } => write!(
                 f,
-                "cluster-allow-replica-migration: {to} has no replica, and this node's master has more than it needs: following {to}"
+                "cluster-allow-replica-migration: {to} has no replica, and this node's master has more replicas than it needs: now following {to}"
             ),
             Self::Serving(None) => f.write_str("Cluster state changed: ok"),
             Self::Serving(Some(down)) => write!(f, "Cluster state changed: fail ({})", down.name()),

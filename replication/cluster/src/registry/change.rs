@@ -585,7 +585,7 @@ impl fmt::Display for Refusal {
                 f.write_str("To set a master the node must be empty and without assigned slots.")
             }
             Self::StaleIncarnation { recorded } => {
-                write!(f, "Another start of this node is known (incarnation {recorded}), and the present start does not follow it")
+                write!(f, "Another start of this node is known (incarnation {recorded}), and the current start is not a successor of that start")
             }
             Self::ShardConfigChanged { shard, now } => {
                 write!(f, "Shard {shard} has changed: its epoch is now {} and its master is {}", now.epoch, now.master)
@@ -599,7 +599,7 @@ impl fmt::Display for Refusal {
                 write!(f, "Shard {shard} promotes only members of its in-sync set")
             }
             Self::VotersChanged => f.write_str("The set of voters has changed since the request was made"),
-            Self::BadVoters => f.write_str("Voters must be an odd number of members"),
+            Self::BadVoters => f.write_str("The number of voters must be odd"),
             Self::LearnersChanged => f.write_str("The learners of the metadata group or the members have changed since the request was made"),
             Self::UsersChanged => f.write_str("Other clients are changing the users; try again"),
             Self::ConfigEpochNotAlone => f.write_str(
@@ -626,13 +626,13 @@ impl fmt::Display for Refusal {
                 members.join(", ")
             ),
             Self::FresherMember { address } => {
-                write!(f, "{address} has more of the writes than this node: promote that member instead")
+                write!(f, "{address} has more recent writes than this node: promote that member instead")
             }
-            Self::NothingToAccept => f.write_str("This node is already the master of its shard: nothing has to be lost"),
+            Self::NothingToAccept => f.write_str("This node is already the master of its shard: there is no loss to accept"),
             Self::NoReplicaTakesOver(shard) => {
                 write!(f, "No replica of shard {shard} can take over: none is healthy")
             }
-            Self::NoMajority => f.write_str("No majority of the voters is reachable, nothing can be decided"),
+            Self::NoMajority => f.write_str("No majority of the voters is reachable, so nothing can be decided"),
             Self::MergeRefused => f.write_str(
                 "Two clusters can't be merged: one of the two nodes must be alone and hold no keys",
             ),

@@ -60,14 +60,14 @@ impl Obstacle {
     pub const fn remedy(self) -> &'static str {
         match self {
             Self::NoAnswer => {
-                "start the other members, and check cluster-seeds, cluster-secret, and that this node's holdfast is not older. Only if there is no cluster yet: holdfast cluster create"
+                "start the other members, and check cluster-seeds, cluster-secret, and that this node's holdfast is not older. Only if there is no cluster yet, run holdfast cluster create"
             }
             Self::WasRemoved => "stop the node, or restart it to let it join again",
             Self::OtherName => {
                 "give this node the same replica-set as the members, or change its cluster-seeds"
             }
             Self::NoMajority => {
-                "start the members that do not answer, with their disks. If most members are permanently lost: holdfast cluster recover (docs/operations/runbook/majority-lost.md)"
+                "start the members that do not answer, with their disks. If most members are permanently lost, run holdfast cluster recover (docs/operations/runbook/majority-lost.md)"
             }
             Self::NameInUse => {
                 "if this persists, stop one of the two nodes. To add the empty node as an extra member, restart it with another cluster-announce-hostname"
@@ -77,7 +77,7 @@ impl Obstacle {
                 "give this node the same `witness` setting as the old member, or first remove the old member: holdfast cluster remove"
             }
             Self::OnlyCopy => {
-                "start the shard's other members, or bring the old disk back. If the newest writes are lost for good: holdfast cluster accept-loss, for a member that is left (docs/operations/runbook/newest-writes-lost.md)"
+                "start the shard's other members, or bring the old disk back. If the newest writes are permanently lost, run holdfast cluster accept-loss for a remaining member (docs/operations/runbook/newest-writes-lost.md)"
             }
             Self::NoNamesake => "choose this node's role with: holdfast cluster add",
             Self::NotFailed | Self::NoMaster => {
@@ -90,17 +90,17 @@ impl Obstacle {
 impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::NoAnswer => "no node of cluster-seeds answers for a cluster that has slots",
+            Self::NoAnswer => "no node in cluster-seeds has answered as a member of a cluster that has slots",
             Self::WasRemoved => "the node was removed from its cluster while it was running",
-            Self::OtherName => "the nodes of cluster-seeds have another replica-set",
-            Self::NoMajority => "the cluster has no majority of its voters",
-            Self::NameInUse => "a member with the same host and port answers",
+            Self::OtherName => "the nodes in cluster-seeds have a different replica-set setting",
+            Self::NoMajority => "a majority of the cluster's voters is not available",
+            Self::NameInUse => "a member with the same host and port is still running",
             Self::NoPassword => "the node was started without a password, and the cluster has one",
             Self::NotFailed => "the cluster has not marked the old member as failed yet",
             Self::OtherKind => "only one of the old member and the new node is a witness",
             Self::OnlyCopy => "the old member may have the only copy of a write",
             Self::NoNamesake => "no member of the sharded cluster has the same host and port",
-            Self::NoMaster => "its shard has no master that serves, or the voters have no leader",
+            Self::NoMaster => "the old member's shard has no working master, or the voters have no leader",
         })
     }
 }

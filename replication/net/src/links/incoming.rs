@@ -48,7 +48,7 @@ pub(super) async fn listen(common: Arc<Common>, listener: TcpListener) {
                 biased;
                 connection = accept_hello(&common, stream, from) => connection,
                 () = place.lost() => {
-                    tracing::debug!(%from, "a silent connection to the bus was closed in favour of a newer one");
+                    tracing::debug!(%from, "an idle connection to the bus was closed in favour of a newer one");
                     None
                 }
             };

@@ -230,9 +230,9 @@ impl GossipSender {
             }
         };
         if is_new {
-            tracing::warn!(%error, "no connection on the bus");
+            tracing::warn!(%error, "cannot connect to another node's cluster bus");
         } else {
-            tracing::debug!(%error, "no connection on the bus");
+            tracing::debug!(%error, "cannot connect to another node's cluster bus");
         }
     }
 }

@@ -74,7 +74,7 @@ impl Authorities {
     /// When there is no authority, or a list cannot be read.
     pub fn new(roots: RootCertStore, lists: &[CertificateRevocationListDer<'_>]) -> Result<Self, String> {
         if roots.is_empty() {
-            return Err("there is no certificate of an authority".to_owned());
+            return Err("no CA certificate was found".to_owned());
         }
         let revoked = lists.iter().map(|list| OwnedCertRevocationList::from_der(list).map(Into::into));
         let revoked = revoked.collect::<Result<_, _>>().map_err(|error| {

@@ -119,7 +119,7 @@ pub enum FrameError {
     #[error("the connection ended within a frame, after {0} bytes of it")]
     EndedWithinFrame(usize),
     /// The announced length is out of bounds.
-    #[error("a frame announces {length} bytes; at least {min}, at most {max} are allowed here")]
+    #[error("a frame announces {length} bytes; this connection allows between {min} and {max}")]
     Length {
         /// The announced length.
         length: usize,
@@ -129,7 +129,7 @@ pub enum FrameError {
         max: usize,
     },
     /// The frame's version is not the connection's.
-    #[error("a frame of version {found}; this connection has version {expected}")]
+    #[error("received a frame of version {found}, but this connection uses version {expected}")]
     Version {
         /// The frame's version.
         found: u8,
@@ -137,7 +137,7 @@ pub enum FrameError {
         expected: u8,
     },
     /// The frame's kind is not the connection's.
-    #[error("a frame of kind {found} on a connection for {expected:?}")]
+    #[error("received a frame of kind {found} on a connection for {expected:?}")]
     Kind {
         /// The number of the frame's kind.
         found: u8,

@@ -280,7 +280,7 @@ pub fn decode(bytes: &[u8]) -> Result<Message, BodyError> {
     let MessageForm(version, header, body) = body::decode(bytes)?;
     if version != GOSSIP_VERSION {
         return Err(BodyError(format!(
-            "gossip of version {version}; this node speaks version {GOSSIP_VERSION}"
+            "received gossip of version {version}, but this node uses version {GOSSIP_VERSION}"
         )));
     }
     Ok(Message { header, body })

@@ -57,7 +57,7 @@ impl MemberKey {
         let key =
             bytes.first_chunk::<32>().map(|key| Self((*key).into())).filter(|key| key.encode() == bytes);
         let damaged =
-            || io::Error::new(ErrorKind::InvalidData, "it is damaged; copy the file from another member");
+            || io::Error::new(ErrorKind::InvalidData, "the file is damaged; copy it from another member");
         key.map(Some).ok_or_else(damaged)
     }
 

@@ -36,7 +36,7 @@ pub fn load(root: &Path) -> Result<Arc<Passwords>, String> {
     let checked = bytes.split_last_chunk().filter(|(rest, crc)| crc32fast::hash(rest).to_le_bytes() == **crc);
     checked.and_then(|(rest, _)| Some(body::decode::<Contents>(rest).ok()?.record)).ok_or_else(|| {
         format!(
-            "{} is damaged. Check that this node's files have no old password, then delete it",
+            "{} is damaged. Check that this node's configuration files contain no old password, then delete the damaged file",
             path.display()
         )
     })

@@ -453,8 +453,10 @@ impl LogStore {
         vote: Vote<u64>,
     ) -> io::Result<()> {
         let mut begun = self.inner.writing.lock().await;
-        let upto =
-            snapshot.meta.last_log_id.ok_or_else(|| io::Error::other("the snapshot is of no entry"))?;
+        let upto = snapshot
+            .meta
+            .last_log_id
+            .ok_or_else(|| io::Error::other("the snapshot does not cover any log entry"))?;
         let records =
             vec![Record::Begin(group), Record::Snapshot(snapshot), Record::Purge(upto), Record::Vote(vote)];
         self.write_locked(records, true).await?;
@@ -520,7 +522,7 @@ impl LogStore {
                 return Ok(());
             }
             if self.inner.failed.load(Ordering::Acquire) {
-                return Err(io::Error::other("the snapshot that has these entries was not written"));
+                return Err(io::Error::other("the snapshot that covers these entries was not written"));
             }
             notified.await;
         }

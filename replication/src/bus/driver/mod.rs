@@ -176,7 +176,7 @@ impl Driver {
         if self.next_tick_ms > 0 && late_ms >= STOOD_STILL_MS {
             tracing::warn!(
                 ms = late_ms,
-                "this node stood still: it was paused, or its machine was busy with something else"
+                "this node stood still: its process was paused, or its machine was busy with something else"
             );
         }
         self.next_tick_ms = now_ms + TICK_MS;
@@ -304,7 +304,7 @@ impl Driver {
                 platform::spawn(echo::answer(self.me.identity(), *connection, peer_address));
             }
             ConnectionEvent::Connected { kind, connection, from } => {
-                tracing::warn!(peer = %connection.peer, %from, ?kind, "this version does not know this kind of connection");
+                tracing::warn!(peer = %connection.peer, %from, ?kind, "this version of holdfast does not support the requested kind of connection");
             }
         }
     }

@@ -115,7 +115,7 @@ impl Driver {
             Verdict::Outdated { .. } if self.is_backed_by_others() => {}
             Verdict::Outdated { recorded } => {
                 tracing::warn!(
-                    "this directory is older than its node's last start: it may lack acknowledged writes. This node cannot become master until it has copied everything from another member of its shard. If no other member has the data, holdfast status names the command that accepts the loss"
+                    "this directory is older than its node's last start, so it may lack acknowledged writes. This node cannot become master until it has copied everything from another member of its shard. If no other member has the data, holdfast status names the command that accepts the loss"
                 );
                 if let Err(error) = self.follow_later_start(recorded).await {
                     tracing::error!(%error, "this node's directory is older than its node's last start, and that could not be stored; retrying automatically");

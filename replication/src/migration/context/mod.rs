@@ -189,7 +189,7 @@ impl MigrationContext {
             if let Some(change) = voiding_change(&registry, own.0)
                 && let Err(error) = self.propose(change).await
             {
-                tracing::debug!(%error, "whether slots have moved is not known yet");
+                tracing::debug!(%error, "the outcome of the slot migration is not known yet");
             }
             platform::sleep_ms(PAUSE_MS).await;
         }
@@ -297,7 +297,7 @@ impl MigrationContext {
                         platform::sleep_ms(QUARANTINE_RETRY_MS).await;
                     }
                     Ok(Err(error)) => {
-                        tracing::debug!(%error, "keys of slots that have moved are dropped later")
+                        tracing::debug!(%error, "the keys of slots that have moved could not be dropped yet; this will be retried")
                     }
                     Err(error) => tracing::error!(%error, "ending slot migrations failed"),
                 }

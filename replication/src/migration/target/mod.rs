@@ -95,7 +95,9 @@ struct IncomingMigration<'a> {
 pub async fn serve(context: Arc<MigrationContext>, connection: BusConnection) {
     let connection = match adopt(connection) {
         Ok(connection) => connection,
-        Err(error) => return tracing::warn!(%error, "a connection for slots could not be taken over"),
+        Err(error) => {
+            return tracing::warn!(%error, "an incoming connection for a slot migration could not be accepted");
+        }
     };
     let BusConnection { peer, mut reader, mut writer, .. } = connection;
     let served = async {
@@ -420,7 +422,7 @@ impl IncomingMigration<'_> {
         if have_moved {
             arrival.open(&store);
         } else if let Err(error) = platform::spawn_blocking(move || arrival.discard(&store)).await? {
-            tracing::debug!(%error, "received data of slots that did not move could not be dropped; that is done later");
+            tracing::debug!(%error, "could not discard the data received for a failed slot migration; this will be retried");
         }
         Ok(have_moved)
     }

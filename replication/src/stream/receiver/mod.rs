@@ -497,7 +497,7 @@ impl FollowTask {
             }
             Message::CopyEnds { .. } => {
                 self.with_copy(|copy, store| copy.end_snapshots(store)).await?;
-                tracing::info!(master = %self.target.master, "all slots are copied; now the log since then is received");
+                tracing::info!(master = %self.target.master, "all slots are copied; now receiving the log that was written during the copy");
                 self.complete_copy().await
             }
             Message::Refused { reason } => Err(PeerError::Refused(reason).into()),

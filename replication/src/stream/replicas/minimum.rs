@@ -84,7 +84,7 @@ impl Replicas {
         }
         tracing::warn!(
             waited_ms = MINIMUM_WAIT_MS,
-            "closing clients without a reply: too few replicas have their writes (min-replicas-to-write). These writes have run, but were never acknowledged"
+            "closing clients without a reply: too few replicas have received their writes (min-replicas-to-write). These writes have run, but were never acknowledged"
         );
         // In this order, so that no waiting reply sees the new position.
         log.positions().drop_waiting_replies_only();

@@ -150,7 +150,7 @@ impl RunAgain {
             Self::LibrariesChanged => "TRYAGAIN The function libraries have just changed",
             Self::IndexNotReady => "TRYAGAIN The search index is not ready yet",
             Self::DataChanged => "TRYAGAIN The data changed during the search",
-            Self::SearchTooLong => "TRYAGAIN The search needs a thread of its own",
+            Self::SearchTooLong => "TRYAGAIN The search takes long and must run again on a separate thread",
             Self::SearchRunning => "TRYAGAIN The search is still running",
         }
     }
@@ -306,7 +306,7 @@ impl fmt::Display for CommandError {
             Self::InvalidCursor => "ERR invalid cursor",
             Self::SameObject => "ERR source and destination objects are the same",
             Self::Protocol(error) => return write!(f, "ERR {error}"),
-            Self::Http => "ERR HTTP is not spoken here",
+            Self::Http => "ERR this port does not accept HTTP requests",
             Self::NoAuth => "NOAUTH Authentication required.",
             Self::WrongPass => "WRONGPASS invalid username-password pair or user is disabled.",
             Self::NotInTransaction => "ERR Command not allowed inside a transaction",
@@ -323,7 +323,7 @@ impl fmt::Display for CommandError {
             }
             Self::Moved { slot, address } => return write!(f, "MOVED {slot} {address}"),
             Self::CrossSlot => "CROSSSLOT Keys in request don't hash to the same slot",
-            Self::TryAgain => "TRYAGAIN The part of the set cannot answer now",
+            Self::TryAgain => "TRYAGAIN A part of the partitioned sorted set is temporarily unavailable",
             Self::OwnLimit(text) => text,
             Self::Aborted(text) => text,
             Self::RunAgain(reason) => reason.text(),

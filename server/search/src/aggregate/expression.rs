@@ -133,7 +133,7 @@ impl<'a> Reader<'_, 'a> {
     fn operand(&mut self) -> CommandResult<Expression> {
         self.parts += 1;
         if self.parts > PARTS_MAX {
-            return Err(CommandError::err(format_args!("an expression has at most {PARTS_MAX} parts")));
+            return Err(CommandError::err(format_args!("an expression may have at most {PARTS_MAX} parts")));
         }
         let name = |mark: u8| preceded(mark, take_while(1.., is_in_word));
         let string =
@@ -151,7 +151,7 @@ impl<'a> Reader<'_, 'a> {
             self.parameter_bytes += value.len();
             if self.parameter_bytes > PARAMETER_BYTES_MAX {
                 return Err(CommandError::err(format_args!(
-                    "the parameters in an expression take at most {PARAMETER_BYTES_MAX} bytes"
+                    "the parameters in an expression may take at most {PARAMETER_BYTES_MAX} bytes"
                 )));
             }
             Ok(Expression::Constant(parse_f64(value).map_or_else(|| Cell::text(value), Cell::Number)))

@@ -121,7 +121,7 @@ impl<'a> Plan<'a> {
             }
         }
         if given.len() > STEPS_MAX {
-            return Err(CommandError::err(format_args!("an aggregation has at most {STEPS_MAX} steps")));
+            return Err(CommandError::err(format_args!("an aggregation may have at most {STEPS_MAX} steps")));
         }
         let query = settings.parse(text, schema)?;
         let (loads, steps, columns) = Default::default();
@@ -159,7 +159,7 @@ impl<'a> Plan<'a> {
         self.columns.push(name.to_vec());
         self.width = self.width.max(self.columns.len());
         if self.width > PROPERTIES_MAX {
-            Err(CommandError::err(format_args!("a row has at most {PROPERTIES_MAX} fields")))
+            Err(CommandError::err(format_args!("a row may have at most {PROPERTIES_MAX} fields")))
         } else {
             Ok(self.columns.len() - 1)
         }

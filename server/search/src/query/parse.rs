@@ -171,7 +171,7 @@ impl<'a> Parser<'_, 'a> {
         self.bytes += bytes;
         if self.bytes > BYTES_MAX {
             Err(CommandError::err(format_args!(
-                "a query takes at most {BYTES_MAX} bytes with its parameters"
+                "a query may take at most {BYTES_MAX} bytes, including its parameters"
             )))
         } else {
             Ok(())
@@ -372,7 +372,7 @@ impl<'a> Parser<'_, 'a> {
         let text = String::from_utf8_lossy(&word).into_owned();
         Ok(if distance > 0 && text.len() > 256 {
             // Comparing two words takes the product of their lengths, under the index's lock.
-            return Err(self.syntax("a word between % has at most 256 bytes"));
+            return Err(self.syntax("a fuzzy term (%word%) may have at most 256 bytes"));
         } else if distance > 0 {
             self.text(Words::One(Pattern::Fuzzy(text, distance)))
         } else if !before && !after && self.schema.stopwords.has(&text) {
@@ -476,7 +476,7 @@ impl<'a> Parser<'_, 'a> {
     fn tag(&mut self) -> CommandResult<(bool, Vec<u8>, bool)> {
         let mut tag = self.tokens.tag();
         if tag.is_empty() || tag.starts_with(b"w'") {
-            return Err(self.syntax("a tag is missing, or has the form w'…', which is not supported"));
+            return Err(self.syntax("expected a tag, but the tag is missing or uses the wildcard form w'…', which is not supported"));
         }
         let before = tag.starts_with(b"*") && tag.split_off_first().is_some();
         let backslashes = tag.iter().rev().skip(1).take_while(|byte| **byte == b'\\').count();

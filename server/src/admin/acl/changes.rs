@@ -15,8 +15,8 @@ use crate::blocking::Answer;
 use crate::node::user_changes::{Changed, change};
 use crate::platform;
 
-const NO_FILE: &str = "This Redis instance is not configured to use an ACL file. Users are stored without one; to have a copy in the \
-    configuration file, use CONFIG REWRITE";
+const NO_FILE: &str = "This Redis instance is not configured to use an ACL file. holdfast stores users without an ACL file; to \
+    have a copy in the configuration file, use CONFIG REWRITE";
 
 /// Replies when `done` completes: with the count that it returns, if any, otherwise with OK.
 pub fn answer_later(

@@ -178,8 +178,7 @@ pub fn command(
     let others = node.migration.sending_bytes.fetch_add(bytes, Ordering::Relaxed);
     if others > 0 && others + bytes > BYTES_MAX.min(margin) {
         node.migration.sending_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        let text =
-            "ERR other clients are migrating keys, which take all the memory that MIGRATE may use: try again";
+        let text = "ERR other clients are migrating keys, and these migrations use all the memory that is allowed for MIGRATE: try again";
         return Err(CommandError::Text(text.into()));
     }
     let entries = Vec::from_iter(payloads.into_iter().map(|(key, payload)| KeyToSend {

@@ -4,10 +4,10 @@ use super::declaration::{EVICTION, count, directives, flag, integer, memory, row
 use crate::config::setting_types::{EndpointType, WriteAck};
 use crate::config::value_kind::ValueKind;
 
-const STREAMED: &str = "the shard's log is streamed: no backlog, no RDB transfer";
-const ONE_ADDRESS: &str =
-    "clients and nodes are told the same address: cluster-announce-ip, -port and -hostname";
-const OWN_MIGRATION: &str = "slots move in holdfast's own way, which needs no tuning";
+const STREAMED: &str =
+    "replicas are served from the shard's log, so there is no replication backlog and no RDB transfer";
+const ONE_ADDRESS: &str = "clients and nodes use the same announced address, which is set with cluster-announce-ip, -port and -hostname";
+const OWN_MIGRATION: &str = "holdfast has its own slot migration, which needs no tuning";
 
 directives! {
     // A replica set.
@@ -49,7 +49,7 @@ directives! {
     text("cluster-announce-client-ipv6", "").unsupported(ONE_ADDRESS),
     integer("cluster-announce-client-port", 0, 65535, "0").unsupported(ONE_ADDRESS),
     integer("cluster-announce-client-tls-port", 0, 65535, "0").unsupported(ONE_ADDRESS),
-    text("cluster-announce-human-nodename", "").not_needed("the log names nodes by id and address"),
+    text("cluster-announce-human-nodename", "").not_needed("log messages always identify nodes by id and address"),
     /// How clients are told an address: IP address, host name, or the one they know.
     cluster_preferred_endpoint_type: EndpointType =
         row("cluster-preferred-endpoint-type", ValueKind::OneOf(EndpointType::NAMES), "ip"),
@@ -134,9 +134,9 @@ directives! {
             are lost. Each shard uses the value that its master was last given, and keeps that value while \
             it has no master. So set it on every node before it is needed."),
     text("cluster-config-file", "nodes.conf").fixed()
-        .not_needed("the cluster's state lies in the data directory"),
+        .not_needed("the cluster's state is stored in the data directory"),
     row("cluster-config-save-behavior", ValueKind::OneOf(&["sync", "best-effort"]), "sync")
-        .not_needed("the cluster's state lies in the data directory"),
+        .not_needed("the cluster's state is stored in the data directory"),
     integer("cluster-blacklist-ttl", 0, i64::MAX, "60")
         .not_needed("the metadata group forgets a node for all members at once"),
     count("cluster-manual-failover-timeout", "5000").not_needed("CLUSTER FAILOVER times out after 5 s"),
@@ -145,7 +145,7 @@ directives! {
     integer("cluster-slot-migration-write-pause-timeout", 0, i64::MAX, "10000").not_needed(OWN_MIGRATION),
     count("cluster-slot-migration-log-max-len", "1000").not_needed(OWN_MIGRATION),
     text("slot-migration-max-failover-repl-bytes", "0").not_needed(OWN_MIGRATION),
-    memory("cluster-link-sendbuf-limit", "0").not_needed("the bus bounds its buffers itself"),
+    memory("cluster-link-sendbuf-limit", "0").not_needed("the cluster bus limits its buffers automatically"),
     flag("cluster-allow-pubsubshard-when-down", "yes")
         .not_needed("requests for shard channels are refused with CLUSTERDOWN while the cluster is down"),
 
@@ -180,10 +180,10 @@ directives! {
     /// Seconds within which these replicas must have been heard.
     min_replicas_max_lag: u64 = count("min-replicas-max-lag", "10").alias("min-slaves-max-lag"),
     row("replicaof", ValueKind::Words, "").alias("slaveof")
-        .unsupported("for copies and failover use a replica set (docs/start/replica-set.md); to follow a \
-            Redis or Valkey server, holdfast import --follow"),
+        .unsupported("for copies and failover use a replica set (docs/start/replica-set.md); to follow a Redis or Valkey \
+            server, run holdfast import --follow"),
     flag("replica-serve-stale-data", "yes").alias("slave-serve-stale-data")
-        .not_needed("a replica answers READONLY clients with what it has, committed or not; see \
+        .not_needed("a replica answers READONLY clients from its current data, whether committed or not; see \
             cluster-allow-reads-when-down"),
     flag("replica-read-only", "yes").alias("slave-read-only").not_needed("a replica is always read-only"),
     flag("replica-lazy-flush", "no").alias("slave-lazy-flush").not_needed(STREAMED),
@@ -192,9 +192,9 @@ directives! {
         .note("The member with the most recent log is promoted, and all priorities above 0 are treated \
             alike. Redis prefers the replica with the lowest priority value."),
     text("replica-announce-ip", "").alias("slave-announce-ip")
-        .not_needed("cluster-announce-ip is the one announced"),
+        .not_needed("the announced address is set with cluster-announce-ip"),
     integer("replica-announce-port", 0, 65535, "0").alias("slave-announce-port")
-        .not_needed("cluster-announce-port is the one announced"),
+        .not_needed("the announced port is set with cluster-announce-port"),
     flag("replica-announced", "yes").not_needed("every member is announced"),
     flag("replica-ignore-maxmemory", "yes").alias("slave-ignore-maxmemory").not_needed(EVICTION),
     flag("replica-ignore-disk-write-errors", "no")

@@ -8,7 +8,8 @@ use crate::config::value_kind::ValueKind;
 
 const LOG_INSTEAD: &str = "the write-ahead log and checkpoints take the place of RDB and AOF files";
 const OWN_LAYOUT: &str = "holdfast chooses its memory layouts itself";
-const NO_LAZY: &str = "huge collections are always freed by a thread of their own, all else at once";
+const NO_LAZY: &str =
+    "very large collections are always freed by a background thread, and all other values immediately";
 const ARRAYS: &str = "there are no arrays";
 
 directives! {
@@ -100,7 +101,7 @@ directives! {
     flag("rdb-del-sync-files", "no").not_needed(LOG_INSTEAD),
     flag("rdb-save-incremental-fsync", "yes").not_needed(LOG_INSTEAD),
     row("sanitize-dump-payload", ValueKind::OneOf(&["no", "yes", "clients"]), "no")
-        .not_needed("what comes in is always checked"),
+        .not_needed("incoming payloads are always validated"),
 
     // Memory.
 

@@ -3,7 +3,7 @@
 use super::declaration::{count, directives, flag, integer, memory, row};
 use crate::config::value_kind::ValueKind;
 
-const SLOWLOG_ENTRY: &str = "an entry has at most 32 arguments of 128 bytes";
+const SLOWLOG_ENTRY: &str = "a log entry always has at most 32 arguments of 128 bytes";
 
 directives! {
     /// Microseconds from which a command is slow; negative for none.

@@ -4,11 +4,12 @@ use super::declaration::{count, directives, flag, integer, memory, row, text};
 use crate::config::setting_types::{CertificateUser, TlsAuthClients};
 use crate::config::value_kind::ValueKind;
 
-const ONE_CERTIFICATE: &str = "a node shows tls-cert-file to other nodes, also when it dials them";
+const ONE_CERTIFICATE: &str =
+    "a node always presents tls-cert-file to other nodes, also on outgoing connections";
 const CIPHERS: &str = "holdfast offers only safe ciphers";
-const NO_RESUMPTION: &str = "no session is resumed, so every connection's certificate is checked";
+const NO_RESUMPTION: &str = "TLS sessions are never resumed, so every connection's certificate is checked";
 const TCP: &str = "clients connect by TCP";
-const ACCEPTS: &str = "connections are accepted as they come";
+const ACCEPTS: &str = "new connections are always accepted immediately";
 
 directives! {
     /// Addresses to listen on; one that begins with `-` may be missing.
@@ -95,11 +96,11 @@ directives! {
     /// The certificate's private key, PEM.
     tls_key_file: String = text("tls-key-file", ""),
     text("tls-key-file-pass", "").secret()
-        .unsupported("the key file must have no passphrase; only the node may read it"),
+        .unsupported("the key file must have no passphrase; protect it with file permissions instead"),
     text("tls-client-cert-file", "").unsupported(ONE_CERTIFICATE),
     text("tls-client-key-file", "").unsupported(ONE_CERTIFICATE),
     text("tls-client-key-file-pass", "").secret().unsupported(ONE_CERTIFICATE),
-    text("tls-dh-params-file", "").fixed().not_needed("keys are agreed on over elliptic curves"),
+    text("tls-dh-params-file", "").fixed().not_needed("the key exchange always uses elliptic curves"),
     /// Authorities of clients' and nodes' certificates, and their revocation lists, PEM.
     tls_ca_cert_file: String = text("tls-ca-cert-file", "").protected(),
     /// Directory with more of them.

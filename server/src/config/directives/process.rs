@@ -6,8 +6,8 @@ use super::declaration::{count, directives, flag, integer, row, text};
 use crate::config::setting_types::{LogFormat, LogLevel};
 use crate::config::value_kind::ValueKind;
 
-const SYSTEMD: &str = "systemd places and restarts the process; it is notified when NOTIFY_SOCKET is set";
-const THREADS: &str = "systemd (CPUAffinity=) or taskset places the process";
+const SYSTEMD: &str = "systemd supervises the process, and is notified when NOTIFY_SOCKET is set";
+const THREADS: &str = "set the CPU affinity with systemd (CPUAffinity=) or taskset";
 const PREFETCH: &str = "the keys of up to 16 requests are prefetched";
 
 directives! {
@@ -26,26 +26,26 @@ directives! {
     log_format: LogFormat = row("log-format", ValueKind::OneOf(LogFormat::NAMES), "text")
         .note("Valkey's `legacy` and `logfmt` are treated as `text`, and the node logs a line about it."),
     row("log-timestamp-format", ValueKind::OneOf(&["legacy", "iso8601", "milliseconds"]), "legacy")
-        .not_needed("the log has one format of times"),
+        .not_needed("the log always uses the same timestamp format"),
     flag("hide-user-data-from-log", "no")
         .not_needed("the log has no keys and no values, unless a script writes them with redis.log"),
     flag("syslog-enabled", "no")
-        .unsupported("log to standard output, which systemd's journal takes, or to a logfile"),
+        .unsupported("holdfast logs to standard output, which systemd's journal collects, or to a logfile"),
     text("syslog-ident", "redis").fixed().not_needed("there is no syslog output"),
     text("syslog-facility", "local0").fixed().not_needed("there is no syslog output"),
     flag("crash-log-enabled", "yes").not_needed("a panic is always logged"),
     flag("crash-memcheck-enabled", "yes").not_needed("a panic is always logged"),
     flag("always-show-logo", "no").fixed().not_needed("there is no logo"),
-    flag("set-proc-title", "yes").fixed().not_needed("the command line says what runs"),
+    flag("set-proc-title", "yes").fixed().not_needed("the command line already identifies the process"),
     text("proc-title-template", "{title} {listen-addr} {server-mode}")
-        .not_needed("the command line says what runs"),
-    text("locale-collate", "").not_needed("texts are ordered by their bytes"),
+        .not_needed("the command line already identifies the process"),
+    text("locale-collate", "").not_needed("strings are always compared byte by byte"),
     /// The version of Redis that HELLO, INFO and scripts report.
     announced_version: String = row("announced-version", ValueKind::Version, crate::REDIS_VERSION).fixed()
         .note("Only in holdfast. Use it for clients that choose features by the server's version. It does \
             not change how any command behaves."),
     flag("extended-redis-compatibility", "no").not_needed("holdfast always answers as Redis does"),
-    text("availability-zone", "").not_needed("clients are not told a zone; cluster-zone spreads the voters"),
+    text("availability-zone", "").not_needed("the zone is not reported to clients; use cluster-zone to spread the voters over zones"),
     flag("import-mode", "no").unsupported("a master always expires and evicts keys"),
     /// Databases without a cluster.
     databases: u16 = integer("databases", 1, DATABASE_COUNT_MAX as i64, "16").fixed(),
@@ -60,7 +60,7 @@ directives! {
         .note("Only in holdfast. If the system allows io_uring (many containers do not), a worker sends the \
             replies for many clients with one system call. Otherwise, or with `no`, it sends them one by \
             one. `io_uring_workers` in INFO shows how many workers use io_uring."),
-    flag("io-threads-do-reads", "no").fixed().not_needed("every worker reads, runs and writes"),
+    flag("io-threads-do-reads", "no").fixed().not_needed("every worker thread reads requests, runs them and writes the replies"),
     count("prefetch-batch-max-size", "16").not_needed(PREFETCH),
     count("lookahead", "16").not_needed(PREFETCH),
     text("server_cpulist", "").alias("server-cpulist").fixed().not_needed(THREADS),
@@ -71,7 +71,7 @@ directives! {
         .not_needed("systemd's OOMScoreAdjust= sets it"),
     row("oom-score-adj-values", ValueKind::Words, "0 200 800")
         .not_needed("systemd's OOMScoreAdjust= sets it"),
-    flag("disable-thp", "yes").fixed().not_needed("holdfast never forks; it uses huge pages from 256 MB on"),
+    flag("disable-thp", "yes").fixed().not_needed("holdfast never forks; it uses huge pages once its memory reaches 256 MB"),
     text("ignore-warnings", "").not_needed("there are no start-up warnings to ignore"),
     /// Rounds of background work per second.
     hz: u64 = integer("hz", 0, i32::MAX as i64, "10")
@@ -82,7 +82,7 @@ directives! {
         .note("It limits how long a stopping master waits for a replica to take over. In Redis, it limits \
             the wait for the replicas to catch up."),
     row("shutdown-on-sigint", ValueKind::Words, "default")
-        .not_needed("SIGINT and SIGTERM hand over, take a checkpoint and stop"),
+        .not_needed("on SIGINT and SIGTERM the node always hands over its role, takes a checkpoint and stops"),
     row("shutdown-on-sigterm", ValueKind::Words, "default")
-        .not_needed("SIGINT and SIGTERM hand over, take a checkpoint and stop"),
+        .not_needed("on SIGINT and SIGTERM the node always hands over its role, takes a checkpoint and stops"),
 }

@@ -48,7 +48,8 @@ impl Caller {
 }
 
 const PROTECTED: &str = "can't set protected config. With enable-protected-configs local, connect to 127.0.0.1 on the node's \
-    machine, while it reaches its cluster. Otherwise change the configuration file, and restart the node";
+    machine; the node must be able to reach its cluster. Otherwise change the configuration file, and restart \
+    the node";
 
 /// Why CONFIG SET has changed nothing, in Redis's words.
 #[derive(Debug, PartialEq, Eq)]

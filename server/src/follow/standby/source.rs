@@ -87,7 +87,7 @@ fn check_history(node: &Node, history_version: u64) -> CommandResult {
     if node.store.log().positions().history_version() == history_version {
         Ok(())
     } else {
-        Err(CommandError::text("TRYAGAIN This node has another role now"))
+        Err(CommandError::text("TRYAGAIN This node has changed its role"))
     }
 }
 
@@ -104,7 +104,7 @@ pub fn read(node: &Arc<Node>, session: &Session, read: Read) -> CommandResult<Ne
         if has_diverged {
             // Without slots there is no lease, so this node may have been replaced without knowing it.
             if !has_slots && log.epoch().number() < Epoch(read.furthest.epoch).number() {
-                return Err(CommandError::text("TRYAGAIN This node may have been replaced"));
+                return Err(CommandError::text("TRYAGAIN This node may have been replaced as master"));
             }
             return Ok(ReadReply::Diverged(safe()));
         }
@@ -219,7 +219,7 @@ fn note_needs(node: &Node, Read { standby, needed_lsn: lsn, format_level, .. }: 
     notes.needs.insert(standby, Needs { lsn, heard_ms, format_level });
     if notes.needs.len() > STANDBYS_MAX {
         return Err(CommandError::text(format!(
-            "ERR This cluster has {STANDBYS_MAX} standbys: HF.STANDBY FORGET removes one"
+            "ERR This cluster has {STANDBYS_MAX} standbys, which is the maximum: remove one with HF.STANDBY FORGET"
         )));
     }
     // A late request of the former standby must not make a new standby keep log.

@@ -141,7 +141,7 @@ pub fn change(
     let (reply_period, slots, survey) = atomically(node, context.data, &all, |data, notes| {
         let slots = slots_as_master(node)?;
         if notes.role != *from {
-            return Err(CommandError::text("STALE This node has another role now"));
+            return Err(CommandError::text("STALE This node has changed its role"));
         }
         check_change(node, data, from, to)?;
         match Transition::between(was, is) {

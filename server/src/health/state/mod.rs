@@ -125,7 +125,7 @@ fn why_down(reports: &Reports<'_>, nodes: &[Node]) -> Option<String> {
     let votes = reports.available_votes();
     if !reports.is_quorum(votes) {
         return Some(format!(
-            "{votes} of {} voters answer and can vote, which is no majority",
+            "{votes} of {} voters answer and can vote, which is not a majority",
             reports.voters.len()
         ));
     }

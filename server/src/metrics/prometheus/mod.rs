@@ -51,7 +51,7 @@ pub fn text(source: Source<'_>, is_ready: bool) -> Option<String> {
     let (Source::Hanging(node) | Source::Node(node)) = source else { return all.encode() };
     let gives_stats = matches!(source, Source::Node(_));
     let write_ack = node.config.snapshot().write_ack;
-    all.gauge("holdfast_hangs", "Whether a thread of this node hangs, or its disk")
+    all.gauge("holdfast_hangs", "Whether a thread or the disk of this node hangs")
         .set(&[], !gives_stats || node.cluster.as_ref().is_some_and(Handle::hangs));
     if gives_stats {
         let fields = parse_fields(&info::without_locks(node));
@@ -87,7 +87,7 @@ fn states(all: &mut Families, node: &Node, fields: &Fields) {
     let stats = state::stats(fields);
     all.gauge(
         "holdfast_memory_evicts",
-        "Whether keys are evicted when memory is full; else writes are refused",
+        "Whether keys are evicted when memory is full; otherwise writes are refused",
     )
     .set(&[], stats.evicts_keys);
     if let Some(end) = stats.certificate_ends_at {
@@ -106,22 +106,25 @@ fn states(all: &mut Families, node: &Node, fields: &Fields) {
             .set(&[], archive.behind_s);
         all.gauge("holdfast_archive_backlog_bytes", "Log that is kept for the archive")
             .set(&[], archive.backlog_bytes);
-        all.gauge("holdfast_archive_backlog_max_bytes", "Above this the archive gets a gap")
-            .set(&[], archive.backlog_max_bytes);
+        all.gauge(
+            "holdfast_archive_backlog_max_bytes",
+            "Maximum size of the log kept for the archive; above it the archive gets a gap",
+        )
+        .set(&[], archive.backlog_max_bytes);
         all.gauge(
             "holdfast_archive_keep_seconds",
-            "Age back to which every point in time is to be kept; 0: for ever",
+            "How far back every point in time is kept; 0 means for ever",
         )
         .set(&[], archive.keep_days * 86_400);
         all.gauge(
             "holdfast_archive_lost_until_timestamp_seconds",
-            "Earlier points in time were lost to damage; 0: none",
+            "Points in time before this one were lost to damage; 0 means that none were lost",
         )
         .set(&[], archive.lost_until_ms.unwrap_or(0) / 1000);
         if let Some(from_ms) = archive.restorable_from_ms {
             all.gauge(
                 "holdfast_archive_restorable_from_timestamp_seconds",
-                "The shard can be restored to any later point in time",
+                "Earliest point in time to which the shard can be restored",
             )
             .set(&[], from_ms / 1000);
         }
@@ -148,7 +151,7 @@ fn standby(all: &mut Families, own: &report::Standby) {
     if !own.unfenced_source.is_empty() {
         all.gauge(
             "holdfast_standby_source_unfenced",
-            "This cluster was promoted, and its old source may take writes",
+            "Whether this cluster was promoted and its old source may take writes",
         )
         .set(&[], true);
     }
@@ -161,15 +164,18 @@ fn standby(all: &mut Families, own: &report::Standby) {
             .set(&[], behind_ms as f64 / 1000.0);
         all.gauge(
             "holdfast_standby_behind_bytes",
-            "Log that this standby lacked when it last heard its source",
+            "Log that this standby lacked when it last heard from its source",
         )
         .set(&[], own.behind_bytes);
     }
     if !own.slowest.is_empty() {
         all.gauge("holdfast_standby_backlog_bytes", "Log that a standby of this node still needs")
             .set(&[], own.backlog_bytes);
-        all.gauge("holdfast_standby_backlog_max_bytes", "Above this the standby needs a new copy")
-            .set(&[], own.backlog_max_bytes);
+        all.gauge(
+            "holdfast_standby_backlog_max_bytes",
+            "Maximum size of the log kept for a standby; above it the standby needs a new copy",
+        )
+        .set(&[], own.backlog_max_bytes);
     }
 }
 
@@ -193,7 +199,8 @@ fn commands(all: &mut Families, node: &Node) {
     }
     let waits = &node.stats.commit_waits;
     let steps = waits.steps().map(|(took, count)| (took.microseconds() as f64 / 1e6, count)).collect();
-    let family = all.histogram("holdfast_commit_wait_seconds", "Waits of replies for replicas or the disk");
+    let family = all
+        .histogram("holdfast_commit_wait_seconds", "Waits for replicas or the disk before a reply was sent");
     family.set_steps(&[], waits.nanoseconds.get() as f64 / 1e9, steps);
     let (known, others): (Vec<_>, Vec<_>) = node
         .stats
@@ -220,7 +227,7 @@ fn replication(all: &mut Families, node: &Node, fields: &Fields) {
         let labels = [("slave_ip", ip.as_str()), ("slave_port", &port), ("slave_state", state)];
         all.gauge("redis_connected_slave_offset_bytes", "Where a replica's log ends")
             .set(&labels, replica.written_lsn.0);
-        all.gauge("redis_connected_slave_lag_seconds", "Time since a replica was heard")
+        all.gauge("redis_connected_slave_lag_seconds", "Time since a replica was last heard from")
             .set(&labels, replica.lag_ms as f64 / 1e3);
     }
 }
@@ -257,11 +264,14 @@ fn safety(all: &mut Families, view: &View, write_ack: WriteAck) {
         &reasons,
         view.routes.why_not_serving().map_or("", DownReason::name),
     );
-    all.gauge("holdfast_machines_that_may_fail", "Machines that may fail at once, whichever they are")
-        .set(&[], safety::machines_that_may_fail(&nodes, &shards) as u64);
+    all.gauge(
+        "holdfast_machines_that_may_fail",
+        "Number of arbitrary machines that may fail at the same time",
+    )
+    .set(&[], safety::machines_that_may_fail(&nodes, &shards) as u64);
     all.gauge(
         "holdfast_fewest_copies",
-        "Living copies with all acknowledged writes, in the shard that has fewest",
+        "Live copies with all acknowledged writes, in the shard that has the fewest",
     )
     .set(&[], shards.iter().map(|shard| shard.copies as u64).min().unwrap_or(0));
     all.gauge("holdfast_cluster_silent_nodes", "Members that do not answer this node")
@@ -277,9 +287,9 @@ fn safety(all: &mut Families, view: &View, write_ack: WriteAck) {
     let first = owner.and_then(|owner| owner.slots.first()).map(ToString::to_string);
     if let Some(own) = shards.iter().find(|shard| shard.slots.first() == first.as_ref()) {
         let shard = [("shard", &*short(me.record.shard))];
-        all.gauge("holdfast_shard_copies", "Living copies with all acknowledged writes")
+        all.gauge("holdfast_shard_copies", "Live copies with all acknowledged writes")
             .set(&shard, own.copies as u64);
-        all.gauge("holdfast_shard_machines", "Machines that these copies are on")
+        all.gauge("holdfast_shard_machines", "Machines that hold the shard's live copies")
             .set(&shard, own.machines.len() as u64);
     }
 }
@@ -317,7 +327,8 @@ fn place(all: &mut Families, view: &View, write_ack: WriteAck) {
 /// What a master knows of its replicas.
 fn replicas(all: &mut Families, view: &View, cluster: &Handle, write_ack: WriteAck) {
     let sync = cluster.sync_state();
-    let waits = all.gauge("holdfast_write_waits_for", "What a write waits for; of replicas, how many");
+    let waits = all
+        .gauge("holdfast_write_waits_for", "What a write waits for; for replicas, the value is their number");
     waits.set(&[("what", "own_log")], sync.own == Some(OwnPart::Log));
     waits.set(&[("what", "own_disk")], sync.own == Some(OwnPart::Disk));
     waits.set(&[("what", "who_leads")], sync.own.is_none());
@@ -325,7 +336,7 @@ fn replicas(all: &mut Families, view: &View, cluster: &Handle, write_ack: WriteA
         &[("what", "replicas")],
         sync.replicas.iter().filter(|replica| replica.waited_for).count() as u64,
     );
-    all.counter("holdfast_waited_for_disk_seconds", "Time for which this master's own disk held writes up")
+    all.counter("holdfast_waited_for_disk_seconds", "Time for which this master's own disk delayed writes")
         .set(&[], sync.waited_for_disk_ms as f64 / 1e3);
     let slow = cluster.slow_writes();
     let ratios = all.gauge(
@@ -357,11 +368,14 @@ fn replicas(all: &mut Families, view: &View, cluster: &Handle, write_ack: WriteA
             "Whether a replica may take over; with write-ack local, whether it follows",
         )
         .set(&labels, replica.in_sync && write_ack != WriteAck::Local || follows);
-        all.gauge("holdfast_replica_owes_bytes", "Log that it has not acknowledged")
+        all.gauge("holdfast_replica_owes_bytes", "Log that the replica has not acknowledged yet")
             .set(&labels, replica.owes_bytes);
-        all.gauge("holdfast_replica_owes_seconds", "For how long it has owed the oldest of that")
-            .set(&labels, replica.owes_ms as f64 / 1e3);
-        all.counter("holdfast_waited_for_replica_seconds", "Time for which a replica held writes up")
+        all.gauge(
+            "holdfast_replica_owes_seconds",
+            "Age of the oldest record that the replica has not acknowledged",
+        )
+        .set(&labels, replica.owes_ms as f64 / 1e3);
+        all.counter("holdfast_waited_for_replica_seconds", "Time for which a replica delayed writes")
             .set(&labels, replica.waited_ms as f64 / 1e3);
         if write_ack != WriteAck::Local && (replica.in_sync || replica.absent.is_some()) {
             let ms = replica.absent.map_or(0, |(_, since)| platform::wall_clock_ms().saturating_sub(since));

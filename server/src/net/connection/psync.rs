@@ -93,7 +93,7 @@ impl PsyncConnection<'_> {
                     self.psync_replica.is_online = true;
                     return self.stream(stream).await;
                 }
-                Err(why) => tracing::info!(%psync_replica, %why, "a psync replica needs a new file"),
+                Err(why) => tracing::info!(%psync_replica, %why, "a psync replica needs a new RDB file"),
             }
         }
         match self.send_file().await? {
@@ -270,7 +270,7 @@ impl PsyncConnection<'_> {
             return Err(disconnected());
         }
         if self.node.store.log().positions().reply_period() != self.reply_period {
-            return Err(io::Error::other("this node has another role now"));
+            return Err(io::Error::other("this node has changed its role"));
         }
         if psync_replica.id.is_none() && self.node.store.log().health() == LogHealth::NoSpace {
             return Err(io::Error::other(

@@ -36,7 +36,7 @@ const HELP: [&str; 8] = [
     "SENTINEL answers from the registry of this replica set. Its subcommands:",
     "GET-MASTER-ADDR-BY-NAME <name>: the host and port that forward to the master",
     "MASTER <name>, MASTERS: the master's state",
-    "REPLICAS <name>, SLAVES <name>: the replicas; with <name>-replicas, by the ports at which they serve reads",
+    "REPLICAS <name>, SLAVES <name>: the replicas; with <name>-replicas, listed with the ports at which they serve reads",
     "SENTINELS <name>: the other members that answer as Sentinels",
     "CKQUORUM <name>: whether enough voters answer for an election",
     "FAILOVER <name>: hands the master's role over to a replica",
@@ -76,7 +76,9 @@ fn check_length(name: &[u8]) -> CommandResult {
     if name.len() <= NAME_BYTES_MAX {
         Ok(())
     } else {
-        Err(CommandError::text(format!("ERR a name on sentinel-port has at most {NAME_BYTES_MAX} bytes")))
+        Err(CommandError::text(format!(
+            "ERR a name on sentinel-port may have at most {NAME_BYTES_MAX} bytes"
+        )))
     }
 }
 
@@ -392,7 +394,7 @@ impl Client {
         let added = names.iter().filter(|name| !self.subscriptions.of(kind).contains(**name)).count();
         if self.subscriptions.count() + added > SUBSCRIPTIONS_MAX {
             return Err(CommandError::text(format!(
-                "ERR a client of sentinel-port has at most {SUBSCRIPTIONS_MAX} subscriptions: use PSUBSCRIBE *"
+                "ERR a client of sentinel-port may have at most {SUBSCRIPTIONS_MAX} subscriptions: use PSUBSCRIBE *"
             )));
         }
         for name in names {

@@ -115,7 +115,8 @@ async fn run_next(
             client.run(request.arguments(), reply).await.map(Some)
         }
         Ok(None) if unread.len() - start > REQUEST_BYTES_MAX => {
-            reply.error(&format!("ERR a request on sentinel-port has at most {REQUEST_BYTES_MAX} bytes"));
+            reply
+                .error(&format!("ERR a request on sentinel-port may have at most {REQUEST_BYTES_MAX} bytes"));
             Ok(Some(After::Close))
         }
         Ok(None) => Ok(None),

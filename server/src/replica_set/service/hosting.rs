@@ -63,7 +63,7 @@ fn on_message(worker: &Rc<Worker>, link: &Rc<Link>, message: Message<'_>) -> Res
             node.deliveries.post(fate, [ticket]);
         }
         _ if node.is_sharded() => {
-            return Err("the peer forwards clients, and this is not a replica set".to_owned());
+            return Err("the peer tries to forward clients, but this node is not in a replica set".to_owned());
         }
         (Kind::Open, None) => {
             open(worker, link, message.channel, body::decode(message.body).map_err(unreadable)?)

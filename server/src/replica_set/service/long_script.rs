@@ -20,7 +20,7 @@ const PERIOD_MS: u64 = 200;
 pub async fn announce_long_script(node: Arc<Node>, member: NodeId, number: u64) {
     loop {
         let Err(why) = announce(&node, member, number).await;
-        tracing::debug!(%member, why, "a long script cannot be announced");
+        tracing::debug!(%member, why, "could not tell another member that a long script is running");
         platform::sleep_ms(5 * PERIOD_MS).await;
     }
 }

@@ -262,7 +262,7 @@ async fn open_after_arrivals(node: Arc<Node>, epoch: Epoch) {
             waited_ms = platform::monotonic_ms() - began_ms,
             subscribers,
             announced,
-            "this master begins to serve before all subscribers, scripts and replicas have arrived"
+            "this master begins to serve before all subscribers, scripts and replicas have arrived from the previous master"
         );
         break;
     }

@@ -162,7 +162,7 @@ impl Uploader {
         };
         if !step.can_continue(master) {
             self.checks.verdict.damage =
-                Some("this master cannot continue its timeline, and looks for another".into());
+                Some("this master cannot continue its timeline, and is looking for another timeline".into());
             self.left = self.master.take();
             return Ok(true);
         }

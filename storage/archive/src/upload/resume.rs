@@ -81,7 +81,9 @@ pub(super) fn begin(
     let tops = heads(&timelines);
     if role.slots.is_empty() && tops.iter().any(|head| relation_to(head) == Relation::Diverges) {
         // A master without slots has no lease, so it may have been replaced without knowing it.
-        return Err(ArchiveError::Node("the archive has a newer log of this shard than this node".into()));
+        return Err(ArchiveError::Node(
+            "the archive has a newer log of this shard than this node has".into(),
+        ));
     }
     let continued = timelines.iter().rev().find_map(|timeline| match relation_to(timeline) {
         Relation::Continues(at) => Some((timeline, at)),
@@ -111,7 +113,7 @@ pub(super) fn begin(
     complete.claim = Claim { epoch, turn: turn.saturating_add(1), writer };
     if left.is_some_and(|left| matches!(left.ended, Some(Ended::Claimed | Ended::Overwritten))) {
         tracing::error!(
-            "another node has written to this shard's archive, probably one on a copy of a directory; stop that node, or remove its `archive` setting"
+            "another node has written to this shard's archive, probably a node that runs on a copy of a directory; stop that node, or remove its `archive` setting"
         );
         if continued.is_none() {
             complete.displaced_ms = Some(step.progress.complete_ms);

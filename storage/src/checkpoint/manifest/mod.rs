@@ -57,13 +57,13 @@ pub enum ManifestError {
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     /// `void_all` invalidated all slot snapshots while the snapshots in this file were being made.
-    #[error("slot snapshot file {file} was declared void while it was written, and is not used")]
+    #[error("slot snapshot file {file} was invalidated while it was being written, and is not used")]
     Voided {
         /// Number of the slot snapshot file.
         file: u64,
     },
     /// Slot snapshot files are missing or truncated, and the log that they replaced was removed.
-    #[error("{what}: slot snapshot files were removed or cut by something other than holdfast")]
+    #[error("{what}: slot snapshot files were removed or truncated by something other than holdfast")]
     SlotSnapshotsLost {
         /// Which slot snapshot is missing.
         what: String,
@@ -534,7 +534,7 @@ fn quarantine_state(dir: &DataDir) -> Result<Option<PathBuf>, ManifestError> {
     // Limit the quarantined states, because on a full disk every attempt adds one. Deleting them is safe:
     // they hold nothing that the slot snapshot files lack.
     if let Err(error) = quarantine_limit::keep_within(&dir.quarantine_dir(), BROKEN, BROKEN_BYTES) {
-        tracing::warn!(%error, "older states that were quarantined could not be removed");
+        tracing::warn!(%error, "older quarantined copies of the state database could not be removed");
     }
     Ok(Some(quarantined))
 }
@@ -603,7 +603,7 @@ fn rebuild_if_stale(
         newest_file = newest,
         newest_known = known.newest_file,
         images = rows.rows.len(),
-        "the manifest was behind the slot snapshot files, as a crash or a power cut leaves it, and was brought up to date from them"
+        "the manifest was behind the slot snapshot files, which is normal after a crash or a power cut, and was updated from these files"
     );
     Ok(Some(rows))
 }

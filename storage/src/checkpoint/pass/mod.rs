@@ -121,7 +121,7 @@ pub enum PassError {
     #[error("a checkpoint is in progress already")]
     Running,
     /// A copy of the master's data is not complete.
-    #[error("no checkpoint: the data are being copied from the master")]
+    #[error("cannot take a checkpoint while the data are being copied from the master")]
     Incomplete,
     /// A slot snapshot file could not be written.
     #[error(transparent)]
@@ -349,7 +349,7 @@ impl Checkpointer {
             // nevertheless.
             Err(error) => tracing::warn!(
                 %error,
-                "slot snapshot files with little in use could not be rewritten; they stay, and the next checkpoint tries again"
+                "mostly unused slot snapshot files could not be compacted; the next checkpoint tries again"
             ),
         }
         Ok(report)

@@ -181,7 +181,7 @@ pub enum SlotSnapshotError {
     #[error("the chunk's body does not decompress to the length in its header")]
     Compression,
     /// The chunk is undamaged, but not the expected one.
-    #[error("not the chunk that belongs here: {0}")]
+    #[error("unexpected chunk: {0}")]
     Order(&'static str),
     /// The chunks are undamaged, but their entries cannot be decoded. This is a defect of the writer.
     #[error("the entries are malformed at byte {raw_offset} of the slot snapshot: {what}")]

@@ -117,7 +117,7 @@ pub enum RecordFault {
     #[error("the record's length {0} is impossible")]
     Length(u32),
     /// The CRC does not match.
-    #[error("the record's CRC is {found:08x}, its bytes give {computed:08x}")]
+    #[error("the record's CRC is {found:08x}, but the CRC computed from its bytes is {computed:08x}")]
     Crc {
         /// The CRC in the record.
         found: u32,

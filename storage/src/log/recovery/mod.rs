@@ -391,7 +391,7 @@ pub(crate) fn has_reached(segment: &FoundSegment, covered: Lsn, durable: Lsn) ->
     covered <= durable && segment.sealed_end.is_none_or(|sealed_end| covered <= sealed_end)
 }
 
-const GROUP_IS_OPEN: &str = "a group of records lacks its last one";
+const GROUP_IS_OPEN: &str = "a group of records lacks its last record";
 
 /// The index of the segment in which the record at this LSN begins.
 fn segment_with(segments: &[FoundSegment], lsn: Lsn) -> usize {

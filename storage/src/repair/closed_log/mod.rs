@@ -189,7 +189,7 @@ impl SegmentRepair<'_> {
                 let lsn = asked.advance(next as u64);
                 let length = record_length(&bytes[next..]).filter(|&length| length >= RECORD_HEADER_SIZE);
                 let record = length.and_then(|length| bytes.get(next..next + length)).ok_or_else(|| {
-                    RepairError::Wrong { lsn, why: "the received bytes are not a whole record".into() }
+                    RepairError::Wrong { lsn, why: "the received bytes are not a complete record".into() }
                 })?;
                 let after = lsn.advance(record.len() as u64);
                 if self.next.is_some_and(|next| after > next) {

@@ -200,7 +200,7 @@ impl Salvage {
                     &directory.wal(),
                     end,
                     known_end.max(end),
-                    "the log's newest part is missing, and all that was written after it",
+                    "the log's newest part is missing, together with everything that was written after it",
                 );
             }
             _ => {}

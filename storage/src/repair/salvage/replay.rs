@@ -142,7 +142,7 @@ impl<'s> SalvageReplay<'s> {
                 {
                     return;
                 }
-                Err(error) => tracing::debug!(%error, "a record is left out"),
+                Err(error) => tracing::debug!(%error, "skipping a record that cannot be applied"),
             }
         }
         self.leave_out(record);

@@ -333,8 +333,11 @@ fn drill(pair: &mut Pair) {
     let mut drill = Region::node(&directory);
     drill.add_options(&["--archive", ""]);
     drill.start();
-    pair.wait_for_problem("10.0.0.1:7000", "one that was recovered from this one");
+    pair.wait_for_problem("10.0.0.1:7000", "a cluster that was recovered from this cluster");
     pair.check();
     pair.source.nodes[replica].start();
-    pair.wait_for_problem(&format!("127.0.0.1:{}", drill.port + 3), "this one was recovered from one");
+    pair.wait_for_problem(
+        &format!("127.0.0.1:{}", drill.port + 3),
+        "this cluster was recovered from a cluster",
+    );
 }

@@ -107,7 +107,7 @@ pub(super) fn restore(
     let extras = match read.and_then(|extras| sender.finish(reading, &extras).map(|()| extras)) {
         Err(error) if report.missing > 0 && !options.is_dry => {
             bail!(
-                "{error:#}. {} had come back before this error, and stay in the target. Correct the error, then run the same command again to restore the rest",
+                "{error:#}. {} had been restored before this error, and remain in the target. Correct the error, then run the same command again to restore the rest",
                 counted(report.missing, "key")
             )
         }
@@ -124,7 +124,7 @@ pub(super) fn restore(
     let has_any = !report.is_empty() || !definitions.is_empty() || !extras.libraries.is_empty();
     ensure!(
         has_any || reading.is_all(),
-        "no such key existed then. --only takes an exact key name, and --pattern takes a pattern with *; `holdfast wal history KEY` shows when a key existed"
+        "no such key existed at that point in time. --only takes an exact key name, and --pattern takes a pattern with *; `holdfast wal history KEY` shows when a key existed"
     );
     let since =
         |(process, count): (String, u64)| count.saturating_sub(*evicted_before.get(&process).unwrap_or(&0));

@@ -13,7 +13,7 @@ use crate::print::{counted, grouped, print_line, quoted};
 const EXAMPLES: usize = 3;
 /// Number of keys that a dry run shows as examples.
 const DRY_EXAMPLES: u64 = 20;
-const CANNOT_LIST: &str = "cannot write the file of --list-kept";
+const CANNOT_LIST: &str = "cannot write the --list-kept file";
 
 /// The number of keys with each [`Outcome`], and some of their names.
 #[derive(Default)]
@@ -100,13 +100,13 @@ impl Report {
         print_locks(self.locks);
         if self.ended_again > 0 {
             print_line(format!(
-                "Left out: {} that clients wrote again since, and that are gone again; --replace restores the old values",
+                "Left out: {} that clients have since written again and that no longer exist; --replace restores the old values",
                 counted(self.ended_again, "key")
             ));
         }
         if self.existing > 0 && !self.options.replaces {
             print_line(format!(
-                "Keys that exist are not merged with their old values; --replace restores the old values, and --list-kept FILE lists all these keys. Such as: {}",
+                "Keys that exist are not merged with their old values; --replace restores the old values, and --list-kept FILE lists all these keys. Examples: {}",
                 self.examples.join(" ")
             ));
         }

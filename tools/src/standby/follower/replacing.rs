@@ -55,7 +55,7 @@ impl Stopped {
     pub fn text(self) -> String {
         let reasons = [
             (
-                "the source has lost writes that the standby has, or can no longer show that it has them, in the slots",
+                "the source has lost writes that the standby has, or can no longer prove that it has them, in the slots",
                 self.lost,
             ),
             ("the source has reassigned slots without their keys, which the standby has:", self.reassigned),

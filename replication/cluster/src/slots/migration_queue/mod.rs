@@ -80,7 +80,7 @@ impl fmt::Display for QueueError {
             Self::Dropped => f.write_str(
                 "ERR queued slots have not moved: the migration was cancelled, or its target has left the cluster",
             ),
-            Self::Elsewhere(slot) => write!(f, "ERR slot {slot} is on its way to another master already"),
+            Self::Elsewhere(slot) => write!(f, "ERR slot {slot} is already being migrated to another master"),
         }
     }
 }

@@ -170,7 +170,7 @@ pub enum HelloError {
     )]
     HungUp,
     /// The hello took longer than [`HELLO_TIME_MS`].
-    #[error("no hello within {HELLO_TIME_MS} ms")]
+    #[error("the other node did not complete the handshake within {HELLO_TIME_MS} ms")]
     TooLate,
     /// A frame arrived whose content is not the expected message.
     #[error("no hello: {0}")]
@@ -194,7 +194,7 @@ pub enum HelloError {
         has_none: bool,
     },
     /// The other node knows the secret, but is not the one that was dialed.
-    #[error("node {dialed} was dialed, but a node with another id answers: {found}")]
+    #[error("this node tried to connect to node {dialed}, but a node with another id answers: {found}")]
     AnotherNode {
         /// The node that the dialer expected.
         dialed: NodeId,
@@ -280,9 +280,16 @@ fn level_text(level: u16) -> String {
 fn verdict_text(verdict: &Verdict) -> String {
     match verdict {
         Verdict::Welcome => "it is".to_owned(),
-        Verdict::Unclear => "the node was heard elsewhere a moment ago, and may still run there".to_owned(),
-        Verdict::Copy { at } => format!("the node runs at {at}, and this is a copy of its directory"),
-        Verdict::Outdated { .. } => "the directory is older than the node's last start".to_owned(),
+        Verdict::Unclear => {
+            "the node was recently seen at another address, and may still be running there".to_owned()
+        }
+        Verdict::Copy { at } => {
+            format!("the node is already running at {at}, and this process uses a copy of its directory")
+        }
+        Verdict::Outdated { .. } => {
+            "the directory is outdated: the node has since been started with a newer state of its directory"
+                .to_owned()
+        }
     }
 }
 
