@@ -192,7 +192,12 @@ fn run_seeds_of(scenario: &str, test: &str, usual: u64, missing: fn(&Coverage) -
 fn two_machines_serve_every_write_after_a_sick_one_is_destroyed() {
     let named = |name| Combination::named(name).expect("the combination exists");
     run_sick_machines(
-        &["Pairs-LargePacketsLost-Master-Light", "TwoCopiesAndWitness-Stutter-Replica-Light"].map(named),
+        &[
+            "Pairs-LargePacketsLost-Master-Light",
+            "TwoCopiesAndWitness-Stutter-Replica-Light",
+            "TwoCopiesAndWitness-OldConnectionsThrottled-Master-Light",
+        ]
+        .map(named),
     );
 }
 

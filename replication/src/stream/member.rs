@@ -3,13 +3,13 @@
 //! request goes through this module.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use holdfast_cluster::gossip::message::LogReport;
 use holdfast_ids::{Epoch, LogPoint, Lsn, ShardId};
-use holdfast_net::platform::LongMutex;
 use holdfast_net::platform::sabotage::{self, Switch};
-use holdfast_storage::log::LogHealth;
+use holdfast_net::platform::{self, LongMutex};
+use holdfast_storage::log::{LogHealth, SLOW_OPERATION_MS};
 use holdfast_storage::platform::locks::Mutex;
 use holdfast_storage::store::{Store, StoreError};
 use tokio::sync::Notify;
@@ -28,6 +28,8 @@ pub struct Fenced {
 
 /// Value of [`ShardMember::stream_down_since_ms`] while the stream is up, and on a master, which has none.
 const STREAM_IS_UP: u64 = 0;
+/// How often [`ShardMember::is_ready_for_log`] looks at the receiver.
+const READY_POLL_MS: u64 = 10;
 
 /// This node as a member of its shard.
 pub struct ShardMember {
@@ -48,6 +50,10 @@ pub struct ShardMember {
     pub changed: Notify,
     /// Notified when this replica wants its master to have it dropped from the in-sync set.
     pub leave_requested: Notify,
+    /// Notified when the master asks this replica to replace its connection for the log.
+    pub reconnect_requested: Notify,
+    /// This replica is waiting for the network: for the master's next message, or for a new connection.
+    awaits_master: AtomicBool,
 }
 
 impl ShardMember {
@@ -64,6 +70,8 @@ impl ShardMember {
             disk_timeout_ms,
             changed: Notify::new(),
             leave_requested: Notify::new(),
+            reconnect_requested: Notify::new(),
+            awaits_master: AtomicBool::new(false),
         })
     }
 
@@ -148,6 +156,26 @@ impl ShardMember {
                 self.stream_down_since_ms.store(now_ms.max(1), Ordering::Relaxed);
             }
         }
+    }
+
+    /// Notes whether this replica is waiting for the network, rather than for its own disk or process.
+    pub fn set_awaits_master(&self, awaits_master: bool) {
+        self.awaits_master.store(awaits_master, Ordering::Relaxed);
+    }
+
+    /// Whether this replica could store more of the log without a slow wait. If so, and its master still waits
+    /// for it, the network between them is the cause. Waits briefly for a message that is being stored.
+    pub async fn is_ready_for_log(&self) -> bool {
+        if self.store.log().busy_ms() > SLOW_OPERATION_MS {
+            return false;
+        }
+        for _ in 0..SLOW_OPERATION_MS / READY_POLL_MS {
+            if self.awaits_master.load(Ordering::Relaxed) {
+                return true;
+            }
+            platform::sleep_ms(READY_POLL_MS).await;
+        }
+        false
     }
 
     /// The log's positions, for the cluster core. It never blocks, because the bus thread calls it often.

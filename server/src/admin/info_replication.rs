@@ -128,6 +128,7 @@ pub fn culprit_name(culprit: Culprit) -> &'static str {
         Culprit::PathToVoters => "path_to_voters",
         Culprit::FullLink => "full_link",
         Culprit::Backlog => "backlog",
+        Culprit::Connection => "connection",
         Culprit::Replica(_) => "replica",
     }
 }
@@ -146,6 +147,9 @@ pub fn slow_writes_problem(node: &Node) -> Option<(String, String)> {
         }
         Culprit::FullLink => "its replies, a full copy or a slot migration fill its network link".to_owned(),
         Culprit::Backlog => "large values or migrating slots are slow to reach its replicas".to_owned(),
+        Culprit::Connection => {
+            "its connection to a replica is slow, although new connections are fast".to_owned()
+        }
         Culprit::Replica(replica) => {
             let view = cluster.view();
             let address = &view.node(replica)?.record.address;

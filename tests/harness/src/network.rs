@@ -34,6 +34,9 @@ pub enum Packets {
     LargerThan(u16),
     /// The same, but only on connections that the packets' receiver has opened.
     ToDialerLargerThan(u16),
+    /// The packets with more than 1,400 bytes, on connections that have carried more than this many bytes since
+    /// the fault began.
+    LargeAfterBytes(u32),
 }
 
 /// The machines and the bridge. They are removed when this is dropped.
@@ -150,6 +153,7 @@ impl Network {
             Packets::LargerThan(bytes) => format!("meta length > {bytes} "),
             // Linux gives outgoing connections these ports, and no node of a test listens there.
             Packets::ToDialerLargerThan(bytes) => format!("tcp dport >= 32768 meta length > {bytes} "),
+            Packets::LargeAfterBytes(bytes) => format!("ct bytes > {bytes} meta length > 1400 "),
         };
         let mut command = String::from("nft add table inet loss ; ");
         command += "add chain inet loss arriving { type filter hook input priority 0 ; }";

@@ -28,29 +28,43 @@ use store::Store;
 
 const SUITE: Suite = crate::suite("sick_machine");
 
-fn destroy_sick_master(sickness: Sickness, layout: Layout) {
+fn destroy_sick_master(sickness: Sickness, layout: Layout, destruction: Destruction) {
     require_programs(&["ip", "nft"]);
     let combination = Combination { sickness, place: Place::Master, load: Load::Light, layout };
     let directory = SUITE.empty_directory(&format!("{sickness:?}-{layout:?}"));
-    if let Err(error) = run::<Holdfast>(&directory, combination, Destruction::WhenWritesAreServed) {
+    if let Err(error) = run::<Holdfast>(&directory, combination, destruction) {
         panic!("{error:#}\nThe logs are in {}", directory.display());
     }
 }
 
 #[test]
 fn timed_a_replica_set_survives_a_master_that_loses_large_packets_and_is_destroyed() {
-    destroy_sick_master(Sickness::LargePacketsLost, Layout::ReplicaSet);
+    destroy_sick_master(Sickness::LargePacketsLost, Layout::ReplicaSet, Destruction::WhenWritesAreServed);
 }
 
 #[test]
 fn timed_three_shards_survive_a_machine_that_loses_large_packets_and_is_destroyed() {
-    destroy_sick_master(Sickness::LargePacketsLost, Layout::ShardsWithOneReplica);
+    destroy_sick_master(
+        Sickness::LargePacketsLost,
+        Layout::ShardsWithOneReplica,
+        Destruction::WhenWritesAreServed,
+    );
 }
 
 #[test]
 #[ignore = "it takes 15 s: .ci/stress real-sick-machines-1"]
 fn timed_a_master_keeps_its_only_replica_if_only_its_accepted_connections_lose_large_packets() {
-    destroy_sick_master(Sickness::LargeAnswersLost, Layout::WithWitness);
+    destroy_sick_master(Sickness::LargeAnswersLost, Layout::WithWitness, Destruction::WhenWritesAreServed);
+}
+
+#[test]
+#[ignore = "it takes a minute: .ci/stress real-sick-machines-1"]
+fn timed_a_master_keeps_its_only_replica_if_only_its_old_connections_stall() {
+    destroy_sick_master(
+        Sickness::OldConnectionsStall,
+        Layout::ShardsWithOneReplica,
+        Destruction::AfterMeasuring,
+    );
 }
 
 /// Prints one row for each combination. Returns the rows of those that have failed.

@@ -2,8 +2,10 @@
 //! node, as a replica would, and confirms that the data has arrived. Pings cannot replace this test, because
 //! they are small enough to pass through a link that drops large packets or has hardly any bandwidth left.
 //!
-//! A master sends echoes while its replicas are slow. If the echoes pass, the fault is on the replicas' side.
-//! If they fail, it is on this node's side.
+//! A master sends echoes while its replicas are slow. If the echoes fail, the fault is on this node's side.
+//! If they pass, the master also sends echoes to a slow replica. The fault is on the replica's
+//! side only if those echoes fail. An echo uses a new connection, so if both kinds pass, the log's connection
+//! is faulty, and the cause may be at either end. For example, a firewall may throttle old connections.
 
 use alloc::collections::VecDeque;
 
@@ -44,6 +46,20 @@ pub struct Echo {
     pub to: NodeId,
     /// The echo is lost if it has no answer after this time.
     pub timeout_ms: u64,
+    /// What the other node is asked to do.
+    pub purpose: EchoPurpose,
+}
+
+/// What an echo tests.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum EchoPurpose {
+    /// The sender's own link.
+    OwnLink,
+    /// The path to the sender's replica, and the replica itself. The replica confirms the echo only if it is
+    /// waiting for more of the log, and not for its own disk or process.
+    Replica,
+    /// Like [`Self::Replica`]. If the echo passes, the replica also replaces its connection for the log.
+    Reconnect,
 }
 
 /// What has become of an echo.
@@ -64,6 +80,7 @@ pub struct Echoes {
     passes_until_ms: Option<u64>,
     began_ms: u64,
     ended_ms: u64,
+    passed_ms: Option<u64>,
     sent: usize,
     passes_in_a_row: u32,
     losses_in_a_row: u32,
@@ -100,6 +117,7 @@ impl Echoes {
         &mut self,
         now_ms: u64,
         voters: &[NodeId],
+        purpose: EchoPurpose,
         usual_round_trip_ms: impl Fn(NodeId) -> u64,
     ) -> Option<Echo> {
         let to = voters[self.sent.checked_rem(voters.len())?];
@@ -111,7 +129,7 @@ impl Echoes {
         self.sent += 1;
         self.began_ms = now_ms;
         self.passes_until_ms = Some(now_ms + pass_ms);
-        Some(Echo { to, timeout_ms: pass_ms + LOST_AFTER_MS })
+        Some(Echo { to, timeout_ms: pass_ms + LOST_AFTER_MS, purpose })
     }
 
     /// Notes the outcome of the running echo.
@@ -125,6 +143,7 @@ impl Echoes {
         self.losses_in_a_row = if outcome == EchoOutcome::Lost { self.losses_in_a_row + 1 } else { 0 };
         if outcome == EchoOutcome::Answered && now_ms <= passes_until_ms {
             self.passes_in_a_row += 1;
+            self.passed_ms = Some(now_ms);
             self.has_last_failed = false;
             return;
         }
@@ -175,6 +194,20 @@ impl Echoes {
             && !self.are_crowded_out(now_ms)
     }
 
+    /// Whether the last echo that has ended has passed, and is recent.
+    pub fn has_last_passed(&self, now_ms: u64) -> bool {
+        self.passes_in_a_row > 0 && self.is_recent(now_ms)
+    }
+
+    /// Whether echoes fail often, or whether one has failed and none has passed for a while. A single late echo
+    /// among others that pass means nothing.
+    pub fn do_fail(&self, now_ms: u64) -> bool {
+        let is_running_late = self.passes_until_ms.is_some_and(|until_ms| now_ms > until_ms);
+        let has_just_failed = self.has_last_failed && now_ms <= self.ended_ms + VALID_MS;
+        let has_just_passed = self.passed_ms.is_some_and(|passed_ms| now_ms <= passed_ms + VALID_MS);
+        self.is_link_unreliable(now_ms) || (is_running_late || has_just_failed) && !has_just_passed
+    }
+
     /// Whether the last echo is recent and was not lost. It may have been late.
     pub fn has_one_got_through(&self, now_ms: u64) -> bool {
         self.got_through_ms.is_some_and(|ms| now_ms <= ms + VALID_MS)
@@ -221,7 +254,7 @@ mod tests {
         for took_ms in times_ms {
             *now_ms += INTERVAL_MS;
             assert!(echoes.is_due(*now_ms, true));
-            let echo = echoes.begin(*now_ms, &[node_id(3)], |_| 1).unwrap();
+            let echo = echoes.begin(*now_ms, &[node_id(3)], EchoPurpose::OwnLink, |_| 1).unwrap();
             *now_ms += took_ms.unwrap_or(echo.timeout_ms);
             echoes.end(*now_ms, if took_ms.is_some() { EchoOutcome::Answered } else { EchoOutcome::Lost });
         }
@@ -237,8 +270,21 @@ mod tests {
         assert!(!echoes.have_passed(now_ms, 3), "the link may flap");
         send(&mut echoes, &mut now_ms, &[Some(5); 70]);
         assert!(echoes.have_passed(now_ms, 3));
-        echoes.begin(now_ms, &[node_id(3)], |_| 1);
+        echoes.begin(now_ms, &[node_id(3)], EchoPurpose::OwnLink, |_| 1);
         assert!(!echoes.have_passed(now_ms + 2 * PASS_MS, 3), "the running echo is late already");
+    }
+
+    #[test]
+    fn one_late_echo_among_others_that_pass_is_no_failure() {
+        let mut echoes = Echoes::default();
+        let mut now_ms = 100_000;
+        assert!(!echoes.do_fail(now_ms));
+        send(&mut echoes, &mut now_ms, &[Some(5), Some(400)]);
+        assert!(!echoes.do_fail(now_ms));
+        send(&mut echoes, &mut now_ms, &[Some(400)]);
+        assert!(echoes.do_fail(now_ms));
+        send(&mut echoes, &mut now_ms, &[Some(5)]);
+        assert!(!echoes.do_fail(now_ms));
     }
 
     #[test]

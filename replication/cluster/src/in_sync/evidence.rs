@@ -38,6 +38,9 @@ pub struct ReplicaDelay {
     /// The same total, including the acknowledgements that were slow only because of a large backlog. Those
     /// are not the replica's fault, but writes have waited for them.
     pub waited_with_backlog_ms: u64,
+    /// Its present connection was fast at first, and now makes no progress for longer than its backlog
+    /// explains. A new connection may help.
+    pub has_connection_degraded: bool,
 }
 
 /// What has held up this node's writes and acknowledgements.

@@ -31,6 +31,9 @@ pub enum Culprit {
     /// Large values or migrating slots take long to reach the replicas, and the other writes wait behind
     /// them.
     Backlog,
+    /// The connection that carries the log to a replica, although new connections between the two
+    /// machines are fast. The fault may be on either side.
+    Connection,
     /// This replica, or the link to it.
     Replica(NodeId),
 }
@@ -52,6 +55,9 @@ impl Culprit {
             }
             Self::Backlog => {
                 "whether slots are migrating, and which clients write large values: COMMANDLOG GET 10 large-request"
+            }
+            Self::Connection => {
+                "both machines, and the network between them, for a firewall or a traffic shaper that limits single connections"
             }
             Self::Replica(_) => "that replica's processor, disk and network",
         }

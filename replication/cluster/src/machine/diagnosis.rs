@@ -10,8 +10,8 @@
 //! | An empty node waits to take the replica's place | [`Blame::DiskLost`] |
 //! | The voters have marked the replica FAIL, or the replica reports a failed disk or incomplete data | [`Blame::Proven`] |
 //! | The shard has several replicas, and the operator accepts one copy (`last-replica-wait 0`) | [`Blame::Proven`] |
-//! | Writes often wait for the replica while the master runs well, and either the replica reports that it stalls, or many echoes have passed | [`Blame::Chronic`] |
-//! | The replica is the only one, and the last echoes to a third machine have passed | [`Blame::Proven`] |
+//! | Writes often wait for the replica while the master runs well, and either the replica reports that it stalls, or many echoes have passed while those to the replica fail | [`Blame::Chronic`] |
+//! | The replica is the only one, and the last echoes to a third machine have passed while those to the replica fail | [`Blame::Proven`] |
 //! | The replica is the only one, and no echo is possible | [`Blame::Proven`] |
 //! | anything else | [`Blame::Unproven`] |
 //!
@@ -20,6 +20,9 @@
 //! has succeeded, unless `last-replica-wait` is 0 or no healthy voter is available for an echo. This holds
 //! for every kind of blame, and also when the replica shuts down cleanly. `retreat.rs` describes what a
 //! master does when the fault is its own.
+//!
+//! If the echoes to the third machine and to the replica all pass, neither machine is to blame. New connections
+//! work then, so the master asks the replica to reconnect.
 
 use alloc::vec::Vec;
 
@@ -27,7 +30,7 @@ use holdfast_ids::{FormatLevel, NodeId, ShardId, Zone};
 
 use super::Cluster;
 use super::under_way::Diagnosis;
-use crate::election::echoes::EchoOutcome;
+use crate::election::echoes::{EchoOutcome, EchoPurpose};
 use crate::gossip::view::Health;
 use crate::in_sync::WriteAck;
 use crate::in_sync::evidence::{Blame, CommitDelays, Verdict, Verdicts};
@@ -43,6 +46,9 @@ const ECHOES_FOR_STALL: u32 = 3;
 /// This many echoes must pass while a replica is slow again and again. It is more, because a link that loses
 /// some packets lets most echoes pass.
 const ECHOES_FOR_RELAPSES: u32 = 8;
+/// This many echoes to the replica must pass before it is asked to reconnect. On a link that loses packets,
+/// a new connection would only add to the wait.
+const ECHOES_FOR_RECONNECT: u32 = 2;
 /// Echoes are sent while writes have waited at least this long for all replicas lately.
 const ECHO_FROM_WAITED_MS: u64 = FREQUENT_MS / 4;
 /// A master that has heard no voter on a third machine for this long is cut off. This is less than two lost
@@ -74,6 +80,46 @@ impl Cluster {
         {
             self.send_echo(now_ms, &self.healthy_echo_voters(), out);
         }
+        // While its own link is in doubt, the master adds no further traffic to it.
+        if self.diagnosis.echoes.has_last_passed(now_ms)
+            && self.diagnosis.replica_echoes.is_due(now_ms, are_replicas_slow)
+        {
+            self.send_replica_echo(now_ms, out);
+        }
+    }
+
+    /// The replica of this node's shard, if this node is the master and has exactly one.
+    fn only_replica(&self) -> Option<NodeId> {
+        let (_, own) = self.registry.shard_of(self.me)?;
+        own.replicas.first().copied().filter(|_| own.master == self.me && own.replicas.len() == 1)
+    }
+
+    /// Sends an echo to a replica of the in-sync set, preferably to one whose connection has degraded.
+    fn send_replica_echo(&mut self, now_ms: u64, out: &mut Outputs) {
+        let delays = self.diagnosis.delays.replicas.iter();
+        let Some(delay) = delays.max_by_key(|delay| delay.has_connection_degraded) else { return };
+        let replica = delay.node;
+        let purpose = if delay.has_connection_degraded && self.do_new_connections_work(now_ms) {
+            EchoPurpose::Reconnect
+        } else {
+            EchoPurpose::Replica
+        };
+        let usual_ms = self.table.get(replica).and_then(|peer| peer.round_trip.ms()).unwrap_or(0);
+        if let Some(echo) = self.diagnosis.replica_echoes.begin(now_ms, &[replica], purpose, |_| usual_ms) {
+            self.diagnosis.replica_echo_job = Some(self.start_work(Work::Echo(echo), out));
+        }
+    }
+
+    pub(super) fn on_replica_echo_done(&mut self, now_ms: u64, done: &Done) {
+        // A refused connection means that the replica's process does not run, which is evidence here.
+        let is_answered = *done == Done::Echoed(EchoOutcome::Answered);
+        let outcome = if is_answered { EchoOutcome::Answered } else { EchoOutcome::Lost };
+        self.diagnosis.replica_echoes.end(now_ms, outcome);
+    }
+
+    /// Whether a slow replica is waiting for the log, and receives large messages on new connections.
+    fn do_new_connections_work(&self, now_ms: u64) -> bool {
+        self.diagnosis.replica_echoes.have_passed(now_ms, ECHOES_FOR_RECONNECT)
     }
 
     /// Whether this node is a master without a replica in sync, although one of its replicas runs. The
@@ -123,7 +169,7 @@ impl Cluster {
     fn send_echo(&mut self, now_ms: u64, partners: &[NodeId], out: &mut Outputs) {
         let table = &self.table;
         let usual_ms = |voter| table.get(voter).and_then(|peer| peer.round_trip.ms()).unwrap_or(0);
-        if let Some(echo) = self.diagnosis.echoes.begin(now_ms, partners, usual_ms) {
+        if let Some(echo) = self.diagnosis.echoes.begin(now_ms, partners, EchoPurpose::OwnLink, usual_ms) {
             self.diagnosis.echo_job = Some(self.start_work(Work::Echo(echo), out));
         }
     }
@@ -154,9 +200,7 @@ impl Cluster {
         if self.registry.format_level < FormatLevel::ECHOES {
             return Vec::new();
         }
-        let own = self.registry.shard_of(self.me).map(|(_, shard_config)| shard_config);
-        let with_one_replica = own.filter(|own| own.master == self.me && own.replicas.len() == 1);
-        let only_replica = with_one_replica.and_then(|own| own.replicas.first().copied());
+        let only_replica = self.only_replica();
         let is_elsewhere = |voter: &NodeId| {
             [self.me].into_iter().chain(only_replica).all(|node| self.zone_of(node) != self.zone_of(*voter))
         };
@@ -199,16 +243,17 @@ impl Cluster {
         if !is_only_replica && self.settings.last_replica_wait_ms == 0 {
             return Blame::Proven;
         }
-        let have_echoes_passed = |count| is_only_replica && self.diagnosis.echoes.have_passed(now_ms, count);
+        let Diagnosis { echoes, replica_echoes, .. } = &self.diagnosis;
+        let do_echoes_accuse =
+            |count| is_only_replica && echoes.have_passed(now_ms, count) && replica_echoes.do_fail(now_ms);
         let delay = self.diagnosis.delays.replicas.iter().find(|delay| delay.node == replica);
         let holds_writes_up = self.are_waits_caused_outside(now_ms, delay.map_or(0, |delay| delay.waited_ms));
-        let admits_stalls =
-            report.is_some_and(|report| report.stalls) && !self.diagnosis.echoes.is_link_unreliable(now_ms);
-        if holds_writes_up && (admits_stalls || have_echoes_passed(ECHOES_FOR_RELAPSES)) {
+        let admits_stalls = report.is_some_and(|report| report.stalls) && !echoes.is_link_unreliable(now_ms);
+        if holds_writes_up && (admits_stalls || do_echoes_accuse(ECHOES_FOR_RELAPSES)) {
             return Blame::Chronic;
         }
-        let is_own_side_proven = have_echoes_passed(ECHOES_FOR_STALL) && !self.stalls.are_frequent(now_ms);
-        if is_own_side_proven || is_only_replica && self.echo_voters().is_empty() {
+        let is_accused_of_stall = do_echoes_accuse(ECHOES_FOR_STALL) && !self.stalls.are_frequent(now_ms);
+        if is_accused_of_stall || is_only_replica && self.echo_voters().is_empty() {
             return Blame::Proven;
         }
         Blame::Unproven
@@ -269,6 +314,8 @@ impl Cluster {
             culprit
         } else if congested_ms > MOSTLY_MS || is_link_full && replica_ms > MOSTLY_MS {
             Culprit::FullLink
+        } else if replica_ms > MOSTLY_MS && self.do_new_connections_work(now_ms) {
+            Culprit::Connection
         } else if replica_ms > MOSTLY_MS {
             Culprit::Replica(slowest)
         } else if with_backlog_ms > MOSTLY_MS {

@@ -133,6 +133,10 @@ pub struct Diagnosis {
     pub link_load: LinkLoad,
     /// The driver's job for the running echo.
     pub echo_job: Option<Job>,
+    /// The echoes to the replicas of the in-sync set.
+    pub replica_echoes: Echoes,
+    /// The driver's job for the running echo to a replica.
+    pub replica_echo_job: Option<Job>,
     /// The metadata leader, if it is on a sick machine and this node is the one to take over from it.
     pub relieves_leader: Option<NodeId>,
 }

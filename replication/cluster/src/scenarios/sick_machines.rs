@@ -36,12 +36,17 @@ fn delay_replicas(w: &mut World, stalled_ms: u64, waited_ms: u64) {
         stalled_ms,
         waited_ms,
         waited_with_backlog_ms: waited_ms,
+        has_connection_degraded: stalled_ms > 0,
     });
     w.nodes.get_mut(&node_id(1)).unwrap().delays.replicas = delays.collect();
 }
 
 fn break_link_of_master(w: &mut World) {
     w.nodes.get_mut(&node_id(1)).unwrap().loses_large_packets = true;
+}
+
+fn hold_up_replica_4(w: &mut World) {
+    w.nodes.get_mut(&node_id(4)).unwrap().is_held_up = true;
 }
 
 fn blame_of_replica_4(w: &World) -> Blame {
@@ -52,11 +57,27 @@ fn blame_of_replica_4(w: &World) -> Blame {
 fn the_only_replica_is_blamed_for_a_stall_when_echoes_to_a_third_machine_pass() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
     assert_eq!(blame_of_replica_4(&w), Blame::Unproven);
+    hold_up_replica_4(&mut w);
     delay_replicas(&mut w, 3000, 0);
     w.run(400);
     assert_eq!(blame_of_replica_4(&w), Blame::Unproven, "two echoes may pass by luck");
     w.run(1000);
     assert_eq!((blame_of_replica_4(&w), w.master_of(1, 2)), (Blame::Proven, 1));
+}
+
+#[test]
+fn a_replica_that_passes_its_own_echoes_is_asked_to_reconnect_instead_of_being_blamed() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    delay_replicas(&mut w, 0, 12_000);
+    assert_eq!(w.run_until(10_000, |w| blame_of_replica_4(w) != Blame::Unproven), None);
+    assert_eq!(w.nodes[&node_id(4)].reconnects, 0, "the connection makes progress");
+    delay_replicas(&mut w, 3000, 12_000);
+    assert_eq!(w.run_until(10_000, |w| blame_of_replica_4(w) != Blame::Unproven), None);
+    assert!(w.nodes[&node_id(4)].reconnects > 0);
+    assert_eq!(w.core(1).slow_writes(w.now_ms).map(|slow| slow.culprit), Some(Culprit::Connection));
+
+    w.nodes.get_mut(&node_id(4)).unwrap().loses_large_packets = true;
+    assert!(w.run_until(2000, |w| blame_of_replica_4(w) == Blame::Chronic).is_some());
 }
 
 #[test]
@@ -168,6 +189,7 @@ fn a_replica_is_to_blame_when_the_voters_say_so_or_when_no_echo_is_possible() {
 #[test]
 fn frequent_waits_are_the_replicas_fault_if_echoes_pass_and_the_masters_if_they_fail() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    hold_up_replica_4(&mut w);
     delay_replicas(&mut w, 0, 12_000);
     w.run(4000);
     assert_eq!((blame_of_replica_4(&w), w.master_of(1, 2)), (Blame::Chronic, 1));

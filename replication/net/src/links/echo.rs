@@ -6,7 +6,7 @@
 
 use std::net::SocketAddr;
 
-use holdfast_cluster::election::echoes::{Echo, EchoOutcome};
+use holdfast_cluster::election::echoes::{Echo, EchoOutcome, EchoPurpose};
 
 use super::connect::{BusConnection, connect};
 use crate::platform;
@@ -21,6 +21,10 @@ const TWO_WAY: u8 = 1;
 const FETCH_FROM_ME: u8 = 2;
 /// The message that asks for [`BODY`].
 const SEND_BODY: u8 = 3;
+/// Like [`FETCH_FROM_ME`], for [`EchoPurpose::Replica`].
+const FETCH_AS_REPLICA: u8 = 4;
+/// Like [`FETCH_FROM_ME`], for [`EchoPurpose::Reconnect`].
+const FETCH_AND_RECONNECT: u8 = 5;
 /// The body of a two-way echo. It is longer than a jumbo frame.
 static TWO_WAY_BODY: [u8; 10 << 10] = [TWO_WAY; 10 << 10];
 /// A node spends at most this long on another node's echo.
@@ -34,11 +38,12 @@ pub async fn send(me: &Identity, address: SocketAddr, echo: Echo) -> EchoOutcome
             Err(error) if error.is_final() => return EchoOutcome::Refused,
             Err(_) => return EchoOutcome::Lost,
         };
-        if is_answered(connection, &[FETCH_FROM_ME]).await {
-            EchoOutcome::Answered
-        } else {
-            EchoOutcome::Lost
-        }
+        let request = match echo.purpose {
+            EchoPurpose::OwnLink => FETCH_FROM_ME,
+            EchoPurpose::Replica => FETCH_AS_REPLICA,
+            EchoPurpose::Reconnect => FETCH_AND_RECONNECT,
+        };
+        if is_answered(connection, &[request]).await { EchoOutcome::Answered } else { EchoOutcome::Lost }
     };
     platform::within_ms(echo.timeout_ms, exchange).await.unwrap_or(EchoOutcome::Lost)
 }
@@ -53,24 +58,33 @@ async fn is_answered(mut connection: BusConnection, message: &[u8]) -> bool {
     connection.writer.send(message).await.is_ok() && matches!(connection.reader.next().await, Ok(Some(_)))
 }
 
-/// Does this node's part in another node's echo. `peer_address` is that node's bus address, if it is known. A
-/// failure closes the connection without an answer.
-pub async fn answer(me: Identity, mut connection: BusConnection, peer_address: Option<SocketAddr>) {
+/// Does this node's part in another node's echo. `peer_address` is that node's bus address, if it is known.
+/// After a fetch, `confirms` decides whether this node confirms the echo. A failure closes the connection
+/// without an answer.
+pub async fn answer<Confirms: Future<Output = bool>>(
+    me: Identity,
+    mut connection: BusConnection,
+    peer_address: Option<SocketAddr>,
+    confirms: impl FnOnce(EchoPurpose) -> Confirms,
+) {
     let peer = connection.peer;
     let answering = async {
         let message = connection.reader.next().await.ok()??;
-        let answer: &[u8] = match *message.first()? {
-            TWO_WAY => &message,
-            SEND_BODY => &BODY,
-            FETCH_FROM_ME => {
-                let (back, _) = connect(&me, peer_address?, FrameKind::Echo, Some(peer)).await.ok()?;
-                is_answered(back, &[SEND_BODY]).await.then_some(&[])?
-            }
+        let purpose = match *message.first()? {
+            TWO_WAY => return connection.writer.send(&message).await.ok(),
+            SEND_BODY => return connection.writer.send(&BODY).await.ok(),
+            FETCH_FROM_ME => EchoPurpose::OwnLink,
+            FETCH_AS_REPLICA => EchoPurpose::Replica,
+            FETCH_AND_RECONNECT => EchoPurpose::Reconnect,
             _ => return None,
         };
-        connection.writer.send(answer).await.ok()
+        let (back, _) = connect(&me, peer_address?, FrameKind::Echo, Some(peer)).await.ok()?;
+        if !is_answered(back, &[SEND_BODY]).await || !confirms(purpose).await {
+            return None;
+        }
+        connection.writer.send(&[]).await.ok()
     };
     if platform::within_ms(ANSWER_MS_MAX, answering).await.flatten().is_none() {
-        tracing::debug!(%peer, "an echo could not be answered");
+        tracing::debug!(%peer, "an echo was not answered");
     }
 }

@@ -82,10 +82,11 @@ pub fn spawn_in<T: Send + 'static>(
 }
 
 /// A thread with its own runtime.
+#[derive(Clone)]
 pub struct OwnThread {
     runtime: tokio::runtime::Handle,
-    /// Dropping this ends the thread and its tasks.
-    _ends: oneshot::Sender<()>,
+    /// Dropping the last clone of this ends the thread and its tasks.
+    _ends: std::sync::Arc<oneshot::Sender<()>>,
 }
 
 impl OwnThread {
@@ -96,9 +97,9 @@ impl OwnThread {
     pub fn start(name: &str) -> io::Result<Self> {
         let runtime = super::runtime()?;
         let handle = runtime.handle().clone();
-        let (_ends, ended) = oneshot::channel();
+        let (ends, ended) = oneshot::channel();
         super::threads::spawn(name, move || runtime.block_on(ended).ok())?;
-        Ok(Self { runtime: handle, _ends })
+        Ok(Self { runtime: handle, _ends: ends.into() })
     }
 
     /// Calls `start`; the tasks that it spawns run on this thread.

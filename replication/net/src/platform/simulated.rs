@@ -82,6 +82,7 @@ pub fn spawn_in<T: Send + 'static>(
 }
 
 /// Stands for a thread with its own runtime. In a simulation all nodes share one thread.
+#[derive(Clone)]
 pub struct OwnThread;
 
 impl OwnThread {

@@ -1,10 +1,10 @@
 //! Carries out the actions of the cluster core.
 
-use holdfast_cluster::election::echoes::EchoOutcome;
+use holdfast_cluster::election::echoes::{EchoOutcome, EchoPurpose};
 use holdfast_cluster::interface::Input;
 use holdfast_cluster::interface::actions::{Action, Done, Job, SlotContents, Work};
 use holdfast_ids::SlotId;
-use holdfast_net::links::connect::connect;
+use holdfast_net::links::connect::{BusConnection, connect};
 use holdfast_net::links::echo;
 use holdfast_net::platform;
 use holdfast_net::wire::frame::FrameKind;
@@ -110,6 +110,28 @@ impl Driver {
                 });
             }
         }
+    }
+
+    /// Does this node's part in another node's echo.
+    pub(super) fn answer_echo(&self, connection: BusConnection) {
+        let member = self.stream.member.clone();
+        let stream_thread = self.services.thread.clone();
+        let confirms = move |purpose| async move {
+            if purpose == EchoPurpose::OwnLink {
+                return true;
+            }
+            let check = async move {
+                let is_ready = member.is_ready_for_log().await;
+                if is_ready && purpose == EchoPurpose::Reconnect {
+                    member.reconnect_requested.notify_waiters();
+                }
+                is_ready
+            };
+            // If the thread that receives the log is stuck, the echo must fail, too.
+            stream_thread.enter(|| platform::spawn(check)).await.unwrap_or(false)
+        };
+        let peer_address = self.book.bus_of(connection.peer);
+        platform::spawn(echo::answer(self.me.identity(), connection, peer_address, confirms));
     }
 
     fn report(&self, job: Job, work: impl Future<Output = Done> + Send + 'static) {

@@ -23,7 +23,7 @@ use holdfast_cluster::registry::Registry;
 use holdfast_cluster::registry::change::{Change, Outcome};
 use holdfast_ids::{Incarnation, NodeId};
 use holdfast_net::links::address_book::AddressBook;
-use holdfast_net::links::{ConnectionEvent, Links, SharedIdentity, echo};
+use holdfast_net::links::{ConnectionEvent, Links, SharedIdentity};
 use holdfast_net::platform;
 use holdfast_net::platform::sabotage::{self, Switch};
 use holdfast_net::wire::frame::FrameKind;
@@ -300,8 +300,7 @@ impl Driver {
                 self.services.receive_slots(*connection);
             }
             ConnectionEvent::Connected { kind: FrameKind::Echo, connection, .. } => {
-                let peer_address = self.book.bus_of(connection.peer);
-                platform::spawn(echo::answer(self.me.identity(), *connection, peer_address));
+                self.answer_echo(*connection);
             }
             ConnectionEvent::Connected { kind, connection, from } => {
                 tracing::warn!(peer = %connection.peer, %from, ?kind, "this version of holdfast does not support the requested kind of connection");

@@ -106,6 +106,8 @@ enum FollowError {
     Newer(String),
     #[error("this node's role has changed")]
     Interrupted,
+    #[error("the connection has become slow, although new connections to the master are fast")]
+    Degraded,
     #[error("the copy failed: {0}")]
     Copy(#[from] CopyInError),
     #[error(transparent)]
@@ -115,6 +117,16 @@ enum FollowError {
 }
 
 holdfast_net::from_peer_errors!(FollowError);
+
+impl FollowError {
+    /// Whether the network may have ended the connection, rather than one of the two nodes.
+    fn is_of_network(&self) -> bool {
+        matches!(
+            self,
+            Self::Degraded | Self::Peer(PeerError::Ended | PeerError::Frame(_) | PeerError::Silent(_))
+        )
+    }
+}
 
 /// Follows one master until stopped.
 pub struct LogReceiver {
@@ -197,6 +209,7 @@ impl FollowTask {
                 Err(error) => error,
             };
             self.context.member.set_stream(false, platform::now_ms());
+            self.context.member.set_awaits_master(error.is_of_network());
             self.context.member.store.forget_open_group();
             if let Some(copy) = &mut self.copy {
                 copy.drop_partial_snapshot();
@@ -208,7 +221,8 @@ impl FollowTask {
                 return self.wait_for_upgrade(what).await;
             }
             self.log_error(&error);
-            if platform::now_ms().saturating_sub(began_ms) > PAUSE_MAX_MS {
+            let has_worked = platform::now_ms().saturating_sub(began_ms) > PAUSE_MAX_MS;
+            if has_worked || matches!(error, FollowError::Degraded) {
                 pause_ms = PAUSE_MS;
             }
             let next_ms = self.pause_ms(pause_ms) + fastrand::u64(..PAUSE_MS);
@@ -219,6 +233,7 @@ impl FollowTask {
             pause_ms = (pause_ms * 2).min(PAUSE_MAX_MS);
         }
         self.context.member.set_stream(false, platform::now_ms());
+        self.context.member.set_awaits_master(false);
         // Not awaited: the next master's writes would wait for it.
         self.apply_waiting();
     }
@@ -372,6 +387,7 @@ impl FollowTask {
             let durable = self.context.durable.clone();
             let (member, mut leave_requested) = (self.context.member.clone(), false);
             let mut mismatch = None;
+            member.set_awaits_master(true);
             let body = tokio::select! {
                 _ = self.stopped.wait_for(|stopped| *stopped) => return Ok(Stopped),
                 applied = end_of(&mut self.applying) => {
@@ -383,9 +399,11 @@ impl FollowTask {
                     leave_requested = true;
                     None
                 }
+                () = member.reconnect_requested.notified() => return Err(FollowError::Degraded),
                 () = durable.notified() => None,
                 () = platform::sleep_ms(heartbeat_ms) => None,
             };
+            member.set_awaits_master(false);
             if let Some(error) = mismatch {
                 return Err(self.on_mismatch(error).await);
             }

@@ -27,6 +27,7 @@ impl Replicas {
             },
             waited_ms: replica.delays.waits.total_ms(now_ms),
             waited_with_backlog_ms: replica.delays.waits_with_backlog.total_ms(now_ms),
+            has_connection_degraded: replica.has_connection_degraded(now_ms, state.slow_wait_ms),
         };
         in_sync.map(delay).collect()
     }

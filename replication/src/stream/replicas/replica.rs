@@ -79,6 +79,8 @@ pub(super) struct Replica {
     pub leaves_until_ms: u64,
     /// At the last plan it had made no progress for more than `replica-lag-max`.
     pub is_late: bool,
+    /// On its current connection it has made progress without a slow wait at least once.
+    pub was_connection_fast: bool,
 }
 
 impl Replica {
@@ -101,6 +103,7 @@ impl Replica {
             connection: 0,
             leaves_until_ms: 0,
             is_late: false,
+            was_connection_fast: false,
         }
     }
 
@@ -147,9 +150,21 @@ impl Replica {
         self.stalled_ms(now_ms) > self.slow_after_ms(0, tolerated_ms)
     }
 
+    /// See [`holdfast_cluster::in_sync::evidence::ReplicaDelay::has_connection_degraded`]. A connection that
+    /// was never fast is not replaced, because a large record on a slow link would then never arrive.
+    pub fn has_connection_degraded(&self, now_ms: u64, tolerated_ms: u64) -> bool {
+        self.stage == Stage::Streaming
+            && self.was_connection_fast
+            && self.stalled_ms(now_ms) > self.slow_after_ms(self.delays.owed_bytes, tolerated_ms)
+    }
+
     /// Notes an acknowledged position.
     pub fn note_progress(&mut self, acked: Lsn, now_ms: u64) {
         if acked > self.delays.furthest_lsn {
+            if !self.was_connection_fast {
+                let waited_ms = self.stalled_ms(now_ms).min(now_ms.saturating_sub(self.since_ms));
+                self.was_connection_fast = waited_ms <= self.slow_after_ms(0, 0);
+            }
             self.delays.furthest_lsn = acked;
             self.delays.advanced_ms = now_ms;
         }
@@ -204,6 +219,17 @@ mod tests {
             replica.delays.is_on_probation
         });
         assert_eq!(on_probation, [false, true]);
+    }
+
+    #[test]
+    fn only_a_connection_that_was_fast_can_degrade() {
+        for (first_ack_ms, expected) in [(100, true), (900, false)] {
+            let mut replica = Replica { stage: Stage::Streaming, ..Replica::away(0) };
+            replica.begin_to_owe(Lsn(2), 0);
+            replica.note_progress(Lsn(1), first_ack_ms);
+            assert!(!replica.has_connection_degraded(first_ack_ms + 200, 50));
+            assert_eq!(replica.has_connection_degraded(first_ack_ms + 300, 50), expected);
+        }
     }
 
     #[test]

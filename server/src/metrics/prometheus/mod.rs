@@ -351,6 +351,7 @@ fn replicas(all: &mut Families, view: &View, cluster: &Handle, write_ack: WriteA
         Culprit::PathToVoters,
         Culprit::FullLink,
         Culprit::Backlog,
+        Culprit::Connection,
         Culprit::Replica(view.routes.me),
     ];
     for cause in culprits.map(culprit_name) {

@@ -21,6 +21,8 @@ pub(super) const SENT_AGAIN_AFTER: Duration = Duration::from_millis(200);
 const OPENED_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// If this many bytes follow a lost packet, their acknowledgements reveal the loss after one round trip.
 const FAST_RETRANSMIT_BYTES: usize = 3 * PACKET_BYTES;
+/// The time between two packets of a throttled connection: 5 KB/s.
+const THROTTLED_PACKET_TIME: Duration = Duration::from_millis(300);
 const ROUND_TRIP: Duration = Duration::from_millis(2);
 
 /// The direction of a packet, seen from the sick machine.
@@ -47,6 +49,8 @@ pub enum LinkSickness {
     Delay(Duration),
     /// The link is down for this long and then up for this long, again and again.
     Flapping(Duration),
+    /// A connection is throttled once it has carried this many bytes in one direction.
+    ThrottledAfter(usize),
 }
 
 /// The kind of a segment.
@@ -116,6 +120,9 @@ pub struct SickLinks {
     arriving: BTreeSet<(Duration, Link, u64)>,
     /// How many bytes each [`Direction`] may still carry in this millisecond. A packet may overdraw it.
     credit: [isize; 2],
+    /// Under [`LinkSickness::ThrottledAfter`]: the bytes that each end of a connection has sent, and when it
+    /// may send again.
+    throttles: BTreeMap<(SocketAddr, SocketAddr), (usize, Duration)>,
 }
 
 impl SickLinks {
@@ -133,6 +140,7 @@ impl SickLinks {
             flows: VecDeque::new(),
             arriving: BTreeSet::new(),
             credit: [0; 2],
+            throttles: BTreeMap::new(),
         }
     }
 
@@ -214,6 +222,22 @@ impl SickLinks {
     /// Sends the next packet of a flow that has one.
     fn send_packet(&mut self, flow: &mut Flow, now: Duration, rng: &mut fastrand::Rng) {
         let bytes = flow.unsent[0].bytes.min(PACKET_BYTES);
+        if let LinkSickness::ThrottledAfter(free_bytes) = self.sickness {
+            if flow.kind == Kind::Open {
+                // The ports of an earlier connection may be used again.
+                self.throttles.remove(&flow.ends);
+                self.throttles.remove(&(flow.ends.1, flow.ends.0));
+            }
+            let (sent_bytes, free_at) = self.throttles.entry(flow.ends).or_default();
+            if flow.kind == Kind::Data && *free_at > now {
+                flow.next_attempt = *free_at;
+                return;
+            }
+            *sent_bytes += bytes;
+            if *sent_bytes > free_bytes {
+                *free_at = now + THROTTLED_PACKET_TIME * bytes as u32 / PACKET_BYTES as u32;
+            }
+        }
         self.credit[flow.direction as usize] -= bytes as isize;
         let is_lost = match self.sickness {
             LinkSickness::Loss(percent) => rng.u32(..100) < percent,
@@ -226,7 +250,7 @@ impl SickLinks {
             LinkSickness::Flapping(period) => {
                 ((now - self.began).as_millis() / period.as_millis()).is_multiple_of(2)
             }
-            LinkSickness::Bandwidth(_) | LinkSickness::Delay(_) => false,
+            LinkSickness::Bandwidth(_) | LinkSickness::Delay(_) | LinkSickness::ThrottledAfter(_) => false,
         };
         if is_lost {
             return flow.lose_packet(self.sickness, now);

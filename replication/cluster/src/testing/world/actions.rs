@@ -5,7 +5,7 @@ use std::sync::Arc;
 use holdfast_ids::{ClusterId, Incarnation, LogPoint, NodeId, ShardId};
 
 use super::{Delivery, World};
-use crate::election::echoes::EchoOutcome;
+use crate::election::echoes::{EchoOutcome, EchoPurpose};
 use crate::testing::{node_number, record};
 use crate::*;
 
@@ -86,7 +86,11 @@ impl World {
                 let passes = self.is_up(echo.to)
                     && self.connected(id, echo.to)
                     && !self.nodes[&id].loses_large_packets
-                    && !self.nodes[&echo.to].loses_large_packets;
+                    && !self.nodes[&echo.to].loses_large_packets
+                    && (echo.purpose == EchoPurpose::OwnLink || !self.nodes[&echo.to].is_held_up);
+                if passes && echo.purpose == EchoPurpose::Reconnect {
+                    self.nodes.get_mut(&echo.to).unwrap().reconnects += 1;
+                }
                 Done::Echoed(if passes { EchoOutcome::Answered } else { EchoOutcome::Lost })
             }
             Work::CloseSlots => Done::SlotsClosed(self.nodes[&id].contents),

@@ -50,6 +50,10 @@ pub struct Node {
     pub stalled: bool,
     /// Its pings pass, but its echoes are lost.
     pub loses_large_packets: bool,
+    /// As a replica, it waits for its own disk or process instead of for the log.
+    pub is_held_up: bool,
+    /// How often its master has asked it to reconnect.
+    pub reconnects: u32,
     /// What its log stream reports at each tick.
     pub delays: CommitDelays,
     /// What its core last told its log stream about the replicas.
@@ -199,6 +203,8 @@ impl World {
             paused_writes: false,
             stalled: false,
             loses_large_packets: false,
+            is_held_up: false,
+            reconnects: 0,
             delays: CommitDelays::default(),
             verdicts: Verdicts::new(),
             disk_is_full: false,

@@ -23,6 +23,8 @@ pub enum Sickness {
     Delay,
     /// Its link is down in every other second.
     Flapping,
+    /// Each of its connections carries only 5 KB/s after its first megabyte.
+    OldConnectionsThrottled,
     /// Its disk stands still for 2.5 s, works for 0.2 s, and so on.
     StallingDisk,
     /// Each sync takes 400 ms.
@@ -33,7 +35,7 @@ pub enum Sickness {
     WrongClock,
 }
 
-const SICKNESSES: [Sickness; 11] = [
+const SICKNESSES: [Sickness; 12] = [
     Sickness::PacketLoss,
     Sickness::LargePacketsLost,
     Sickness::OutgoingLost,
@@ -41,6 +43,7 @@ const SICKNESSES: [Sickness; 11] = [
     Sickness::LowBandwidth,
     Sickness::Delay,
     Sickness::Flapping,
+    Sickness::OldConnectionsThrottled,
     Sickness::StallingDisk,
     Sickness::SlowDisk,
     Sickness::Stutter,

@@ -224,6 +224,9 @@ impl Simulation {
             Sickness::LowBandwidth => self.sicken_links(machine, LinkSickness::Bandwidth(LOW_BYTES_PER_MS)),
             Sickness::Delay => self.sicken_links(machine, LinkSickness::Delay(Duration::from_millis(300))),
             Sickness::Flapping => self.sicken_links(machine, LinkSickness::Flapping(Duration::from_secs(1))),
+            Sickness::OldConnectionsThrottled => {
+                self.sicken_links(machine, LinkSickness::ThrottledAfter(1 << 20))
+            }
             Sickness::StallingDisk => return self.run_with_stalling_disk(&nodes, time),
             Sickness::SlowDisk => set_faults(|node| Fault::SlowSync(node, SLOW_SYNC)),
             Sickness::Stutter => set_faults(|node| Fault::Stutter(node, 1000, 200)),
