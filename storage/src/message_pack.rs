@@ -18,7 +18,7 @@ const DEPTH_MAX: usize = 64;
 /// Why bytes are not a value of the expected type.
 #[derive(Debug, thiserror::Error)]
 pub enum Unreadable {
-    /// They name a variant that this version does not know.
+    /// The bytes name an enum variant that this version does not know.
     #[error("{0}: {NEEDS_NEWER}")]
     Newer(String),
     /// Anything else.
@@ -39,7 +39,8 @@ pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Unreadable> 
     let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
     reader.set_max_depth(DEPTH_MAX);
     let value = T::deserialize(Skipping(&mut reader)).map_err(classify)?;
-    // The reader does not say how many bytes are left. Reading a unit takes one byte, if there is one.
+    // The reader does not report how many bytes are left, so try to read a unit value, which consumes one
+    // byte if there is one.
     match <()>::deserialize(&mut reader) {
         Err(Error::InvalidMarkerRead(_)) => Ok(value),
         _ => Err(Unreadable::Malformed("unexpected bytes follow the value".to_owned())),
@@ -48,7 +49,8 @@ pub fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Unreadable> 
 
 fn classify(error: Error) -> Unreadable {
     let text = error.to_string();
-    // serde tells this case only in words, and then lists all variants.
+    // serde reports an unknown variant only in the text of the error, followed by a list of all known
+    // variants.
     match text.split_once(", expected") {
         Some((what, _)) if what.starts_with(frozen_texts::foreign::UNKNOWN_VARIANT) => {
             Unreadable::Newer(what.to_owned())
@@ -57,7 +59,8 @@ fn classify(error: Error) -> Unreadable {
     }
 }
 
-/// Wraps each party of a deserialization, so that its [`Visitor::visit_seq`] sees every array.
+/// Wraps each object that takes part in a deserialization (deserializer, visitor and so on), so that the
+/// wrapper's [`Visitor::visit_seq`] sees every array.
 struct Skipping<T>(T);
 
 macro_rules! with_skipping_visitor {

@@ -35,7 +35,8 @@ pub fn heads<'s>(timelines: impl IntoIterator<Item = &'s Timeline>) -> Vec<&'s T
     let all: Vec<&Timeline> = timelines.into_iter().filter(counts).collect();
     let heads: Vec<&Timeline> =
         all.iter().copied().filter(|timeline| !all.iter().any(|other| other.succeeds(timeline))).collect();
-    // Timelines succeed each other in a cycle only if an old `complete` object was put back.
+    // There is no head only if timelines succeed each other in a cycle, which happens only if an old
+    // `complete` object was put back.
     if heads.is_empty() { all } else { heads }
 }
 

@@ -32,7 +32,8 @@ pub struct Catalog {
     pub timelines: Vec<Timeline>,
     /// The names of its restore points.
     pub restore_points: Vec<String>,
-    /// Which occurrence the operator means if a time came twice. With `None` such a time is refused.
+    /// Which occurrence the operator means if a time occurs twice in the log. With `None` such a time is
+    /// refused.
     pub occurrence: Option<Occurrence>,
     /// What the operator has excluded: `shard` or `shard/timeline`. Each part may be abbreviated.
     without: Vec<String>,
@@ -75,8 +76,8 @@ impl Catalog {
             .collect();
         catalog.timelines = timelines;
         catalog.find_overruled();
-        // Use only the heads' lists of garbled objects: objects that an older timeline lists may have been
-        // repaired since.
+        // Use only the head timelines' lists of corrupt objects, because objects that an older timeline lists
+        // may have been repaired since.
         let heads = catalog.shards().into_keys().flat_map(|shard| catalog.heads(shard));
         let garbled: Vec<String> =
             heads.flat_map(|head| &head.complete).flat_map(|said| &said.garbled).cloned().collect();
@@ -92,12 +93,12 @@ impl Catalog {
         }
     }
 
-    /// The timelines in which this shard's history ends. There is one, unless it has forked.
+    /// The timelines in which this shard's history ends. There is only one, unless the history has forked.
     pub fn heads(&self, shard: ShardId) -> Vec<&Timeline> {
         heads(self.timelines.iter().filter(|timeline| timeline.id.shard == shard && !timeline.id.is_backup))
     }
 
-    /// The heads of a shard that has forked, if one has.
+    /// If any shard has forked, returns the timelines in which that shard's history ends.
     pub fn fork(&self) -> Option<Vec<TimelineId>> {
         let forked = self.shards().into_keys().map(|shard| self.heads(shard)).find(|heads| heads.len() > 1);
         forked.map(|heads| heads.iter().map(|head| head.id).collect())
@@ -172,7 +173,7 @@ impl Catalog {
     }
 
     /// All shards that are in the archive or should be, each with the time (ms since 1970) since which it has
-    /// had no slots. `None`: it has slots. 0: it was never seen with any.
+    /// had no slots. `None` means that the shard has slots. 0 means that the shard was never seen with slots.
     pub fn shards(&self) -> BTreeMap<ShardId, Option<u64>> {
         // A shard whose master has reported nothing yet counts as having slots.
         let is_described = |shard| self.of_shard(shard).any(|timeline| timeline.complete.is_some());

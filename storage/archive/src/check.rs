@@ -17,15 +17,18 @@ use crate::prune::{Pruned, prune_listed};
 use crate::timeline::{ShardListing, Timeline};
 use crate::validity::{Garbled, Item, KnownIndexes};
 
-/// Only this many garbled objects are remembered, the newest ones. Their names are uploaded every minute.
+/// Only the newest corrupt objects are remembered, up to this number, because their names are uploaded every
+/// minute.
 const GARBLED_MAX: usize = 500;
 
 /// State carried from one check to the next.
 #[derive(Clone, Default)]
 pub(crate) struct Memory {
-    /// Counts re-read objects, starting at a random number. It selects the next object.
+    /// Counts the objects that were re-read, starting at a random number. The counter selects the next object
+    /// to read.
     pub(crate) turn: u64,
-    /// Budget for re-reading objects, in requests and bytes. The last object may exceed the bytes.
+    /// The budget for re-reading objects, in requests and in bytes. The last object may exceed the budget of
+    /// bytes.
     pub(crate) requests: u64,
     pub(crate) bytes: i64,
     pub(crate) indexes: KnownIndexes,
@@ -55,7 +58,7 @@ pub struct Findings {
     /// Number of listed objects.
     pub(crate) listed: usize,
     pub(crate) pruned: Pruned,
-    /// The shard's other timelines, and the numbers of those that are heads.
+    /// The shard's other timelines, and the numbers of those that have no successor.
     pub(crate) others: Vec<Tip>,
     pub(crate) rivals: Vec<u64>,
     /// Predecessors of this timeline that are gone, although their points in time should still be restorable.
@@ -89,7 +92,7 @@ impl Check {
         let ShardListing { mut timelines, mut unreadable, count } =
             ShardListing::read(&*objects, self.own.cluster, self.own.shard)?;
         let mut found = Findings { is_repair: self.is_repair, listed: count, ..Findings::default() };
-        // The uploader handles its own `complete`.
+        // The uploader itself repairs the `complete` object of its own timeline.
         unreadable.retain(|name| *name != self.own.name(Object::Complete));
         if self.is_repair {
             unreadable.drain(..).try_for_each(|name| objects.delete(&name))?;
@@ -143,7 +146,7 @@ impl Check {
         let has_newer = timeline.logs.last().is_some_and(|name| name.epoch > newest);
         let is_later = |object: &Object| match *object {
             Object::Log(name) => name.first >= self.archived || name.epoch < own_epoch(Lsn(name.first.0 + 1)),
-            // A master goes on from an older index if the newest one is garbled.
+            // A master continues from an older index if the newest index is corrupt.
             Object::Index(name) => {
                 name > self.index.0 && !self.complete.garbled.contains(&self.own.name(*object))
             }
@@ -156,12 +159,13 @@ impl Check {
             || firsts.any(|(epoch, lsn)| epoch > own_epoch(lsn) && !is_forgotten(&self.history, epoch, lsn))
     }
 
-    /// Takes the garbled objects out of the timelines, and returns their names.
+    /// Removes the corrupt objects from the timelines, and returns their names.
     fn read_again(&mut self, timelines: &mut [Timeline]) -> Result<BTreeSet<String>> {
         let mut garbled = BTreeSet::new();
         let mut fresh = Garbled::new();
         if self.is_repair {
-            // Includes garbled objects: the operator may have put valid ones back.
+            // This includes objects that were found corrupt before, because the operator may have put valid
+            // copies back.
             for timeline in &*timelines {
                 fresh.extend(timeline.read_all(&self.objects, &mut |_| ())?);
             }
@@ -183,8 +187,9 @@ impl Check {
         Ok(garbled.into_iter().rev().take(GARBLED_MAX).collect())
     }
 
-    /// Reads as much as the budget allows. It rotates between the newest slot snapshots, the log since them,
-    /// and everything else, so two thirds go to objects that the newest point in time needs.
+    /// Reads as many objects as the budget allows. It rotates between the newest slot snapshots, the log
+    /// since those snapshots, and everything else. So two thirds of the budget go to objects that are needed
+    /// to restore the newest point in time.
     fn read_some(&mut self, timelines: &[Timeline]) -> Result<Garbled> {
         let (newest, snapshots) = &self.index;
         let of_index =
@@ -211,8 +216,8 @@ impl Check {
             let items = &kinds[memory.turn as usize % kinds.len()];
             let round = memory.turn as usize / kinds.len();
             let (id, mut item) = items[round % items.len()];
-            // Only an older index has the checksums of its slot snapshots, so check one of those snapshots
-            // whenever the index is read.
+            // The checksums of an older index's slot snapshots are stored only in that index, so check one of
+            // those snapshots whenever the index is read.
             if let Item::Index(name) = item
                 && (id, name) != (self.own, *newest)
                 && let Some(index) =

@@ -28,7 +28,7 @@ const VERSION: u8 = 1;
 /// A shard's id.
 pub type ShardBytes = [u8; 20];
 
-/// Where the snapshot of each slot is. A slot without a row has had no record.
+/// Locates the snapshot of each slot. A slot without a row has never had a record.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Index {
     /// The objects with slot snapshots.
@@ -58,7 +58,7 @@ impl SlotSnapshotObject {
         if (bytes.len() as u64, crc32fast::hash(bytes)) != (self.bytes, self.crc) {
             return Err(damaged(name, "its size or its CRC does not match its index"));
         }
-        // One program wrote the whole object, so its first chunk has the version of all.
+        // One program wrote the whole object, so all chunks have the same version as the first chunk.
         match ChunkHeader::decode(bytes) {
             Err(SlotSnapshotError::Newer { .. }) => Err(ArchiveError::Newer(name.to_owned())),
             _ => Ok(()),
@@ -95,16 +95,17 @@ pub struct Row {
 pub struct SlotSnapshotPart {
     /// An index into [`Index::objects`].
     pub object: usize,
-    /// Where they begin in that object.
+    /// The offset in the object at which the chunks begin.
     pub offset: u32,
     /// Their length.
     pub bytes: u32,
 }
 
-/// How far a timeline is complete. It lets a reader tell an idle shard from a dead one.
+/// The `complete` object, which says how far a timeline is complete. It lets a reader distinguish an idle
+/// shard from a dead one.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Complete {
-    /// The timeline has the log up to here.
+    /// The timeline has the log up to this LSN.
     pub lsn: u64,
     /// The epoch of the record before `lsn`.
     pub epoch: u64,
@@ -115,26 +116,28 @@ pub struct Complete {
     pub shards: Vec<(ShardBytes, Option<u64>)>,
     /// The claim of the timeline's writer.
     pub claim: Claim,
-    /// The shard's timelines that this one follows, with their tips at the time they were recorded. See
-    /// `branches.rs`.
+    /// The shard's timelines that this one follows, each with its tip (its end) at the time when it was
+    /// recorded. See `branches.rs`.
     pub succeeds: Vec<Tip>,
     /// Set if the writer lost another timeline to a second writer: the time, ms since 1970, from which that
     /// timeline no longer holds this writer's log.
     pub displaced_ms: Option<u64>,
-    /// The earliest point in time that the timeline has ever had, ms since 1970.
+    /// The earliest point in time that the timeline could ever restore, ms since 1970.
     pub first_ms: Option<u64>,
-    /// The writer's `archive-keep`, ms; `None`: it deletes nothing.
+    /// The writer's `archive-keep`, in ms. `None` means that the writer deletes nothing.
     pub keep_ms: Option<u64>,
     /// The shard need not be restorable before this time, ms since 1970: older objects have expired, or the
     /// operator has accepted their loss.
     pub written_off_ms: u64,
-    /// The names of the shard's objects that were found garbled. They count as missing.
+    /// The names of the shard's objects that were found corrupt. These objects count as missing.
     pub garbled: BTreeSet<String>,
-    /// The timeline's newest setup, so that a reader notices when that object is missing.
+    /// The timeline's newest setup (users and configuration). It is named here so that a reader notices when
+    /// that object is missing.
     pub setup: Option<SetupName>,
 }
 
-/// A writer's claim to a timeline. A writer that finds a greater claim than its own stops writing there.
+/// A writer's claim to a timeline. A writer that finds a greater claim than its own stops writing to the
+/// timeline.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug, Serialize, Deserialize)]
 pub struct Claim {
     /// The epoch in which the writer is master; 0 without a cluster, where no epochs are assigned.
@@ -150,18 +153,19 @@ pub struct Claim {
 pub struct Tip {
     /// The timeline's number.
     pub number: u64,
-    /// The end of its log.
+    /// The end of the timeline's log.
     pub lsn: u64,
-    /// The turn of its claim.
+    /// The `turn` of the timeline's claim, which counts the writers that have claimed the timeline.
     pub turn: u64,
-    /// Its last point in time, ms since 1970; 0 if it had none. Used to detect the loss of a whole timeline.
+    /// The timeline's last point in time, ms since 1970, or 0 if it had none. Used to detect the loss of a
+    /// whole timeline.
     pub last_ms: u64,
 }
 
 /// A point in time that is exact across all shards.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct RestorePoint {
-    /// When it was, ms since 1970.
+    /// The time of the restore point, ms since 1970.
     pub at_ms: u64,
     /// Each shard with slots, the LSN at which its log ended, and the epoch of the record before that.
     pub shards: Vec<(ShardBytes, u64, u64)>,
@@ -174,7 +178,7 @@ pub struct RestorePoint {
 pub struct Backup {
     /// The number of each shard's timeline.
     pub timelines: Vec<(ShardBytes, u64)>,
-    /// An archive at the same path deletes the backup after this time, ms since 1970; `None`: never.
+    /// An archive at the same path deletes the backup after this time, ms since 1970. `None` means never.
     pub keep_until_ms: Option<u64>,
 }
 
@@ -190,7 +194,7 @@ pub fn encode(name: &str, fields: &impl Serialize) -> Vec<u8> {
 /// Reads what [`encode`] has made.
 ///
 /// # Errors
-/// When it is damaged, of a newer version, or was written under another name.
+/// When the object is damaged, is of a newer version, or was written under another name.
 pub fn decode<T: DeserializeOwned>(name: &str, bytes: &[u8]) -> Result<T> {
     let valid =
         bytes.split_last_chunk().filter(|(body, crc)| crc32fast::hash(body) == u32::from_le_bytes(**crc));
@@ -209,7 +213,7 @@ pub fn decode<T: DeserializeOwned>(name: &str, bytes: &[u8]) -> Result<T> {
 /// Reads an index, a restore point or a [`Complete`] that must exist.
 ///
 /// # Errors
-/// As [`decode`], and when the storage does not return it.
+/// The same errors as [`decode`], and an error when the storage does not return the object.
 pub fn read<T: DeserializeOwned>(objects: &dyn Objects, name: &str) -> Result<T> {
     decode(name, &objects.read(name, None)?)
 }
@@ -266,7 +270,7 @@ impl LogChunk {
     /// Unpacks the object with this name.
     ///
     /// # Errors
-    /// When it is not what the name says, a record is damaged, or a newer version wrote it.
+    /// When the content does not match the name, a record is damaged, or a newer version wrote the object.
     pub fn decode(timeline: &TimelineId, name: &LogName, packed: &[u8]) -> Result<Self> {
         let wrong = |what: String| damaged(&timeline.name(Object::Log(*name)), what);
         let length = name.end.since(name.first).saturating_add(SEGMENT_HEADER_SIZE);
@@ -303,7 +307,7 @@ impl LogChunk {
     /// Reads and unpacks a chunk that must exist.
     ///
     /// # Errors
-    /// As [`Self::decode`], and when the storage does not return it.
+    /// The same errors as [`Self::decode`], and an error when the storage does not return the object.
     pub fn read(objects: &dyn Objects, timeline: &TimelineId, name: &LogName) -> Result<Self> {
         Self::decode(timeline, name, &objects.read(&timeline.name(Object::Log(*name)), None)?)
     }

@@ -11,7 +11,7 @@ pub enum ArchiveError {
     /// An object is missing, or is not as it was written.
     #[error("the archive is damaged: {object}: {what}")]
     Damaged {
-        /// Its name, or that of the folder in which it should be.
+        /// The name of the object, or of the folder in which the object should be.
         object: String,
         /// What is wrong.
         what: String,

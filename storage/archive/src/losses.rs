@@ -11,7 +11,8 @@ use crate::plan::{Cut, cut_at};
 use crate::timeline::Timeline;
 
 /// The end of a master's archived log, which its successor has not continued. If the successor began a new
-/// timeline, it may have had these writes and only released its log too early; the names do not tell.
+/// timeline, it may have had these writes and only deleted its log too early. The names of the objects do not
+/// show which is the case.
 #[derive(Clone, Copy, Debug)]
 pub struct Loss<'c> {
     /// The timeline that has the log.
@@ -20,7 +21,7 @@ pub struct Loss<'c> {
     epoch: Epoch,
     /// Where its log ends.
     end: Lsn,
-    /// When its log ended there, ms since 1970.
+    /// The time at which the timeline's log ended, ms since 1970.
     pub at_ms: u64,
 }
 
@@ -36,7 +37,8 @@ pub fn losses(catalog: &Catalog) -> Vec<Loss<'_>> {
         while let Some(chunks) = epochs.next() {
             let epoch = chunks[0].epoch;
             let last = chunks.iter().max_by_key(|name| name.end).expect("a group is not empty");
-            // An index is uploaded after its log, so one beyond the last chunk shows that a chunk is missing.
+            // An index is uploaded after its log. So an index that lies beyond the last chunk shows that a
+            // chunk is missing.
             let beyond =
                 timeline.all_indexes.iter().rfind(|index| index.epoch == epoch && index.end > last.end);
             let (end, at_ms) = beyond.map_or((last.end, last.newest_ms), |index| (index.end, index.at_ms));
@@ -60,7 +62,8 @@ fn epochs_of(timeline: &Timeline) -> impl Iterator<Item = Epoch> {
 }
 
 impl Loss<'_> {
-    /// The cut that restores the shard as the old master had it, with the lost writes.
+    /// The cut (the log position at which a restore stops) that restores the shard as the old master had it,
+    /// including the lost writes.
     ///
     /// # Errors
     /// When objects that it needs are missing or damaged.

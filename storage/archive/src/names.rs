@@ -51,16 +51,16 @@ pub struct LogName {
     pub end: Lsn,
     /// The latest time of its records, ms since 1970.
     pub newest_ms: u64,
-    /// It is a piece of one long group of records, which continues in the next chunk.
+    /// The chunk is a piece of one long group of records, which continues in the next chunk.
     pub is_open: bool,
 }
 
 /// The name of an index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct IndexName {
-    /// Its slot snapshots have no record beyond this LSN.
+    /// The index's slot snapshots contain no record beyond this LSN.
     pub end: Lsn,
-    /// Its slot snapshots include all records before this LSN, so replay starts here.
+    /// The index's slot snapshots include all records before this LSN, so replay starts here.
     pub from: Lsn,
     /// The epoch of the record before `end`.
     pub epoch: Epoch,
@@ -68,7 +68,7 @@ pub struct IndexName {
     pub at_ms: u64,
 }
 
-/// The name of a setup.
+/// The name of a setup, which is an object with the users and the configuration.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct SetupName {
     /// The setup's sequence number in its timeline, from 0.

@@ -24,7 +24,7 @@ pub trait Objects: Send + Sync {
     /// Writes an object. It is durable, and in every listing, when this returns.
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<()>;
 
-    /// Reads an object, or a part of it. `None`: there is no such object.
+    /// Reads an object, or a part of it. Returns `None` if there is no such object.
     fn get(&self, name: &str, part: Option<Range<u64>>) -> Result<Option<Bytes>>;
 
     /// All objects below a folder whose names are greater than `after`, in the order of their names.

@@ -29,7 +29,7 @@ pub enum PlanError {
     /// The storage fails, or an object is damaged.
     #[error(transparent)]
     Archive(#[from] ArchiveError),
-    /// The archive does not have this point in time of a shard that had slots then.
+    /// The archive lacks this point in time for a shard that had slots at that time.
     #[error("the archive does not contain this point in time for the shard {0}")]
     Lacks(ShardId),
     /// The shard's history has forked into these timelines.
@@ -62,9 +62,11 @@ pub struct Cut {
     pub newest_epoch: Epoch,
     /// The time of the cut, ms since 1970.
     pub at_ms: u64,
-    /// The shard had no slots any more at the cut. It contributes only slots that were just migrating away.
+    /// The shard no longer had slots at the cut. It contributes only slots that were migrating away at that
+    /// time.
     pub is_gone: bool,
-    /// Some log after the cut has a time before the point in time, so a master's clock went back.
+    /// Some log after the cut has a timestamp before the point in time to restore, which shows that a
+    /// master's clock went back.
     pub clock_went_back: bool,
     /// The shards that are restored, if the operator has left some out.
     pub only_shards: Option<Vec<ShardId>>,
@@ -129,7 +131,8 @@ pub fn plan(catalog: &Catalog, point_in_time: &PointInTime) -> Result<Vec<Cut>, 
         if let Some(at_ms) = at_ms {
             let later = &timeline.chunks[timeline.chunks.partition_point(|chunk| chunk.end <= lsn)..];
             let is_near = |chunk: &Chunk| chunk.name.newest_ms < at_ms.saturating_add(CLOCKS_DIFFER_MS_MAX);
-            // Include the first chunk that ends beyond the clock skew, because it may begin within it.
+            // Include the first chunk that ends beyond the clock skew, because that chunk may begin within
+            // the skew.
             let count = later.iter().position(|chunk| !is_near(chunk)).map_or(later.len(), |at| at + 1);
             cut.later_log = later[..count].to_vec();
         }
@@ -198,7 +201,8 @@ fn first_later(
 fn place_of_time(catalog: &Catalog, timeline: &Timeline, at_ms: u64) -> Result<Lsn, PlanError> {
     let from = timeline.indexes.first().map_or(Lsn::ZERO, |index| index.end);
     let chunks = timeline.chunks.iter().filter(|chunk| chunk.end > from);
-    // `places`: the LSNs where the log's time passes `at_ms`. `is_later`: the scan is past `at_ms` now.
+    // `places` holds the LSNs at which the log's time passes `at_ms`. `is_later` says whether the scan is
+    // currently past `at_ms`.
     let mut places = Vec::new();
     let mut is_later = false;
     let mut before_ms = 0;

@@ -61,7 +61,7 @@ impl<'u> Location<'u> {
 
 struct Storage {
     store: Box<dyn ObjectStore>,
-    /// Its path, if it is a folder.
+    /// The storage's path, if the storage is a folder.
     root: Option<PathBuf>,
     runtime: Option<tokio::runtime::Runtime>,
 }
@@ -69,7 +69,7 @@ struct Storage {
 /// Reads a key file.
 ///
 /// # Errors
-/// When it cannot be read, or has no keys.
+/// When the file cannot be read, or contains no keys.
 pub fn read_keys(path: &str) -> Result<Keys> {
     const BYTES_MAX: u64 = 64 << 10;
     let unusable = |why: &str| ArchiveError::Key(format!("cannot use the archive's key file {path}: {why}"));
@@ -191,7 +191,7 @@ fn failed(action: &str, error: &(dyn std::error::Error + 'static)) -> ArchiveErr
 }
 
 impl Storage {
-    /// Waits for a request that moves this many bytes. `None`: the object does not exist.
+    /// Waits for a request that transfers this many bytes. Returns `None` if the object does not exist.
     fn wait<T>(
         &self,
         action: &str,

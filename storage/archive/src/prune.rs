@@ -47,8 +47,8 @@ pub(crate) fn prune_listed(
     keep_ms: u64,
     pruned: &mut Pruned,
 ) -> Result<()> {
-    // Never prune while the shard has another head timeline: this node may be a test copy with a shorter
-    // `archive-keep`.
+    // Never prune while the shard has another timeline without a successor, because this node may be a test
+    // copy with a shorter `archive-keep`.
     if heads(&*timelines).iter().any(|head| head.id != own) {
         return Ok(());
     }

@@ -35,12 +35,12 @@ const MEMORY_PER_BYTE: u64 = 2;
 /// Some slots as they were at a point in time.
 #[derive(Default)]
 pub struct Restored {
-    /// The clients' data of each slot.
+    /// The user data of each slot.
     pub slots: BTreeMap<SlotId, Slot>,
-    /// Strings of the system database other than notes, such as function libraries. Maps key to slot and
-    /// value.
+    /// The strings of the system database other than internal notes, for example function libraries. Maps
+    /// each key to its slot and value.
     pub system: BTreeMap<Vec<u8>, (SlotId, Vec<u8>)>,
-    /// The highest fencing token that the shards could give next, in their newest epochs.
+    /// The highest fencing token that the shards could issue next, in their newest epochs.
     pub next_token: i64,
     /// Slots that were migrating from a shard that the archive lacks at this point in time.
     pub on_their_way: Vec<SlotId>,
@@ -53,10 +53,12 @@ pub struct Restored {
 enum Ownership {
     /// The slot was reassigned without a migration, and the shard still has its old keys.
     Leftover,
-    /// The slot had just migrated away, and the shard offers the keys that it had then. They are current if
-    /// the target's cut is before their arrival, because no client can have changed them.
+    /// The slot had just migrated away, and the shard offers the keys that it had at that time. These keys
+    /// are current if the target shard's cut is before their arrival, because no client can have changed
+    /// them.
     Left,
-    /// The slot was about to leave. Or it is empty, and only the index says that the shard had it.
+    /// The slot was about to migrate away. Or the slot is empty, and only the index says that the shard owned
+    /// it.
     Leaving,
     /// The shard was serving the slot.
     Serving,
@@ -66,7 +68,8 @@ enum Ownership {
 #[derive(Default)]
 struct Traced {
     data: Slot,
-    /// The last time at which the shard is known to have had the slot, unless it has left since.
+    /// The last time at which the shard is known to have owned the slot, unless the slot has migrated away
+    /// since.
     owned_ms: Option<u64>,
     /// The log proves this ownership, not only the index.
     is_proven: bool,
@@ -79,11 +82,12 @@ impl Traced {
         let writer = WriterNumber::of(&record.header);
         let at_ms = record.header.wall_clock_ms;
         if writer == WriterNumber::MOVED_AWAY {
-            // If the slot snapshot is newer than this record, it has none of the keys that left.
+            // If the slot snapshot is newer than this record, the snapshot has none of the keys that migrated
+            // away.
             let has_keys = record.header.sequence > self.data.sequence()
                 && !sabotage::is_on(Switch::MovedSlotNotRestored);
-            // A target that is left out may have changed the keys since. The claim stays, without keys, so
-            // that no earlier owner's copy is taken instead.
+            // If the migration's target shard is excluded from the restore, it may have changed the keys
+            // since. The claim is kept without its keys, so that no earlier owner's copy is used instead.
             let is_target_restored = cut.only_shards.as_ref().is_none_or(
                 |shards| matches!(self.note(), Some(MigrationNote::Out(target)) if shards.contains(&target)),
             );
@@ -165,7 +169,8 @@ pub fn restore(
     let mut restored = Restored::default();
     let mut claims = BTreeMap::new();
     for cut in cuts {
-        // Masters that the archive does not know of have begun before now.
+        // Any master that the archive does not know of began before now, so the current time gives a high
+        // enough token base.
         let base = TokenBase::of(cut.newest_epoch).at(holdfast_storage::platform::clock::wall_clock_ms());
         for (slot, traced) in slots.iter().copied().zip(replay(objects, cut, slots, None, advance)?) {
             restored.next_token = restored.next_token.max(traced.data.next_token(base));
@@ -253,7 +258,8 @@ fn find_arrivals(
     Ok(())
 }
 
-/// These slots as one shard had them at its cut, whether it served them or not. They must be ascending.
+/// Returns these slots as one shard had them at its cut, whether the shard served them or not. `slots` must
+/// be in ascending order.
 ///
 /// # Errors
 /// As [`restore`].
@@ -399,7 +405,7 @@ fn load_snapshots(
 
 /// A trial restore from a timeline's second newest index to its newest.
 pub struct Rehearsal {
-    /// From the older index to the end of the newer one.
+    /// The cut that replays from the older index to the end of the newer index.
     pub cut: Cut,
     newer: Index,
     name: String,
@@ -420,10 +426,10 @@ impl Rehearsal {
     }
 
     /// Rebuilds these slots from the older snapshots and the log, and compares them with the newer snapshots,
-    /// which the master has made from its memory. Returns how many it has compared.
+    /// which the master has made from its memory. Returns the number of slots compared.
     ///
     /// # Errors
-    /// The first difference, and as [`restore`].
+    /// The first difference that is found, and the same errors as [`restore`].
     pub fn compare(
         &self,
         objects: &Arc<dyn Objects>,

@@ -22,9 +22,11 @@ pub struct Setup {
     pub config: Vec<String>,
     /// Number of databases.
     pub databases: u16,
-    /// Each retired password's user and hash, so that an old file cannot revive it after a restore.
+    /// The user and the hash of each retired password, so that an old configuration file cannot revive the
+    /// password after a restore.
     pub retired: Vec<(String, String)>,
-    /// Those passwords of `default` in `users` that the nodes' files had. A file without one retires it.
+    /// The passwords of `default` in `users` that came from the nodes' files. If a file no longer has one of
+    /// these passwords, that password is retired.
     pub configured: BTreeSet<String>,
 }
 
@@ -103,8 +105,8 @@ impl SetupName {
         if self.number == 0 { 0 } else { self.at_ms }
     }
 
-    /// Whether no setup is missing between `before` and this one. Two masters that overlap may take the same
-    /// number.
+    /// Whether no setup is missing between `before` and this one. Two masters that overlap in time may use
+    /// the same number.
     pub(crate) fn follows(&self, before: &Self) -> bool {
         self.number <= before.number.saturating_add(1)
     }

@@ -204,12 +204,13 @@ impl Timeline {
                 chunks.push(Chunk { name, first, end: name.end });
             }
         }
-        // A group counts once its last piece is there.
+        // A group of records counts only once its last piece has been uploaded.
         while chunks.pop_if(|last| last.name.is_open).is_some() {}
         self.chunks = chunks;
         let fits = |index: &&IndexName| match self.epoch_before(index.end) {
             Some(epoch) => epoch == index.epoch,
-            // The log begins after the index, or a chunk is missing. A restore finds out which.
+            // Either the log begins after the index, or a chunk is missing. A restore finds out which is the
+            // case.
             None => {
                 self.chunks.last().is_none_or(|last| last.end > index.end || last.name.epoch <= index.epoch)
                     && (index.from == index.end
@@ -231,7 +232,7 @@ impl Timeline {
         self.chunk_before(lsn).map(|chunk| chunk.name.epoch)
     }
 
-    /// Whether it has records that a newer epoch has replaced.
+    /// Whether the timeline has records that a newer epoch has replaced.
     pub fn has_lost_records(&self) -> bool {
         self.logs.iter().any(|name| !name.is_open && self.epoch_before(name.end) != Some(name.epoch))
     }
@@ -247,9 +248,9 @@ impl Timeline {
         self.chunks.last().map(|chunk| chunk.end).max(of_index).unwrap_or_default()
     }
 
-    /// The first point in time that it can restore, ms since 1970. That is the time of its first index,
-    /// unless the clock was ahead then. For example, the founder of a cluster uses its own clock until there
-    /// are three voters.
+    /// The first point in time that the timeline can restore, ms since 1970. That is the time of the first
+    /// index, unless the clock was ahead when that index was made. For example, the founder of a cluster uses
+    /// its own clock until there are three voters.
     pub fn first_ms(&self) -> Option<u64> {
         let index = self.indexes.first()?;
         let of_later_log =
@@ -318,7 +319,7 @@ impl Timeline {
     /// The log from `from` to `end`.
     ///
     /// # Errors
-    /// When a part of it is missing.
+    /// When a part of that log is missing.
     pub fn between(&self, from: Lsn, end: Lsn) -> Result<Vec<Chunk>> {
         let mut found = Vec::new();
         let mut at = from;
@@ -341,7 +342,7 @@ impl Timeline {
         )
     }
 
-    /// Checks that the newest chunks are there.
+    /// Checks that the listing contains the newest chunks.
     ///
     /// # Errors
     /// When `complete` reports more log than the listing has.
@@ -358,7 +359,7 @@ impl Timeline {
     /// Reads one of its indexes.
     ///
     /// # Errors
-    /// When it is damaged, or the storage does not return it.
+    /// When the index is damaged, or the storage does not return it.
     pub fn read_index(&self, objects: &dyn Objects, name: IndexName) -> Result<Index> {
         let name = self.id.name(Object::Index(name));
         Index::decode(&name, &objects.read(&name, None)?)

@@ -39,7 +39,8 @@ impl Item {
         }
     }
 
-    /// Reads and checks the item. A missing object is not garbled: it may have just been pruned.
+    /// Reads and checks the item. A missing object does not count as corrupt, because it may have just been
+    /// pruned.
     pub(crate) fn read(&self, objects: &dyn Objects, id: TimelineId) -> Result<Garbled> {
         let with = |name: String, check: &dyn Fn(&str, &[u8]) -> Result<()>| {
             objects.get(&name, None)?.map_or(Ok(()), |bytes| check(&name, &bytes))
@@ -88,10 +89,10 @@ impl Complete {
         kept_ms.max(self.written_off_ms)
     }
 
-    /// Given that the timeline of `tip` is gone, returns the time up to which promised points in time are
-    /// lost. `own` is the timeline of this `complete`. Returns `None` if the missing timeline is newer than
-    /// `own` (it was a rejected branch), or if `archive-keep` is not set (a bucket rule may then delete old
-    /// timelines).
+    /// Given that the timeline of `tip` is gone, returns the time up to which points in time that should be
+    /// restorable are lost. `own` is the timeline of this `complete` object. Returns `None` if the missing
+    /// timeline is newer than `own`, because it was then a rejected branch. Also returns `None` if
+    /// `archive-keep` is not set, because a bucket rule may then delete old timelines.
     pub(crate) fn lost_with(&self, own: TimelineId, tip: &Tip, now_ms: u64) -> Option<u64> {
         (self.keep_ms.is_some() && tip.number < own.number && tip.last_ms > self.promised_ms(now_ms))
             .then_some(tip.last_ms.saturating_add(1))
@@ -99,7 +100,8 @@ impl Complete {
 }
 
 impl Timeline {
-    /// The pairs of chunks that must agree. They result from a repeated upload, or from two writers.
+    /// The pairs of overlapping chunks, whose bytes must agree. Such pairs result from a repeated upload, or
+    /// from two writers.
     pub(crate) fn overlaps(&self) -> Vec<(LogName, LogName)> {
         let mut found = Vec::new();
         let mut longest = None::<LogName>;
@@ -125,8 +127,8 @@ impl Timeline {
         Ok(())
     }
 
-    /// Reads an index. If snapshots are missing, takes them from the later index that the master made when it
-    /// noticed the loss. This works only for slots that had no record between the two indexes.
+    /// Reads an index. If slot snapshots are missing, takes them from the later index that the master made
+    /// when it noticed the loss. This works only for slots that had no record between the two indexes.
     ///
     /// # Errors
     /// When the index is damaged, or still lacks snapshots.

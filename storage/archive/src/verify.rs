@@ -12,7 +12,7 @@ use crate::validity::{Garbled, KnownIndexes};
 /// The result of a verification.
 #[derive(Default, Debug)]
 pub struct Verified {
-    /// Garbled objects that no master knows of.
+    /// Corrupt objects that no master knows of.
     pub garbled: Garbled,
     /// Each shard that has lost points in time which `archive-keep` promises, and up to which time, ms since
     /// 1970.

@@ -1,7 +1,7 @@
 //! Databases: separate keyspaces of one node, chosen by SELECT. A key's slot does not depend on its database.
 
-/// Number of databases that clients can use. The others are hidden. Those that have no name below are kept
-/// for later versions, which could not take one away from clients.
+/// Number of databases that clients can use. The other databases are hidden. Hidden databases that have no
+/// name below are reserved for later versions, which could not take a database away from clients.
 pub const DATABASE_COUNT_MAX: usize = 240;
 
 /// The number of a database.
@@ -20,13 +20,14 @@ impl DatabaseId {
     /// Holds the elements that were popped from lists of `at-least-once-keys` and whose receipt is not
     /// confirmed yet. They move with their slots like [`Self::PARTS`].
     pub const IN_FLIGHT: Self = Self(253);
-    /// Holds the values of which HF.RESTORE has brought only some pieces. They move with their slots, too.
+    /// Holds the values of which HF.RESTORE has received only some pieces so far. These values move with
+    /// their slots, too.
     pub const UNFINISHED: Self = Self(252);
-    /// Holds the definitions of search indexes. They are clients' data, so a standby and the archive have
-    /// them, and they go with a flush of database 0.
+    /// Holds the definitions of search indexes. The definitions are user data, so a standby and the archive
+    /// have them, and a flush of database 0 deletes them.
     pub const INDEXES: Self = Self(251);
 
-    /// Whether clients can select it.
+    /// Whether clients can select this database.
     pub const fn is_selectable(self) -> bool {
         (self.0 as usize) < DATABASE_COUNT_MAX
     }

@@ -4,9 +4,9 @@
 use core::fmt;
 use core::sync::atomic::{AtomicBool, Ordering};
 
-/// How every error about the work of a later version ends.
+/// The end of every error message about data that a later version has written.
 pub const NEEDS_NEWER: &str = "nothing is damaged, but this needs a newer holdfast";
-/// Why something that only a later format level has is refused.
+/// The error text for a feature that needs a higher format level than the cluster has.
 pub const UPGRADE_UNFINISHED: &str =
     "this feature is disabled until the upgrade is finished: first run `holdfast upgrade finish`";
 
@@ -24,7 +24,7 @@ impl FormatLevel {
     /// Version 1.1: echoes on the bus.
     pub const ECHOES: Self = Self(2);
     const NEWEST: Self = Self::DOCUMENTS;
-    /// The level of the later version that tests play.
+    /// The level of the later version that tests simulate.
     pub const PLAYED: Self = Self(Self::NEWEST.0 + 1);
 
     /// The newest level that this program knows.
@@ -32,8 +32,8 @@ impl FormatLevel {
         if Self::is_later_played() { Self::PLAYED } else { Self::NEWEST }
     }
 
-    /// Makes this process a later version, with a new opcode, a new field of gossip and a new change of the
-    /// registry. Only the tests' own program calls this. It has no effect in a release build.
+    /// Makes this process act as a later version, with a new opcode, a new field of gossip and a new change
+    /// of the registry. Only the tests' own program calls this function. It has no effect in a release build.
     pub fn play_later() {
         IS_LATER_PLAYED.store(true, Ordering::Relaxed);
     }

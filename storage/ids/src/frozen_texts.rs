@@ -30,7 +30,7 @@ pub const CLUSTER_DISABLED: &str = "cluster support disabled";
 pub const NO_PASSWORD: &str = "without any password configured";
 /// `SELECT` names a database that does not exist.
 pub const NO_SUCH_DATABASE: &str = "DB index";
-/// The end of the same error.
+/// The end of the error for a `SELECT` of a database that does not exist.
 pub const OUT_OF_RANGE: &str = "out of range";
 /// A cluster rejects `SELECT`.
 pub const NOT_IN_CLUSTER_MODE: &str = "in cluster mode";

@@ -75,8 +75,8 @@ fn parse_hex(text: &[u8]) -> Result<[u8; 20], ParseIdError> {
 }
 
 number! {
-    /// Number of a node's start. Each start of a process on a data directory gets a higher one. The step is
-    /// random, so two copies of a directory never get the same number.
+    /// The number of a node's start. Each start of a process on a data directory gets a higher number. The
+    /// increment is random, so two copies of a directory never get the same number.
     Incarnation
 }
 
@@ -92,8 +92,8 @@ impl Incarnation {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Zone(pub String);
 
-/// The kernel's boot id. As long as it is the same, the page cache has survived, and with it all bytes that
-/// were written.
+/// The kernel's boot id. As long as the boot id is unchanged, the page cache has survived, and with it all
+/// bytes that were written.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct BootId(pub [u8; 16]);
 

@@ -63,10 +63,10 @@ number! {
 number! {
     /// A shard's configuration epoch. It grows with every change of master.
     ///
-    /// The metadata group gives out plain numbers. A log's epochs also have a random *identity*: the
-    /// number is in bits 32 to 61, the identity in the lower 32. A number can be used twice after a disk has
-    /// gone back in time, so only the identity makes "the same epoch" mean "the same records". Compare a
-    /// log's epoch with the group's by [`Epoch::number`].
+    /// The metadata group assigns plain epoch numbers. The epochs in a log also have a random *identity*: the
+    /// number is in bits 32 to 61, and the identity is in the lower 32 bits. A number can be used twice after
+    /// a disk has gone back in time, so only the identity guarantees that the same epoch means the same
+    /// records. To compare a log's epoch with the metadata group's, use [`Epoch::number`].
     Epoch, shown as Epoch::number
 }
 
@@ -84,8 +84,8 @@ impl Epoch {
         if self.0 >> 32 == 0 { None } else { Some(self.0 as u32) }
     }
 
-    /// The log's epoch whose number is `steps` higher, with this identity. Number zero has no identity: it
-    /// begins without a record.
+    /// Returns the log epoch whose number is `steps` higher, with this identity. Epoch number zero has no
+    /// identity, because it begins without a record.
     pub const fn begin(self, steps: u64, identity: u32) -> Self {
         match self.number().0 + steps {
             0 => Self::ZERO,
@@ -93,8 +93,8 @@ impl Epoch {
         }
     }
 
-    /// A later epoch of a log with a new identity, and hardly ever a new number. For the starts of a node
-    /// that numbers its epochs itself: each number uses up 2^32 fencing tokens.
+    /// Returns a later log epoch that has a new identity, but almost always the same number. This is for the
+    /// starts of a node that numbers its epochs itself, because each new number uses up 2^32 fencing tokens.
     pub const fn branch(self, random: u32) -> Self {
         match self.identity() {
             Some(_) => Self(self.0 + 1 + (random >> 10) as u64),
@@ -102,7 +102,7 @@ impl Epoch {
         }
     }
 
-    /// This epoch of a log, marked as one that no cluster has given.
+    /// This log epoch, marked as an epoch that no cluster has assigned.
     pub const fn detached(self) -> Self {
         Self(self.0 | Self::DETACHED)
     }
@@ -139,16 +139,18 @@ impl fmt::Display for LogPoint {
 /// The rule that decides which records are committed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CommitLimit {
-    /// No record, because another node may be the master.
+    /// No record is committed, because another node may be the master.
     Nothing,
     /// Records that are written here and that all other members of the in-sync set have.
     Written {
-        /// LSN up to which all others have the log; the highest LSN when there are no others.
+        /// The LSN up to which all other members have the log. It is the highest possible LSN when there are
+        /// no other members.
         others: Lsn,
     },
     /// Records that are durable here and that all other members of the in-sync set have.
     Durable {
-        /// LSN up to which all others have the log; the highest LSN when there are no others.
+        /// The LSN up to which all other members have the log. It is the highest possible LSN when there are
+        /// no other members.
         others: Lsn,
     },
 }

@@ -7,17 +7,19 @@
 
 use crate::Epoch;
 
-/// More than the records of one slot that a failover can lose.
+/// How much the base grows per epoch. This is more than the number of records of one slot that a failover can
+/// lose.
 const PER_EPOCH: i64 = 1 << 32;
-/// More than the records that one slot gets in a millisecond, on average over an epoch.
+/// How much the base grows per millisecond. This is more than the number of records that one slot gets in a
+/// millisecond, on average over an epoch.
 const PER_MS: u64 = 1000;
 /// The beginning of 2026, in ms since 1970.
 const ORIGIN_MS: u64 = 1_767_225_600_000;
-/// A time after 2096 is taken for a wrong clock. This keeps tokens below 2^53, where JavaScript and Lua count
-/// exactly.
+/// A time after 2096 is assumed to come from a wrong clock. This keeps tokens below 2^53, up to which
+/// JavaScript and Lua represent integers exactly.
 const LAST_MS: u64 = ORIGIN_MS + (1 << 51) / PER_MS;
 
-/// What a master adds to its fencing tokens. Neither field may fall from one master to the next.
+/// What a master adds to its fencing tokens. Neither field may decrease from one master to the next.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct TokenBase {
     /// The number of the last epoch that may have begun without some acknowledged writes, or a later one.
@@ -27,8 +29,8 @@ pub struct TokenBase {
 }
 
 impl TokenBase {
-    /// The base of a log that counts each of its epochs. It is at least the base of any master of that epoch,
-    /// but for the clock.
+    /// The base for a log in which every epoch counts as a possible loss of writes. Apart from the clock
+    /// part, it is at least the base of any master of `epoch`.
     pub const fn of(epoch: Epoch) -> Self {
         Self { epoch: epoch.number(), clock_ms: 0 }
     }
@@ -40,7 +42,7 @@ impl TokenBase {
         if is_later { Self { clock_ms, ..self } } else { self }
     }
 
-    /// The number that is added.
+    /// The number that is added to the slot sequence to make a fencing token.
     pub fn value(self) -> i64 {
         let of_clock = (self.clock_ms.clamp(ORIGIN_MS, LAST_MS) - ORIGIN_MS) * PER_MS;
         (self.epoch.0 as i64).saturating_mul(PER_EPOCH).saturating_add_unsigned(of_clock)

@@ -16,9 +16,10 @@ use crate::edit::{Edit, Misfit, Place, Step};
 use crate::scan::{Items, inner, is_container, joined, name_at, value_end};
 use crate::text::{Text, TextError};
 
-/// Most bytes of a new run. A read or a change scans half of that on average.
+/// Maximum size of a new run (a block of small items), in bytes. A read or a change scans half of that on
+/// average.
 const RUN_BYTES: usize = if cfg!(test) { 24 } else { 2048 };
-/// A container with more bytes is divided.
+/// An array or object with more bytes than this is divided into parts.
 const BLOCK_BYTES: usize = 2 * RUN_BYTES;
 
 /// A JSON document. Cloning it takes constant time.
@@ -48,12 +49,13 @@ pub(crate) struct Wide {
 
 #[derive(Clone)]
 pub(crate) struct Part {
-    /// For one large item: its name, which is empty in an array. `None`: `json` is a container with a run.
+    /// If the part is one large item, this is the item's name, which is empty in an array. `None` means that
+    /// the part is a run of small items, which `json` holds as an array or object.
     pub name: Option<Box<str>>,
     pub json: Json,
-    /// It stays the same while other parts come and go.
+    /// The part's number, which stays the same while other parts are added and removed.
     number: u32,
-    /// The index of its first item in the whole container, and how many it has.
+    /// The index of the part's first item in the whole container, and the number of items in the part.
     pub first: usize,
     count: usize,
 }
@@ -102,7 +104,7 @@ impl Json {
         }
     }
 
-    /// About how many bytes of memory it takes, known without a walk.
+    /// The approximate memory usage of the document in bytes, which is known without traversing the document.
     pub fn memory_bytes(&self) -> usize {
         const NAME_BYTES: usize = 16;
         let of_node = match &*self.0 {
@@ -115,7 +117,7 @@ impl Json {
     /// Changes one place.
     ///
     /// # Errors
-    /// When the change does not fit. The document is as before then.
+    /// When the change does not fit the document. The document is then unchanged.
     pub fn edit(&mut self, place: &Place, edit: &Edit<'_>) -> Result<(), Misfit> {
         let mut steps = Vec::from_iter(place.steps());
         if edit.fits_at_depth(steps.len()) { self.edit_at(&mut steps, edit) } else { Err(Misfit) }
@@ -145,7 +147,7 @@ impl Json {
         Ok(())
     }
 
-    /// Calls `each` with the pieces of its text.
+    /// Calls `each` with consecutive pieces of the document's text.
     pub fn write(&self, each: &mut dyn FnMut(&str)) {
         match &*self.0 {
             Node::Block(text) => each(text),
@@ -154,7 +156,8 @@ impl Json {
     }
 }
 
-/// Reads the value that begins at `start`, in one pass. Returns its end, and the value if it needs parts.
+/// Reads the value that begins at `start`, in one pass. Returns the value's end, and also the value itself if
+/// it is large enough to be divided into parts.
 fn read_wide(text: &str, start: usize) -> (usize, Option<Json>) {
     if !is_container(&text[start..]) {
         return (value_end(text, start), None);
@@ -204,7 +207,7 @@ fn read_parts(text: &str, start: usize, bytes_min: usize) -> (usize, Option<Vec<
 }
 
 impl Part {
-    /// The container with its items, if it is a run.
+    /// If the part is a run of small items, returns the text of an array or object with these items.
     pub fn run(&self) -> Option<&str> {
         match (&self.name, &*self.json.0) {
             (None, Node::Block(text)) => Some(text),
@@ -212,7 +215,8 @@ impl Part {
         }
     }
 
-    /// Bytes of its items' text with one more comma, and bytes of memory.
+    /// The length of the part's items as text, including one extra comma, and the part's memory usage. Both
+    /// are in bytes.
     fn sizes(&self) -> [usize; 2] {
         let name = self.name.as_deref().unwrap_or_default();
         let json = &self.json;
@@ -228,7 +232,7 @@ impl Part {
     }
 }
 
-/// Spreads the bits that the table keeps over those that it uses.
+/// Spreads the 32 stored bits of a hash over the 64 bits that the hash table uses.
 fn spread(hash: u32) -> u64 {
     u64::from(hash).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
@@ -258,7 +262,7 @@ impl Wide {
         each(if self.is_object { "}" } else { "]" });
     }
 
-    /// The position of the first part with an item from this index on.
+    /// The position of the first part that contains an item with this index or a higher one.
     pub fn position_of(&self, index: usize) -> usize {
         self.parts.partition_point(|part| part.first + part.count <= index)
     }
@@ -299,7 +303,8 @@ impl Wide {
         let own = position..position + 1;
         let before = part.sizes();
         match (&part.name, edit) {
-            // Dividing the run anew would hash all its names, so that waits until it is short.
+            // Dividing the run again would hash all its names, so the item is removed in place until the run
+            // has become short.
             (None, Edit::Remove) if is_last && part.count > 1 && before[0] > RUN_BYTES / 4 => {
                 let Node::Block(run) = Arc::make_mut(&mut part.json.0) else { unreachable!("it is a run") };
                 edit.apply_to(run, steps)?;
@@ -343,8 +348,9 @@ impl Wide {
         Ok(())
     }
 
-    /// Counts a new member as one of the last run, if that has room. The caller has to add it there. Dividing
-    /// the run anew would hash all its names for each new member.
+    /// Counts a new member as part of the last run of small items, if that run has room. The caller has to
+    /// add the member to the run. This avoids dividing the run again, which would hash all its names for each
+    /// new member.
     fn admit<'n>(&mut self, steps: &[Step<'n>], edit: &Edit<'_>) -> Option<(usize, Step<'n>)> {
         let (&[Step::Name(name)], Edit::Put(value), true) = (steps, edit, self.is_object) else {
             return None;
@@ -362,7 +368,7 @@ impl Wide {
         let is_array = !self.is_object && values.as_str().starts_with('[');
         let end = start.checked_add(*removed).filter(|end| is_array && *end <= self.count()).ok_or(Misfit)?;
         let range = self.position_of(*start)..self.parts.partition_point(|part| part.first < end);
-        // Only a run can have items on both sides of a bound.
+        // Only a run of small items can have items on both sides of a bound of the range.
         let cut = |part: Option<&Part>, index: usize| {
             let mut items = Items::of(part?.run()?);
             Some([items.take_text(index - part?.first)?, items.rest()].map(str::to_owned))
@@ -373,8 +379,8 @@ impl Wide {
         Ok(())
     }
 
-    /// Replaces these parts by the items of a text. Short runs beside them are divided anew with it, so that
-    /// runs do not become ever smaller.
+    /// Replaces these parts by the items in `items`. Short neighbouring runs are merged with the new items
+    /// and divided again, so that runs do not become ever smaller.
     fn replace(&mut self, range: Range<usize>, items: &str) {
         let short =
             |part: Option<&'_ Part>| part.and_then(Part::run).is_some_and(|run| run.len() < RUN_BYTES);

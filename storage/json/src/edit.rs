@@ -8,10 +8,10 @@ use std::ops::Range;
 use crate::scan::{Item, Items, inner, joined};
 use crate::text::{DEPTH_MAX, Text};
 
-/// From a container to one of its items.
+/// One step from an array or object to one of its items.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Step<'n> {
-    /// To a member. This is the compact text of its name, with the quotes.
+    /// A step to a member of an object. The string is the compact text of the member's name, with the quotes.
     Name(&'n str),
     /// To an element.
     Index(usize),
@@ -56,7 +56,7 @@ impl Place {
         is_valid.then_some(place)
     }
 
-    /// The text of the array.
+    /// The place as the text of a JSON array.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -87,18 +87,19 @@ pub enum Edit<'t> {
     Remove,
     /// Replaces some elements of the array.
     Splice {
-        /// The first one's index. It may be the array's length.
+        /// The index of the first element to replace. It may equal the array's length.
         start: usize,
         /// How many.
         removed: usize,
         /// An array with the new elements.
         values: Cow<'t, Text>,
     },
-    /// Appends this string to the string.
+    /// Appends this string to the string at the place.
     Append(Cow<'t, Text>),
 }
 
-/// The document lacks the place, has another type of value there, or would be nested too deep.
+/// The edit does not fit: the document lacks the place, has another type of value at the place, or would be
+/// nested too deeply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Misfit;
 
@@ -121,7 +122,8 @@ impl Edit<'_> {
             let offset = span.start;
             match (step.find(container), self, step) {
                 (Some(Item { start, value, .. }), Self::Remove, _) if is_last => {
-                    // One comma goes, too: the one before the item, or after the first item.
+                    // Remove one comma, too: the comma before the item, or for the first item the comma after
+                    // it.
                     let before = start > 1;
                     let after = start == 1 && value.end + 1 < container.len();
                     let (from, to) = (start - usize::from(before), value.end + usize::from(after));
@@ -158,7 +160,8 @@ impl Edit<'_> {
     }
 }
 
-/// Keeps the spare memory below an eighth, so that a document's length tells its memory.
+/// Replaces a range of the text. Keeps the spare capacity below an eighth, so that a document's length
+/// approximates its memory usage.
 fn replace(text: &mut String, range: Range<usize>, new: &str) {
     let length = text.len() - range.len() + new.len();
     if length > text.capacity() {

@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-/// Where the string ends that begins at `start`.
+/// The end of the string that begins at `start`.
 pub fn string_end(text: &str, start: usize) -> usize {
     let bytes = text.as_bytes();
     let mut at = start + 1;
@@ -16,7 +16,7 @@ pub fn string_end(text: &str, start: usize) -> usize {
     }
 }
 
-/// Where the value ends that begins at `start`.
+/// The end of the value that begins at `start`.
 pub fn value_end(text: &str, start: usize) -> usize {
     let bytes = text.as_bytes();
     let mut at = start;
@@ -49,7 +49,7 @@ pub fn inner(container: &str) -> &str {
     &container[1..container.len() - 1]
 }
 
-/// A container with the items of these pieces, each of which is like [`inner`].
+/// Builds an array or object from the items in `pieces`. Each piece has the form that [`inner`] returns.
 pub fn joined(is_object: bool, pieces: &[&str]) -> String {
     let mut text = String::with_capacity(1 + pieces.iter().map(|piece| piece.len() + 1).sum::<usize>());
     text.push(if is_object { '{' } else { '[' });
@@ -63,7 +63,7 @@ pub fn joined(is_object: bool, pieces: &[&str]) -> String {
 
 /// An element of an array, or a member of an object.
 pub struct Item<'t> {
-    /// Where it begins in its container.
+    /// The offset at which the item begins in its container.
     pub start: usize,
     /// A member's name, with its quotes. Empty for an element.
     pub name: &'t str,

@@ -17,9 +17,9 @@ use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visit
 
 use crate::scan::{Items, joined};
 
-/// Most bytes of a document's text.
+/// Maximum size of a document's text, in bytes.
 pub const BYTES_MAX: usize = 64 << 20;
-/// Most arrays and objects within each other. serde_json reads no more.
+/// Maximum nesting depth of arrays and objects. `serde_json` does not read deeper nesting.
 pub const DEPTH_MAX: usize = 127;
 
 /// A valid JSON value, in its compact form.
@@ -54,10 +54,10 @@ impl Number {
 }
 
 impl Text {
-    /// Reads a client's text. Of members with the same name, the last one's value stays.
+    /// Parses a client's text. If several members have the same name, the value of the last one is kept.
     ///
     /// # Errors
-    /// When it is not JSON, is nested more than [`DEPTH_MAX`] deep, or takes more than [`BYTES_MAX`].
+    /// When the text is not JSON, is nested more than [`DEPTH_MAX`] deep, or takes more than [`BYTES_MAX`].
     pub fn parse(bytes: &[u8]) -> Result<Self, TextError> {
         Self::read(bytes, BYTES_MAX)
     }
@@ -65,7 +65,7 @@ impl Text {
     /// As [`Self::parse`], for a text from a log or a slot snapshot. It may have any size.
     ///
     /// # Errors
-    /// When it is not JSON, or is nested too deep.
+    /// When the text is not JSON, or is nested too deeply.
     pub fn parse_stored(bytes: &[u8]) -> Result<Self, TextError> {
         Self::read(bytes, usize::MAX)
     }
@@ -88,7 +88,7 @@ impl Text {
         Self { text: truth.to_string(), depth: 0 }
     }
 
-    /// A number; `None` if JSON, or this crate, has no such number.
+    /// A number. Returns `None` if JSON, or this crate, cannot represent the number.
     pub fn number(number: Number) -> Option<Self> {
         let text = match number {
             Number::Integer(integer) if (i64::MIN.into()..=u64::MAX.into()).contains(&integer) => {
@@ -111,7 +111,7 @@ impl Text {
         &self.text
     }
 
-    /// How many arrays and objects are within each other; 0 for any other value.
+    /// The nesting depth of arrays and objects. It is 0 for any other value.
     pub fn depth(&self) -> usize {
         self.depth
     }
@@ -142,7 +142,7 @@ impl Writer {
         self.deepest = self.deepest.max(self.depth);
     }
 
-    /// The bracket takes the place of the last item's comma.
+    /// The closing bracket replaces the comma after the last item.
     fn close<E: de::Error>(&mut self, bracket: &str) -> Result<(), E> {
         self.out.truncate(self.out.len() - usize::from(self.out.ends_with(',')));
         self.depth -= 1;
@@ -157,7 +157,8 @@ impl Writer {
     }
 }
 
-/// An object in which each name has the place of its first member, and the value of its last one.
+/// Removes repeated names from an object. Each name keeps the position of its first occurrence, and gets the
+/// value of its last occurrence.
 #[cold]
 fn without_repeated_names(object: &str) -> String {
     let (mut places, mut members) = (foldhash::HashMap::default(), Vec::new());
@@ -204,7 +205,8 @@ impl<'de> Visitor<'de> for &mut Writer {
         self.put(&[ryu::Buffer::new().format_finite(float)])
     }
 
-    /// Only a string without escapes can be borrowed, and such a string needs none.
+    /// Only a string without escapes can be borrowed, and such a string needs no escapes in the output
+    /// either.
     fn visit_borrowed_str<E: de::Error>(self, string: &'de str) -> Result<(), E> {
         self.put(&["\"", string, "\""])
     }

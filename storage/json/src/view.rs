@@ -30,7 +30,7 @@ enum Form<'d> {
     Wide(&'d Wide),
 }
 
-/// The white space of a text for people.
+/// The white space for pretty-printing a text.
 #[derive(Clone, Copy, Default)]
 pub struct Layout<'s> {
     /// Before an item, once for each container around it.
@@ -52,7 +52,7 @@ impl Json {
 }
 
 impl Text {
-    /// The whole value. Finding an item in it takes time by its length.
+    /// The whole value. Finding an item in the value takes time in proportion to the value's length.
     pub fn root(&self) -> JsonRef<'_> {
         JsonRef(Form::Text(self.as_str()))
     }
@@ -103,7 +103,7 @@ impl<'d> JsonRef<'d> {
         }
     }
 
-    /// `None` for another type, as with the next two.
+    /// Returns `None` if the value has another type, as do the next two methods.
     pub fn as_bool(self) -> Option<bool> {
         self.text_of(Kind::Boolean).map(|text| text == "true")
     }
@@ -144,7 +144,7 @@ impl<'d> JsonRef<'d> {
         }
     }
 
-    /// As [`Self::get`], for many names. Together they take linear time.
+    /// Like [`Self::get`], but for looking up many names. All lookups together take linear time.
     pub fn finder(self) -> impl FnMut(Step<'_>) -> Option<Self> {
         const SCANS_MAX: usize = 8;
         let mut scans = 0;
@@ -200,7 +200,7 @@ impl<'d> JsonRef<'d> {
         }
     }
 
-    /// At most how many bytes are scanned to find one item.
+    /// The maximum number of bytes that are scanned to find one item.
     pub(crate) fn scanned_bytes(self) -> usize {
         match self.0 {
             Form::Text(text) if text.starts_with(['[', '{']) => text.len(),
@@ -209,7 +209,7 @@ impl<'d> JsonRef<'d> {
         }
     }
 
-    /// Calls `each` with the pieces of its text.
+    /// Calls `each` with consecutive pieces of the value's text.
     pub fn write(self, each: &mut dyn FnMut(&str)) {
         match self.0 {
             Form::Text(text) => each(text),

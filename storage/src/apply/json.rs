@@ -54,7 +54,8 @@ pub(super) fn apply(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Result<Appl
     apply_edit(keys, mutation.key().expect("mutations of documents have a key"), &place, &edit)
 }
 
-/// Has the effect of [`mutation_of`] these arguments, without reading the texts again.
+/// Has the same effect as applying the mutation that [`mutation_of`] makes from these arguments, but does not
+/// parse the texts again.
 pub(crate) fn apply_edit(
     keys: &mut Keyspace,
     key: &[u8],

@@ -42,8 +42,8 @@ macro_rules! change {
 /// Applies one mutation.
 ///
 /// # Errors
-/// When it contradicts the state. Nothing was changed then, with one exception: a further part of a value
-/// ([`Mutation::RestoreMore`]) that cannot be read.
+/// When the mutation contradicts the state. Nothing was changed then, with one exception: a further part of a
+/// value ([`Mutation::RestoreMore`]) that cannot be read.
 pub fn apply(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Result<Applied, ApplyError> {
     match mutation {
         Mutation::SetString { key, value, expiry } => {
@@ -107,7 +107,7 @@ pub fn apply(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Result<Applied, Ap
         }
         mutations_of!(Stream) => stream::apply(keys, mutation),
         mutations_of!(Json) => json::apply(keys, mutation),
-        // The slot applies these: they concern more than the keys of one database.
+        // The slot applies these mutations itself, because they concern more than the keys of one database.
         Mutation::Database { .. } | Mutation::SwapDatabases { .. } | Mutation::Move { .. } => {
             Ok(Applied::NOTHING)
         }
@@ -117,7 +117,7 @@ pub fn apply(keys: &mut Keyspace, mutation: &Mutation<'_>) -> Result<Applied, Ap
 /// Whether a mutation that replaces a whole value can be applied.
 ///
 /// # Errors
-/// With the error of [`apply`].
+/// The error that [`apply`] would return.
 pub(crate) fn check_replacement(keys: &Keyspace, mutation: &Mutation<'_>) -> Result<(), ApplyError> {
     match mutation {
         Mutation::SetString { value, .. } => check_string(value),

@@ -46,7 +46,7 @@ pub enum ApplyError {
     /// The value cannot be read.
     #[error("Restore has a value that cannot be read: {0}")]
     Value(#[from] ValueFault),
-    /// Another cluster has made the mutation, with a higher format level than this node has.
+    /// The mutation comes from another cluster, which has a higher format level than this node.
     #[error("{0}: {UPGRADE_UNFINISHED}")]
     UpgradeUnfinished(&'static str),
 }

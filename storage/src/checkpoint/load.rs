@@ -59,7 +59,7 @@ pub enum LoadError {
 }
 
 impl LoadError {
-    /// Whether a later version has written the slot snapshot. That is no damage.
+    /// Whether a later version has written the slot snapshot. That does not count as damage.
     pub fn is_newer(&self) -> bool {
         match self {
             Self::File(error) => error.is_newer(),
@@ -101,7 +101,7 @@ pub(crate) fn load_some(
 ) -> Result<LoadReport, LoadError> {
     let mut rows: Vec<(SlotSnapshotOf, SlotSnapshotRow)> = manifest.rows().rows.into_iter().collect();
     rows.retain(|(SlotSnapshotOf::Slot(id), _)| is_wanted(*id));
-    // In the order on disk, so that all threads together read the files from front to back.
+    // Sort by position on disk, so that all threads together read the files from front to back.
     rows.sort_unstable_by_key(|(_, row)| (row.file, row.offset));
     let next = AtomicUsize::new(0);
     let failed = AtomicBool::new(false);

@@ -12,7 +12,7 @@ pub mod slot_snapshot_files;
 pub mod manifest;
 /// Loads snapshots into the slots, on several threads.
 pub mod load;
-/// Moves the slot snapshots that are still needed out of mostly dead files.
+/// Moves the slot snapshots that are still needed out of files that hold mostly outdated snapshots.
 pub(crate) mod rewrite;
 /// Limits the processor time of a checkpoint, so that commands are not delayed.
 pub(crate) mod pace;

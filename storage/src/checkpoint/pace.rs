@@ -11,7 +11,7 @@ use crate::platform::{clock, threads};
 /// Processor time between two rests. The pass delays a request by about this long, unless the scheduler keeps
 /// the pass running.
 const WORK_US: u64 = 200;
-/// Rest per unit of work, which gives a pass a quarter of a core.
+/// The length of a pause, as a multiple of the time worked. This gives a pass a quarter of a core.
 const REST_PER_WORK: u64 = 3;
 /// The longest single rest, however long the work before it took.
 const REST_US_MAX: u64 = 20_000;
@@ -42,7 +42,7 @@ pub struct PassRate {
     pub slots: (u64, u64),
     /// Bytes that were added to the log since the pass began.
     pub log_growth: u64,
-    /// The most bytes that may be added until the pass ends.
+    /// The maximum number of bytes that may be added to the log before the pass ends.
     pub log_growth_max: u64,
 }
 

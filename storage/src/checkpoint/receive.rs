@@ -26,8 +26,8 @@ pub enum ReceiveError {
         /// The fault in the chunk.
         source: SlotSnapshotError,
     },
-    /// The snapshots could not be stored. Those since the last [`SlotSnapshotReceiver::make_durable`] are
-    /// lost.
+    /// The snapshots could not be stored. The snapshots that were received since the last
+    /// [`SlotSnapshotReceiver::make_durable`] are lost.
     #[error(transparent)]
     File(#[from] SlotSnapshotFileError),
     /// The manifest could not be made durable.
@@ -41,7 +41,8 @@ pub struct SlotSnapshotReceiver {
     decoder: SlotSnapshotDecoder,
     file: Option<SlotSnapshotFileWriter>,
     rows: Vec<(SlotSnapshotOf, SlotSnapshotRow)>,
-    /// Where the complete slot snapshots in the file end, and the one that is being received begins.
+    /// The offset in the file at which the complete slot snapshots end, and the snapshot that is being
+    /// received begins.
     complete_bytes: u64,
 }
 
@@ -67,14 +68,14 @@ impl SlotSnapshotReceiver {
     ///
     /// # Errors
     /// When the chunk is not the next one of its snapshot, or cannot be stored. The entries of this snapshot
-    /// that `on_entry` got are void then.
+    /// that were already passed to `on_entry` are then invalid.
     pub fn push_chunk(
         &mut self,
         chunk: &[u8],
         on_entry: impl FnMut(&SlotSnapshotStamp, Entry<'_>),
     ) -> Result<Option<SlotSnapshotOf>, ReceiveError> {
-        // Created before the decoder accepts anything: a slot snapshot that lacks its first chunk must not be
-        // stored.
+        // Create the file before the decoder accepts anything, because a slot snapshot that lacks its first
+        // chunk must not be stored.
         if self.file.is_none() {
             let file = self.manifest.create_file()?;
             self.complete_bytes = file.len();
@@ -109,7 +110,7 @@ impl SlotSnapshotReceiver {
         Ok(Some(of))
     }
 
-    /// Drops the slot snapshot that is not complete, because the sender begins it anew, or has disconnected.
+    /// Drops the incomplete slot snapshot, because the sender restarts that snapshot or has disconnected.
     pub fn abandon_snapshot(&mut self) {
         if self.decoder.stamp().is_some() {
             self.decoder.restart();
@@ -122,7 +123,7 @@ impl SlotSnapshotReceiver {
     /// Makes all complete slot snapshots durable, and drops an incomplete one.
     ///
     /// # Errors
-    /// When they cannot be made durable.
+    /// When the snapshots cannot be made durable.
     pub fn make_durable(&mut self) -> Result<(), ReceiveError> {
         self.abandon_snapshot();
         let rows = std::mem::take(&mut self.rows);

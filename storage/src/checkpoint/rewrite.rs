@@ -8,8 +8,9 @@ use crate::checkpoint::manifest::{FileUsage, Manifest, ManifestError};
 use crate::checkpoint::slot_snapshot_files::SlotSnapshotFile;
 use crate::node_state::{SlotSnapshotOf, SlotSnapshotRow};
 
-/// Chooses the files to rewrite: those with less than half of their bytes in use, and, when there are more
-/// than 16 small ones, all files below a sixteenth of the usual size.
+/// Chooses the files to rewrite. These are the files with less than half of their bytes in use, and all small
+/// files if there are more than 16 of them. A file is small if it has less than a sixteenth of the usual
+/// size.
 pub fn choose(usage: &BTreeMap<u64, FileUsage>, file_size: u64) -> Vec<u64> {
     let small: Vec<u64> =
         usage.iter().filter(|(_, file)| file.length < file_size / 16).map(|(number, _)| *number).collect();

@@ -46,8 +46,8 @@ const SUFFIX: &str = ".img";
 const SUFFIX_NEW: &str = ".img.new";
 /// Bytes that are collected before they are written.
 const WRITE_SIZE: usize = 64 << 10;
-/// The most bytes that are written before a sync. So the disk gets a file in portions, and syncs of the log
-/// never wait behind a long queue.
+/// The maximum number of bytes that are written before a sync. So the disk receives a file in portions, and
+/// syncs of the log never wait behind a long queue.
 const SYNC_SIZE: u64 = 4 << 20;
 
 /// Why a slot snapshot file cannot be written or read. The error says which file, where in it, and what is
@@ -97,7 +97,7 @@ pub enum SlotSnapshotFileError {
 }
 
 impl SlotSnapshotFileError {
-    /// Whether a later version has written the file or the slot snapshot. That is no damage.
+    /// Whether a later version has written the file or the slot snapshot. That does not count as damage.
     pub fn is_newer(&self) -> bool {
         matches!(
             self,
@@ -195,7 +195,7 @@ pub struct SlotSnapshotFileWriter {
     file: files::File,
     buffer: Vec<u8>,
     written: u64,
-    /// The file was synced up to here while it grew.
+    /// The offset up to which the file was synced while it grew.
     synced: u64,
     is_published: bool,
 }
@@ -204,7 +204,7 @@ impl SlotSnapshotFileWriter {
     /// Creates file `number`, which must not exist.
     ///
     /// # Errors
-    /// When it cannot be created.
+    /// When the file cannot be created.
     pub fn create(directory: &Path, number: u64, node: NodeId) -> Result<Self, SlotSnapshotFileError> {
         let path = directory.join(format!("{number:012}{SUFFIX_NEW}"));
         let file = files::create_new(&path).map_err(io_error("create", &path))?;
@@ -249,7 +249,7 @@ impl SlotSnapshotFileWriter {
     /// Appends whole chunks of a slot snapshot, in order.
     ///
     /// # Errors
-    /// When they cannot be written; the file is useless then.
+    /// When the chunks cannot be written. The file is then unusable.
     pub fn append(&mut self, chunks: &[u8]) -> Result<(), SlotSnapshotFileError> {
         self.buffer.extend_from_slice(chunks);
         if self.buffer.len() >= WRITE_SIZE {
@@ -265,7 +265,7 @@ impl SlotSnapshotFileWriter {
     /// Appends the rest of the slot snapshot that begins at `begins_at`, and returns the snapshot's row.
     ///
     /// # Errors
-    /// When it cannot be written; the file is useless then.
+    /// When the snapshot cannot be written. The file is then unusable.
     pub(crate) fn append_rest(
         &mut self,
         stamp: &SlotSnapshotStamp,
@@ -281,7 +281,7 @@ impl SlotSnapshotFileWriter {
         Ok(SlotSnapshotRow::new(stamp, self.number, begins_at, size.stored_bytes, size.keys))
     }
 
-    /// Removes what was appended from `length` on; a slot snapshot must begin there.
+    /// Removes what was appended from offset `length` on. A slot snapshot must begin at that offset.
     pub(crate) fn truncate(&mut self, length: u64) {
         debug_assert!((FILE_HEADER_SIZE..=self.len()).contains(&length));
         self.buffer.truncate(length.saturating_sub(self.written) as usize);
@@ -299,7 +299,7 @@ impl SlotSnapshotFileWriter {
     /// Writes the rest, and returns when the file's bytes are on the disk.
     ///
     /// # Errors
-    /// When they cannot be written or synced; the file is useless then.
+    /// When the bytes cannot be written or synced. The file is then unusable.
     pub fn sync(&mut self) -> Result<(), SlotSnapshotFileError> {
         self.write_out()?;
         // Bytes that were removed by [`Self::truncate`] may still be on the disk, beyond `written`.
@@ -311,7 +311,7 @@ impl SlotSnapshotFileWriter {
     /// LSN of the file's slot snapshots.
     ///
     /// # Errors
-    /// When it cannot be renamed.
+    /// When the file cannot be renamed.
     pub fn publish(mut self) -> Result<(), SlotSnapshotFileError> {
         debug_assert!(self.buffer.is_empty(), "a file is synced before it is published");
         let path = path_of(&self.directory, self.number);

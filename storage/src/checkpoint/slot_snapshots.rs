@@ -21,7 +21,8 @@ use crate::types::value_format;
 pub(crate) const COPY_WHOLE_BYTES: usize = 128 << 10;
 /// A larger slot is copied in steps of this many bytes; its lock is released between the steps.
 pub(crate) const COPY_STEP_BYTES: usize = 64 << 10;
-/// A slot snapshot begins anew at most this often to spare a command the saving of data, so it cannot starve.
+/// A slot snapshot is restarted at most this many times so that a command need not save old data for the
+/// snapshot. The limit keeps the snapshot from starving.
 const GIVING_WAY_MAX: u32 = 2;
 
 /// Makes snapshots of slots.
@@ -112,12 +113,13 @@ impl SlotSnapshots<'_> {
                         snapshot.begin_entry(key, expiry_ms, value.len(), is_more);
                         match value {
                             Cow::Borrowed(small) => snapshot.extend(small),
-                            // It is the last thing that a step emits.
+                            // An owned value is always the last thing that a step emits.
                             Cow::Owned(bytes) => part = bytes,
                         }
                     })
                 });
-                // The slot has lost many or all of its data meanwhile, which ended the copy: begin again.
+                // The slot has lost many or all of its data in the meantime, which ended the copy. So begin
+                // again.
                 let Some(Stepped { is_done, .. }) = stepped else { break };
                 store_part(part, snapshot, store)?;
                 if is_done {
@@ -128,7 +130,8 @@ impl SlotSnapshots<'_> {
     }
 }
 
-/// Ends the slot snapshot's last entry with `part`. One with a huge element leaves memory as it is stored.
+/// Ends the slot snapshot's last entry with `part`. If the part holds a huge element, its memory is released
+/// piece by piece as it is stored.
 fn store_part<E>(
     mut part: Vec<u8>,
     snapshot: &mut SlotSnapshotBuilder,

@@ -67,10 +67,11 @@ pub struct Identity {
     pub shard: ShardId,
     /// Number of the node's newest start.
     pub incarnation: Incarnation,
-    /// The boot of the machine in which the log was last known to have everything that the node ever
-    /// acknowledged. It is set by the first start, by a start after a clean stop, and by
-    /// [`super::DataDir::mark_log_complete`]. Other starts do not change it: a process may end before its
-    /// node has caught up after a power cut, and the next start must still see that the log may lack its end.
+    /// The boot id of the machine when the log was last known to have everything that the node ever
+    /// acknowledged. This field is set by the first start, by a start after a clean stop, and by
+    /// [`super::DataDir::mark_log_complete`]. Other starts do not change it, because a process may end before
+    /// its node has caught up after a power cut, and the next start must still see that the log may lack its
+    /// end.
     pub boot: BootId,
     /// The lowest number of a valid slot snapshot file.
     pub snapshots_from: u64,
@@ -79,8 +80,9 @@ pub struct Identity {
     /// Log and slot snapshots are not the shard's complete data, because a copy from a master was begun and
     /// not finished.
     pub incomplete: bool,
-    /// The cluster has recorded a later incarnation of this node than the one that wrote this directory, so
-    /// the data may lack acknowledged writes. They are kept until a copy from a master replaces them.
+    /// The cluster has recorded a later start (incarnation) of this node than the one that wrote this
+    /// directory, so the data may lack acknowledged writes. The data are kept until a copy from a master
+    /// replaces them.
     pub outdated: bool,
     /// The previous incarnations, newest first. The list reaches back at least to the newest incarnation that
     /// the cluster is known to have recorded.
@@ -89,17 +91,18 @@ pub struct Identity {
     pub in_group: bool,
     /// The node has begun a log. If `wal/` is empty nevertheless, the log is lost.
     pub has_log: bool,
-    /// All that the node has acknowledged is on its disk, so a power cut has taken none of it.
+    /// Everything that the node has acknowledged is on its disk, so a power cut cannot have lost any of it.
     pub synced: bool,
-    /// A lower bound for the slot snapshots that exist.
+    /// A summary of the slot snapshots, as a lower bound. It is used to detect lost snapshot files.
     pub snapshots: SlotSnapshotTally,
-    /// Only a program that knows this level opens the directory.
+    /// Only a program that knows this format level may open the directory.
     pub format_level: FormatLevel,
 }
 
 /// A summary of the newest snapshots of all slots. A newer snapshot is in a file with a higher number, so
-/// both numbers only grow, until all snapshots are void. If the manifest's tally is lower than the header's,
-/// the manifest is stale. If the tally of the snapshot files is lower, files were lost.
+/// both numbers of the tally only grow, until all snapshots are invalidated. If the manifest's tally is lower
+/// than the header's, the manifest is stale. If the tally of the snapshot files is lower than the header's,
+/// files were lost.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct SlotSnapshotTally {
     /// Number of slots with a snapshot.
@@ -109,7 +112,8 @@ pub struct SlotSnapshotTally {
 }
 
 impl SlotSnapshotTally {
-    /// Whether this tally is at least `noted`, as it is for the same slot snapshots or newer ones.
+    /// Whether this tally is at least `noted`. That is the case if it describes the same slot snapshots as
+    /// `noted`, or newer ones.
     pub fn reaches(self, noted: Self) -> bool {
         self.slots >= noted.slots && self.file_sum >= noted.file_sum
     }
@@ -126,7 +130,7 @@ impl EarlierStarts {
         Self::default().with(start)
     }
 
-    /// A list that begins with `oldest`, and has those of these starts that are later.
+    /// A list that begins with `oldest`, and also has those starts of this list that are later than `oldest`.
     pub(super) fn since(self, oldest: Incarnation) -> Self {
         self.0.into_iter().rev().filter(|start| *start > oldest).fold(Self::only(oldest), Self::with)
     }
@@ -161,7 +165,7 @@ pub enum DataDirError {
         /// The process id in the lock file.
         pid: String,
     },
-    /// A newer version of holdfast wrote it.
+    /// A newer version of holdfast wrote the directory.
     #[error(
         "{path} has format level {found}, and this program knows up to {}: {NEEDS_NEWER}",
         FormatLevel::newest()
@@ -216,14 +220,14 @@ pub enum DataDirError {
         /// The directory.
         path: PathBuf,
     },
-    /// It belongs to another node.
+    /// The directory belongs to another node.
     #[error("data directory {path} belongs to node {found}, not to {expected}: check `dir`")]
     OtherNode {
         /// The directory.
         path: PathBuf,
-        /// The node to which it belongs.
+        /// The node to which the directory belongs.
         found: NodeId,
-        /// The node that was to open it.
+        /// The node that tried to open the directory.
         expected: NodeId,
     },
     /// A file operation failed.
@@ -273,7 +277,7 @@ pub(super) fn encode_header(identity: &Identity) -> [u8; HEADER_SIZE] {
 
 fn decode_header(path: &Path, bytes: &[u8]) -> Result<Identity, DataDirError> {
     let damaged = |what| DataDirError::Damaged { path: path.to_owned(), what };
-    // Every version begins with the magic and its number, and ends with the CRC.
+    // Every version of the header begins with the magic and the version number, and ends with the CRC.
     let (checked, crc) = bytes
         .split_last_chunk()
         .filter(|(checked, _)| checked.len() >= VERSION.end)

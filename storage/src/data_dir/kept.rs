@@ -19,12 +19,12 @@ const PROBE: &str = "probe";
 pub struct KeptDirectory(PathBuf);
 
 impl DataDir {
-    /// Makes a data directory in `quarantine/` that belongs to the same node. The caller then moves slot
-    /// snapshots and log there with `take_snapshots` and `take_log`.
+    /// Creates a data directory in `quarantine/` that belongs to the same node. The caller then moves the
+    /// slot snapshots and the log into it with `take_snapshots` and `take_log`.
     ///
     /// # Errors
-    /// When it cannot be written, or the snapshots are on a file system of their own, so that they cannot be
-    /// moved there. Nothing is changed then.
+    /// When the directory cannot be written, or when the snapshots are on a separate file system and so
+    /// cannot be moved into it. Nothing is changed in either case.
     pub fn begin_kept(&self) -> Result<KeptDirectory, DataDirError> {
         let quarantined = self.quarantine_dir();
         let probe = self.snapshots().join(PROBE);
@@ -48,7 +48,7 @@ impl KeptDirectory {
     /// Moves all slot snapshots of `directory` into this quarantined directory.
     ///
     /// # Errors
-    /// When they cannot be moved.
+    /// When the snapshots cannot be moved.
     pub fn take_snapshots(&self, directory: &DataDir) -> Result<(), DataDirError> {
         let from = directory.snapshots();
         move_durably(&from, &self.0.join(SNAPSHOTS))?;
@@ -59,7 +59,7 @@ impl KeptDirectory {
     /// Moves the log at `old` into this quarantined directory. `old` is `None` if the log was empty.
     ///
     /// # Errors
-    /// When it cannot be moved.
+    /// When the log cannot be moved.
     pub fn take_log(&self, old: Option<&Path>) -> Result<(), DataDirError> {
         old.map_or(Ok(()), |old| move_durably(old, &self.0.join(WAL)))
     }

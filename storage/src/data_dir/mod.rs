@@ -45,14 +45,14 @@ pub use kept::KeptDirectory;
 const LOCK_TRIES: u32 = 20;
 const LOCK_PERIOD: Duration = Duration::from_millis(25);
 
-/// A start writes less than this to the directory. When the disk has less free space, the start deletes the
-/// logs' dispensable files, such as the reserve that they keep for a full disk.
+/// A start writes less than this many bytes to the directory. When the disk has less free space, the start
+/// deletes the logs' dispensable files, such as the reserve that the logs keep for a full disk.
 const START_BYTES: u64 = 4 << 20;
 
 /// Replaces the boot id when the node has stopped with everything on its disk. The log is then complete
 /// whatever the machine's next boot is.
 const STOPPED: BootId = BootId([0xff; 16]);
-/// Replaces the boot id from when the log is thrown away until it is complete again.
+/// Replaces the boot id from the time when the log is discarded until the log is complete again.
 const EMPTIED: BootId = BootId([0xfe; 16]);
 
 const LOCK_FILE: &str = "LOCK";
@@ -73,7 +73,8 @@ pub struct DataDir {
     root: PathBuf,
     /// Locked only to read or replace the value.
     identity: Mutex<Identity>,
-    /// Locked while the header is written. After a write that has failed, the file may have this identity.
+    /// Locked while the header is written. After a failed write, this holds the identity that was being
+    /// written, because the file may contain that identity.
     changing: Mutex<Option<Identity>>,
     previous: Option<Identity>,
     boot: BootId,
@@ -225,7 +226,7 @@ impl DataDir {
         self.root.join(HEADER_FILE)
     }
 
-    /// Whether the header's file has what this process has written last.
+    /// Whether the header file still contains what this process has last written.
     pub(crate) fn is_header_as_written(&self) -> io::Result<bool> {
         let attempted = self.changing.lock();
         match files::read(&self.header()) {
@@ -245,7 +246,7 @@ impl DataDir {
         self.root.join(SNAPSHOTS)
     }
 
-    /// Path of the node's small state.
+    /// Path of the node's sled database, which stores the manifest.
     pub fn state(&self) -> PathBuf {
         self.root.join(STATE)
     }
@@ -265,7 +266,7 @@ impl DataDir {
         *self.identity.lock()
     }
 
-    /// Whether this process has created it.
+    /// Whether this process has created the directory.
     pub fn is_new(&self) -> bool {
         self.previous.is_none()
     }
@@ -336,8 +337,8 @@ impl DataDir {
         let next = later_start(recorded.max(self.identity().incarnation))?;
         self.log_is_complete.store(false, Ordering::Release);
         self.change(|identity| {
-            // A member that is itself behind may have accepted the start that ends here. It must accept the
-            // next one, too.
+            // A member that is itself behind may have accepted the incarnation that ends here. That member
+            // must accept the next incarnation, too.
             identity.earlier = identity.earlier.with(identity.incarnation).since(recorded);
             identity.incarnation = next;
             identity.outdated = !identity.incomplete;
@@ -346,8 +347,8 @@ impl DataDir {
         })
     }
 
-    /// Notes durably that this node has acted on decisions that its cluster has lost. The note stays until an
-    /// operator deletes it.
+    /// Records durably that this node has acted on decisions that its cluster has lost, which means that the
+    /// history has forked. The note stays until an operator deletes it.
     ///
     /// # Errors
     /// When the note cannot be written.
@@ -378,7 +379,7 @@ impl DataDir {
         })
     }
 
-    /// The path of the note of [`Self::note_fork`], if that note is there or may be.
+    /// The path of the note that [`Self::note_fork`] writes, if that note exists or may exist.
     pub fn fork_note(&self) -> Option<PathBuf> {
         Some(self.root.join(FORK_FILE)).filter(|path| files::exists(path).unwrap_or(true))
     }
@@ -427,7 +428,8 @@ impl DataDir {
         self.log_is_complete.load(Ordering::Acquire)
     }
 
-    /// Whether the log was begun anew, and has not been complete since. It may lack writes of any age.
+    /// Whether the log was restarted from empty, and has not been complete since. Such a log may lack writes
+    /// of any age.
     pub fn is_log_new(&self) -> bool {
         !self.is_log_complete() && self.identity().boot == EMPTIED
     }
@@ -470,13 +472,14 @@ impl DataDir {
     }
 
     /// Whether this node may acknowledge only what is on its disk, because the header may have
-    /// [`Identity::synced`]. Read the position to acknowledge first.
+    /// [`Identity::synced`] set. Read the position that is to be acknowledged before calling this.
     pub fn acks_wait_for_sync(&self) -> bool {
         self.acks_wait_for_sync.load(Ordering::SeqCst)
     }
 
-    /// Sets [`Identity::synced`], if the log is complete. `sync` must put [`Self::acks_wait_for_sync`] in
-    /// force, and then sync the log. Calls of this and of [`Self::mark_unsynced`] must not overlap.
+    /// Sets [`Identity::synced`], if the log is complete. `sync` must first ensure that acknowledgements obey
+    /// [`Self::acks_wait_for_sync`], and then sync the log. Calls of this function and of
+    /// [`Self::mark_unsynced`] must not overlap.
     ///
     /// # Errors
     /// When `sync` fails, or the header cannot be written.
@@ -487,7 +490,8 @@ impl DataDir {
         Ok(self.change(|identity| identity.synced = was_complete && self.is_log_complete())?)
     }
 
-    /// Clears [`Identity::synced`], and only then lets acknowledgements go ahead of the disk.
+    /// Clears [`Identity::synced`], and only then allows acknowledgements of records that are not on disk
+    /// yet.
     ///
     /// # Errors
     /// When the header cannot be written. Acknowledgements go on waiting for the disk.
@@ -497,8 +501,8 @@ impl DataDir {
         Ok(())
     }
 
-    /// Makes all slot snapshot files with a number below `first` void, durably, whatever happens to them or
-    /// to the manifest later. The part of the log that they covered is no longer covered.
+    /// Durably invalidates all slot snapshot files with a number below `first`, whatever happens to these
+    /// files or to the manifest later. The part of the log that the files covered is no longer covered.
     ///
     /// # Errors
     /// When the header cannot be written.
@@ -543,7 +547,7 @@ impl DataDir {
     /// new path.
     ///
     /// # Errors
-    /// When it cannot be moved, or the move cannot be made durable.
+    /// When the file or directory cannot be moved, or the move cannot be made durable.
     pub fn quarantine(&self, path: &Path, label: &str) -> Result<PathBuf, DataDirError> {
         let quarantined = self.quarantine_dir();
         let names = files::list(&quarantined).map_err(io_error("list", &quarantined))?;
@@ -576,8 +580,8 @@ fn lock(root: &Path) -> Result<files::File, DataDirError> {
     // Overwrites the old pid in place. If the file were emptied first, a full disk might have no space for
     // the new pid.
     match file.write_all_at(pid.as_bytes(), 0).and_then(|()| file.set_len(pid.len() as u64)) {
-        // Ignore a full disk: the pid serves only the `Locked` error above. The start must get this lock
-        // before it can free the logs' reserve.
+        // Ignore a full disk, because the pid serves only the `Locked` error above. The start must get this
+        // lock before it can free the disk space that the logs keep in reserve.
         Err(error) if reserve::is_full(&error) => Ok(file),
         written => written.map(|()| file).map_err(io_error("write", &path)),
     }

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use crate::platform::files;
 
-/// Removes the oldest entries of `folder` whose names begin with `prefix`, until all of them take at most
-/// `bytes_max` bytes. The newest one always stays. A missing folder counts as empty.
+/// Removes the oldest entries of `folder` whose names begin with `prefix`, until all such entries together
+/// take at most `bytes_max` bytes. The newest entry always stays. A missing folder counts as empty.
 ///
 /// # Errors
 /// When the operating system reports an error. Some entries may have been removed; the next call tries again.

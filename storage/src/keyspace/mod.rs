@@ -14,8 +14,8 @@ use crate::types::{StringRef, Value, ValueRef, digest, last_use};
 #[derive(Default)]
 pub struct Keyspace {
     pub(crate) keys: Table<Entry>,
-    /// `None` while nothing expires. A node has a keyspace for each occupied slot of each database, so it is
-    /// kept small.
+    /// The expiry indexes, or `None` while nothing expires. They are boxed to keep this struct small, because
+    /// a node has a keyspace for each occupied slot of each database.
     expiries: Option<Box<Expiries>>,
     /// Bytes of memory of the entries.
     pub(crate) memory: usize,
@@ -29,8 +29,9 @@ type ExpiryIndex = RankTree<(u64, u64)>;
 struct Expiries {
     /// Every key that expires.
     keys: ExpiryIndex,
-    /// Every hash with fields that expire, by its next field to expire. A stream's idempotency records (XADD
-    /// with IDMP) are indexed here like hash fields. `None` until a field gets an expiry.
+    /// Every hash with fields that expire, sorted by the expiry time of its next field to expire. A stream's
+    /// idempotency records (XADD with IDMP) are indexed here like hash fields. `None` until a field gets an
+    /// expiry.
     fields: Option<Box<ExpiryIndex>>,
 }
 
@@ -66,7 +67,8 @@ impl Keyspace {
         self.expiries.as_ref()?.fields.as_deref()
     }
 
-    /// `false` only if no key expires. It reads no memory outside the keyspace.
+    /// Returns `false` only if no key has an expiry time. This check reads no memory outside the keyspace
+    /// struct.
     pub fn may_have_volatile_keys(&self) -> bool {
         self.expiries.is_some()
     }
@@ -488,8 +490,8 @@ impl Keyspace {
         (next, found.len())
     }
 
-    /// Takes the key's value out and leaves what `substitute` makes of it. `None` for a string that is
-    /// stored inline with its key.
+    /// Takes the key's value out, and stores the result of `substitute` in its place. Returns `None` for a
+    /// string that is stored inline with its key.
     pub(crate) fn detach(
         &mut self,
         key: &[u8],
@@ -544,8 +546,8 @@ impl Keyspace {
     }
 }
 
-/// The entry's size for deciding whether to defer its deallocation. 0 for a string: it is one allocation,
-/// which is freed at once however long it is.
+/// The entry's size for deciding whether to defer its deallocation. The size is 0 for a string, because a
+/// string is one allocation, which is freed quickly however long it is.
 fn bytes_to_free(entry: &Entry) -> usize {
     if entry.is_string() { 0 } else { entry.memory_bytes() }
 }
@@ -559,8 +561,8 @@ fn expiry_after(expiry: Expiry, before: Option<u64>) -> Option<u64> {
     }
 }
 
-/// Limits an expiry time to the range that the log's format can express and that slot snapshots can tell from
-/// "never". So a key has the same expiry live and after a replay.
+/// Limits an expiry time to the range that the log's format can express, and that slot snapshots can
+/// distinguish from "never". So a key has the same expiry in the running node and after a replay.
 pub(crate) fn expiry_as_logged(at_ms: u64) -> u64 {
     at_ms.clamp(1, i64::MAX as u64)
 }

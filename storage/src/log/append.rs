@@ -66,7 +66,7 @@ impl Log {
     /// [`Log::health`] before they change anything.
     ///
     /// # Errors
-    /// When the log has failed for good.
+    /// When the log has failed permanently.
     pub fn append(&self, records: &mut [u8]) -> Result<Lsn, AppendError> {
         self.append_group([records].into_iter())
     }
@@ -110,8 +110,8 @@ impl Log {
     /// Writes all appended records, or at least those up to `lsn`.
     ///
     /// # Errors
-    /// `NoSpace`: what could not be written stays in memory, and is written when there is space. `Ended` and
-    /// `Poisoned`: it is never written.
+    /// After `NoSpace`, the records that could not be written stay in memory, and are written when there is
+    /// space. After `Ended` and `Poisoned`, these records are never written.
     pub fn write_up_to(&self, lsn: Lsn) -> Result<(), AppendError> {
         if self.positions.written_lsn() >= lsn {
             return Ok(());
@@ -131,7 +131,8 @@ impl Log {
         let (mut writer, result) = self.write_appended(writer);
         let written = writer.active.end_lsn;
         if let Err(error) = result {
-            // Before the lock is released, or another thread could repeat a sync that has failed.
+            // Handle the error before the lock is released. Otherwise another thread could repeat a sync that
+            // has failed.
             let refusal = self.handle_io_error("writing the log", &error);
             self.positions.set_written(written);
             return Err(refusal);
@@ -170,7 +171,7 @@ impl Log {
                 return (writer, written);
             }
             self.pending.lock().long.pop_front();
-            // Closing its file takes long.
+            // Closing the group's temporary file takes a long time.
             drop(group);
             pending = self.pending.lock();
         }
@@ -185,7 +186,8 @@ impl Log {
         (writer, written)
     }
 
-    /// After an error the unwritten records are pending again, ahead of those appended meanwhile.
+    /// Writes the batch. After an error the unwritten records are pending again, ahead of the records that
+    /// were appended in the meantime.
     fn write_or_put_back(&self, writer: &mut Writer, batch: &[u8]) -> io::Result<()> {
         let start = writer.active.end_lsn;
         self.write_batch(writer, batch).inspect_err(|_| {
@@ -201,9 +203,9 @@ impl Log {
         })
     }
 
-    /// Writes whole groups of records to the active segment, and to new segments when it is full. No segment
-    /// and no position ever ends inside a group. After an error, the end of the active segment says how much
-    /// was written.
+    /// Writes whole groups of records to the active segment, and to new segments when the active one is full.
+    /// Neither a segment nor a log position ever ends inside a group. After an error, the end of the active
+    /// segment shows how much was written.
     fn write_batch(&self, writer: &mut Writer, batch: &[u8]) -> io::Result<()> {
         let mut at = 0;
         while at < batch.len() {
@@ -235,10 +237,10 @@ impl Log {
         Ok(())
     }
 
-    /// Appends and writes whole groups of records that the master sent. They must begin exactly at the log's
-    /// end. If the disk becomes full during the write, they are still accepted: they wait in memory, and no
-    /// more records are accepted until they are written. A replica acknowledges only the written position,
-    /// which does not move before that.
+    /// Appends and writes whole groups of records that the master sent. The records must begin exactly at the
+    /// log's end. If the disk becomes full during the write, the records are still accepted: they wait in
+    /// memory, and no more records are accepted until they are written. A replica acknowledges only the
+    /// written position, which does not advance until then.
     ///
     /// # Errors
     /// When the records do not continue the log, are damaged, are not whole groups or are of an older epoch,
@@ -286,7 +288,7 @@ impl Log {
     /// As [`Self::append_from_master`], for one group whose records have been verified.
     ///
     /// # Errors
-    /// As [`Self::append_from_master`], but a full disk is none.
+    /// The same errors as [`Self::append_from_master`], except that a full disk is not an error.
     pub(crate) fn append_long_from_master(&self, at: Lsn, group: Arc<LongGroup>) -> Result<Lsn, AppendError> {
         let end = self.end().lsn;
         let mut known = self.epoch();
@@ -310,8 +312,8 @@ impl Log {
         }
     }
 
-    /// Writes and syncs everything, then writes nothing more: records appended later are never acknowledged.
-    /// For a node that stops.
+    /// Writes and syncs everything, and then writes nothing more, so records that are appended later are
+    /// never acknowledged. Called when the node stops.
     ///
     /// # Errors
     /// When the records cannot be written or synced.
@@ -327,7 +329,7 @@ impl Log {
     /// Begins a new epoch under `master`: appends and writes the record that says so.
     ///
     /// # Errors
-    /// When the record cannot be appended or written. The log's epoch has changed even then.
+    /// When the record cannot be appended or written. The log's epoch has changed even in that case.
     ///
     /// # Panics
     /// When `epoch` is not above the log's epoch, which means a bug in the election.

@@ -17,19 +17,20 @@ use crate::platform::threads;
 
 /// About this many bytes are written at once.
 const WRITE_BYTES: usize = 1 << 20;
-/// A long group is synced after each this many bytes. One sync of gigabytes would look like a disk that
-/// hangs.
+/// A long group is synced each time this many bytes have been written. A single sync of gigabytes would look
+/// like a hanging disk.
 const SYNC_BYTES: u64 = 32 << 20;
 
 impl Log {
     /// Writes a record to a temporary file on the log's disk.
     ///
     /// # Errors
-    /// When that fails. The log's health then changes as after a failed write of its own.
+    /// When the write fails. The log's health then changes as it does after a failed write to the log itself.
     pub(crate) fn spill(&self, file: &mut SpillFile, record: &[u8]) -> Result<RecordBytes, AppendError> {
         let spilled = file.push(&self.directory, record);
         spilled.map_err(|error| match error.kind() {
-            // A log that has failed for good would put the data in memory out of a backup's reach.
+            // Report deleted files instead of failing the log permanently, because a failed log would prevent
+            // a backup of the data in memory.
             io::ErrorKind::NotFound => {
                 self.note_deleted(&self.directory);
                 self.refusal()
@@ -41,7 +42,7 @@ impl Log {
     /// As [`Self::append`]. Returns where in the log the group is.
     ///
     /// # Errors
-    /// When the log has failed for good.
+    /// When the log has failed permanently.
     pub(crate) fn append_long(&self, group: Arc<LongGroup>) -> Result<Range<Lsn>, AppendError> {
         if self.is_poisoned() {
             return Err(self.refusal());
@@ -71,8 +72,9 @@ impl Log {
         }
     }
 
-    /// Writes a group at the log's end, which moves only when all of it is written. That may take minutes, so
-    /// the lock is released meanwhile: INFO and the readers of the log need it.
+    /// Writes a group at the log's end. The end advances only when the whole group is written. That may take
+    /// minutes, so the writer lock is released meanwhile, because INFO and the readers of the log need that
+    /// lock.
     pub(super) fn write_long<'l>(
         &'l self,
         mut writer: MutexGuard<'l, Writer>,
@@ -87,8 +89,8 @@ impl Log {
         let file = writer.active.file.clone();
         let first = writer.active.end_lsn;
         let offset = writer.active.end_offset();
-        // The kernel reports a failure to only one sync. So this must not sync records that the log's thread
-        // may be syncing, too.
+        // The kernel reports a write failure to only one sync call. So this function must not sync records
+        // that the log's thread may be syncing, too.
         let may_sync = first == writer.active.first_lsn;
         self.positions.set_written(first);
         writer.is_end_in_use = true;
@@ -121,7 +123,8 @@ impl Log {
             offset += piece.len() as u64;
             piece.clear();
             if may_sync && offset - synced >= SYNC_BYTES {
-                // Not a full disk, whatever the kernel says: a failed sync must never be tried again.
+                // Never report this as a full disk, whatever the kernel says, because a failed sync must
+                // never be retried.
                 file.sync_data().map_err(io::Error::other)?;
                 synced = offset;
             }

@@ -10,9 +10,9 @@ use super::state::Log;
 /// Consecutive records whose CRCs have been checked.
 #[derive(Clone, Copy)]
 pub struct Records<'b> {
-    /// Where the first one begins.
+    /// The LSN at which the first record begins.
     pub first_lsn: Lsn,
-    /// As the log has them.
+    /// The records' bytes, exactly as they are in the log.
     pub bytes: &'b [u8],
 }
 
@@ -26,7 +26,7 @@ impl<'b> Records<'b> {
         })
     }
 
-    /// The groups, in order. A last one that is not whole is left out.
+    /// The groups of records, in order. If the last group is incomplete, it is left out.
     pub fn groups(mut self) -> impl Iterator<Item = Self> {
         std::iter::from_fn(move || Some(self.take(group_length(self.bytes)?)))
     }
@@ -43,14 +43,14 @@ impl<'b> Records<'b> {
     }
 }
 
-/// A position in a log, and the records that were read last. They are void if the log is truncated meanwhile,
-/// which [`super::Positions::history_version`] shows.
+/// A position in a log, and the records that were read last. These records are invalid if the log has been
+/// truncated since, which [`super::Positions::history_version`] shows.
 #[derive(Default)]
 pub struct Cursor {
     lsn: Lsn,
     is_in_group: bool,
     divides_groups: bool,
-    /// Reused: the kernel would have to clear newly allocated memory each time.
+    /// The buffer is reused, because the kernel would have to clear newly allocated memory each time.
     bytes: Vec<u8>,
 }
 
@@ -60,7 +60,7 @@ impl Cursor {
         Self { lsn, ..Self::default() }
     }
 
-    /// As [`Self::new`], for a reader that needs short reads more than whole groups.
+    /// Like [`Self::new`], for a reader that prefers short reads, even if they divide a group of records.
     pub fn in_pieces(lsn: Lsn) -> Self {
         Self { divides_groups: true, ..Self::new(lsn) }
     }
@@ -80,8 +80,8 @@ impl Cursor {
         Records { first_lsn: Lsn(self.lsn.0 - self.bytes.len() as u64), bytes: &self.bytes }
     }
 
-    /// Reads about `max_bytes` of the records that end by `up_to`; at least one group, if there is one. Only
-    /// a group above the configured group size comes in pieces.
+    /// Reads about `max_bytes` of the records that end at or before `up_to`. Reads at least one group, if
+    /// there is one. Only a group above the configured group size is returned in pieces.
     ///
     /// # Errors
     /// As [`Log::read_chunk`]. The call can be repeated.
@@ -89,7 +89,8 @@ impl Cursor {
         self.read_groups(log, up_to, max_bytes, 0)
     }
 
-    /// As [`Self::read`], but goes on to the end of a long group, until it has `group_bytes_max` of it.
+    /// Like [`Self::read`], but continues to the end of a long group, or until it has read `group_bytes_max`
+    /// bytes of that group.
     ///
     /// # Errors
     /// As [`Log::read_chunk`].
@@ -114,7 +115,7 @@ impl Cursor {
     fn append(&mut self, log: &Log, up_to: Lsn, max_bytes: usize) -> Result<bool, ReadError> {
         let start = self.bytes.len();
         let room = up_to.0.saturating_sub(self.lsn.0) as usize;
-        // A cursor beyond the end is an error, however little is wanted.
+        // A cursor beyond the end of the log is an error, even if no bytes are wanted.
         if room == 0 && self.lsn <= log.positions().written_lsn() {
             return Ok(false);
         }
@@ -123,8 +124,8 @@ impl Cursor {
             .inspect_err(|_| self.bytes.truncate(start))?;
         let mut new = &self.bytes[start..];
         if self.is_in_group {
-            // Only the rest of the open group is wanted: what follows may be the beginning of another long
-            // one.
+            // Only the rest of the current group is wanted, because what follows may be the beginning of
+            // another long group.
             new = &new[..group_length(new).unwrap_or(new.len())];
         }
         let (length, ends_group) = whole_records(&new[..new.len().min(room)]);

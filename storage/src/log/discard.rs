@@ -24,7 +24,7 @@ use crate::platform::files;
 /// is damaged.
 ///
 /// # Errors
-/// When the operating system reports an error. The next start then does the rest.
+/// When the operating system reports an error. The next start of the node then completes the work.
 pub(super) fn discard_beginning(directory: &Path, found: &mut FoundLog) -> io::Result<()> {
     let Some(why) = found.discarded.why.clone() else { return Ok(()) };
     let is_first_damaged = found.discarded.is_first_damaged;
@@ -39,7 +39,8 @@ pub(super) fn discard_beginning(directory: &Path, found: &mut FoundLog) -> io::R
         let segment = match written {
             Ok(segment) => FoundSegment { path, ..segment },
             Err(error) => {
-                // Clean up, or every failed start would use more space on a full disk.
+                // Remove the quarantine directory again. Otherwise every failed start would use more space on
+                // a full disk.
                 files::remove_directory(&quarantined)?;
                 if files::exists(&new)? {
                     files::remove_file(&new)?;
@@ -68,8 +69,8 @@ pub(super) fn discard_beginning(directory: &Path, found: &mut FoundLog) -> io::R
     Ok(())
 }
 
-/// Copies the damaged segment into `quarantined`, durably, if its file is at `path`, where the new segment
-/// will overwrite it.
+/// Makes a durable copy of the damaged segment in the directory `quarantined`. This is done only if the
+/// segment's file is at `path`, where the new segment will overwrite it.
 fn keep_replaced(found: &FoundLog, path: &Path, quarantined: &Path) -> io::Result<()> {
     let damaged = &found.segments[0];
     if damaged.path == path {
@@ -81,8 +82,8 @@ fn keep_replaced(found: &FoundLog, path: &Path, quarantined: &Path) -> io::Resul
     Ok(())
 }
 
-/// Writes a segment that begins at `first_lsn` and has the first segment's records from there on. It is
-/// durable, and the file's name is `new`.
+/// Writes a new segment to the file `new` and makes it durable. The new segment begins at `first_lsn`, and
+/// contains the records of the old first segment from that LSN on.
 fn write_segment(found: &FoundLog, first_lsn: Lsn, new: &Path) -> io::Result<FoundSegment> {
     let damaged = &found.segments[0];
     let history = found.history.iter().copied().filter(|&(_, start)| start < first_lsn).collect();
@@ -95,7 +96,8 @@ fn write_segment(found: &FoundLog, first_lsn: Lsn, new: &Path) -> io::Result<Fou
     let end_lsn = damaged.end_lsn;
     let needed = damaged.offset_of(first_lsn)..damaged.offset_of(end_lsn);
     copy_range(&damaged.file, needed, &file, SEGMENT_HEADER_SIZE)?;
-    // Without its seal, the loss of the next segment would look like the log's end.
+    // Keep the seal (the index and footer of a full segment). Without the seal, the loss of the next segment
+    // would look like the end of the log.
     let sealed_end = damaged.sealed_end.filter(|_| found.segments.len() > 1);
     let path = new.to_owned();
     if sealed_end.is_some() {

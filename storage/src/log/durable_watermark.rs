@@ -22,8 +22,8 @@ use super::format::Watermark;
 use super::state::Log;
 use crate::platform::clock;
 
-/// Time between two watermarks while syncs follow each other. Also the time from a sync to its watermark when
-/// no other sync follows.
+/// Minimum time between two writes of the durable watermark while syncs run back to back. If no other sync
+/// follows a sync, the watermark is written this long after that sync.
 pub(super) const WATERMARK_PERIOD: Duration = Duration::from_millis(10);
 
 impl Log {
@@ -58,7 +58,7 @@ impl Log {
     /// Writes the watermark if it does not cover everything that is durable.
     ///
     /// # Errors
-    /// When the disk fails. The log accepts nothing more then.
+    /// When the disk fails. The log then accepts no more records.
     pub(super) fn write_watermark_if_behind(&self) -> Result<(), AppendError> {
         // The log must not be truncated between reading what is durable and writing the watermark.
         let _exclusive = self.commit.exclusive.lock();
@@ -69,10 +69,10 @@ impl Log {
         }
     }
 
-    /// As [`Self::write_watermark`], but an error makes the log fail for good.
+    /// As [`Self::write_watermark`], but an error puts the log into a permanently failed state.
     ///
     /// # Errors
-    /// When the disk fails. The log accepts nothing more then.
+    /// When the disk fails. The log then accepts no more records.
     pub(super) fn write_watermark_or_fail(&self, durable: Lsn) -> Result<(), AppendError> {
         self.write_watermark(durable)
             .map_err(|error| self.fail_for_good("writing the durable watermark", &error))

@@ -17,8 +17,9 @@ pub enum LogHealth {
     /// The disk is full. Records accepted before wait in memory, and are written when there is space again.
     /// No new records are accepted until then.
     NoSpace,
-    /// The node's files are gone, and it has its data only until it stops. Records accepted before are still
-    /// written to the open file, so that a backup can read them. No new ones are accepted.
+    /// The node's files have been deleted, so its data will be lost when the node stops. Records that were
+    /// already accepted are still written to the open file, so that a backup can read them. No new records
+    /// are accepted.
     Deleted,
     /// A write or an fsync has failed, for the given reason. Nothing is acknowledged any more until a
     /// restart, which recovers what is on the disk.
@@ -26,7 +27,7 @@ pub enum LogHealth {
 }
 
 impl LogHealth {
-    /// The cause why the log accepts nothing; `None` while it accepts records.
+    /// The reason why the log accepts no records; `None` while it accepts records.
     pub fn cause(&self) -> Option<Cause> {
         match self {
             Self::Good => None,
@@ -80,10 +81,11 @@ pub enum AppendError {
     Damaged {
         /// LSN of the damaged record.
         lsn: Lsn,
-        /// What is wrong with it.
+        /// What is wrong with the record.
         fault: RecordFault,
     },
-    /// The bytes from the master end inside a group. A group is accepted only as a whole.
+    /// The bytes from the master end in the middle of a group (the records of one command, transaction or
+    /// script). A group is accepted only as a whole.
     #[error("the received records end at LSN {end}, inside a group")]
     OpenGroup {
         /// LSN at which the bytes end.
@@ -169,7 +171,7 @@ pub enum OpenError {
         path.display()
     )]
     MissingNewest {
-        /// The newest segment that is there.
+        /// The newest segment that exists.
         path: PathBuf,
         /// LSN at which the missing segment begins.
         end: Lsn,
@@ -206,7 +208,7 @@ pub enum OpenError {
     TooShort {
         /// LSN at which the log begins.
         first: Lsn,
-        /// LSN from which on records are needed.
+        /// LSN of the first record that is needed.
         wanted: Lsn,
     },
     /// The visitor could not use a record.
@@ -243,7 +245,7 @@ pub enum ReadError {
         /// The wanted position.
         wanted: Lsn,
     },
-    /// A file could not be read, or has no record at this place.
+    /// A file could not be read, or no record begins at the requested position.
     #[error("{}: offset {offset}: {what}", path.display())]
     File {
         /// The segment.

@@ -8,7 +8,7 @@
 //!   because a write can block for milliseconds while the file system commits the preceding sync, and every
 //!   reply has to wait for its sync anyway.
 //!
-//! In a simulated world a task replaces the thread.
+//! In a simulation, an async task replaces the thread.
 
 use std::io;
 use std::sync::{Arc, Weak};
@@ -32,15 +32,16 @@ use crate::platform::threads::{self, JoinHandle};
 const PERIOD: Duration = Duration::from_secs(1);
 /// Time between two attempts to write to a full disk.
 const NO_SPACE_PERIOD: Duration = Duration::from_millis(200);
-/// The disk is told to begin writing when this many bytes wait for it. Each time takes some 200 µs of
-/// processor time.
+/// The kernel is told to begin writing to disk when this many bytes are waiting to be written. Each such
+/// request takes about 200 µs of processor time.
 const WRITE_OUT_BYTES: u64 = 1 << 20;
-/// The most bytes of records that are left to the log's thread. Beyond that the worker writes, and so slows
-/// down to the disk's speed. Otherwise clients that do not wait for replies would fill the memory during a
-/// long sync.
+/// Maximum number of unwritten bytes that a worker leaves for the log's thread to write. Above this limit,
+/// the worker writes the records itself, and so slows down to the disk's speed. Otherwise clients that do not
+/// wait for replies would fill the memory during a long sync.
 pub(super) const LEFT_TO_THREAD_MAX: u64 = 16 << 20;
 
-/// Starts the log's thread, or its task in a simulated world. It ends when the log is dropped.
+/// Starts the log's thread, or an equivalent task in a simulation. The thread or task ends when the log is
+/// dropped.
 pub(super) fn start(log: &Arc<Log>) -> io::Result<Option<JoinHandle<()>>> {
     let commit = log.commit.clone();
     let log = Arc::downgrade(log);
@@ -112,7 +113,7 @@ mod simulated {
 
     use super::{Arc, Duration, Log, LogHealth, Lsn, PERIOD, SyncState, Weak, run_pass, simulation};
 
-    /// How often a task looks whether its disk still hangs.
+    /// How often the task checks whether its simulated disk still hangs.
     const HANG_CHECK_PERIOD: Duration = Duration::from_millis(10);
 
     pub(super) async fn run(commit: Arc<SyncState>, log: Weak<Log>) {
@@ -120,7 +121,7 @@ mod simulated {
         while wait_for_work(&commit, period).await {
             // Records written while the disk works on the sync are not part of that sync.
             let Some((target, reply_period, delay)) = log.upgrade().map(|log| begin(&log)) else { return };
-            // The sync counts as running while the disk takes its time, as a real one does.
+            // During the simulated disk's delay, the sync counts as running, as a real sync would.
             let slow_log = log.upgrade().filter(|_| !delay.is_zero());
             let _running = slow_log.as_ref().map(|log| log.syncing.begin());
             if !delay.is_zero()
@@ -205,13 +206,13 @@ impl Log {
         Ok(())
     }
 
-    /// Writes records that no worker writes. A record that a reply waits for is written by the worker that
-    /// sends the reply, except under `always`. But when the client has disconnected, no reply waits, and the
-    /// record is written here, a second later at most.
+    /// Writes records that no worker will write. Normally the worker that sends a reply writes the records
+    /// that the reply waits for, except under `appendfsync always`. But if the client has disconnected, no
+    /// reply waits. This function then writes the records, at most a second later.
     fn write_pending(&self) {
         if let Err(error) = self.write_up_to(self.end().lsn) {
-            // The error has been latched and logged. Replies that wait for these records are treated as after
-            // any failed write.
+            // The error has already been stored in the log's state and logged. Replies that wait for these
+            // records are treated as after any failed write.
             tracing::debug!(%error, "appended records could not be written");
         }
     }
@@ -220,7 +221,7 @@ impl Log {
     /// is durable.
     ///
     /// # Errors
-    /// When the disk fails. The log accepts nothing more then.
+    /// When the disk fails. The log then accepts no more records.
     pub fn sync(&self) -> Result<Lsn, AppendError> {
         let durable = self.sync_up_to(Lsn(u64::MAX))?;
         self.write_watermark_if_behind()?;
@@ -265,10 +266,10 @@ impl Log {
         Ok(target)
     }
 
-    /// Writes zeros ahead of the records under `always`, where replies wait for each sync. A sync of space
-    /// that was never written takes a third longer (measured on ext4: 260 to 306 µs instead of 200), because
-    /// the file system has to make durable that the space is in use. Many zeros are written at once, and none
-    /// where a recycled segment has old records.
+    /// Under `appendfsync always`, where replies wait for each sync, fills the file with zeros ahead of the
+    /// records. Syncing space that was never written takes a third longer (measured on ext4: 260 to 306 µs
+    /// instead of 200), because the file system also has to record durably that the space is in use. Many
+    /// zeros are written at once. None are written where a recycled segment still contains old records.
     fn write_ahead(&self, writer: &mut Writer) -> Result<(), AppendError> {
         const BYTES_AHEAD: u64 = 256 << 10;
         if self.commit.policy() != FsyncPolicy::Always || writer.is_end_in_use {
@@ -304,7 +305,7 @@ impl Log {
         while !range.is_empty() {
             let length = WRITE_OUT_BYTES.min(range.end - range.start);
             if let Err(error) = file.begin_write_out(range.start, length) {
-                // This is as serious as a failed sync. The error has been latched and logged.
+                // This is as serious as a failed sync. The error is stored in the log's state and logged.
                 let _known_to_all = self.fail_for_good("beginning to write the log to disk", &error);
                 return;
             }

@@ -40,8 +40,8 @@ impl Log {
         writer.sealed.iter().cloned().chain([writer.active.as_sealed()]).collect()
     }
 
-    /// Whether something else has cut the active segment's file. Later writes leave a hole in it, so only the
-    /// space that was reserved behind them shows that.
+    /// Whether something other than the log has truncated the active segment's file. Later writes extend the
+    /// file again and leave a hole, so the only sign is that the space reserved after the records is missing.
     pub(crate) fn is_active_segment_cut(&self) -> io::Result<bool> {
         let (file, reserved) = {
             let active = &self.writer.lock().active;
@@ -50,7 +50,8 @@ impl Log {
         Ok(file.len()? < reserved)
     }
 
-    /// Refuses all further writes, because no start would find them without `missing`.
+    /// Refuses all further writes because the file or directory `missing` has been deleted. Without it, a
+    /// restart could not find these writes.
     pub fn note_deleted(&self, missing: &std::path::Path) {
         let next = |health| matches!(health, GOOD | NO_SPACE).then_some(DELETED);
         if self.health.fetch_update(Ordering::AcqRel, Ordering::Acquire, next).is_ok() {
@@ -58,13 +59,13 @@ impl Log {
         }
     }
 
-    /// Whether the log has failed for good.
+    /// Whether the log has failed permanently, that is, until a restart.
     pub fn is_poisoned(&self) -> bool {
         self.health.load(Ordering::Acquire) == POISONED
     }
 
-    /// Leaves the full-disk state if there is enough space for the reserve and for more writes. A log that
-    /// has failed for good stays failed.
+    /// Leaves the full-disk state if there is enough free space for the log's reserve and for more writes. A
+    /// log that has failed permanently stays failed.
     pub(super) fn accept_writes_if_space(&self) {
         if self.health.load(Ordering::Acquire) != NO_SPACE
             || !self.complete_reserve()
@@ -77,9 +78,9 @@ impl Log {
         }
     }
 
-    /// Retries writing the records that a full disk refused, and gives up the reserve and spare segments for
-    /// that if necessary. Returns whether the log accepts records again. If nothing waited to be written,
-    /// only the next write can show whether there is space.
+    /// Retries writing the records that could not be written because the disk was full. If necessary, frees
+    /// the reserved space and the spare segments first. Returns whether the log accepts records again. If no
+    /// records were waiting, only the next write can show whether there is space.
     pub(super) fn retry_after_full_disk(&self) -> bool {
         let end = self.end().lsn;
         let mut is_written = self.write_up_to(end).is_ok();
@@ -99,8 +100,8 @@ impl Log {
         is_written && self.health.load(Ordering::Acquire) == GOOD
     }
 
-    /// Removes the spares (released segments kept for reuse), which are the first files to go on a full disk.
-    /// Returns whether there were any.
+    /// Removes the spares (released segments kept for reuse), which are the first files to be deleted when
+    /// the disk is full. Returns whether there were any.
     fn remove_spares(&self) -> bool {
         let spares = std::mem::take(&mut self.writer.lock().spares);
         for spare in &spares {
@@ -111,7 +112,8 @@ impl Log {
         !spares.is_empty()
     }
 
-    /// Removes the spares and the prepared segment, which may still hold data of released segments.
+    /// Removes the spares (released segments kept for reuse) and the file prepared as the next segment. These
+    /// files may still contain data of released segments.
     pub(crate) fn remove_recycled(&self) {
         self.remove_spares();
         self.remove_prepared();
@@ -142,15 +144,16 @@ impl Log {
         }
     }
 
-    /// As [`Self::has_space_for`], but no other command gets the same space while the result lives.
+    /// As [`Self::has_space_for`], but also reserves the space: no other command can claim it until the
+    /// returned value is dropped.
     pub(crate) fn claim_space(&self, bytes: u64) -> Option<SpaceClaim> {
         let of_others = self.claimed_bytes.fetch_add(bytes, Ordering::AcqRel);
         let claim = SpaceClaim { all: self.claimed_bytes.clone(), bytes };
         (bytes <= self.reserve.bytes() / 2 || self.has_space_for(of_others + bytes)).then_some(claim)
     }
 
-    /// Treats the disk as full until it has this many free bytes, because a checkpoint needs that space to
-    /// release log. With 0, the log decides by itself again.
+    /// Treats the disk as full until it has `bytes` of free space, because a checkpoint needs that space
+    /// before old log segments can be deleted. Passing 0 removes this requirement.
     pub(crate) fn refuse_until_free(&self, bytes: u64) {
         self.wanted_free_bytes.store(bytes, Ordering::Relaxed);
         if bytes > 0 {
@@ -166,7 +169,8 @@ impl Log {
         files::free_bytes(&self.directory).map_or(true, |free_bytes| free_bytes >= wanted)
     }
 
-    /// Whether the reserve is complete. Completes it if possible.
+    /// Tries to grow the log's reserve of disk space to its full size. Returns whether the reserve is
+    /// complete.
     fn complete_reserve(&self) -> bool {
         self.reserve.refill().unwrap_or_else(|error| {
             tracing::warn!(%error, "the log's reserve of disk space could not be created");
@@ -214,8 +218,8 @@ impl Log {
         }
     }
 
-    /// Frees the log's reserve of disk space, so that a checkpoint can release log on a full disk. The log
-    /// may take the space again once the returned guard is dropped.
+    /// Frees the log's reserve of disk space, so that a checkpoint can run on a full disk and allow old
+    /// segments to be deleted. The log may reserve the space again once the returned guard is dropped.
     ///
     /// # Errors
     /// When the reserve's file cannot be removed.

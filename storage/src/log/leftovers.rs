@@ -7,10 +7,10 @@ use super::reserve::RESERVE;
 use super::segment::{NEW_SUFFIX, REPAIR_SUFFIX, SPARE_SUFFIX};
 use crate::platform::files;
 
-/// Removes files other than segments that an earlier run left behind: half-made segments, half-repaired ones,
-/// and spares. A spare must not be used again: it may be a segment whose new name was lost in a power cut.
-/// Its records would then be valid at exactly the LSNs that this run writes next, so recovery could bring
-/// them back.
+/// Removes the leftover files of an earlier run: partly created segments, partly repaired segments, and
+/// spares (old segments kept for reuse). A spare must not be reused, because it may be a segment whose
+/// renaming was lost in a power cut. Its records would then be valid at exactly the LSNs that this run writes
+/// next, so recovery could bring them back.
 pub(super) fn remove_leftovers(directory: &Path) -> io::Result<()> {
     let is_left_over =
         |name: &String| [NEW_SUFFIX, REPAIR_SUFFIX, SPARE_SUFFIX].iter().any(|end| name.ends_with(end));

@@ -16,7 +16,8 @@ use crate::platform::files::{self, File};
 /// The bytes of one record. Its header may still be blank.
 pub(crate) enum RecordBytes {
     InMemory(Vec<u8>),
-    /// In a [`SpillFile`]. Without `crc`, bytes that the disk has changed would become a valid record.
+    /// The record is stored in a [`SpillFile`]. `crc` detects bytes that the disk has corrupted, which would
+    /// otherwise become part of a valid record.
     Spilled {
         offset: u64,
         length: u32,
@@ -48,7 +49,7 @@ pub(crate) struct SpillFile {
 }
 
 impl SpillFile {
-    /// Bytes that it takes on the disk.
+    /// Size of the file on disk, in bytes.
     pub(crate) fn len(&self) -> u64 {
         self.length
     }
@@ -74,7 +75,7 @@ impl SpillFile {
     }
 }
 
-/// Disk space that a running command counts on, until this is dropped.
+/// A reservation of disk space for a running command. Dropping the value ends the reservation.
 pub(crate) struct SpaceClaim {
     /// The sum of all claims.
     pub(super) all: Arc<AtomicU64>,
@@ -95,7 +96,7 @@ pub(crate) struct LongGroup {
 }
 
 impl LongGroup {
-    /// Bytes that it takes in the log. This walks the records.
+    /// Number of bytes that the group takes in the log. This iterates over all its records.
     pub(crate) fn len(&self) -> u64 {
         self.records.iter().map(|(_, bytes)| bytes.len() as u64).sum()
     }
@@ -106,7 +107,8 @@ impl LongGroup {
         lengths.scan(first, |at, length| Some(std::mem::replace(at, at.advance(length)))).enumerate()
     }
 
-    /// Fills `out` with the first bytes of a record, unchecked. The record must be at least so long.
+    /// Fills `out` with the first bytes of a record, without checking them. The record must be at least as
+    /// long as `out`.
     pub(crate) fn read_beginning(&self, index: usize, out: &mut [u8]) -> io::Result<()> {
         match &self.records[index].1 {
             RecordBytes::InMemory(bytes) => out.copy_from_slice(&bytes[..out.len()]),
@@ -117,7 +119,7 @@ impl LongGroup {
         Ok(())
     }
 
-    /// Appends a record to `out`, as the log has it at `lsn`.
+    /// Appends a record to `out`, encoded as it is stored in the log at `lsn`.
     pub(crate) fn read<'o>(
         &self,
         index: usize,

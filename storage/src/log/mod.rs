@@ -43,7 +43,7 @@ pub mod reader;
 pub(crate) mod retention;
 /// Wakes the log's thread.
 mod thread_waker;
-/// How often the log is synced, and the requests for it.
+/// How often the log is synced, and the pending requests for a sync.
 mod sync_state;
 /// Measures how long the disk has been busy with one operation.
 mod operation_timer;
@@ -57,7 +57,7 @@ mod health;
 mod durable_watermark;
 /// Switches from a full segment to the next one.
 mod rotate;
-/// Appends and writes long groups.
+/// Appends and writes groups of records that are too long to be kept in memory.
 mod append_long;
 /// Appends and writes records.
 mod append;
@@ -65,7 +65,7 @@ mod append;
 mod group_commit;
 /// Reads records of an open log.
 mod read;
-/// Follows an open log, for all who get its records.
+/// A cursor that follows an open log, used by all consumers of the log's records.
 mod cursor;
 /// Reads the records of a few slots.
 mod read_slots;

@@ -42,8 +42,8 @@ pub struct Recovery {
     pub quarantine: Option<PathBuf>,
     /// The log has just been created.
     pub is_new: bool,
-    /// Describes the damage for which the log's beginning, covered by slot snapshots, was quarantined; `None`
-    /// if there was none.
+    /// Describes the damage because of which the beginning of the log was quarantined; `None` if there was no
+    /// such damage. Slot snapshots contain the data of the quarantined part.
     pub discarded: Option<String>,
 }
 
@@ -79,10 +79,11 @@ impl Log {
         Self::open_with(directory, owner, config, start_if_new, from, LogPoint::default(), visitor)
     }
 
-    /// As [`Self::open`], when slot snapshots cover the log below `covered.lsn`. `covered.epoch` is the epoch
-    /// in which the newest snapshot was made. Records from `covered` on are passed to `visitor`, perhaps
-    /// twice. If older ones are damaged or missing, the log is opened without them, and their segments are
-    /// quarantined. All snapshots must have been loaded: without them, the log may be all that is left.
+    /// As [`Self::open`], for the case that slot snapshots contain all data below `covered.lsn`.
+    /// `covered.epoch` is the epoch in which the newest snapshot was made. Records from `covered` on are
+    /// passed to `visitor`, perhaps twice. If older records are damaged or missing, the log is opened without
+    /// them, and their segments are quarantined. All snapshots must have been loaded first, because if a
+    /// snapshot is unreadable, the log may be the only remaining copy of its data.
     ///
     /// # Errors
     /// As [`Self::open`], for the log from `covered` on.
@@ -220,7 +221,8 @@ impl Log {
     }
 }
 
-/// Reopens the segment in which the log ends, truncated after its last valid record, for more records.
+/// Reopens the segment in which the log ends, so that more records can be appended. The segment is truncated
+/// after its last valid record.
 fn reopen(found: FoundSegment, segment_size: u64) -> Result<ActiveSegment, OpenError> {
     let path = found.path.clone();
     let io_error = |source| OpenError::Io { path: path.clone(), source };

@@ -5,14 +5,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::platform::clock;
 
-/// One kind of disk operation, such as a sync. Only one such operation runs at a time.
+/// Times one kind of disk operation, such as a sync. Only one operation of that kind runs at a time.
 #[derive(Default)]
 pub(super) struct OperationTimer {
     /// When the operation began, on the monotonic clock; 0 when none is running.
     since_us: AtomicU64,
 }
 
-/// Marks an operation as running until it is dropped.
+/// A guard that marks an operation as running until the guard is dropped.
 pub(super) struct RunningOperation<'a>(&'a OperationTimer);
 
 impl OperationTimer {
@@ -22,7 +22,7 @@ impl OperationTimer {
         RunningOperation(self)
     }
 
-    /// The running operation has finished a step, so its time begins again.
+    /// Restarts the timer, because the running operation has finished a step.
     pub(super) fn note_progress(&self) {
         self.since_us.store(clock::monotonic_us().max(1), Ordering::Relaxed);
     }

@@ -13,7 +13,7 @@ use crate::platform::sync::{AtomicBool, AtomicU64, AtomicUsize, Ordering, RwLock
 /// `lsn`, and never once `reply_period` is over ([`Positions::reply_period`]).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReplyPoint {
-    /// The end of that part.
+    /// LSN at which the part of the log that the reply depends on ends.
     pub lsn: Lsn,
     /// The log's reply period when the reply was made.
     pub reply_period: u64,
@@ -104,14 +104,14 @@ impl Positions {
         self.committed_by(&self.commit_limit.read())
     }
 
-    /// Whether nothing is committed because the shard's master is not known.
+    /// Whether no record can be committed at present, because the shard's master is not known.
     pub fn commits_nothing(&self) -> bool {
         *self.commit_limit.read() == CommitLimit::Nothing
     }
 
-    /// Whether new records cannot be committed, because too few replicas follow (`min-replicas-to-write`).
-    /// The node then appends nothing that can wait, such as the deletion of an expired key: all reads of that
-    /// key would wait for the record.
+    /// Whether new records cannot be committed, because fewer replicas follow than `min-replicas-to-write`
+    /// requires. The node then postpones optional writes, such as the deletion of an expired key, because all
+    /// reads of that key would have to wait for the uncommitted record.
     pub fn lacks_replicas(&self) -> bool {
         self.lacks_replicas.load(Ordering::Relaxed)
     }
@@ -188,8 +188,9 @@ impl Positions {
         self.history_version.load(Ordering::Acquire)
     }
 
-    /// The oldest reply period whose records were certainly still in the log in `reply_period`. That is the
-    /// reply period before it, if only waiting replies were dropped in between.
+    /// The oldest reply period whose records were certainly still in the log during `reply_period`. This is
+    /// the previous reply period if `reply_period` began only because waiting replies were dropped, with no
+    /// change to the log.
     pub fn oldest_period_kept_in(&self, reply_period: u64) -> u64 {
         if self.period_with_same_history.load(Ordering::Acquire) == reply_period {
             reply_period.saturating_sub(1)

@@ -115,8 +115,8 @@ impl Log {
         Ok(from.advance((out.len() - start) as u64))
     }
 
-    /// Finds out why there were no records where they should be: their segment may have been released and
-    /// overwritten during the read.
+    /// Determines why no records were found at `wanted`. Their segment may have been released and overwritten
+    /// during the read.
     fn read_fault(&self, wanted: Lsn, fault: ReadError) -> ReadError {
         let first = self.first_lsn();
         if wanted < first { ReadError::TooOld { first, wanted } } else { fault }

@@ -10,10 +10,10 @@ use super::format::{RecordView, SEGMENT_HEADER_SIZE, view_checked_record};
 use super::segment_scan::read_seal;
 use super::state::Log;
 
-/// Most bytes that are read at once, unless one record is longer.
+/// Maximum number of bytes that are read at once, unless a single record is longer.
 const CHUNK_BYTES: u64 = 1 << 20;
-/// This many bytes are read from a record's start on, which are enough for most records. What lies between
-/// two records that are this close is read too.
+/// Number of bytes that are read from the start of a record, which is enough for most records. If two wanted
+/// records are at most this far apart, the bytes between them are read too.
 const RECORD_BYTES: u64 = 512;
 
 impl Log {
@@ -53,8 +53,8 @@ impl Log {
         Ok(())
     }
 
-    /// The parts of a segment, from `from` on, in which the wanted slots' records begin; and its end. Without
-    /// a readable index, that is all of it.
+    /// Returns the ranges of a segment, from `from` on, in which records of the wanted slots begin, and the
+    /// end of the segment. If the segment has no readable index, the whole segment is returned.
     fn spans_of(
         &self,
         is_wanted: &dyn Fn(SlotId) -> bool,
@@ -87,7 +87,7 @@ impl Log {
         } else if from >= segment.end {
             return Err(ReadError::Beyond { end: segment.end, wanted: from });
         }
-        // An index lacks the records beyond 4 GiB.
+        // A segment's index does not contain records at file offsets beyond 4 GiB.
         let is_indexed = u32::try_from(SEGMENT_HEADER_SIZE + segment.end.since(segment.start)).is_ok();
         let Some(offsets) = offsets.filter(|_| is_indexed) else {
             return Ok((std::iter::once(from..segment.end).collect(), segment.end));

@@ -75,7 +75,8 @@ pub fn read(directory: &Path, from: Lsn, visitor: &mut dyn RecordVisitor) -> Res
 /// Whether a node can start with this log when slot snapshots hold everything below `covered`.
 ///
 /// # Errors
-/// When more of the log is damaged or missing: the error names the first such place.
+/// When a part of the log that the snapshots do not cover is damaged or missing. The error names the first
+/// such place.
 pub fn can_start_from(directory: &Path, covered: Lsn) -> Result<bool, OpenError> {
     let mut ignore = |_: &RecordView<'_>| -> Result<(), VisitError> { Ok(()) };
     let found = read_all(open_covered(directory, covered)?, covered, &mut ignore)?;
@@ -98,7 +99,7 @@ pub struct LostPart {
     pub what: String,
 }
 
-/// Receives the contents of a log that is read beyond its damage.
+/// Receives the contents of a damaged log when reading continues past the damage.
 pub trait PastDamageVisitor {
     /// Called for each record. The record is valid, but records before it may be missing.
     ///
@@ -106,8 +107,8 @@ pub trait PastDamageVisitor {
     /// When the record cannot be used. Reading stops there.
     fn record(&mut self, record: &RecordView<'_>) -> Result<(), VisitError>;
 
-    /// Called for each part that cannot be read, with the segment that it is in and the first of its bytes,
-    /// up to a megabyte. There are no bytes when the part is missing altogether.
+    /// Called for each part that cannot be read, with the segment that contains the part, and up to a
+    /// megabyte of the part's first bytes. `beginning` is empty if the part is missing altogether.
     fn lost(&mut self, lost: LostPart, segment: &FoundSegment, beginning: &[u8]);
 }
 
@@ -202,7 +203,7 @@ pub(crate) fn walk_past_damage(
     Ok(end)
 }
 
-/// A record whose number does not follow the number of its slot's previous record.
+/// A record whose sequence number does not directly follow that of the previous record of the same slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
     "slot {slot}: sequence {found} at LSN {lsn} follows {before}: records between them are missing, or are duplicated"

@@ -1,6 +1,7 @@
-//! Disk space that the log keeps in reserve for when its disk is full. Most of the reserve is then used to
-//! write the records that wait in memory, or by a checkpoint that releases log. The rest lets a restarting
-//! node write its new incarnation. Writes are accepted only while the reserve has its full size.
+//! Disk space that the log keeps in reserve for when its disk is full. On a full disk, most of the reserve is
+//! used to write the records that wait in memory, or to run a checkpoint so that old segments can be deleted.
+//! The rest lets a restarting node record its new incarnation (the number of its start). Writes are accepted
+//! only while the reserve has its full size.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,9 +14,9 @@ use crate::platform::locks::Mutex;
 pub(super) const RESERVE: &str = "reserve";
 /// Size of the reserve in bytes; at most twice the size of a segment.
 const RESERVE_BYTES: u64 = 16 << 20;
-/// The part of it that only a start may use; at most half of the reserve.
+/// The part of the reserve that is kept for restarting the node; at most half of the reserve.
 const START_BYTES: u64 = 4 << 20;
-/// The reserve grows in this many steps, so that a nearly full disk gives at least a part of it.
+/// The reserve grows in this many steps, so that at least a part of it can be reserved on a nearly full disk.
 const STEPS: u64 = 8;
 
 pub(super) struct Reserve {
@@ -23,7 +24,8 @@ pub(super) struct Reserve {
     bytes: u64,
     /// The reserve's file has its full size. Can be read without the lock.
     is_whole: AtomicBool,
-    /// A checkpoint uses the space at the moment. The lock is held while the file is changed.
+    /// Whether a checkpoint is currently using the reserved space. The lock is held while the reserve's file
+    /// is changed.
     is_lent: Mutex<bool>,
 }
 
@@ -65,7 +67,7 @@ impl Reserve {
         Ok(true)
     }
 
-    /// Gives the space back to the disk, except for what a start may need.
+    /// Frees the reserved disk space, except for the part that a restart of the node may need.
     pub(super) fn release(&self) -> io::Result<()> {
         let _changing = self.is_lent.lock();
         self.shrink()

@@ -12,17 +12,17 @@ pub struct LogUsers {
     /// Bytes of log kept for full copies, counted from the end of the log. A copy that takes longer has to
     /// begin again.
     pub copy_bytes: u64,
-    /// How far each lagging replica has got.
+    /// The LSN that each lagging replica has reached.
     pub lagging_replicas: Vec<Lsn>,
     /// End of the log.
     pub end_lsn: Lsn,
     /// Bytes of log kept for lagging replicas, counted from the end of the log (`wal-retain-size`).
     pub retain_bytes: u64,
-    /// The archive lacks the log from here on.
+    /// The first LSN that has not been archived yet.
     pub archive: Option<Lsn>,
     /// Bytes of log kept for the archive, counted from the end of the log.
     pub archive_bytes: u64,
-    /// A standby lacks the log from here on.
+    /// The first LSN that a standby cluster has not received yet.
     pub standby: Option<Lsn>,
     /// Bytes of log kept for standbys, counted from the end of the log.
     pub standby_bytes: u64,

@@ -36,8 +36,9 @@ impl Log {
     /// active segment that is empty is enlarged instead: the next one would begin at the same LSN, and so
     /// have the same name.
     pub(super) fn rotate(&self, writer: &mut Writer, group_length: u64) -> io::Result<()> {
-        // A failed log would put the memory out of a backup's reach. So without its files the log refuses new
-        // writes, and puts those under way into the open file.
+        // If the log's files have been deleted, the log must not fail, because a backup could then no longer
+        // read the data that is in memory. Instead, the log refuses new writes, and appends the writes in
+        // progress to the file that is still open.
         let is_gone =
             |done: &io::Result<()>| done.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::NotFound);
         for _ in 0..2 {
@@ -63,8 +64,8 @@ impl Log {
     }
 
     fn begin_next_segment(&self, writer: &mut Writer, group_length: u64) -> io::Result<()> {
-        // On a full disk a short segment is enough for the records that wait in memory. After that a
-        // checkpoint can release log.
+        // On a full disk, a short segment is enough for the records that wait in memory. After that, a
+        // checkpoint can free old segments.
         let least = SEGMENT_HEADER_SIZE + group_length.max(SHORT_BYTES);
         let size = self.segment_size.load(Ordering::Relaxed).max(SEGMENT_HEADER_SIZE + group_length);
         if writer.active.end_lsn == writer.active.first_lsn {
@@ -97,7 +98,7 @@ impl Log {
     /// meanwhile.
     ///
     /// # Errors
-    /// When the log takes no writes, or the next segment cannot be made.
+    /// When the log does not accept writes, or the next segment cannot be created.
     pub(crate) fn end_segment(&self) -> Result<(), AppendError> {
         self.remove_recycled();
         let mut writer = self.lock_end();
@@ -164,7 +165,7 @@ impl Log {
     /// makes the segment's name durable and seals the segment before it.
     ///
     /// # Errors
-    /// When the disk fails. The log accepts nothing more then.
+    /// When the disk fails. The log then accepts no more records.
     pub(super) fn finish_rotation_after_sync(&self, active: &Arc<File>) -> Result<(), AppendError> {
         let is_it = |writer: &Writer| writer.rotation.is_some() && Arc::ptr_eq(&writer.active.file, active);
         if !is_it(&self.writer.lock()) {
@@ -174,7 +175,7 @@ impl Log {
             .map_err(|error| self.fail_for_good("making a segment's name durable", &error))?;
         let mut full = {
             let mut writer = self.writer.lock();
-            // The writer may have done this in the meantime.
+            // The writer may have finished the rotation in the meantime.
             let full = if is_it(&writer) { writer.take_full_segment() } else { None };
             let Some(full) = full else { return Ok(()) };
             writer.sealing = Some(full.file.clone());
@@ -194,8 +195,9 @@ impl Log {
         }
     }
 
-    /// On a busy machine each pause lasts a whole time slice. So a seal that began at `began_us` soon makes
-    /// no more pauses, because the next sync waits for it. Its progress shows that the disk does not hang.
+    /// Called between the steps of sealing a segment, which began at `began_us`. Pauses only early in the
+    /// sealing, because on a busy machine each pause lasts a whole time slice, and the next sync waits for
+    /// the seal. Also records the progress, which shows that the disk does not hang.
     pub(super) fn between_seal_steps(&self, began_us: u64) {
         const PAUSING_US_MAX: u64 = 200_000;
         if clock::monotonic_us().saturating_sub(began_us) < PAUSING_US_MAX {
@@ -262,7 +264,8 @@ impl Log {
         }
     }
 
-    /// Deletes the prepared segment, because old bytes in it could be taken for records of another history.
+    /// Deletes the file that was prepared as the next segment, because old records in it could be mistaken
+    /// for records of the log's new history.
     pub(super) fn drop_prepared(writer: &mut Writer) -> io::Result<()> {
         writer.prepared.take().map_or(Ok(()), PreparedSegment::remove)
     }

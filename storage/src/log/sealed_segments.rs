@@ -24,13 +24,13 @@ impl Log {
         sealed.chain([(writer.active.first_lsn, writer.active.end_lsn)]).collect()
     }
 
-    /// Whether this file still is a segment of the log, with the same end.
+    /// Whether `segment` is still a segment of the log, with the same file and the same end LSN.
     pub(crate) fn still_has(&self, segment: &SealedSegment) -> bool {
         self.writer.lock().sealed.iter().any(|own| own.is(segment))
     }
 
-    /// Puts a repaired file, which is synced, in the place of a full segment's file. Returns `false` when the
-    /// segment is no longer part of the log.
+    /// Replaces a full segment's file with a repaired file, which must already be synced. Returns `false`
+    /// when the segment is no longer part of the log.
     ///
     /// # Errors
     /// When the file cannot be renamed.
@@ -55,16 +55,16 @@ impl Log {
     /// wait for this.
     ///
     /// # Errors
-    /// When a file cannot be renamed or removed; the log is intact then, and the segments before it are
-    /// released. When the directory cannot be synced; the log has failed then.
+    /// When a file cannot be renamed or removed. In that case the log is intact, and the segments before that
+    /// file have been released. Also when the directory cannot be synced, in which case the log has failed.
     pub fn release_below(&self, horizon: Lsn) -> std::io::Result<usize> {
         let _alone = self.removing.lock();
         let mut released = 0;
         let mut spares = Vec::new();
         let mut failure = None;
         while let Some((first, is_spare)) = self.oldest_below(horizon, spares.len()) {
-            // The segment leaves the list only after its file has gone. Otherwise a file left behind would
-            // have a gap after it at the next start.
+            // Remove the segment from the list only after its file is gone. Otherwise the file could be left
+            // behind while later segments are deleted, and the next start would find a gap after it.
             let spare = is_spare.then(|| first.path.with_extension(&SPARE_SUFFIX[1..]));
             let removed = match &spare {
                 Some(spare) => files::rename(&first.path, spare),
@@ -87,14 +87,15 @@ impl Log {
         if released > 0 {
             self.sync_names()?;
         }
-        // Spares may be overwritten only after the directory is synced. Otherwise a power cut could give an
-        // overwritten file its old name back, and it would be the log's first segment again.
+        // Spares (released segments kept for reuse) may be overwritten only after the directory is synced.
+        // Otherwise a power cut could restore the old name of an overwritten file, which would then be the
+        // log's first segment again.
         self.writer.lock().spares.extend(spares);
         failure.map_or(Ok(released), Err)
     }
 
-    /// Makes the names in the log's directory durable. A failure makes the log fail for good: a later sync
-    /// would report success, although the failed one may have lost directory entries of segments.
+    /// Makes the file names in the log's directory durable. A failure is permanent for the log, because a
+    /// later sync would report success even if the failed sync has lost directory entries of segments.
     fn sync_names(&self) -> std::io::Result<()> {
         self.sync_directory().inspect_err(|error| {
             let _known_to_all = self.fail_for_good("making names of segments durable", error);

@@ -34,14 +34,15 @@ pub fn lsn_of_name(name: &str) -> Option<Lsn> {
     (digits.len() == 20).then(|| digits.parse().ok().map(Lsn)).flatten()
 }
 
-/// Written ahead of the records; see [`ActiveSegment::write_ahead`].
+/// Zeros that are written ahead of the records; see [`ActiveSegment::write_ahead`].
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
-/// File name of a prepared segment, unless it was made from a spare.
+/// File name of a prepared segment, unless it was made from a spare (a released segment kept for reuse).
 const PREPARED: &str = "prepared.wal.new";
 
-/// A segment that is complete except for its first LSN. Space, header block and length are durable, but the
-/// first sector of the header is all zeros. A file with such a name is deleted at the next start.
+/// A segment that is complete except for its first LSN. Its disk space, header block and length are durable,
+/// but the first sector of the header is all zeros. If the file is still unused when the node stops, the next
+/// start deletes it.
 #[derive(Debug)]
 pub struct PreparedSegment {
     path: PathBuf,
@@ -93,7 +94,8 @@ impl PreparedSegment {
         Ok(Self { path, file, shard, history, size, watermark, was_written: spare.is_some() })
     }
 
-    /// Whether this can become the segment with this header and space for exactly `size` bytes.
+    /// Whether this prepared file can be used for a segment with `header` and a total size of exactly `size`
+    /// bytes.
     pub fn suits(&self, header: &SegmentHeader, size: u64) -> bool {
         self.shard == header.shard && self.history == header.history && self.size == size
     }
@@ -130,7 +132,8 @@ pub struct SealedSegment {
 }
 
 impl SealedSegment {
-    /// Whether its path still leads to its file, and that is long enough for its records.
+    /// Whether the segment's path still refers to its open file, and the file is long enough for the
+    /// segment's records.
     pub(crate) fn is_in_place(&self) -> io::Result<bool> {
         let end = SEGMENT_HEADER_SIZE + self.end_lsn.since(self.first_lsn);
         Ok(self.file.is_at(&self.path)? && self.file.len()? >= end)
@@ -155,8 +158,8 @@ pub struct ActiveSegment {
     pub file: Arc<File>,
     /// Space is reserved up to this file offset.
     pub reserved: u64,
-    /// Space up to this file offset has been written at least once. A sync of records there has no allocation
-    /// to make durable.
+    /// Space up to this file offset has been written at least once. Syncing records in that space is faster,
+    /// because the file system has no new allocation to make durable.
     pub(super) written_once: u64,
     /// Slot and file offset of each record, in the order of the log.
     pub(super) index: RecordOffsets,
@@ -202,8 +205,8 @@ impl ActiveSegment {
         spare: Option<&Path>,
     ) -> io::Result<Self> {
         let file = match spare {
-            // The old records may stay in the file: a record is valid only at its own LSN, and these were
-            // written at others.
+            // The old records may stay in the recycled file, because a record is valid only at its own LSN,
+            // and the old records were written at other LSNs.
             Some(spare) => {
                 let file = files::open_read_write(spare)?;
                 file.set_len(size)?;
@@ -296,8 +299,8 @@ impl ActiveSegment {
         }
     }
 
-    /// A segment that exists already. It has no records until [`Self::note_record`] is called for each of
-    /// them.
+    /// Wraps a segment file that already exists. The segment counts as empty until [`Self::note_record`] has
+    /// been called for each record in the file.
     pub fn reopened(path: PathBuf, file: Arc<File>, first_lsn: Lsn, reserved: u64) -> Self {
         Self {
             path,
@@ -311,10 +314,10 @@ impl ActiveSegment {
         }
     }
 
-    /// Writes zeros after the last record if less than `bytes / 2` of the space there has been written
+    /// Writes zeros after the last record if fewer than `bytes / 2` bytes after that record have been written
     /// before. The zeros reach up to `bytes` beyond the last record, but not beyond the reserved space.
-    /// Records written there later become durable faster, because the file system has no new allocation to
-    /// record.
+    /// Records that later overwrite the zeros become durable faster, because the file system has no new
+    /// allocation to record.
     ///
     /// # Errors
     /// When the operating system reports an error. The records are unharmed.
@@ -384,7 +387,7 @@ impl ActiveSegment {
     /// Writes the index and footer, and truncates the file after them. Does not sync the file.
     ///
     /// # Errors
-    /// When the operating system reports an error. The segment is complete without its seal, too.
+    /// When the operating system reports an error. The segment remains usable without its seal.
     pub fn seal(&mut self) -> io::Result<()> {
         self.seal_with_pauses(&mut SealBuffers::allocate(), &mut || ())
     }

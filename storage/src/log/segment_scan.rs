@@ -40,7 +40,7 @@ pub struct FoundSegment {
     pub length: u64,
     /// LSN up to which records have been read.
     pub end_lsn: Lsn,
-    /// Number of valid records up to there, once they have been read.
+    /// Number of valid records up to `end_lsn`. It is set when the records have been read.
     pub records: u64,
 }
 
@@ -111,7 +111,7 @@ pub struct SegmentScan<'s> {
     buffer: Vec<u8>,
     /// Index into `buffer` of the next record.
     next: usize,
-    /// File offset at which the records end at the latest.
+    /// Upper limit for the file offset at which the records end.
     records_end: u64,
     /// Records are known to have been written up to this file offset, so zeros below it are damage.
     written_end: u64,
@@ -137,8 +137,8 @@ impl<'s> SegmentScan<'s> {
         }
     }
 
-    /// Makes the records end where the next segment begins, even if this segment has no valid seal, or has
-    /// records beyond that.
+    /// Limits the scan to the records before `next`, the LSN at which the next segment begins. The limit
+    /// applies even if this segment has no valid seal, or has records beyond that LSN.
     pub(super) fn before(mut self, next: Option<Lsn>) -> Self {
         let first_lsn = self.segment.header.first_lsn;
         if let Some(next) = next.filter(|next| *next >= first_lsn) {
@@ -161,7 +161,7 @@ impl<'s> SegmentScan<'s> {
     /// Reads the next record, or says why there is none.
     ///
     /// # Errors
-    /// When the operating system reports an error, or a later version has written the record.
+    /// When the operating system reports an error, or a newer version of holdfast has written the record.
     #[expect(clippy::should_implement_trait, reason = "the record borrows the scan's buffer")]
     pub fn next(&mut self) -> Result<Result<RecordView<'_>, RecordFault>, OpenError> {
         let lsn = self.lsn();
@@ -182,7 +182,7 @@ impl<'s> SegmentScan<'s> {
                     needed = 1;
                     self.fill(RECORD_HEADER_SIZE)?;
                 }
-                // No caller may take this for damage, or for the log's end.
+                // No caller may mistake a record from a newer version for damage, or for the end of the log.
                 Err(source @ RecordFault::Unknown { .. }) => {
                     let path = self.segment.path.clone();
                     let offset = self.segment.offset_of(lsn);
@@ -241,8 +241,8 @@ impl<'s> SegmentScan<'s> {
     /// record with the header `before`. `None` if the bytes are zeros, or left over from an earlier use of
     /// the file.
     pub(super) fn end_of_bad_record(&self, before: Option<&RecordHeader>) -> Option<Lsn> {
-        /// How far a record's time may be before its predecessor's: workers read the clock before they
-        /// append.
+        /// How much earlier a record's timestamp may be than that of the previous record. This can happen
+        /// because workers read the clock before they append.
         const CLOCK_MS: u64 = 1000;
         /// The longest plausible time between two records.
         const PAUSE_MS_MAX: u64 = 10 * 365 * 86_400_000;
@@ -318,8 +318,9 @@ impl<'s> SegmentScan<'s> {
         Ok(Some(beginning))
     }
 
-    /// Goes on after a fault in a part that slot snapshots hold: at the next valid record or, without one,
-    /// where the snapshots end. Returns the LSN of that place, at which a new scan can begin.
+    /// Resumes after a fault in a part of the log that slot snapshots cover. Skips to the next valid record
+    /// or, if there is none, to the LSN at which the snapshots end. Returns that LSN, at which a new scan can
+    /// begin.
     ///
     /// # Errors
     /// When the operating system reports an error.
@@ -345,8 +346,8 @@ impl<'s> SegmentScan<'s> {
     }
 }
 
-/// LSN after the last valid record of this segment, whatever is between the records; `from` if there is none
-/// from there on.
+/// LSN after the last valid record of this segment, ignoring any damage between the records. Returns `from`
+/// if there is no valid record at or after `from`.
 pub(crate) fn end_of_valid_records(segment: &FoundSegment, from: Lsn) -> Result<Lsn, OpenError> {
     let mut scan = SegmentScan::starting_at(segment, from);
     let mut end = from;

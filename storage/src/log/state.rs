@@ -30,8 +30,8 @@ pub struct LogConfig {
     pub record_size: usize,
     /// Groups of records up to this many bytes are kept in memory, and are read and sent in one piece.
     pub group_size: usize,
-    /// After a slow sync the log is synced now and then even if it is idle, so that [`Log::slow_sync_ms`]
-    /// stays true.
+    /// If set, a slow sync makes the log sync periodically even while it is idle, so that the value of
+    /// [`Log::slow_sync_ms`] stays up to date.
     pub measures_slow_disk: bool,
 }
 
@@ -64,8 +64,8 @@ pub struct LogStats {
     pub slow_fsyncs: u64,
     /// Bytes of records that are appended and not written yet.
     pub unwritten_bytes: u64,
-    /// Number of records with changes that were appended since the log was opened. A request makes one for
-    /// each slot that it changes.
+    /// Number of records with data changes that were appended since the log was opened. A request produces
+    /// one record for each slot that it changes.
     pub changes: u64,
 }
 
@@ -85,7 +85,8 @@ pub struct Log {
     pub(super) seal_buffers: Mutex<SealBuffers>,
     pub(super) positions: Positions,
     pub(super) epoch: AtomicU64,
-    /// The base of fencing tokens, and the epoch in which it holds.
+    /// The base value from which the fencing tokens of `HF.LOCK` are computed, and the epoch in which that
+    /// base is valid.
     pub(super) token_base: Mutex<(Epoch, TokenBase)>,
     pub(super) health: AtomicU8,
     /// See [`Log::refuse_until_free`].
@@ -114,7 +115,7 @@ impl Log {
         self.writing.running_ms().max(self.syncing.running_ms())
     }
 
-    /// For how long the present write has been running, in ms; 0 without one.
+    /// How long the current write has been running, in ms; 0 if no write is running.
     pub fn running_write_ms(&self) -> u64 {
         self.writing.running_ms()
     }
@@ -125,7 +126,7 @@ impl Log {
         self.commit.awaited_slow_syncs_ms.load(Ordering::Relaxed)
     }
 
-    /// For how long the present sync has been running, in ms; 0 without one.
+    /// How long the current sync has been running, in ms; 0 if no sync is running.
     pub fn running_sync_ms(&self) -> u64 {
         self.syncing.running_ms()
     }
@@ -151,7 +152,8 @@ impl Log {
         Epoch(self.epoch.load(Ordering::Acquire))
     }
 
-    /// The base of fencing tokens in the log's epoch. Where this node is not master, its clock is old.
+    /// The base value of fencing tokens in the log's epoch. On a node that is not master, the clock value in
+    /// the base is out of date.
     pub fn token_base(&self) -> TokenBase {
         let ((given_in, base), epoch) = (*self.token_base.lock(), self.epoch());
         let known = if given_in == epoch { base } else { TokenBase::of(epoch) };
@@ -164,7 +166,8 @@ impl Log {
         *known = (self.epoch(), base.at(known.1.clock_ms));
     }
 
-    /// Moves the clock of the base forward. Every later master must begin with this time or a later one.
+    /// Advances the clock value in the base of fencing tokens to `clock_ms`. Every later master must begin
+    /// with this time or a later one.
     pub fn advance_token_clock(&self, clock_ms: u64) {
         let base = &mut self.token_base.lock().1;
         *base = base.at(clock_ms);
@@ -219,7 +222,7 @@ impl Log {
         }
     }
 
-    /// Changes when written records are made durable (`CONFIG SET appendfsync`).
+    /// Sets the policy that decides when written records are made durable (`CONFIG SET appendfsync`).
     pub fn set_fsync_policy(&self, policy: FsyncPolicy) {
         self.commit.set_policy(policy);
     }

@@ -12,7 +12,7 @@ const SLOW_DISK_MS: u64 = 300;
 /// Cap on the reported sync time. Timeouts grow with that time, so a disk that once hung would otherwise
 /// disable them.
 const SLOW_DISK_MS_MAX: u64 = 5000;
-/// A slow disk is measured again when the log has not been synced for this time.
+/// The sync time of a slow disk is measured again when the log has not been synced for this many ms.
 const MEASURE_AGAIN_MS: u64 = 5000;
 
 /// A write or a sync that takes longer than this many ms counts as a pause of the disk.
@@ -21,12 +21,13 @@ pub const SLOW_OPERATION_MS: u64 = 150;
 /// When written records are made durable (`appendfsync`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum FsyncPolicy {
-    /// At once; replies wait for it.
+    /// Records are synced immediately, and replies wait for the sync.
     Always,
     /// Once a second.
     #[default]
     EverySecond,
-    /// Once a second too, but without telling the disk to begin writing earlier.
+    /// Records are synced once a second, as under `everysec`, but the kernel is not asked to begin writing
+    /// them before the sync.
     No,
 }
 
@@ -40,7 +41,7 @@ pub(super) struct SyncState {
     pub(super) exclusive: Mutex<()>,
     fsyncs: AtomicU64,
     last_fsync_us: AtomicU64,
-    /// How long the sync before the last one took.
+    /// Duration of the second most recent sync, in microseconds.
     previous_fsync_us: AtomicU64,
     /// When the last sync ended, on the monotonic clock.
     synced_at_ms: AtomicU64,

@@ -74,15 +74,15 @@ impl ThreadWaker {
     /// Wakes the thread to tell the disk to begin writing. The caller does not wait for this.
     pub(super) fn request_write_out(&self) {
         if !self.write_out.swap(true, Ordering::AcqRel) {
-            // While this holds the lock, the thread either waits, and is notified next, or has not checked
-            // the flag yet.
+            // While this thread holds the lock, the log's thread is either waiting, and will be notified
+            // next, or has not checked the flag yet.
             drop(self.state.lock());
             self.wake.notify_one();
         }
     }
 
-    /// Sleeps until there is something to do. The next sync is due when the monotonic clock reaches `due_us`;
-    /// with `None` only on request.
+    /// Sleeps until there is something to do. The next sync is due when the monotonic clock reaches `due_us`.
+    /// If `due_us` is `None`, a sync happens only on request.
     pub(super) fn wait(&self, due_us: Option<u64>) -> Work {
         let mut state = self.state.lock();
         loop {

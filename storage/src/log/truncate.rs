@@ -20,8 +20,9 @@ use crate::platform::files;
 
 /// Folder inside the log's directory for removed parts of the log.
 pub const QUARANTINE: &str = "quarantine";
-/// How much of the active segment before a tail is quarantined with it. These records show what led up to the
-/// tail, and name those of its writers that have logged a note in them.
+/// When the tail of the log is quarantined, this many bytes of the active segment before the tail are copied
+/// too. These records show what led up to the tail, and may contain notes that identify the writers of the
+/// tail's records.
 const CONTEXT_BYTES: u64 = 4 << 20;
 
 impl Log {
@@ -39,8 +40,8 @@ impl Log {
         let mut writer = self.lock_end();
         self.finish_rotation(&mut writer)
             .map_err(|error| self.handle_io_error("making a segment durable", &error))?;
-        // A failed copy leaves the log as it was. `handle_io_error` lets it recover from a full disk; any
-        // other error is for good.
+        // A failed copy leaves the log unchanged. `handle_io_error` lets the log recover from a full disk;
+        // any other error is permanent.
         let kept = self
             .copy_tail(&writer, at)
             .map_err(|error| self.handle_io_error("quarantining the log's tail", &error))?;
@@ -66,7 +67,7 @@ impl Log {
     fn copy_tail(&self, writer: &Writer, at: Lsn) -> io::Result<PathBuf> {
         let directory = unused_directory(&self.directory.join(QUARANTINE), &format!("{:020}", at.0))?;
         if let Err(error) = Self::copy_segments(writer, at, &directory) {
-            // Half a tail must not be taken for a whole one.
+            // Remove the incomplete copy, so that it is not mistaken for the whole tail.
             files::remove_directory(&directory)?;
             return Err(error);
         }
@@ -195,7 +196,8 @@ impl Log {
         result.map_err(|error| self.fail_for_good("replacing the log", &error))
     }
 
-    /// Makes the first segment of a new log. On a full disk it is a short one, in the space of the reserve.
+    /// Creates the first segment of a new log. On a full disk, a short segment is created in the space freed
+    /// from the log's reserve.
     fn prepare_first(&self, writer: &mut Writer, header: &SegmentHeader) -> io::Result<PreparedSegment> {
         self.finish_rotation(writer)?;
         // Normally the old records in a recycled file are invalid, because they were written at other LSNs.

@@ -11,7 +11,8 @@ use super::long_group::LongGroup;
 use super::segment::{ActiveSegment, PreparedSegment, SealedSegment};
 use crate::platform::files::File;
 
-/// A long group that is appended and not yet written.
+/// A long group (records of one command that wait in a temporary file) that has been appended but not yet
+/// written.
 #[derive(Clone)]
 pub(super) struct PendingGroup {
     /// The unwritten records between the previous long group and this one.
@@ -35,7 +36,7 @@ impl Pending {
         Self { long: VecDeque::new(), bytes: Vec::new(), start, changes: 0 }
     }
 
-    /// Drops the records, and goes on at `start`.
+    /// Discards the unwritten records. The next record will begin at `start`.
     pub(super) fn restart_at(&mut self, start: Lsn) {
         *self = Self { changes: self.changes, ..Self::starting_at(start) };
     }
@@ -68,11 +69,12 @@ pub(super) struct Writer {
     pub(super) watermark: Watermark,
     pub(super) history: EpochHistory,
     pub(super) spare_buffer: Vec<u8>,
-    /// A thread is writing a long group behind the end of the active segment, without this lock.
+    /// Whether a thread is writing a long group of records after the end of the active segment, without
+    /// holding the writer lock.
     pub(super) is_end_in_use: bool,
 }
 
-/// Exists while the active segment itself is not durable yet.
+/// A switch to a new segment that is in progress. It exists while the new active segment is not durable yet.
 pub(super) struct UnfinishedRotation {
     /// The segment before the active one, which is full and not sealed.
     pub(super) full: ActiveSegment,

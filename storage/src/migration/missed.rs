@@ -22,7 +22,7 @@ const NAME: &str = "moved-slots";
 /// the emptied slots and the RDB file with their keys; `None` if there was nothing to do.
 ///
 /// # Errors
-/// When this node cannot write. The next call continues.
+/// When this node cannot write. The next call continues the work.
 pub fn finish_missed_migrations(
     store: &Store,
     slots: impl Iterator<Item = SlotId>,
@@ -59,8 +59,8 @@ fn quarantine(store: &Store, slots: &[SlotId]) -> io::Result<PathBuf> {
     store.directory().quarantine(&unfinished, NAME).map_err(io::Error::other)
 }
 
-/// Writes these libraries and the wanted keys of `slots` to an RDB file, and syncs it. One slot at a time is
-/// in memory.
+/// Writes the given function libraries and the wanted keys of `slots` to an RDB file, and syncs the file.
+/// Only one slot at a time is copied into memory.
 pub(crate) fn write_keys(
     store: &Store,
     slots: &[SlotId],
@@ -100,7 +100,7 @@ pub struct LackingSlots {
 
 impl LackingSlots {
     /// Examines the slots in `moved_in`, which have migrated to this node's shard. Waits for commands that
-    /// hold them.
+    /// have locked these slots.
     pub fn among(store: &Store, moved_in: &[SlotId]) -> Self {
         let mut lacking = Self::default();
         for &id in moved_in {

@@ -35,17 +35,19 @@ pub enum MigrationError {
     /// The slot does not belong to the shard that offers it.
     #[error("as far as this node knows, slot {0} does not belong to the shard that offers it")]
     NotTheirs(SlotId),
-    /// The target has keys in the slot, from a time when an operator took the slot away without them.
+    /// The target still has keys in the slot, because an operator once reassigned the slot to another shard
+    /// without moving its keys.
     #[error(
         "the target still has keys in slot {0}, from before the slot was taken from the target, and these keys may be the \
          only copy. Once the target has no slots, you can quarantine the keys with CLUSTER FORGET of its shard's nodes, or \
          delete the keys with FLUSHALL on the target"
     )]
     HasKeys(SlotId),
-    /// A command holds the slot for long, for example a script.
+    /// A long-running command, for example a script, has locked the slot.
     #[error("slot {0} is in use by a long-running command")]
     InUse(SlotId),
-    /// This node is a standby or the target of an import, which rely on its slots; or it is superseded.
+    /// This node belongs to a standby cluster or is the target of an import, and both need its slots to stay
+    /// in place. Or its cluster has been superseded (replaced by another cluster).
     #[error("slots cannot move while holdfast import runs, or while this cluster is a standby or fenced")]
     ImportRunning,
     /// This node is not the master of its shard, or a new master is being chosen.
@@ -63,7 +65,7 @@ pub enum MigrationError {
     /// The received bytes are not a slot snapshot.
     #[error("snapshot of a slot: {0}")]
     SlotSnapshot(#[from] SlotSnapshotError),
-    /// The slot was not announced.
+    /// Data arrived for a slot that was not announced as part of the migration.
     #[error("received data for slot {0}, which is not part of this migration")]
     Unannounced(SlotId),
     /// Records are missing between the newest one and the received one.
@@ -107,7 +109,8 @@ pub enum SlotOwner {
     Undecided,
 }
 
-/// What happens to a slot's keys after a migration has ended, depending on the slot's note and its owner.
+/// What happens to a slot's keys after a migration has ended. This depends on the slot's owner and on its
+/// note, which is the migration state stored with the slot's data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum MigrationCleanup {
     /// The keys stay, the note is deleted.
@@ -122,11 +125,11 @@ fn cleanup_for(noted: Option<MigrationNote>, owner: SlotOwner) -> MigrationClean
     match (noted, owner) {
         (_, SlotOwner::Undecided) => MigrationCleanup::Wait,
         (Some(MigrationNote::Out(to)), SlotOwner::Another(shard)) if to == shard => MigrationCleanup::Drop,
-        // The slot did not go to that shard. If a third shard owns it now, an operator assigned it by hand,
-        // and that shard does not have these keys.
+        // The slot did not move to the shard named in the note. If a third shard owns the slot now, an
+        // operator assigned it by hand, and the third shard does not have these keys.
         (Some(MigrationNote::Out(_)), _) => MigrationCleanup::Keep,
-        // The rest of the data never came. This also holds when an operator has assigned the slot to this
-        // shard meanwhile.
+        // The rest of the slot's data never arrived, so the keys are dropped. This also applies if an
+        // operator has assigned the slot to this shard in the meantime.
         (Some(MigrationNote::In(_)), _) => MigrationCleanup::Drop,
         (Some(MigrationNote::Whole(_)), SlotOwner::ThisShard) | (None, _) => MigrationCleanup::Keep,
         (Some(MigrationNote::Whole(from)), SlotOwner::Another(shard)) if from == shard => {
@@ -141,10 +144,11 @@ fn cleanup_for(noted: Option<MigrationNote>, owner: SlotOwner) -> MigrationClean
 /// Slots that come in from another shard; the target's side of a migration.
 pub struct IncomingSlots {
     from: ShardId,
-    /// By slot, the sequence of the source shard's newest record whose effect is here.
+    /// For each slot, the sequence number of the source shard's newest record that has been applied on this
+    /// node.
     newest: BTreeMap<SlotId, SlotSequence>,
-    /// The notes say [`MigrationNote::Whole`], so the data that are here survive if this shard gets the
-    /// slots.
+    /// Whether the slots' migration notes say [`MigrationNote::Whole`], so that the received data is kept if
+    /// this shard gets the slots.
     is_kept: bool,
     decoder: SlotSnapshotDecoder,
     scratch: Scratch,
@@ -268,9 +272,9 @@ impl IncomingSlots {
         Ok(())
     }
 
-    /// Call this when all but the latest writes of the slots are here. From now on the data are kept if this
-    /// shard gets the slots, even when a power cut prevents the rest from coming. New fencing tokens of the
-    /// slots will be above those in `tokens`.
+    /// Call this when all of the slots' data has arrived, except for the latest writes. From now on, the data
+    /// is kept if this shard gets the slots, even if a power cut prevents the rest from arriving. New fencing
+    /// tokens of the slots will be higher than those in `tokens`.
     ///
     /// # Errors
     /// When the notes cannot be written.
@@ -297,8 +301,8 @@ impl IncomingSlots {
         Ok(())
     }
 
-    /// Call this when all data of the slots are here. Commands for the slots wait from now on. Returns the
-    /// LSN up to which the log has to be committed before the slots may become this shard's.
+    /// Call this when all of the slots' data has arrived. Commands for the slots wait from now on. Returns
+    /// the LSN up to which the log has to be committed before this shard may take over the slots.
     ///
     /// # Errors
     /// When the notes cannot be written.
@@ -314,13 +318,14 @@ impl IncomingSlots {
             .for_each(|slot| store.slots().set_migration_phase(slot, MigrationPhase::ArrivedUndecided));
     }
 
-    /// Ends [`Self::hold`]: the source serves the slots again, or the decision takes long. Clients are sent
-    /// to the source.
+    /// Ends [`Self::hold`], because the source serves the slots again or the decision about their owner takes
+    /// too long. Clients are redirected to the source.
     pub fn reopen(&self, store: &Store) {
         self.slots().for_each(|slot| store.slots().set_migration_phase(slot, MigrationPhase::Arriving));
     }
 
-    /// Ends the migration when it is certain that the slots stay with the source: deletes the data that came.
+    /// Ends the migration when it is certain that the slots stay with the source, and deletes the data that
+    /// was received.
     ///
     /// # Errors
     /// When this node cannot write. [`finish_old_migrations`] deletes the data later.
@@ -352,8 +357,8 @@ impl IncomingSlots {
 /// Slots that go to another shard; the source's side of a migration.
 pub struct OutgoingSlots {
     slots: Vec<SlotId>,
-    /// How many of `slots` are closed, counted from the first. Opening touches only these, because a long
-    /// command may hold the others.
+    /// How many of `slots`, counted from the first, are closed to commands. Only these slots are locked when
+    /// the slots are reopened, because a long-running command may hold the others.
     closed: AtomicUsize,
 }
 
@@ -385,10 +390,11 @@ impl OutgoingSlots {
     /// their records, and for each slot a number above all fencing tokens that were given for it.
     ///
     /// # Errors
-    /// When commands hold the slots for long, or the log cannot be written. The slots are open again then.
+    /// When long-running commands hold the slots, or the log cannot be written. The slots are then open
+    /// again.
     pub fn close(&self, store: &Store) -> Result<(Lsn, Vec<(SlotId, i64)>), MigrationError> {
-        /// How long to wait for slots that are in use, all of them together. Commands for the slots that are
-        /// closed already wait meanwhile.
+        /// Total time to wait for all slots that commands are using. Meanwhile, commands for the slots that
+        /// are already closed are blocked.
         const LOCKS_TIMEOUT: Duration = Duration::from_millis(20);
         let began_ns = clock::monotonic_ns();
         for &slot in self.slots.iter().filter(|_| !sabotage::is_on(Switch::MovingSlotsServed)) {
@@ -408,7 +414,7 @@ impl OutgoingSlots {
         Ok((end, self.tokens(store)))
     }
 
-    /// For each slot, a number above all fencing tokens that were given for it until now.
+    /// For each slot, a number that is higher than all fencing tokens issued for the slot so far.
     pub fn tokens(&self, store: &Store) -> Vec<(SlotId, i64)> {
         let base = store.log().token_base();
         self.slots.iter().map(|&id| (id, store.slots().with(id, |slot| slot.next_token(base)))).collect()
@@ -504,7 +510,8 @@ pub fn note_queued(store: &Store, slot: SlotId, to: ShardId) -> Result<Lsn, Migr
     write_log(store)
 }
 
-/// Deletes the notes of [`note_queued`]. Returns the LSN up to which the log has to be committed for that.
+/// Deletes the notes that [`note_queued`] has written. Returns the LSN up to which the log has to be
+/// committed for the deletion to be permanent.
 ///
 /// # Errors
 /// When this node cannot write. Some of the notes may be deleted then.
@@ -559,7 +566,8 @@ pub(crate) fn change_as(
     worked.map(drop)
 }
 
-/// Applies the body of another shard's record. Its changes of the system's database are that shard's own.
+/// Applies the body of another shard's record. Skips changes to the internal system database, because each
+/// shard has its own.
 pub(crate) fn apply_body(set: &mut LockedSlots<'_>, slot: SlotId, body: &[u8]) -> Result<(), MigrationError> {
     let mut failed = None;
     let mut database = DatabaseId::ZERO;
@@ -639,7 +647,8 @@ pub fn changes_keys(body: &[u8]) -> bool {
         Mutation::Database { database: next } => database = next,
         _ => changes |= database != DatabaseId::SYSTEM,
     });
-    // What cannot be read must not be skipped. Applying it reports the error.
+    // A body that cannot be decoded counts as a change, so that it is not skipped. Applying the body then
+    // reports the error.
     read.is_err() || changes
 }
 

@@ -12,7 +12,7 @@ use crate::message_pack::is_cut_short;
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("mutation {index} of the record's body is not known to this version: {reason}{}", if *.is_newer { format!(": {NEEDS_NEWER}") } else { String::new() })]
 pub struct DecodeError {
-    /// A later version has written it. Otherwise a part of it is missing.
+    /// `true` if a newer version of holdfast has written the body, `false` if a part of the body is missing.
     pub is_newer: bool,
     /// Number of mutations before the faulty one.
     pub index: usize,
@@ -137,8 +137,9 @@ pub(crate) fn peek_key(body: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// The mutation of a body that only sets a key to a string, each of less than 256 bytes. This is the most
-/// common record, and the generic decoder took an eighth of a start for it.
+/// Fast path that decodes a body which only sets a key to a string, where key and string are each shorter
+/// than 256 bytes. This is the most common record, and decoding it with the generic decoder took an eighth of
+/// the startup time.
 #[inline]
 fn short_string(body: &[u8]) -> Option<Mutation<'_>> {
     fn bin(bytes: &[u8]) -> Option<(&[u8], &[u8])> {

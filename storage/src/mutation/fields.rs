@@ -79,7 +79,7 @@ pub(super) trait Field<'de>: Sized {
     /// The field for tools.
     fn value(&self) -> FieldValue<'_>;
 
-    /// The field's bytes if it can be a key.
+    /// The field's bytes, if the field is of a type that can hold a key.
     fn as_key(&self) -> Option<&[u8]> {
         None
     }
@@ -93,15 +93,15 @@ pub(super) trait Field<'de>: Sized {
 
 /// The most bytes that a number takes in a record.
 const NUMBER_BYTES_MAX: usize = 9;
-/// The most bytes that a byte string takes besides its own, and an array besides its elements.
+/// Maximum size of the length prefix of a byte string or an array, in bytes.
 const LENGTH_BYTES_MAX: usize = 5;
 
-/// The most bytes that a list of byte strings takes, each with `more` bytes beside it.
+/// Maximum encoded size of a list of byte strings, counting `more` extra bytes for each string.
 fn list_bytes_max<'b>(strings: impl Iterator<Item = &'b Bin<'b>>, more: usize) -> usize {
     LENGTH_BYTES_MAX + strings.map(|bytes| bytes.bytes_max() + more).sum::<usize>()
 }
 
-/// Reads the elements of one mutation in order. The error for a missing one says which it is.
+/// Reads the elements of one mutation's array in order. If an element is missing, the error says which one.
 pub(super) struct Elements<'f, A> {
     access: &'f mut A,
     taken: usize,

@@ -7,8 +7,9 @@
 //! fragment = 0xc1 | database u8 | offset u32 | length of the joined body u32 | key's length u8 | key | bytes
 //! ```
 //!
-//! Numbers are little endian. MessagePack never uses 0xc1. Database and key are repeated for readers that
-//! join nothing. A key of more than 255 bytes is left out.
+//! Numbers are little endian. MessagePack never uses the byte 0xc1, so that byte marks a fragment. Every
+//! fragment repeats the database and the key, for readers that do not join the fragments. A key of more than
+//! 255 bytes is left out.
 
 use std::borrow::Cow;
 
@@ -27,7 +28,7 @@ const HEAD_BYTES: usize = 11;
 pub struct Fragment<'b> {
     /// The database that the mutation changes.
     pub database: DatabaseId,
-    /// The mutation's key, or nothing if that is long.
+    /// The mutation's key; empty if the key is longer than 255 bytes.
     pub key: &'b [u8],
     pub(super) offset: u32,
     length: u32,
@@ -35,7 +36,7 @@ pub struct Fragment<'b> {
 }
 
 impl<'b> Fragment<'b> {
-    /// `None` for any other body.
+    /// Parses `body` as a fragment. Returns `None` if it is not a fragment.
     #[inline]
     pub fn of(body: &'b [u8]) -> Option<Self> {
         let [MARKER, database, rest @ ..] = body else { return None };
@@ -101,7 +102,8 @@ pub(crate) fn for_each_fragment(
     });
 }
 
-/// Joins fragments. It is small, because each slot has one.
+/// Joins the fragments of a mutation that spans several records. The type is kept small, because each slot
+/// has one.
 #[derive(Default)]
 pub struct Joiner(Option<Box<Begun>>);
 
@@ -135,7 +137,8 @@ impl Joiner {
                 format!("its fragment at byte {offset} of {length} does not continue the previous fragment");
             return Err(DecodeError { is_newer: false, index: 0, reason });
         }
-        // A few bytes that claim to be gigabytes must not allocate these.
+        // Limit the allocation, so that a short fragment that claims a total length of gigabytes cannot
+        // allocate that much memory.
         begun.bytes.reserve((length as usize).min(bytes.len() << 10).saturating_sub(begun.bytes.len()));
         begun.bytes.extend_from_slice(bytes);
         if end == length as usize {

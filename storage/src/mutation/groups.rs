@@ -4,8 +4,8 @@
 
 /// The pattern of all mutations in these groups: `mutations_of!(Hash, Set)`.
 ///
-/// The group of a data type is only for mutations that change the value of their one key in place. One that
-/// replaces a value, or concerns a second key, does not belong there.
+/// A data type's group contains only mutations that change the value of a single key in place. A mutation
+/// that replaces a value, or involves a second key, does not belong to such a group.
 #[macro_export]
 macro_rules! mutations_of {
     (Replacing) => { $crate::mutations_of!(@ SetString SetInteger Restore Delete) };

@@ -9,7 +9,8 @@ use crate::mutations_of;
 use crate::types::value_format;
 
 impl Mutation<'_> {
-    /// The first format level that has this mutation. Below it, a command that makes one is refused.
+    /// The lowest format level (the version of the formats that a node may write) that supports this
+    /// mutation. At a lower level, a command that would produce this mutation is refused.
     #[inline(always)]
     pub fn format_level(&self) -> FormatLevel {
         match self {
@@ -26,8 +27,8 @@ impl Mutation<'_> {
     }
 }
 
-/// Checks that no later version has written this body, before any of it is applied. Calls `each` with its
-/// mutations. Of a mutation in fragments only the opcode is checked.
+/// Checks, before any of `body` is applied, that it contains nothing that only a newer version knows. Calls
+/// `each` with the body's mutations. For a mutation that is split into fragments, only the opcode is checked.
 ///
 /// # Errors
 /// For an unknown opcode, field or type of value. Other faults show when the body is applied.

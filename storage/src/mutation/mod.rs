@@ -52,11 +52,12 @@ pub use later::check_known;
 use msgpack::Encoder;
 pub use small_list::SmallList;
 
-/// Version of the mutation format; a reader refuses a higher one. Version 2 brought databases, streams,
-/// fields that expire, values in parts and fragments.
+/// Version of the mutation format; a reader refuses a higher version. Version 2 added databases, streams,
+/// expiring hash fields, values that are written in several parts, and fragmented mutations.
 pub const MUTATION_FORMAT_VERSION: u8 = 2;
 
-/// The later version that tests play adds this to the opcode of a mutation of its own level.
+/// Tests can simulate a future version of holdfast. That version adds this number to the opcodes of the
+/// mutations that belong to its own format level.
 const PLAYED_OPCODES: u8 = 100;
 
 /// Defines [`Mutation`] with its format: each variant has the fields in the order in which they are written,
@@ -101,7 +102,7 @@ macro_rules! mutations {
                 }
             }
 
-            /// The most bytes that it takes in a record, known without encoding it.
+            /// Upper bound for the mutation's size in a record, computed without encoding it.
             #[inline]
             pub(crate) fn bytes_max(&self) -> usize {
                 match self {
@@ -112,7 +113,8 @@ macro_rules! mutations {
             }
 
             fn encode(&self, out: &mut Encoder<'_>) {
-                /// Among so many arms the compiler takes each for rare, and inlines nothing into it.
+                /// Moves the code of a match arm into a function of its own. In a match with so many arms,
+                /// the compiler treats each arm as rarely run, and inlines nothing into it.
                 #[inline(never)]
                 fn apart(out: &mut Encoder<'_>, write: impl FnOnce(&mut Encoder<'_>)) {
                     write(out);
@@ -152,8 +154,8 @@ mutations! {
         SetString { key: Bin<'a>, value: Bin<'a>, expiry: Expiry } = 1,
         /// Sets the key to this integer, as a string; its expiry stays.
         SetInteger { key: Bin<'a>, value: i64 } = 2,
-        /// Overwrites the string from `offset` on with `bytes`, after padding it with zeros up to there.
-        /// Creates the key when it is missing.
+        /// Overwrites the string from `offset` on with `bytes`. A shorter string is first padded with zeros
+        /// up to `offset`. Creates the key when it is missing.
         SpliceString { key: Bin<'a>, offset: u64, bytes: Bin<'a> } = 3,
         /// Deletes the key.
         Delete { key: Bin<'a>, reason: DeleteReason } = 4,
@@ -198,7 +200,8 @@ mutations! {
         Database { database: DatabaseId } = 23,
         /// Swaps what two databases hold in the slot.
         SwapDatabases { one: DatabaseId, other: DatabaseId } = 24,
-        /// Adds these further items to the key's value (in the value format of slot snapshots).
+        /// Adds more items to the key's existing value. `value` holds the items in the value format of slot
+        /// snapshots.
         RestoreMore { key: Bin<'a>, value: Bin<'a> } = 25,
         /// Appends this entry to the stream; creates the stream when it is missing.
         StreamAdd { key: Bin<'a>, id: StreamId, fields: SmallList<(Bin<'a>, Bin<'a>)> } = 26,
@@ -244,7 +247,8 @@ mutations! {
         IdempotencyAdd { key: Bin<'a>, producer: Bin<'a>, name: Bin<'a>, id: StreamId, at_ms: u64 } = 41,
         /// Deletes the stream's oldest `count` idempotency records, because they have expired.
         IdempotencyExpired { key: Bin<'a>, count: u64 } = 42,
-        /// Moves the key, with its value and expiry, to that database, and replaces what it held there.
+        /// Moves the key, with its value and expiry, to `to_database`, replacing any key of the same name in
+        /// that database.
         Move { key: Bin<'a>, to_database: DatabaseId } = 43,
         /// Removes `count` members of a sorted set, from the rank `start` on (the lowest member has 0).
         SortedSetRemoveRange { key: Bin<'a>, start: u64, count: u64 } = 44,
@@ -252,11 +256,13 @@ mutations! {
         ListRemoveEqual { key: Bin<'a>, end: ListEnd, count: u64, value: Bin<'a> } = 45,
         /// Removes all entries with a lower ID than `first` from the group's pending ones.
         AcknowledgeBefore { key: Bin<'a>, group: Bin<'a>, first: StreamId } = 46,
-        /// Gives this place of a JSON document this value. At the root it creates a missing key.
+        /// Sets the value at `place` in a JSON document. If `place` is the root and the key is missing, the
+        /// key is created.
         JsonPut { key: Bin<'a>, place: Bin<'a>, value: Bin<'a> } = 47,
         /// Removes the member or element at this place of a JSON document.
         JsonRemove { key: Bin<'a>, place: Bin<'a> } = 48,
-        /// Replaces `removed` elements from `start` on, in the array at this place, by those of `values`.
+        /// In the JSON array at `place`, replaces `removed` elements from index `start` on with the elements
+        /// of `values`.
         JsonSplice { key: Bin<'a>, place: Bin<'a>, start: u64, removed: u64, values: Bin<'a> } = 49,
         /// Appends the string `text` to the string at this place of a JSON document.
         JsonAppend { key: Bin<'a>, place: Bin<'a>, text: Bin<'a> } = 50,
@@ -264,7 +270,7 @@ mutations! {
 }
 
 impl Mutation<'_> {
-    /// Whether applying it can take far longer than its own bytes suggest.
+    /// Whether applying the mutation can take far longer than its encoded size suggests.
     pub(crate) fn may_take_long(&self) -> bool {
         match self {
             Self::Copy { .. }
@@ -286,13 +292,14 @@ impl Mutation<'_> {
         }
     }
 
-    /// Whether a mutation of the database `here` changes a database that clients can select.
+    /// Whether this mutation, applied in the database `here`, changes a database that clients can select.
     #[inline]
     pub fn is_seen_by_clients(&self, here: DatabaseId) -> bool {
         here.is_selectable() || matches!(self, Self::Move { .. })
     }
 
-    /// Where a mutation of the database `here` moves or copies its value to.
+    /// The database and key to which this mutation moves or copies a value when it is applied in the database
+    /// `here`.
     pub fn destination(&self, here: DatabaseId) -> Option<(DatabaseId, &[u8])> {
         match self {
             Self::Rename { to, .. } | Self::Copy { to, .. } => Some((here, to)),

@@ -4,7 +4,7 @@
 
 /// Marker of an array of up to [`FIX_ARRAY_MAX`] elements, without its length.
 pub(super) const FIX_ARRAY: u8 = 0x90;
-/// The most elements of an array whose length stands in its marker.
+/// Maximum number of elements of an array whose length is encoded in its marker byte.
 pub(super) const FIX_ARRAY_MAX: u32 = 15;
 /// Marker of an array whose length takes 32 bits.
 pub(super) const ARRAY_32: u8 = 0xdd;
@@ -16,7 +16,8 @@ pub(super) const UINT_64: u8 = 0xcf;
 /// Takes encoded bytes, in order.
 type Sink<'o> = &'o mut dyn FnMut(&[u8]);
 
-/// Appends values to these bytes. If there is a sink, it gets each long string and the bytes before it.
+/// Appends encoded values to a buffer. If there is a sink, long strings are not copied into the buffer: the
+/// sink receives the bytes buffered so far and then the string.
 pub(super) struct Encoder<'o>(pub(super) &'o mut Vec<u8>, pub(super) Option<Sink<'o>>);
 
 impl Encoder<'_> {

@@ -6,8 +6,8 @@ use crate::mutation::{Bin, Expiry, Mutation, SmallList};
 use crate::mutations_of;
 use crate::types::{ValueRef, value_format};
 
-/// The most bytes that a record needs for an element besides its contents, or for a mutation besides its key
-/// and elements.
+/// Maximum encoding overhead in a record, in bytes: for an element in addition to its contents, or for a
+/// mutation in addition to its key and elements.
 const OVERHEAD: usize = 32;
 
 /// A callback for each mutation in turn.
@@ -111,7 +111,8 @@ pub(crate) fn split_mutation(mutation: &Mutation<'_>, bytes_max: usize, each: Ea
                 each(&Mutation::ListRemove { key: borrowed(key), indexes: indexes.to_vec() });
             }
         }
-        // These are short, or hold a single element, an entry of a stream, or a part that was divided before.
+        // These mutations cannot be divided: they are short, or hold a single element, a single stream entry,
+        // or a part of a value that was already divided.
         Mutation::SetInteger { .. }
         | Mutation::SpliceString { .. }
         | Mutation::Delete { .. }
@@ -172,7 +173,7 @@ fn set_string(key: &[u8], text: &[u8], expiry: Expiry, part_bytes: usize, each: 
     splice(key, first.len() as u64, rest, part_bytes, each);
 }
 
-/// Begins at the end, so that the string is allocated once, with its final length.
+/// Emits the last part of the string first, so that the string is allocated only once, with its final length.
 fn splice(key: &[u8], offset: u64, bytes: &[u8], part_bytes: usize, each: Each<'_>) {
     for (index, piece) in bytes.chunks(part_bytes).enumerate().rev() {
         let offset = offset + (index * part_bytes) as u64;

@@ -29,12 +29,14 @@ use slot_snapshot_rows::{groups_of, numbers};
 use crate::platform::locks::Mutex;
 
 const SEGMENT_SIZE: usize = 2 << 20;
-/// Timeout after which sled is assumed to hang. Opening or changing a state this small takes milliseconds.
+/// Timeout after which sled is assumed to hang. The node's state is so small that opening or changing it
+/// normally takes milliseconds.
 const TIME_MAX: Duration = Duration::from_secs(60);
 
 const STAMP_KEY: &[u8] = b"stamp";
 
-/// Why the node's small state cannot be used. It is only an index: quarantine it and rebuild it.
+/// Why the node's small state (its sled database) cannot be used. The state is only an index, so the caller
+/// can quarantine and rebuild it.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum NodeStateError {
     /// sled, or a file operation on its files, failed.
@@ -65,7 +67,7 @@ struct Trees {
 
 type Job = Box<dyn FnOnce(&Trees) + Send>;
 
-/// The open state. sled's own thread answers all calls, one after the other.
+/// The node's open sled database. A dedicated thread runs all calls to sled, one after the other.
 pub struct NodeState {
     path: PathBuf,
     jobs: Mutex<Option<mpsc::Sender<Job>>>,
@@ -143,8 +145,9 @@ impl NodeState {
         })
     }
 
-    /// Writes the `changed` rows of `all`, and removes those that `all` does not have. Writes the stamp of
-    /// `all` with them, atomically. A power cut may undo that.
+    /// Writes the rows of `all` that are listed in `changed`, and removes the listed rows that `all` does not
+    /// contain. The stamp of `all`, against which the rows are checked when they are read, is written in the
+    /// same atomic step. A power cut may undo the write.
     ///
     /// # Errors
     /// When the rows cannot be written; the state then answers every call with this error.

@@ -17,7 +17,7 @@ use holdfast_ids::{Epoch, Lsn, SlotId, SlotSequence};
 pub const NODE_STATE_FORMAT_VERSION: u8 = 2;
 
 const ROW_SIZE: usize = 2 + 7 * 8;
-/// Number of slots whose rows share one record.
+/// Number of slots whose rows are stored together in one sled entry.
 const GROUP_SLOTS: u16 = 128;
 const STAMP_SIZE: usize = 1 + 3 * 8 + 4;
 
@@ -35,7 +35,7 @@ impl SlotSnapshotOf {
         }
     }
 
-    /// Number of the record that holds this slot snapshot's row.
+    /// Number of the sled entry that holds this slot snapshot's row.
     fn group(self) -> u16 {
         self.number() / GROUP_SLOTS
     }
@@ -49,7 +49,7 @@ impl std::fmt::Display for SlotSnapshotOf {
     }
 }
 
-/// The place of a snapshot, and the state of the slot that it holds.
+/// Where a slot snapshot is stored, and which state of the slot it contains.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SlotSnapshotRow {
     /// Number of the slot snapshot file.
@@ -62,7 +62,7 @@ pub struct SlotSnapshotRow {
     pub epoch: Epoch,
     /// Sequence of the slot's newest record that the snapshot covers.
     pub sequence: SlotSequence,
-    /// End of that record in the log.
+    /// LSN at which the slot's newest record in the snapshot ends.
     pub lsn: Lsn,
     /// Number of keys in the slot snapshot.
     pub keys: u64,
@@ -131,7 +131,8 @@ impl SlotSnapshotRows {
         bytes
     }
 
-    /// The record of a group; `None` when none of its slots has a snapshot.
+    /// Encodes the rows of a group of slots as one sled entry; `None` when none of the group's slots has a
+    /// snapshot.
     pub(super) fn encode_group(&self, group: u16) -> Option<Vec<u8>> {
         let first = group * GROUP_SLOTS;
         let slot = |number| SlotId::new(number).map(SlotSnapshotOf::Slot);
@@ -141,8 +142,8 @@ impl SlotSnapshotRows {
         (bytes.len() > 1).then_some(bytes)
     }
 
-    /// Adds the rows of a group's record. `None` when the record cannot be read; some of its rows may have
-    /// been added then.
+    /// Decodes the sled entry of a group of slots, and adds its rows. Returns `None` when the entry cannot be
+    /// decoded; some of its rows may then have been added.
     pub fn take_group(&mut self, key: &[u8], bytes: &[u8]) -> Option<()> {
         let group = u16::from_be_bytes(*<&[u8; 2]>::try_from(key).ok()?);
         let rows = bytes.strip_prefix(&[NODE_STATE_FORMAT_VERSION])?;

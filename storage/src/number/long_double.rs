@@ -130,7 +130,8 @@ impl Add for LongDouble {
 /// less than one in the last place.
 fn round(number: u128, exponent: i32, inexact: bool) -> Magnitude {
     let bits = 128 - number.leading_zeros() as i32;
-    // Number of bits that do not fit: more than 64, or below the smallest exponent.
+    // Number of low bits that must be dropped, because the number has more than 64 bits or they lie below the
+    // smallest exponent.
     let excess = (bits - 64).max(EXPONENT_MIN - exponent);
     let (mut mantissa, mut exponent) = if excess <= 0 {
         debug_assert!(!inexact, "an inexact number comes with more bits than are kept");

@@ -105,7 +105,8 @@ fn parse_hexadecimal(text: &[u8]) -> Option<f64> {
         return None;
     }
     let exponent = exponent.saturating_add(shift).clamp(-2000, 2000);
-    // In two steps, so that neither power overflows or underflows when the product does not.
+    // Multiply in two steps, so that neither power of two overflows or underflows when the final product is
+    // in range.
     let number = mantissa as f64 * 2f64.powi(exponent / 2) * 2f64.powi(exponent - exponent / 2);
     Some(if text[0] == b'-' { -number } else { number })
 }

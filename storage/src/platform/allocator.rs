@@ -14,8 +14,8 @@ use libmimalloc_sys::{
 /// Every block of mimalloc begins at a multiple of this, because every size class is a multiple of it.
 const WORD: usize = size_of::<usize>();
 
-/// When a block of this size grows, its old memory returns to the system while it is copied. Otherwise a
-/// buffer that doubles again and again takes up to three times its length.
+/// When a block of at least this size grows, its old memory is returned to the system during the copy.
+/// Otherwise a buffer that doubles repeatedly would take up to three times its length.
 const LARGE_BYTES: usize = 16 << 20;
 
 unsafe extern "C" {
@@ -27,7 +27,8 @@ unsafe extern "C" {
 #[cold]
 unsafe fn grow_large(block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
     const STEP_BYTES: usize = 4 << 20;
-    // SAFETY: both blocks have at least the old size. The old one is changed only once the new one exists.
+    // SAFETY: both blocks have at least the old size. The old block is changed only after the new block has
+    // been allocated.
     unsafe {
         if size <= mi_usable_size(block) {
             return block;
@@ -46,14 +47,14 @@ unsafe fn grow_large(block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
     }
 }
 
-/// Returns the memory to the system at once. A command may make the next copy of a huge element before the
-/// allocator's delay is over.
+/// Frees a huge block and returns its memory to the system immediately. Otherwise a command could make the
+/// next copy of a huge element before the allocator, which does this after a delay, has returned the memory.
 ///
 /// # Safety
 /// As [`GlobalAlloc::dealloc`].
 #[cold]
 unsafe fn free_huge(block: *mut u8, size: usize) {
-    // SAFETY: the block has this size, and its bytes are no longer needed.
+    // SAFETY: the block is `size` bytes long, and its contents are no longer needed.
     unsafe {
         super::heap::discard_at(block, size);
         mi_free(block.cast());
@@ -63,8 +64,8 @@ unsafe fn free_huge(block: *mut u8, size: usize) {
 /// For `#[global_allocator]`.
 pub struct Allocator;
 
-// SAFETY: mimalloc returns null or a block of at least the size that was asked for. An alignment above
-// `WORD` is asked for, and every block has any smaller one.
+// SAFETY: mimalloc returns null or a block of at least the requested size. An alignment above `WORD` is
+// requested explicitly, and every block satisfies any smaller alignment.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {

@@ -55,7 +55,8 @@ fn corrected_us(machine_us: u64, cluster_us: u64) -> u64 {
     cluster_us.saturating_add_signed(error_us.clamp(-kept_us, kept_us))
 }
 
-/// How far the machine's clock is ahead of the cluster's time; `None` while the machine's clock counts.
+/// How far the machine's clock is ahead of the cluster's time; `None` while no cluster time is set and the
+/// machine's clock is used.
 pub fn machine_clock_ahead_ms() -> Option<i64> {
     Some(machine_clock_us().wrapping_sub(cluster_time_us()?).cast_signed() / 1000)
 }
@@ -127,8 +128,9 @@ pub fn monotonic_ms() -> u64 {
 /// The last value that [`monotonic_ns`] read, in whole seconds. Wraps around after 136 years.
 static COARSE_SECONDS: AtomicU32 = AtomicU32::new(0);
 
-/// Seconds on the monotonic clock when any thread of this process last read it. Reading this costs nothing.
-/// It is up to date wherever commands are timed, because that reads the clock.
+/// Seconds on the monotonic clock at the last time that any thread of this process read that clock. This
+/// function costs almost nothing. The value is up to date wherever commands are timed, because timing a
+/// command reads the clock.
 pub fn coarse_seconds() -> u32 {
     #[cfg(feature = "simulation")]
     if let Some(world) = simulation::world() {

@@ -345,8 +345,8 @@ pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     std::fs::rename(from, to)
 }
 
-/// Gives a small file in `directory` new contents, durably. After an error or a crash it has the old or the
-/// new ones.
+/// Durably replaces the contents of a small file in `directory`. After an error or a crash, the file has
+/// either the old or the new contents.
 pub fn replace(directory: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let new = directory.join(format!("{name}.new"));
     let file = open_read_write(&new)?;
@@ -472,7 +472,8 @@ pub mod faults {
     pub enum Operation {
         /// Writes and reservations of space.
         Write,
-        /// Only reservations of space: a disk that is full still lets a file overwrite space that it has.
+        /// Only reservations of space fail. This models a full disk, on which a file can still overwrite
+        /// space that it already has.
         Reserve,
         /// fdatasync and fsync.
         Sync,

@@ -15,26 +15,27 @@ unsafe extern "C" {
     fn mi_stats_print_out(out: unsafe extern "C" fn(*const c_char, *mut c_void), argument: *mut c_void);
 }
 
-/// Limits the partly used pages that a thread keeps for itself. Without a limit, a thread that deletes most
-/// keys keeps all their pages, and nothing that another thread frees there is given back while it is idle.
-/// Defragmentation would then only add memory.
+/// Limits the number of partly used pages that mimalloc lets a thread keep for itself. Without a limit, a
+/// thread that deletes most keys keeps all their pages, and memory that other threads free in these pages is
+/// not returned while that thread is idle. Defragmentation would then only increase memory usage.
 pub fn share_sparse_pages() {
     /// `mi_option_page_max_reclaim` in mimalloc.h: pages for each size class.
     const PAGE_MAX_RECLAIM: c_int = 41;
     mi_option_set_default(PAGE_MAX_RECLAIM, 64);
 }
 
-/// Makes the allocator return free memory after 50 ms instead of a second. It reuses freed blocks only for
-/// blocks of a similar size, so a command that turns one large value into another would hold both. Measured:
-/// SUNIONSTORE of 72 MB peaks at 234 MB instead of 304. With 10 ms, a GET of 1 MB took half as much time
-/// again.
+/// Makes the allocator return free memory to the system after 50 ms instead of a second. The allocator reuses
+/// freed blocks only for blocks of a similar size, so a command that turns one large value into another would
+/// hold the memory of both. In a measurement, SUNIONSTORE of 72 MB peaked at 234 MB instead of 304 MB. With a
+/// delay of 10 ms, a GET of 1 MB took 50% longer.
 pub fn shorten_purge_delay() {
     /// `mi_option_purge_delay` in mimalloc.h, ms.
     const PURGE_DELAY: c_int = 15;
     mi_option_set_default(PURGE_DELAY, 50);
 }
 
-/// The memory that a block of this size takes: the next of the allocator's size classes, bytes.
+/// The number of bytes that an allocation of this size really takes: `bytes` rounded up to the allocator's
+/// next size class.
 pub fn block_bytes(bytes: usize) -> usize {
     mi_good_size(bytes)
 }
@@ -55,13 +56,14 @@ pub fn discard(bytes: &mut [u8]) {
 /// As [`discard`], for bytes that need not be initialised.
 ///
 /// # Safety
-/// The caller may overwrite them.
+/// The caller must be allowed to overwrite the `length` bytes at `bytes`.
 pub(super) unsafe fn discard_at(bytes: *mut u8, length: usize) {
     /// A multiple of every page size.
     const PAGE_BYTES: usize = 64 << 10;
     let start = bytes.addr().next_multiple_of(PAGE_BYTES);
     let whole = (bytes.addr() + length).saturating_sub(start) / PAGE_BYTES * PAGE_BYTES;
-    // SAFETY: the pages are within the bytes, and stay mapped. After a failure they only stay in memory.
+    // SAFETY: the pages lie within the caller's range of bytes, and stay mapped. If the call fails, the only
+    // effect is that the pages stay in memory.
     unsafe { libc::madvise(bytes.with_addr(start).cast(), whole, libc::MADV_DONTNEED) };
 }
 

@@ -7,9 +7,9 @@ use std::path::Path;
 #[cfg(feature = "simulation")]
 use super::simulation;
 
-/// The 128-bit id of the current boot of the machine, mixed with the identity of a data directory. Every
-/// boot, and so every power cut, changes it, and so does copying the directory: a copy may have been made
-/// while its files changed, and may lack their ends.
+/// The 128-bit id of the current boot of the machine, mixed with the identity of a data directory. The id
+/// changes with every boot, and therefore with every power cut. It also changes when the directory is copied,
+/// because files that were being written during the copy may be incomplete.
 ///
 /// # Errors
 /// When the operating system reports an error.
@@ -35,7 +35,7 @@ pub fn boot_id(directory: &Path) -> io::Result<[u8; 16]> {
     Ok(id)
 }
 
-/// As [`boot_id`], for a log, which stands in its node's data directory.
+/// As [`boot_id`], given the directory of a log, which is inside its node's data directory.
 ///
 /// # Errors
 /// When the operating system reports an error.

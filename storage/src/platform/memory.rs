@@ -16,8 +16,8 @@ pub fn available_memory_bytes() -> u64 {
     groups.iter().filter_map(|group| left_in_group(group)).fold(left_on_machine(), u64::min)
 }
 
-/// The size to which this process, which has `bytes` now, can grow before the kernel kills it. Its cached
-/// files do not count, because the kernel drops them first.
+/// The size in bytes to which this process can grow before the kernel kills it, given its current size
+/// `bytes`. The process's page cache does not count, because the kernel drops that first.
 pub(crate) fn size_max(bytes: u64) -> u64 {
     let of_machine = left_on_machine().saturating_add(bytes);
     Some(memory_limit_bytes()).filter(|limit| *limit > 0).map_or(of_machine, |limit| limit.min(of_machine))
@@ -91,7 +91,7 @@ pub fn total_memory_bytes() -> u64 {
 pub struct ResidentMemory {
     /// All of it.
     pub bytes: u64,
-    /// The part that no file backs.
+    /// Anonymous memory: the part of the resident memory that is not backed by a file.
     pub anonymous_bytes: u64,
 }
 

@@ -27,31 +27,35 @@ pub fn replies_released(client: u64, reached: Lsn) {
     let _ = (client, reached);
 }
 
-/// Follows the bytes of one connection to its socket, and reports what each depends on as it leaves. It
-/// shares nothing with the reply gate, which it checks. Without the feature `simulation` it is empty.
+/// Tracks the replies of one connection until they are written to its socket, and reports to the simulation
+/// which LSN the sent bytes depend on. This checks the reply gate, which holds replies back until the log is
+/// safe, so the two share no state. Without the feature `simulation`, the struct is empty.
 #[derive(Default)]
 pub struct SocketProbe {
     #[cfg(feature = "simulation")]
     sent: u64,
-    /// For each unsent reply: the number of the connection's bytes up to its end, and what it depends on.
+    /// For each unsent reply: the offset in the connection's output at which the reply ends, and the LSN that
+    /// the reply depends on.
     #[cfg(feature = "simulation")]
     replies: std::collections::VecDeque<(u64, Lsn)>,
 }
 
 #[cfg(feature = "simulation")]
 impl SocketProbe {
-    /// A reply that depends on `lsn` has been written. It is the last of `unsent` bytes.
+    /// Records that a reply that depends on `lsn` has been added to the end of the output buffer, which now
+    /// holds `unsent` bytes.
     pub fn reply_written(&mut self, unsent: usize, lsn: Lsn) {
         self.replies.push_back((self.sent + unsent as u64, lsn));
     }
 
-    /// Bytes were taken back, so that `unsent` are left.
+    /// Records that the output buffer was truncated, so that it now holds `unsent` bytes.
     pub fn truncated(&mut self, unsent: usize) {
         let end = self.sent + unsent as u64;
         self.replies.iter_mut().rev().take_while(|reply| reply.0 > end).for_each(|reply| reply.0 = end);
     }
 
-    /// The socket has taken `count` bytes. They also depend on all replies before them, wanted or not.
+    /// Records that `count` bytes were written to the socket. These bytes also depend on the LSNs of all
+    /// earlier replies, including replies that were suppressed.
     pub fn bytes_sent(&mut self, count: usize) {
         let Some(world) = super::simulation::world().filter(|_| count > 0) else { return };
         self.sent += count as u64;

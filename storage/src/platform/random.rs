@@ -21,7 +21,8 @@ pub fn fill(bytes: &mut [u8]) -> io::Result<()> {
     File::open("/dev/urandom")?.read_exact(bytes)
 }
 
-/// A random seed for hash tables. When the kernel gives none, the standard library does.
+/// A random seed for hash tables. If the kernel's random source fails, the seed comes from the standard
+/// library.
 pub fn seed() -> u64 {
     let mut seed = [0; 8];
     if let Err(error) = fill(&mut seed) {

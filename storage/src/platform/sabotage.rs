@@ -1,7 +1,7 @@
 //! Sabotage: switches that each break one safety rule, to prove that the simulation's checkers detect the
 //! violation. In a release build [`is_on`] is the constant `false`, and the compiler removes all code that
 //! depends on a switch. Some violations show up only with real threads. Those rules are broken with
-//! `set_in_process`, which only the tests' own program calls.
+//! `set_in_process`, which is called only by the program that is built for the tests.
 //!
 //! To add a switch: add a variant here that says which rule it breaks; put `if sabotage::is_on(Switch::X)` at
 //! the one place that enforces the rule; add a test that sets the switch and expects a check to fail within a
@@ -89,11 +89,12 @@ pub enum Switch {
     CoveredPastArrival,
     /// The registry sync to a node outside the metadata group omits one change.
     DeltaLeftOut,
-    /// The master of a part of a partitioned sorted set answers before its change is committed.
+    /// The master that holds one part of a partitioned sorted set replies before its change is committed.
     PartsNotGated,
     /// A change to a part of a partitioned sorted set is sent again although it may have run.
     PartChangesRepeated,
-    /// A connection to the master of parts is kept although no answers come on it.
+    /// A connection to a master that holds parts of a partitioned sorted set is kept although no replies
+    /// arrive on it.
     SilentPartsAwaited,
     /// The parts of a partitioned sorted set can still be used when the set was deleted.
     StaleDirectory,
@@ -110,7 +111,8 @@ pub enum Switch {
     HeldSlotsReleased,
     /// A master whose workers hang is not replaced as long as it answers pings.
     HangsIgnored,
-    /// The manifest is trusted although it is older than the directory's header.
+    /// The manifest (the index of slot snapshots) is trusted although it is older than the data directory's
+    /// header.
     StaleIndexTrusted,
     /// A node that is cut off from the cluster keeps serving with its last known ACL users.
     OldUsersTrusted,
@@ -125,7 +127,7 @@ pub enum Switch {
     NeededSlotSnapshotsDeleted,
     /// A member that is not the master runs the reads of a client of `service-port`.
     ServiceReadsOnReplica,
-    /// A session leaves its master before its replies are sent.
+    /// A forwarded client session moves to another master before the old master has sent its replies.
     RepliesLeftBehind,
     /// A moved session's WATCH is forgotten, so that its transaction runs although the keys have changed.
     WatchForgottenInMove,
@@ -135,19 +137,22 @@ pub enum Switch {
     SilentLinkKept,
     /// The registry does not record that a member is a witness, so it can be made a replica.
     WitnessUnmarked,
-    /// The gates of a connection keep their indexes when its buffer is emptied.
+    /// When a connection's output buffer is emptied, the markers that hold replies back until a commit keep
+    /// their old buffer offsets.
     GatesOutliveBuffer,
     /// A request that reads without declared keys needs no lease.
     KeylessReadsUnleased,
-    /// The two sides of a fork of the metadata group's log talk to each other.
+    /// Nodes whose copies of the metadata group's log have diverged (forked) continue to talk to each other.
     ForksIgnored,
-    /// A replica applies a group record by record.
+    /// A replica applies the records of one command, transaction or script one by one, instead of atomically.
     GroupsAppliedInParts,
-    /// Other commands run while one walks a database.
+    /// Other commands run while a command iterates over a whole database.
     WalksInterrupted,
-    /// A standby copies every slot anew that the source's logs do not explain.
+    /// When the source cluster's logs do not account for the state of a slot, a standby copies the slot again
+    /// without being asked to.
     SlotsReplacedUnasked,
-    /// A pop from a list of `at-least-once-keys` is like any other.
+    /// An element popped from a list that matches `at-least-once-keys` is removed at once, instead of being
+    /// kept until its receipt is confirmed.
     PopsNotKeptInFlight,
     /// A master with several replicas goes on alone without waiting for `last-replica-wait`.
     LastReplicaDropped,
@@ -155,13 +160,14 @@ pub enum Switch {
     WritersNotSlowed,
     /// `min-replicas-to-write` is checked when a write is admitted, but not when it is acknowledged.
     MinimumOnlyAtAdmission,
-    /// A master blames its late replicas without evidence, and drops them when their time has run out.
+    /// A master assumes without evidence that its late replicas are at fault, and drops them from the in-sync
+    /// set when their timeout expires.
     AloneWithoutEvidence,
     /// A replica becomes master before it has applied all records of its log.
     PromotedBeforeApply,
-    /// A newer program logs its new mutations before the upgrade is finished.
+    /// A newer version of holdfast logs its new kinds of mutations before the upgrade is finished.
     UpgradeNotAwaited,
-    /// A search is answered before the changes that its index has are committed.
+    /// A search is answered before the changes that it has seen in the index are committed.
     SearchesNotGated,
     /// A search returns the present contents of documents that have changed since it found them.
     ChangedDocumentsReturned,
@@ -178,7 +184,7 @@ pub fn is_on(switch: Switch) -> bool {
     cfg!(debug_assertions) && IN_PROCESS.load(Ordering::Relaxed) == switch as u8
 }
 
-/// The number of the switch that is on in this process, if it is one.
+/// The number of the switch that is on for the whole process; `u8::MAX` if there is none.
 static IN_PROCESS: AtomicU8 = AtomicU8::new(u8::MAX);
 
 /// Breaks the rule with this number (`Switch::X as u8`) on all threads. It has no effect in a release build.

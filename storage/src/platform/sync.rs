@@ -3,7 +3,8 @@
 
 pub use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
-// A `Condvar` takes only a plain mutex. No other lock is taken while that one is held.
+// These are unchecked locks, because a `Condvar` works only with a plain mutex. No other lock is taken while
+// such a mutex is held.
 pub use parking_lot::{Condvar, Mutex};
 
 pub use super::locks::RwLock;

@@ -16,13 +16,15 @@ pub fn with_wide_vectors<R>(work: impl FnOnce() -> R) -> R {
         fn run<R>(work: impl FnOnce() -> R) -> R {
             work()
         }
-        // SAFETY: the processor has both features.
+        // SAFETY: the check above has shown that the processor supports both features that `run` is compiled
+        // for.
         return unsafe { run(work) };
     }
     work()
 }
 
-/// The sum of the products of `words` and as many signed `bytes`. It must fit into 32 bits.
+/// The dot product of `words` and `bytes`, which has the same length and is read as signed bytes. The result
+/// must fit into 32 bits.
 #[inline]
 pub fn sum_of_products(words: &[i16], bytes: &[u8]) -> i32 {
     let plain = |words: &[i16], bytes: &[u8]| -> i32 {
@@ -32,19 +34,22 @@ pub fn sum_of_products(words: &[i16], bytes: &[u8]) -> i32 {
     if is_x86_feature_detected!("avx2") {
         let (words, last_words) = words.as_chunks();
         let (bytes, last_bytes) = bytes.as_chunks();
-        // SAFETY: the processor has the feature.
+        // SAFETY: the check above has shown that the processor supports the instructions that this function
+        // uses.
         return unsafe { wide_sum_of_products(words, bytes) } + plain(last_words, last_bytes);
     }
     plain(words, bytes)
 }
 
-/// The compiler makes this loop only half as wide: 768 products then take 35 ns instead of 20.
+/// Uses explicit vector instructions, because the compiler vectorizes the plain loop at only half the width.
+/// The plain loop takes 35 ns for 768 products, and this function takes 20 ns.
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "avx2")]
 fn wide_sum_of_products(words: &[[i16; 16]], bytes: &[[u8; 16]]) -> i32 {
     use std::arch::x86_64::{__m128i, __m256i, _mm256_add_epi32, _mm256_cvtepi8_epi16, _mm256_madd_epi16};
     use std::mem::transmute;
-    // SAFETY: each array has the size of its vector, and any bits are valid for both.
+    // SAFETY: each array has the same size as the vector type that it is converted to or from, and every bit
+    // pattern is valid for both types.
     unsafe {
         let mut sums = transmute::<[i32; 8], __m256i>([0; 8]);
         for (words, bytes) in words.iter().zip(bytes) {

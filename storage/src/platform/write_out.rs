@@ -16,9 +16,9 @@ pub fn begin_write_out(file: &std::fs::File, offset: u64, length: u64) -> std::i
         let length = length as libc::off64_t;
         let call = libc::SYS_sync_file_range;
         let descriptor = file.as_raw_fd();
-        // SAFETY: the system call takes numbers and a descriptor, which `file` keeps open; it touches no
-        // memory of ours. The call is worth it: an fdatasync of a second's log in one piece kept a worker on
-        // the same core from running for 4 to 14 ms.
+        // SAFETY: the system call takes only numbers and a file descriptor, which `file` keeps open, and it
+        // accesses no memory of this process. The unsafe call is justified by a measurement: an fdatasync of
+        // one second's log in one piece kept a worker on the same core from running for 4 to 14 ms.
         let result = unsafe { libc::syscall(call, descriptor, offset, length, libc::SYNC_FILE_RANGE_WRITE) };
         if result == 0 { Ok(()) } else { Err(std::io::Error::last_os_error()) }
     }

@@ -7,19 +7,20 @@ use super::lzf;
 use super::unread::Bytes;
 use crate::log::ELEMENT_BYTES_MAX;
 
-/// Most bytes by which a value may be larger than its payload. Compressed strings become larger when they are
-/// read, and so do the names of a stream's fields, which the payload has once for many entries. Without a
-/// limit a payload of some megabytes could fill the memory.
+/// Maximum number of bytes by which a decoded value may be larger than its payload. Compressed strings grow
+/// when they are read. So do a stream's field names, which the payload stores once for many entries. Without
+/// a limit, a payload of a few megabytes could fill the memory.
 const GROWTH_BYTES_MAX: usize = 512 << 20;
 
 /// Reads a payload's lengths and strings.
 pub struct Reader<'p> {
     bytes: Bytes<'p>,
-    /// The bytes left of [`GROWTH_BYTES_MAX`].
+    /// The remaining allowance out of [`GROWTH_BYTES_MAX`], in bytes.
     growth: usize,
     /// A read went past the end of the input.
     is_short: bool,
-    /// Most bytes of memory of the value; `None` when it has exceeded them.
+    /// Maximum memory that the decoded value may take, in bytes; `None` once the value has exceeded this
+    /// limit.
     pub room: Option<usize>,
 }
 
@@ -84,7 +85,7 @@ impl<'p> Reader<'p> {
         Some(())
     }
 
-    /// `None` when a value of this many bytes is too large.
+    /// Checks that a value of this many bytes is within the memory limit. Returns `None` if it is too large.
     pub fn check_room(&mut self, bytes: usize) -> Option<()> {
         self.room.take_if(|room| bytes > *room);
         self.room.map(drop)
@@ -141,7 +142,8 @@ impl<'p> Reader<'p> {
     }
 }
 
-/// Passes a payload on as it is made, so that a large one need not be in memory.
+/// Passes a payload to a callback piece by piece while it is produced, so that a large payload need not be
+/// held in memory.
 pub struct Writer<'o>(pub &'o mut dyn FnMut(&[u8]));
 
 impl Writer<'_> {

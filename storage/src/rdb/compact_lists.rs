@@ -20,7 +20,7 @@ use crate::types::StringRef;
 /// The end of a ziplist and of a listpack.
 const END: u8 = 0xff;
 
-/// Reads the elements of a packed collection, one after the other.
+/// Reads the elements of a ziplist, listpack or intset, one after the other.
 pub struct CompactReader<'p> {
     rest: Bytes<'p>,
     form: Form,

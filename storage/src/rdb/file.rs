@@ -38,14 +38,14 @@ const EXPIRY_S: u8 = 253;
 const DATABASE: u8 = 254;
 const END: u8 = 255;
 
-/// Length of a file's head, which has the version.
+/// Length of an RDB file's header, which contains the format version.
 pub const HEAD_BYTES: usize = 9;
 /// Minimum number of bytes to request in one read.
 const READ_BYTES: usize = 256 << 10;
 /// Bytes that are written at once.
 const WRITE_BYTES: usize = 512 << 10;
 
-/// Whether a file that begins with these bytes is of this format.
+/// Whether a file that begins with these bytes is an RDB file.
 pub fn has_head(bytes: &[u8]) -> bool {
     bytes.starts_with(b"REDIS") || bytes.starts_with(b"VALKEY")
 }
@@ -56,7 +56,7 @@ pub enum FileFault {
     /// Reading has failed.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The head is not that of a known version.
+    /// The file's header does not name a known RDB version.
     #[error("it begins with {0:?}, so it is not an RDB file of Redis up to 8.8 or Valkey up to 9.1")]
     Head(String),
     /// The file ends too early.
@@ -71,7 +71,7 @@ pub enum FileFault {
         at: u64,
         /// Its first byte.
         kind: u8,
-        /// Names its key, if it has one.
+        /// Text that names the damaged part's key, if the part has one.
         key: String,
     },
     /// The CRC is wrong.
@@ -101,7 +101,8 @@ pub enum Item {
     ForeignKey(String, Vec<u8>),
     /// The name of a module that has stored data besides keys.
     ModuleData(String),
-    /// The number of indexes that the search module has defined. Their form is the module's own.
+    /// The number of indexes that the search module has defined. The definitions themselves are in the
+    /// module's private format.
     SearchIndexes(u64),
     /// The text of a library of functions.
     Library(Vec<u8>),
@@ -173,7 +174,7 @@ impl<R: Read> FileReader<R> {
         }
     }
 
-    /// The bytes after the end of the file.
+    /// Returns a reader for the input that follows the end of the RDB file.
     pub fn into_rest(mut self) -> impl Read {
         self.buffer.drain(..self.used);
         io::Cursor::new(self.buffer).chain(self.input)
@@ -258,13 +259,14 @@ impl<R: Read> FileReader<R> {
     }
 }
 
-/// Whether the key and the module that follow are those of a JSON document. If the bytes end before that is
-/// known, they end for [`skip_module`], too.
+/// Whether the key and the module id that come next belong to a JSON document. If the input ends before that
+/// is known, this returns `false`, and [`skip_module`] then detects the end of the input too.
 fn is_json(mut reader: Reader<'_>) -> bool {
     reader.string().is_some() && reader.number() == Some(JSON_MODULE)
 }
 
-/// The number that a module's data begin with. They follow its id, and a number for when to load them.
+/// The first number in a module's data. The data follows the module's id and a number that says when the data
+/// is to be loaded.
 fn first_number(bytes: &[u8]) -> Option<u64> {
     let mut reader = Reader::from_file(bytes);
     let [_id, _, _when, kind, number] = [(); 5].map(|()| reader.number());
@@ -316,8 +318,8 @@ pub fn libraries_of_dump(payload: &[u8]) -> Option<Vec<Vec<u8>>> {
     Some(libraries)
 }
 
-/// Writes the parts of a file. The head is produced last, because it names the oldest version that can
-/// express all parts.
+/// Writes the parts of an RDB file. The file's header is produced last, because it names the oldest RDB
+/// version that can express all parts.
 pub struct PartWriter<W: Write> {
     out: BufWriter<W>,
     form: Dialect,
@@ -325,7 +327,8 @@ pub struct PartWriter<W: Write> {
     database: Option<u8>,
 }
 
-/// Takes the next part of a value: a value of the same type with some of its items.
+/// A callback that receives the next part of a value. A part is a value of the same type that contains some
+/// of the items.
 pub type EachPart<'e> = &'e mut dyn FnMut(ValueRef<'_>) -> io::Result<()>;
 
 impl<W: Write> PartWriter<W> {
@@ -344,10 +347,10 @@ impl<W: Write> PartWriter<W> {
         done
     }
 
-    /// Adds a key, also one that has expired.
+    /// Adds a key, even if it has expired.
     ///
     /// # Errors
-    /// When the output fails; so do the other methods.
+    /// When writing to the output fails. The other methods fail in the same case.
     pub fn key(
         &mut self,
         database: u8,
@@ -358,7 +361,8 @@ impl<W: Write> PartWriter<W> {
         self.key_in_parts(database, name, |each| each(value), expires_at_ms)
     }
 
-    /// As [`Self::key`]. `parts` goes through the value each time that it is called. A stream has one part.
+    /// As [`Self::key`], for a value that is given in parts. Each call of `parts` must iterate over the whole
+    /// value. A stream has only one part.
     pub fn key_in_parts(
         &mut self,
         database: u8,
@@ -397,7 +401,7 @@ impl<W: Write> PartWriter<W> {
         self.put(|out| out.string(code))
     }
 
-    /// Adds the last part. Returns the head and the output.
+    /// Writes the last part of the file. Returns the file's header and the output.
     pub fn finish(mut self) -> io::Result<(Vec<u8>, W)> {
         self.out.write_all(&[END])?;
         let head = match self.version {

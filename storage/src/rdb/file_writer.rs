@@ -37,7 +37,7 @@ impl FileWriter {
     /// Creates the file, or empties it.
     ///
     /// # Errors
-    /// When it cannot be written; so do the other methods.
+    /// When the file cannot be written. The other methods fail in the same case.
     pub fn create(path: &Path) -> io::Result<Self> {
         let file = files::open_read_write(path)?;
         file.set_len(0)?;
@@ -47,7 +47,8 @@ impl FileWriter {
     /// Completes the file, and syncs it.
     pub fn finish(self) -> io::Result<()> {
         let (head, Appender { file, end }) = self.parts.finish()?;
-        // The checksum covers the head, which is known only now, so the file is read back to compute it.
+        // The checksum covers the file's header, which is known only now, so the file is read back to compute
+        // the checksum.
         file.write_all_at(&head, 0)?;
         let mut checksum = Checksum::default();
         let mut piece = vec![0; PIECE_BYTES];

@@ -25,27 +25,29 @@ pub(super) const STREAM_8_6: u8 = 26;
 pub(super) const STREAM_8_8: u8 = 27;
 pub(super) const ARRAY: u8 = 28;
 
-/// Follows [`MODULE_VALUE`] for a JSON document: the name `ReJSON-RL`, and the version 3.
+/// The module id that follows [`MODULE_VALUE`] for a JSON document. It encodes the name `ReJSON-RL` and the
+/// version 3.
 pub(super) const JSON_MODULE: u64 = 0x45e2_5238_df91_2c03;
-/// Among a module's items: the one before a string, and the last one.
+/// Opcodes in a module's data: `MODULE_STRING` precedes a string, and `MODULE_END` ends the data.
 pub(super) const MODULE_STRING: u64 = 5;
 pub(super) const MODULE_END: u64 = 0;
 
-/// Only in Valkey's payloads. From this number on, Valkey's kinds differ from Redis's.
+/// This value type occurs only in Valkey's payloads. From this number on, Valkey's type numbers differ from
+/// those of Redis.
 pub(super) const VALKEY_EXPIRING_HASH: u8 = 22;
 
-/// The version of Redis 5 to 6.2.
+/// The RDB version of Redis 5 to 6.2.
 pub(super) const VERSION: u16 = 9;
-/// The version of Redis 7.0.
+/// The RDB version of Redis 7.0.
 pub(super) const VERSION_7_0: u16 = 10;
-/// The version of Redis 7.4.
+/// The RDB version of Redis 7.4.
 const VERSION_7_4: u16 = 12;
-/// The version of Redis 8.8. A higher version is refused, unless it is Valkey's.
+/// The RDB version of Redis 8.8. A higher version is refused, unless it is Valkey's.
 pub(super) const VERSION_MAX: u16 = 14;
-/// The version of Valkey 9.
+/// The RDB version of Valkey 9.
 pub(super) const VERSION_OF_VALKEY: u16 = 80;
 
-/// The oldest version that has this kind, among the versions that holdfast writes.
+/// The oldest RDB version that supports this value type, among the versions that holdfast writes.
 pub(super) fn first_version(kind: u8) -> u16 {
     match kind {
         STREAM_7_0 => VERSION_7_0,

@@ -12,7 +12,7 @@ use super::unread::Bytes;
 /// Unpacks a string of `length` bytes; `None` when the packed bytes do not give such a string. Memory is
 /// allocated as the string grows, not up front for `length`.
 pub fn unpack(packed: &[u8], length: usize) -> Option<Vec<u8>> {
-    /// A copy with this length in its first byte has a further byte of length.
+    /// If the length field in the first byte of a back-reference has this value, another length byte follows.
     const LONG: usize = 7;
     let mut packed = Bytes(packed);
     let mut unpacked = Vec::new();

@@ -55,7 +55,7 @@ mod read;
 mod write;
 /// FORMAT: a file with all values (RDB).
 pub mod file;
-/// Writes such a file to the disk.
+/// Writes an RDB file to the disk.
 pub mod file_writer;
 
 use crate::types::{Value, ValueRef};
@@ -74,7 +74,7 @@ pub enum PayloadFault {
     /// The bytes describe no value that a key can hold.
     #[error("Bad data format")]
     Contents,
-    /// The value takes more memory than was granted.
+    /// The value needs more memory than the caller has allowed.
     #[error("the value is too large")]
     TooLarge,
 }
@@ -91,7 +91,7 @@ pub fn read(payload: &[u8]) -> Result<Value, PayloadFault> {
 /// As [`read()`], for a value of at most about `room` bytes of memory.
 ///
 /// # Errors
-/// As [`read()`], and when it is larger.
+/// As [`read()`], and when the value needs more than `room` bytes.
 pub fn read_within(payload: &[u8], room: usize) -> Result<Value, PayloadFault> {
     read_with(payload, |bytes| {
         let mut reader = Reader::new(bytes);
@@ -100,7 +100,8 @@ pub fn read_within(payload: &[u8], room: usize) -> Result<Value, PayloadFault> {
     })
 }
 
-/// As [`read()`], for a payload of a server that an operator has chosen. Its value may be of any size.
+/// As [`read()`], for a payload from a server that an operator has chosen, and that is therefore trusted. The
+/// value may be of any size.
 ///
 /// # Errors
 /// As [`read()`].

@@ -36,7 +36,7 @@ pub fn contents(kind: u8, reader: &mut Reader<'_>, is_valkeys: bool) -> Option<V
         }
         VALKEY_EXPIRING_HASH.. if is_valkeys => None,
         STRING => Some(match reader.string()? {
-            // An unpacked string is not copied, unless it is short enough to be a number.
+            // A decompressed string is used without another copy, unless it is short enough to be a number.
             Cow::Owned(text) if text.len() > 20 => Value::Bytes(text),
             text @ (Cow::Borrowed(_) | Cow::Owned(_)) => {
                 reader.check_room(text.len()).map(|()| Value::string(&text))?
@@ -63,7 +63,7 @@ pub fn contents(kind: u8, reader: &mut Reader<'_>, is_valkeys: bool) -> Option<V
         }
         MODULE_VALUE if reader.number()? == JSON_MODULE && reader.number()? == MODULE_STRING => {
             let text = reader.string()?;
-            // The compact text, and then the document.
+            // Memory is needed twice: for the compact JSON text, and for the document that is built from it.
             reader.check_room(2 * text.len())?;
             (reader.number()? == MODULE_END).then_some(())?;
             Some(Value::Json(Json::of(&Text::parse(&text).ok()?)))
@@ -164,8 +164,8 @@ fn score_in_digits(reader: &mut Reader<'_>) -> Option<f64> {
 }
 
 fn add_scored(set: &mut SortedSet, member: &[u8], score: f64) -> Option<()> {
-    // Adding 0.0 turns -0 into 0, as the commands do: the server gives -0 a meaning of its own
-    // (`server/commands/src/partitioned_set.rs`).
+    // Adding 0.0 turns -0 into 0, as the commands do, because the server reserves the score -0 for internal
+    // use (`server/commands/src/partitioned_set.rs`).
     (!score.is_nan() && set.add(member, score + 0.0) == Added::New).then_some(())
 }
 
@@ -222,7 +222,7 @@ fn valkeys_hash(reader: &mut Reader<'_>) -> Option<Hash> {
     Some(hash)
 }
 
-/// `at_ms` 0: the field does not expire.
+/// Adds a field to the hash. An `at_ms` of 0 means that the field does not expire.
 fn add_field(hash: &mut Hash, field: &[u8], value: &[u8], at_ms: u64) -> Option<()> {
     let fits = field.len() + value.len() <= ELEMENT_BYTES_MAX && at_ms < EXPIRY_MS_MAX;
     let is_new = fits && hash.set(field, value);

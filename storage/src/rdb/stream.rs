@@ -32,9 +32,9 @@ use crate::types::stream::{Counters, Group, Retention, Stream, StreamEntry, Stre
 const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
 
-/// Most fields of an entry. A greater number is damage.
+/// Maximum number of fields in a stream entry. A greater number means that the payload is damaged.
 const FIELDS_MAX: i64 = 1 << 24;
-/// Most entries, and most bytes, of a listpack that is written. These are Redis's defaults.
+/// Maximum number of entries, and of bytes, in a listpack that is written. These are Redis's defaults.
 const NODE_ENTRIES: usize = 100;
 const NODE_BYTES: usize = 4096;
 
@@ -65,7 +65,7 @@ pub fn read(kind: u8, reader: &mut Reader<'_>) -> Option<Box<Stream>> {
     Some(stream)
 }
 
-/// Reads the messages that the stream remembers (XADD with IDMP).
+/// Reads the stream's idempotency records (XADD with IDMP).
 fn read_messages(reader: &mut Reader<'_>, stream: &mut Stream) -> Option<()> {
     /// The retention that Redis writes for a stream that has never used IDMP.
     const UNUSED: Retention = Retention { duration_s: 100, names_max: 100 };
@@ -76,7 +76,8 @@ fn read_messages(reader: &mut Reader<'_>, stream: &mut Stream) -> Option<()> {
         producers.push(reader.string()?);
         for _ in 0..reader.number()? {
             let (name, id) = (reader.string()?, read_id(reader)?);
-            // Counts as growth, because holdfast's format repeats the producer with each message.
+            // Count the producer's name against the growth limit, because holdfast's format repeats the name
+            // with each message.
             reader.count_growth(producers.last()?.len())?;
             messages.push((id, producer as usize, name));
         }
@@ -89,7 +90,7 @@ fn read_messages(reader: &mut Reader<'_>, stream: &mut Stream) -> Option<()> {
         && (1..=Retention::MAX.names_max).contains(&retention.names_max);
     is_valid.then(|| stream.set_retention(retention))?;
     messages.sort_unstable();
-    // The payload has no time for a message, so use that of its ID.
+    // The payload stores no time for a message, so use the time in its stream ID.
     messages
         .iter()
         .try_for_each(|(id, producer, name)| stream.remember(&producers[*producer], name, *id, id.ms))
@@ -235,7 +236,8 @@ fn write_whole_id(id: StreamId, writer: &mut Writer<'_>) {
     writer.raw(&id.seq.to_be_bytes());
 }
 
-/// Calls `each` with the entries of each listpack, and perhaps with none.
+/// Divides the stream's entries into batches that each fit into one listpack, and calls `each` with every
+/// batch. A batch may be empty.
 fn for_each_node(stream: &Stream, mut each: impl FnMut(&[StreamEntry<'_>])) {
     let (mut entries, mut bytes) = (Vec::new(), 0);
     for entry in stream.range(StreamId::MIN, StreamId::MAX) {

@@ -8,7 +8,8 @@ use super::kinds::{
 use super::stream;
 use crate::types::ValueRef;
 
-/// The servers for which a value is written. Redis and Valkey share no format for fields that expire.
+/// Which servers must be able to read a written value. Redis and Valkey use different formats for hash fields
+/// that expire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Dialect {
     /// Fields that expire are written as by Redis 7.4.
@@ -19,8 +20,8 @@ pub enum Dialect {
     Oldest,
 }
 
-/// What stands before a value's items. A value other than a stream may be given in several parts: first each
-/// to [`Self::add`], then each to [`Self::write_items`].
+/// The header that precedes a value's items. A value other than a stream may be given in several parts. In
+/// that case, first pass every part to [`Self::add`], and then pass every part to [`Self::write_items`].
 pub struct Head {
     now_ms: u64,
     form: Dialect,
@@ -32,7 +33,7 @@ pub struct Head {
 }
 
 impl Head {
-    /// For a value as it is at `now_ms`.
+    /// Creates the header for writing a value as of the time `now_ms`.
     pub fn new(now_ms: u64, form: Dialect) -> Self {
         Self { now_ms, form, kind: None, count: 0, first_ms: None }
     }

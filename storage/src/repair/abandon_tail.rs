@@ -18,9 +18,9 @@ use crate::log::segment::SealedSegment;
 use crate::log::segment_scan::SegmentScan;
 use crate::platform::files;
 
-/// Where a log can end if everything from `from` on is given up: at `from`, or before a group of records that
-/// is incomplete there. A start refuses a log that was durable up to the middle of a group. (A group is
-/// always in one segment.)
+/// The LSN at which a log can end if everything from `from` on is discarded. This is `from` itself or, if
+/// `from` is inside a group of records, the beginning of that group. The reason is that a node refuses to
+/// start with a log that was durable up to the middle of a group. (A group is always in one segment.)
 ///
 /// # Errors
 /// When a segment cannot be read, or belongs to another log.
@@ -44,9 +44,9 @@ pub fn end_before(directory: &Path, owner: ShardId, from: Lsn) -> Result<Lsn, Re
     Ok(group.unwrap_or(from))
 }
 
-/// Gives up everything from `from` on in the log in `directory`; [`end_before`] says where a log can end.
-/// Keeps a copy of the segment with the `damaged` record, and returns the copy's path. If a crash interrupts
-/// this, the next start finds the damage again.
+/// Discards everything from `from` on in the log in `directory`; [`end_before`] says where a log can end.
+/// Keeps a copy of the segment that contains the `damaged` record, and returns the copy's path. If a crash
+/// interrupts this function, the next start finds the damage again.
 ///
 /// # Errors
 /// When a segment cannot be read or written, or belongs to another log.
@@ -69,8 +69,8 @@ pub fn abandon_tail(
             Some(KeptCopy::of(directory, &segment).map_err(io_error(&found.path))?.keep())
         }
     };
-    // Every segment's watermark is rewritten without a boot id. If one had the current boot id, a start would
-    // also require the records after it to be valid.
+    // Rewrite every segment's watermark without a boot id. If a watermark had the current boot id, the next
+    // start would also require the records after that watermark to be valid.
     for segment in &segments {
         let file = files::open_read_write(&segment.path).map_err(io_error(&segment.path))?;
         // Both watermarks are written, because a start falls back to the older one when the newer one cannot

@@ -30,12 +30,12 @@ pub enum RepairLogError {
 pub enum Extent {
     /// All of it.
     WholeLog,
-    /// Only damage that no slot snapshot covers. If all snapshots can be read, a start does not need the
-    /// covered records.
+    /// Repair only damage that no slot snapshot covers. If all snapshots can be read, a node does not need
+    /// the covered records to start.
     BehindSlotSnapshots,
 }
 
-/// What [`abandon_tail()`] has given up.
+/// What [`abandon_tail()`] has discarded.
 #[derive(Debug)]
 pub enum Abandoned {
     /// The end of the log. Holds the path of a copy of the damaged file.
@@ -45,9 +45,9 @@ pub enum Abandoned {
     Everything,
 }
 
-/// Gives up everything from `from` on in the log of a data directory that no process has open, because the
-/// shard's history has other records there. `damaged` is the first record that cannot be read; the next start
-/// ends the log there at the latest.
+/// Discards everything from `from` on in the log of a data directory that no process has open, because the
+/// rest of the shard has different records at these positions. `damaged` is the first record that cannot be
+/// read; the next start ends the log at that record at the latest.
 ///
 /// # Errors
 /// When the directory or the log cannot be read or written.

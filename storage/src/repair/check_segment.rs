@@ -43,8 +43,8 @@ pub fn check_slice(
     let mut slice = CheckedSlice { next: from, bytes: 0, damage: Vec::new() };
     let checked = check(log, segment, max_bytes, &mut slice);
     if !log.still_has(segment) {
-        // The segment was released, perhaps overwritten, or truncated, so these bytes were not those of the
-        // segment.
+        // The segment was released (and perhaps overwritten) or truncated during the check, so the bytes that
+        // were read do not belong to it.
         return Ok(CheckedSlice { next: segment.end_lsn, bytes: slice.bytes, damage: Vec::new() });
     }
     checked.map(|()| slice)

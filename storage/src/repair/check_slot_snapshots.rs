@@ -6,8 +6,8 @@ use crate::checkpoint::manifest::Manifest;
 use crate::checkpoint::slot_snapshot_files::{ChunkPlace, SlotSnapshotFile, SlotSnapshotFileError};
 use crate::node_state::{SlotSnapshotOf, SlotSnapshotRow};
 
-/// Verifies the frame of a snapshot file: its header and its chunks' headers. A rebuild of the manifest
-/// depends on them.
+/// Verifies the structure of a snapshot file: the file header and the chunk headers. These are needed to
+/// rebuild the manifest (the index of slot snapshots).
 ///
 /// # Errors
 /// When something is damaged; the error says what and where. Errors are ignored when no slot needs the file

@@ -12,7 +12,8 @@ pub enum DamagedPart {
     Header,
     /// One of the two durable watermarks. The other one is valid.
     Watermark,
-    /// Records. The bytes in this range are lost here; only another member of the shard has them.
+    /// Records are damaged. The bytes in this range are lost on this node; only another member of the shard
+    /// can provide them.
     Records(Range<Lsn>),
     /// The index and footer at the end. They can be made again from the records.
     Seal,

@@ -52,8 +52,8 @@ pub(super) fn open_damaged_segments(
                 .last()
                 .is_some_and(|before: &SegmentFile| is_half_made(&block, first_lsn, &before.found, boot));
         let (header, watermark, fault) = match SegmentHeader::decode(&block) {
-            // The empty segment of an interrupted salvage. Other unfinished segments with a valid header
-            // contain records.
+            // Skip the empty segment that an interrupted salvage has left. Other unfinished segments with a
+            // valid header contain records.
             Ok(_) if is_unfinished && was_started_over(first_lsn) => continue,
             Err(HeaderFault::Damaged(_)) if is_unfinished => continue, // Row G.
             Ok((header, watermark)) => (header, watermark, None),

@@ -8,10 +8,10 @@ use crate::log::segment::{SealedSegment, copy_all};
 use crate::log::truncate::unused_directory;
 use crate::platform::files;
 
-/// A copy of a damaged file. The file itself stays in place until the repaired one replaces it in one step.
-/// The copy is removed again if that does not happen.
+/// A copy of a damaged file. The damaged file stays in place until the repaired file replaces it atomically.
+/// If the replacement does not happen, the copy is removed again.
 pub(super) struct KeptCopy {
-    /// A directory of its own.
+    /// A directory that contains only this copy.
     directory: PathBuf,
     path: PathBuf,
     is_needed: bool,

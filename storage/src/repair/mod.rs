@@ -42,7 +42,7 @@ pub(crate) mod start_over;
 mod damaged_segments;
 /// Repairs a closed log.
 pub(crate) mod closed_log;
-/// Gives up a closed log's tail that the rest of the shard does not have.
+/// Discards the tail of a closed log if the rest of the shard does not have that tail.
 pub(crate) mod abandon_tail;
 /// Reads the lost records from another member's files.
 pub mod member_log;
@@ -50,5 +50,5 @@ pub mod member_log;
 pub mod at_start;
 /// Checks and repairs everything in the background, pass after pass.
 pub mod scrub;
-/// The last resort: goes on with the valid part of the data.
+/// The last resort: continues with only the valid part of the data.
 pub mod salvage;

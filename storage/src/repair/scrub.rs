@@ -31,11 +31,11 @@ pub struct ScrubStats {
     pub passes: u64,
     /// When the newest complete pass ended, wall clock, ms; 0 for never.
     pub last_pass_at_ms: u64,
-    /// How long that pass took.
+    /// How long the newest complete pass took, in ms.
     pub last_pass_took_ms: u64,
     /// Number of damaged places found since the start.
     pub found: u64,
-    /// How many of them were repaired.
+    /// Number of damaged places that were repaired.
     pub repaired: u64,
     /// Number of damaged places that are known and not repaired.
     pub unrepaired: u64,
@@ -165,8 +165,8 @@ impl Scrub {
         }
     }
 
-    /// Counts damage of which the start has left nothing to repair: it has replaced a slot snapshot, or
-    /// discarded a part of the log that snapshots cover.
+    /// Counts damage that was fully resolved at startup, by replacing a slot snapshot or by discarding a part
+    /// of the log that snapshots cover.
     pub fn count_repaired_at_start(&mut self, damage: String) {
         self.stats.found += 1;
         self.stats.repaired += 1;

@@ -9,7 +9,7 @@ use holdfast_ids::{Epoch, LogPoint, Lsn, ShardId};
 
 use crate::log::format::{EpochHistory, RecordFault, decode_record};
 
-/// A source of the same bytes: another member of the shard.
+/// A source for the lost bytes of a log: another member of the shard, whose log contains the same bytes.
 pub trait ByteSource {
     /// Returns all bytes of the log in this range.
     ///
@@ -42,7 +42,7 @@ pub struct ClosedLog {
     pub end: LogPoint,
 }
 
-/// A source of the same records: another member of the shard.
+/// A source for the lost records of a log: another member of the shard, whose log contains the same records.
 pub trait RecordSource {
     /// Returns whole records of the log, at least one, beginning with the record at `from`.
     ///
@@ -73,7 +73,7 @@ pub enum RepairError {
     Wrong {
         /// LSN of the wrong record.
         lsn: Lsn,
-        /// What is wrong with it.
+        /// What is wrong with the record.
         why: String,
     },
     /// The segment is no longer part of the log: the log was truncated or the segment was released meanwhile.

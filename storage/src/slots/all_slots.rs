@@ -49,15 +49,17 @@ pub struct Slots {
     format_level: AtomicU16,
     /// See [`Self::reloads`].
     reloads: AtomicU64,
-    /// The text of the note [`IMPORT_NOTE`], and whether there is one.
+    /// The text of the note [`IMPORT_NOTE`], which names the source of an import into this node; `None` if
+    /// there is no such note.
     import_source: Mutex<Option<String>>,
-    /// Why the cluster takes no writes.
+    /// The reason why the cluster rejects writes, if it does.
     write_block: Mutex<Option<String>>,
-    /// [`IMPORT_TARGET`] and [`WRITE_BLOCKED`]. Every write reads both at once.
+    /// The flags [`IMPORT_TARGET`] and [`WRITE_BLOCKED`]. They share one atomic, because every write checks
+    /// both.
     refusals: AtomicU8,
     /// Number of slots in [`MigrationPhase::ArrivedUndecided`].
     undecided: AtomicUsize,
-    /// The subscriber to all changes. It is notified from [`Self::observe`] on.
+    /// The subscriber to all changes. It is notified only after [`Self::observe`] has been called.
     observer: OnceLock<Arc<dyn ChangeObserver>>,
     is_observed: AtomicBool,
     indexer: OnceLock<Arc<dyn Indexer>>,
@@ -100,8 +102,8 @@ impl Default for Slots {
 #[repr(align(64))]
 pub(super) struct SlotLock(Mutex<Slot>);
 
-// A slot takes three cache lines, which are fetched for each key that a command names. In a release its
-// lock takes a word.
+// A slot takes three cache lines, which are fetched for each key that a command names. In a release build,
+// the slot's lock takes 8 bytes.
 const _: () = assert!((size_of::<Slot>() + 8).div_ceil(64) == 3);
 
 impl std::ops::Deref for SlotLock {
@@ -113,7 +115,7 @@ impl std::ops::Deref for SlotLock {
 }
 
 impl Slots {
-    /// The highest level of the mutations that commands may make.
+    /// The format level, which determines the kinds of mutations that commands may write to the log.
     pub fn format_level(&self) -> FormatLevel {
         FormatLevel(self.format_level.load(Ordering::Acquire))
     }
@@ -175,7 +177,7 @@ impl Slots {
         result
     }
 
-    /// Sets the observer. It is notified from [`Self::observe`] on.
+    /// Sets the observer. It is notified of changes only after [`Self::observe`] has been called.
     pub fn set_observer(&self, observer: Arc<dyn ChangeObserver>) {
         assert!(self.observer.set(observer).is_ok(), "the observer is set only once");
     }
@@ -260,14 +262,15 @@ impl Slots {
         (counts.keys.total(), counts.volatile.total())
     }
 
-    /// Runs `read`, which sees in the counts all changes of a command or none. It must lock no slot.
+    /// Runs `read` so that the key counts that it reads include either all changes of a command or none of
+    /// them. `read` must not lock a slot.
     pub fn with_settled_counts<R>(&self, read: impl FnOnce() -> R) -> R {
         let _settled = self.totals.changing.write();
         read()
     }
 
-    /// The LSN for which a reply has to wait that shows, from [`Self::counts`], that slots have no keys. Call
-    /// it after reading the counts.
+    /// The LSN that a reply must wait for if it relies on [`Self::counts`] to show that slots have no keys.
+    /// Call this function after reading the counts.
     pub(super) fn emptied_lsn(&self) -> Lsn {
         Lsn(self.totals.emptied_lsn.load(Ordering::Relaxed))
     }
@@ -320,7 +323,7 @@ impl Slots {
         for (id, slot) in SlotId::all().zip(&self.slots) {
             let mut slot = slot.lock();
             if slot.only_keyspace().is_some() {
-                // It has no note about a migration, so the totals need no update.
+                // The slot has no note about a migration, so the totals need no update.
                 slot.heeds_note = true;
             } else {
                 self.with_locked(id, slot, |slot| slot.heeds_note = true);
@@ -346,14 +349,14 @@ impl Slots {
         result
     }
 
-    /// Number of times that a [`Self::reload`] has begun or ended. Take it before a read, for
-    /// [`Self::were_reloaded_since`].
+    /// Number of times that a [`Self::reload`] has begun or ended. Get this number before reading data, and
+    /// pass it to [`Self::were_reloaded_since`] afterwards.
     #[inline]
     pub fn reloads(&self) -> u64 {
         self.reloads.load(Ordering::SeqCst)
     }
 
-    /// Whether a read may have seen a slot that was loaded in part.
+    /// Whether a read that began when the reload counter was `reloads` may have seen a partly loaded slot.
     #[inline]
     pub fn were_reloaded_since(&self, reloads: u64) -> bool {
         !reloads.is_multiple_of(2) || self.reloads() != reloads
@@ -363,7 +366,8 @@ impl Slots {
     /// appended its record.
     pub fn set_migration_phase(&self, id: SlotId, migration_phase: MigrationPhase) {
         let before = self.with(id, |slot| {
-            // If this migration fails, its note remains and must decide whether the keys are hidden.
+            // If this migration fails, its note (the migration state stored with the slot) remains, and must
+            // then decide whether the keys are hidden.
             slot.heeds_note |= migration_phase != MigrationPhase::None;
             std::mem::replace(&mut slot.migration_phase, migration_phase)
         });
@@ -411,8 +415,8 @@ impl Slots {
         timeout: Duration,
     ) -> bool {
         let lock = &self.slots[id.index()];
-        // `try_lock_for` yields the processor before it looks at the clock. On a busy machine that is a wait
-        // of many milliseconds.
+        // `try_lock_for` yields the processor before it checks the clock. On a busy machine, that can take
+        // many milliseconds even with a timeout of zero.
         let slot = if timeout.is_zero() { lock.try_lock() } else { lock.try_lock_for(timeout) };
         let Some(mut slot) = slot else { return false };
         let before = std::mem::replace(&mut slot.migration_phase, migration_phase);
@@ -445,8 +449,9 @@ impl Slots {
         self.undecided.load(Ordering::Relaxed) > 0
     }
 
-    /// Continues a watch that began on another member of the shard, where `key` was unchanged up to the
-    /// slot's record `sequence`. If the slot has another newest record here, the key counts as changed.
+    /// Continues a WATCH that began on another member of the shard, where `key` was unchanged up to the
+    /// slot's record `sequence`. If the slot's newest record on this node is a different one, the key counts
+    /// as changed.
     pub fn watch_since(&self, database: DatabaseId, key: &[u8], flag: &WatchFlag, sequence: SlotSequence) {
         let id = SlotId::from_key(key);
         self.with(id, |slot| {
@@ -525,7 +530,8 @@ impl Slots {
         };
     }
 
-    /// Says why the cluster takes no writes, or with `None` that it does. Commands that have begun go on.
+    /// Blocks writes for the reason `why`, or allows them again if `why` is `None`. Commands that have
+    /// already begun continue.
     pub fn set_write_block(&self, why: Option<String>) {
         let mut write_block = self.write_block.lock();
         self.set_refusal(WRITE_BLOCKED, why.is_some());
@@ -537,7 +543,8 @@ impl Slots {
         self.write_block.lock().clone()
     }
 
-    /// Whether this node is an import target or write-blocked. It then begins no write, and expires no key.
+    /// Whether this node is the target of an import or has a write block. In that case, the node begins no
+    /// writes and expires no keys.
     #[inline]
     pub fn refuses_writes(&self) -> bool {
         self.refusals.load(Ordering::Relaxed) != 0
@@ -554,8 +561,9 @@ impl Slots {
         self.import_source.lock().clone()
     }
 
-    /// Applies a record of the log or of the master. Returns `false` for a record that the slot has already,
-    /// by its sequence; so a replay on top of a checkpoint is idempotent.
+    /// Applies a record from the local log or from the master. Returns `false` if the record's sequence
+    /// number shows that the slot has already applied it. So replaying the log on top of a checkpoint is
+    /// idempotent.
     ///
     /// # Errors
     /// When the record does not follow directly on the slot's newest one, or contradicts the slot's state.
@@ -613,11 +621,12 @@ impl Slots {
         self.notify_replaced();
     }
 
-    /// Empties the slots that have a record beyond `lsn`, at which the log was truncated, and returns them in
-    /// ascending order. Each comes with [`Slot::unsnapshotted_from`] as it was.
+    /// Empties the slots that have a record beyond `lsn`, at which the log was truncated. Returns these slots
+    /// in ascending order, each with its previous value of [`Slot::unsnapshotted_from`].
     pub(crate) fn clear_beyond(&self, lsn: Lsn) -> Vec<(SlotId, Option<Lsn>)> {
         let clear = |id: SlotId, slot: &mut Slot| {
-            // A copy of several slots is as of one LSN, which may be gone.
+            // Abort the copies in progress. A copy of several slots shows them as of one LSN, which the
+            // truncation may have removed.
             slot.end_copies();
             let cleared = (slot.newest_lsn > lsn).then(|| (id, slot.unsnapshotted_from()))?;
             slot.begin_load(SlotSequence::ZERO, Lsn::ZERO);

@@ -98,18 +98,19 @@ pub struct DatabaseCounts {
     pub volatile: SlotCounts,
     /// Hashes with fields that expire.
     pub(super) with_volatile_fields: AtomicI64,
-    /// How often the database was flushed or swapped. That makes its pops final, also in slots without keys.
+    /// Number of times that the database was flushed or swapped. After a flush or swap, earlier pops in the
+    /// database can no longer be undone, even in slots that have no keys.
     pub(super) replacements: AtomicU64,
 }
 
 /// The counts of all databases.
 pub(super) struct Totals {
     pub(super) databases: Box<[DatabaseCounts]>,
-    /// The newest LSN at which a slot lost its last key of a database. A reply that passes over empty slots
-    /// shows that they are empty, so it waits for this LSN.
+    /// The newest LSN at which a slot lost its last key of a database. A reply that skips empty slots reveals
+    /// that they are empty, so such a reply waits for this LSN.
     pub(super) emptied_lsn: AtomicU64,
-    /// Shared by the commands that are changing the counts of several slots or databases. A reader that must
-    /// not see half of such a change takes it exclusively.
+    /// Commands hold this lock in shared mode while they change the counts of several slots or databases. A
+    /// reader that must not see half of such a change takes the lock exclusively.
     pub(super) changing: RwLock<()>,
     /// Bytes of memory of [`DatabaseId::UNFINISHED`], for the few slots that have any.
     pub(super) unfinished: Mutex<BTreeMap<SlotId, usize>>,
@@ -128,15 +129,17 @@ impl Default for Totals {
 }
 
 impl Totals {
-    /// [`super::Slots::with_settled_counts`] sees all changes until this is dropped as one. They are in this
-    /// many slots or databases.
+    /// Until the returned guard is dropped, all changes of the counts appear to
+    /// [`super::Slots::with_settled_counts`] as one atomic change. `parts` is the number of slots or
+    /// databases that change.
     #[inline]
     pub(super) fn change_together(&self, parts: usize) -> Option<RwLockReadGuard<'_, ()>> {
-        // Recursive, because one of a command's slots may have several databases.
+        // Take the lock recursively, because one of the command's slots may have several databases and take
+        // it again.
         (parts > 1).then(|| self.changing.read_recursive())
     }
 
-    /// Notes what a slot has in [`DatabaseId::UNFINISHED`].
+    /// Records how much memory a slot uses in [`DatabaseId::UNFINISHED`].
     #[cold]
     pub(super) fn recount_unfinished(&self, id: SlotId, keys: &Keyspace) {
         let mut all = self.unfinished.lock();

@@ -22,7 +22,7 @@ impl Slot {
         self.put_entry(there, key, entry.ok_or(ApplyError::Missing("Move"))?)
     }
 
-    /// Deletes a key, and returns its entry. `None`: it is missing.
+    /// Deletes a key and returns its entry. Returns `None` if the key does not exist.
     pub(super) fn take_entry(
         &mut self,
         database: DatabaseId,
@@ -41,7 +41,8 @@ impl Slot {
         key: &[u8],
         entry: Entry,
     ) -> Result<Applied, ApplyError> {
-        // For copies and watchers, any mutation that replaces the value is the same.
+        // Copies in progress and watching clients treat all mutations that replace a value alike, so a
+        // deletion can stand in for this change.
         self.apply_by(database, &deletion(key), |keys| {
             keys.put_renamed(entry, key);
             Ok(Applied::ONE)

@@ -17,7 +17,8 @@ const NEVER: u64 = u64::MAX;
 /// locks.
 pub(super) struct NextExpiries {
     slots: Box<[AtomicU64]>,
-    /// No slot's time is before this, so that an idle node reads a single word.
+    /// A lower bound for the next expiry time of all slots, so that an idle node has to read only this one
+    /// value.
     earliest: AtomicU64,
     /// Held during [`Self::due`], which computes `earliest` anew.
     searching: Mutex<()>,
@@ -42,7 +43,8 @@ impl NextExpiries {
         if at_ms > before {
             known.store(at_ms, Relaxed);
         } else if at_ms < before {
-            // In this order, a concurrent `due` either sees the slot's new time or has its bound lowered.
+            // With this order of stores, a concurrent call of `due` either sees the slot's new time, or has
+            // its result for `earliest` lowered afterwards.
             known.store(at_ms, SeqCst);
             if at_ms < self.earliest.load(SeqCst) {
                 self.earliest.fetch_min(at_ms, SeqCst);
@@ -50,7 +52,7 @@ impl NextExpiries {
         }
     }
 
-    /// The slots whose time has come, ascending.
+    /// The slots whose next expiry time has been reached, in ascending order.
     pub(super) fn due(&self, now_ms: u64) -> Vec<SlotId> {
         let _searching = self.searching.lock();
         if now_ms < self.earliest.load(SeqCst) {

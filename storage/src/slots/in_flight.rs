@@ -24,7 +24,8 @@ use crate::types::{Hash, List, ValueRef};
 
 const FIELD_BYTES: usize = 18;
 
-/// Names the elements of one pop while they are in flight.
+/// Identifies the elements of one pop while they are in flight, that is, until the client's receipt of them
+/// is confirmed.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Ticket {
     /// The list.
@@ -34,11 +35,12 @@ pub struct Ticket {
     pub database: u8,
     /// Whether the elements came from the tail.
     pub is_from_right: bool,
-    /// The process that has the client's socket: the low bits of its incarnation.
+    /// Identifies the process that the client is connected to, by the low bits of its incarnation (the number
+    /// of the node's start).
     pub holder: u32,
     /// The process that has popped the elements.
     pub issuer: u32,
-    /// The number of the first element. An issuer counts upwards.
+    /// The number of the first element. Each issuer numbers its popped elements in ascending order.
     pub number: u64,
     /// How many elements there are.
     pub count: u64,
@@ -50,7 +52,7 @@ impl Ticket {
         SlotId::from_key(&self.key)
     }
 
-    /// The fields of its elements, in the order of the pop.
+    /// The hash fields under which the ticket's elements are stored, in the order in which they were popped.
     pub(super) fn fields(&self) -> impl DoubleEndedIterator<Item = [u8; FIELD_BYTES]> + '_ {
         (self.number..self.number.saturating_add(self.count)).map(|number| {
             let mut field = [0; FIELD_BYTES];
@@ -78,7 +80,8 @@ impl Ticket {
     }
 }
 
-/// The elements in flight of the lists with this name, in all databases.
+/// The hash that stores the in-flight elements (popped, but not yet confirmed) of the lists with this name in
+/// all databases.
 pub(super) fn hash_of_list<'s>(slot: &'s Slot, key: &[u8]) -> Option<&'s Hash> {
     match slot.keyspace(DatabaseId::IN_FLIGHT).peek(key, 0)? {
         ValueRef::Hash(hash) => Some(hash),
@@ -104,10 +107,12 @@ pub fn tickets(slot: &Slot) -> Vec<Ticket> {
     tickets
 }
 
-/// The elements in flight of one list, as a copy of the data gives them back.
+/// The in-flight elements (popped, but not yet confirmed) of one list, arranged so that a copy of the data
+/// can put them back into the list.
 #[derive(Default)]
 pub struct Returning {
-    /// Those for its head, and those for its tail, each in the list's order.
+    /// The elements to put back at the list's head, and those to put back at its tail, each in the list's
+    /// order.
     pub ends: [List; 2],
     /// When the list expires, if the pops have emptied it.
     pub expiry_ms: Option<u64>,
@@ -135,7 +140,8 @@ pub fn count(slot: &Slot) -> u64 {
     count
 }
 
-/// The elements in flight of one list. Those of one master are in the order of their pops.
+/// The in-flight elements (popped, but not yet confirmed) of one list. Elements that the same master has
+/// popped are returned in the order of their pops.
 pub fn elements<'s>(slot: &'s Slot, database: DatabaseId, key: &[u8]) -> Vec<&'s [u8]> {
     let all = hash_of_list(slot, key).into_iter().flat_map(Hash::iter);
     let own = all.filter(|(field, _)| field.first() == Some(&database.0));

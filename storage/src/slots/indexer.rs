@@ -9,9 +9,9 @@ use super::touched::Shown;
 
 /// Keeps the indexes of a node.
 pub trait Indexer: Send + Sync {
-    /// Brings the indexes up to date with these changes, in one step. They end at `lsn`. Without one they are
-    /// uncommitted, and all other commands are excluded until a later call says that the slots `were_shown`.
-    /// Returns `false` if there is no index.
+    /// Updates the search indexes with these changes, in one step. `lsn` is the LSN at which the changes end.
+    /// If it is `None`, the changes are uncommitted, and all other commands are excluded until a later call
+    /// has `were_shown` set for these slots. Returns `false` if there is no index.
     fn publish(&self, changes: &[SlotChanges<'_>], lsn: Option<Lsn>) -> bool;
 
     /// Bytes of memory of all indexes.
@@ -22,7 +22,8 @@ pub trait Indexer: Send + Sync {
 pub struct SlotChanges<'s> {
     /// The slot as it is now.
     pub slot: &'s Slot,
-    /// The keys of database 0 that may have changed, some more than once. Their numbers give the order.
+    /// The keys of database 0 that may have changed; a key may be listed more than once. The number with each
+    /// key gives the order of the changes.
     pub keys: &'s [(u64, Box<[u8]>)],
     /// Any key may have changed.
     pub is_replaced: bool,

@@ -10,7 +10,8 @@ pub enum MigrationPhase {
     /// The slot's data are coming in from another shard. Clients do not see them, and they are neither
     /// expired nor evicted.
     Arriving,
-    /// All of the slot's data are here. The change of owner is not decided yet; commands for the slot wait.
+    /// All of the slot's data has arrived on this node. The change of owner is not decided yet, so commands
+    /// for the slot wait.
     ArrivedUndecided,
     /// All of the slot's data are at another shard, or on their way there. The slot's owner is being decided;
     /// commands for it wait.

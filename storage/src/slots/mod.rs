@@ -15,7 +15,7 @@ mod counts;
 mod pops;
 /// Clients that watch the keys of one slot or are blocked on them.
 mod watch;
-/// Tells these clients what a mutation changes.
+/// Notifies watching and blocked clients of the changes that a mutation makes.
 mod watched_changes;
 /// Copies a slot as of one moment, step by step, while commands change it.
 pub(crate) mod copy;
@@ -27,11 +27,11 @@ mod recent_changes;
 mod replay_error;
 /// How far a slot's migration has come.
 mod migration_phase;
-/// The changes of a slot that indexes have yet to follow.
+/// The changes of a slot that have not been applied to the search indexes yet.
 mod touched;
 /// One slot.
 mod slot;
-/// How indexes follow the slots.
+/// How search indexes are kept up to date with the slots.
 mod indexer;
 /// Moves the entries of keys.
 mod entries;
@@ -41,7 +41,7 @@ mod moved_values;
 pub mod in_flight;
 /// Finds expired keys and fields.
 pub mod expiry;
-/// Keeps commands out of all slots at once.
+/// A striped lock that can keep other commands out of all slots at once.
 mod stripes;
 /// All slots of a node.
 mod all_slots;
@@ -94,7 +94,7 @@ pub trait QueuedClient: Send + Sync {
     /// Whether the client may be able to take something from this value, or must be told about it.
     fn can_take(&self, value: Option<ValueRef<'_>>) -> bool;
 
-    /// The slot to which the client moves the element, if it moves one (BLMOVE). That slot has to be held,
+    /// The slot to which the client moves the element, if it moves one (BLMOVE). That slot has to be locked,
     /// too.
     fn destination(&self) -> Option<SlotId>;
 

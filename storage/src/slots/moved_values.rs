@@ -6,9 +6,9 @@
 //! in the target's slot:   ":arrives " number   Restore or SetString, and further parts   ":arrived"
 //! ```
 //!
-//! The number is decimal, and grows with each move in a group. ":arrives" begins a record. A reader may
-//! ignore the marks, because each slot's records are complete without them. So the recovery of a slot never
-//! needs another slot's log.
+//! The number in a mark is decimal, and increases with each move within a group of records. The mark
+//! ":arrives" is always at the beginning of a record. A reader may ignore the marks, because each slot's
+//! records are complete without them. So the recovery of a slot never needs another slot's log.
 
 use holdfast_ids::DatabaseId;
 
@@ -18,10 +18,10 @@ use crate::mutation::Mutation;
 use crate::types::deferred_free::free_later;
 use crate::types::entry::Entry;
 
-/// A value with fewer bytes in the log has no marks.
+/// A moved value gets marks in the log only if it takes at least this many bytes there.
 pub(super) const MARKED_BYTES_MIN: usize = 1024;
 
-/// Says what the following mutations are.
+/// A marker in the log that says that the following mutations move a value out of a slot or into it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Mark {
     Leaves(u64),
@@ -33,7 +33,7 @@ impl Mark {
     /// See [`Self::arrival_in`].
     pub(super) const BEGINNING_BYTES: usize = 48;
 
-    /// The key whose deletion is this mark.
+    /// A mark is logged as the deletion of a special key. This returns that key.
     pub(super) fn key(self) -> Vec<u8> {
         match self {
             Self::Leaves(number) => format!(":leaves {number}").into_bytes(),
@@ -42,15 +42,16 @@ impl Mark {
         }
     }
 
-    /// The number of the value that arrives at the start of a record's body. Only the first
-    /// [`Self::BEGINNING_BYTES`] are looked at, without decoding them: a wrong answer costs only time.
+    /// If a record's body begins with the mark for an arriving value, returns the value's number. Only the
+    /// first [`Self::BEGINNING_BYTES`] are examined, without decoding them, because a wrong answer only costs
+    /// time.
     pub(super) fn arrival_in(body: &[u8]) -> Option<u64> {
         let (word, beginning) = (b":arrives ", &body[..body.len().min(Self::BEGINNING_BYTES)]);
         let after = beginning.windows(word.len()).position(|bytes| bytes == word)? + word.len();
         str::from_utf8(beginning[after..].split(|byte| !byte.is_ascii_digit()).next()?).ok()?.parse().ok()
     }
 
-    /// The mark that this mutation of this database is.
+    /// Returns the mark that this mutation of this database represents, if any.
     pub(super) fn of(database: DatabaseId, mutation: &Mutation<'_>) -> Option<Self> {
         let (DatabaseId::SYSTEM, Mutation::Delete { key, .. }) = (database, mutation) else { return None };
         let text = str::from_utf8(key).ok()?;
@@ -69,7 +70,7 @@ pub(super) struct MovedValues {
     taken: foldhash::HashMap<u64, Entry>,
     /// The mark before the next mutation.
     mark: Option<Mark>,
-    /// The value is in its place, so its further parts are passed over.
+    /// The value has already been moved to its destination, so the remaining logged parts of it are skipped.
     is_placed: bool,
 }
 
@@ -86,7 +87,8 @@ impl MovedValues {
             return Ok(Applied::NOTHING);
         }
         match (self.mark.take(), mutation) {
-            // Elements in flight of the replaced key are deleted before the last mark.
+            // Do not skip changes of in-flight elements (popped, but not yet confirmed): those of the
+            // replaced key are deleted before the last mark.
             _ if self.is_placed && database != DatabaseId::IN_FLIGHT => Ok(Applied::NOTHING),
             (Some(Mark::Leaves(number)), Mutation::Delete { key, .. }) => {
                 self.taken.extend(slot.take_entry(database, key)?.map(|entry| (number, entry)));

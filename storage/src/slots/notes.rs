@@ -37,7 +37,8 @@ pub(crate) const ARRIVAL_TOKEN: &[u8] = b":arrival";
 /// Key of the note that the node is an import target (`server/src/follow/import.rs`). No slot migrates
 /// meanwhile.
 pub const IMPORT_NOTE: &[u8] = b":filling";
-/// Begins an [`IMPORT_NOTE`] that `standby::steps` has written. No source of an import has it in its name.
+/// The first character of an [`IMPORT_NOTE`] that `standby::steps` has written. The name of an import's
+/// source never contains this character.
 pub const STANDBY_MARK: char = '\t';
 
 /// Key of the hash with the scripts of SCRIPT LOAD (`server/src/scripting/stored.rs`).
@@ -51,11 +52,12 @@ pub const PSYNC_NOTE: &str = ":follower ";
 /// The value of the note [`MOVING`]. A shard's id is written as its 40 digits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MigrationNote {
-    /// The slot migrates to that shard.
+    /// The slot is migrating to the given shard.
     Out(ShardId),
-    /// The slot comes from that shard; some of its data are here.
+    /// The slot is arriving from the given shard, and some of its data is on this node.
     In(ShardId),
-    /// The slot comes from that shard; all of its data are here, except for the latest writes.
+    /// The slot is arriving from the given shard, and all of its data is on this node, except for the latest
+    /// writes.
     Whole(ShardId),
 }
 
@@ -104,7 +106,8 @@ pub fn is_note(key: &[u8]) -> bool {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct TokenNote {
     offset: i64,
-    /// Kept here because a lone node has no other memory of it, and its clock may be set back.
+    /// The clock value that the tokens are based on. It is stored in the note because a node outside a
+    /// cluster keeps it nowhere else, and the node's clock may be set back.
     clock_ms: u64,
 }
 
@@ -124,7 +127,7 @@ impl TokenNote {
         base.saturating_add_unsigned(newest.next().0).saturating_add(self.offset)
     }
 
-    /// The note with which all further tokens exceed `given`, whatever a clock shows later.
+    /// Returns a note that makes all future fencing tokens exceed `given`, whatever any clock shows later.
     pub(crate) fn above(self, newest: SlotSequence, base: TokenBase, given: i64) -> Self {
         let missing = given.saturating_sub(self.next_token(newest, base)).saturating_add(1).max(0);
         Self { offset: self.offset.saturating_add(missing), clock_ms: self.clock_ms.max(base.clock_ms) }

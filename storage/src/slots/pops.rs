@@ -13,8 +13,8 @@ use crate::platform::locks::Mutex;
 use crate::types::List;
 use crate::types::key_hash::hash_of;
 
-/// This many of a sorted set's newest additions are remembered. An older one prevents an undo only while its
-/// member is in the set.
+/// Number of a sorted set's newest additions that are remembered. An older addition prevents a pop from being
+/// undone only while the added member is still in the set.
 const ADDITIONS_KEPT: usize = 4096;
 
 /// The elements that one command has popped from one key.
@@ -24,12 +24,14 @@ pub struct Pop {
     pub(super) end: Option<ListEnd>,
     /// [`PoppedKey::next_number`] at the time of the pop.
     pub(super) number: u64,
-    /// The log's epoch and history version, and the number of the database's flushes and swaps. Under
-    /// others the pop may have been rolled back, and the key may have changed unseen.
+    /// The log's epoch, its history version, and the database's count of flushes and swaps, all at the time
+    /// of the pop. If any of them has changed since, the pop may have been rolled back, and the key may have
+    /// changed unnoticed.
     pub(super) made_in: (Epoch, u64, u64),
     /// For each element: a length as u32, and that many bytes of [`read_entry`].
     pub(super) bytes: Vec<u8>,
-    /// In place of `bytes` for many elements of a list: its expiry time, and the nodes that it has dropped.
+    /// Used instead of `bytes` when many elements were popped from a list. Holds the list's expiry time and
+    /// the nodes that were removed from the list.
     pub(super) taken: Option<Box<(u64, List)>>,
 }
 
@@ -44,7 +46,8 @@ impl Pop {
         self.end.is_some()
     }
 
-    /// Orders the pops of one key. They are undone in descending order.
+    /// The pop's sequence number among the pops of its key. Pops are undone in descending order of this
+    /// number.
     pub fn number(&self) -> u64 {
         self.number
     }
@@ -105,9 +108,10 @@ pub struct ListMoment {
 pub(super) struct PoppedKey {
     pub(super) database: DatabaseId,
     pub(super) name: Box<[u8]>,
-    /// The key was deleted or replaced, so its pops are final.
+    /// The key was deleted or replaced, so its pops can no longer be undone.
     pub(super) is_gone: AtomicBool,
-    /// Its expiry time in ms since 1970, also after its last element was popped; 0 for none.
+    /// The key's expiry time in ms since 1970, which is kept even after its last element was popped; 0 means
+    /// no expiry.
     pub(super) expiry_ms: AtomicU64,
     /// Counts the changes that have taken elements from the list and made no [`Pop`].
     pub(super) removals: AtomicU64,
@@ -175,7 +179,7 @@ impl PoppedKeys {
         self.keys.get(&hash_of(name)).filter(|key| Arc::strong_count(key) > 1).map(|key| &**key)
     }
 
-    /// Makes the pops of this key final.
+    /// Removes the key's entry, so that its pops can no longer be undone.
     pub(super) fn forget(&mut self, name: &[u8]) {
         if let Some(key) = self.keys.remove(&hash_of(name)) {
             key.is_gone.store(true, Relaxed);

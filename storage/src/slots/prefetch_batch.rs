@@ -46,7 +46,8 @@ pub fn prefetch_members(slots: &Slots, key: &[u8], members: &Members<'_>) {
 /// them all. Returns the number of the slot at which to call it again.
 pub(super) fn prefetch_slots(slots: &Slots, database: DatabaseId, from: u16) -> u16 {
     let counts = &slots.counts(database).keys;
-    // Fewer keys stay in the cache. With more, each slot has enough keys for a batch of its own.
+    // Prefetching helps only for a medium number of keys. Fewer keys stay in the CPU cache anyway. With more
+    // keys, each slot has enough keys for a prefetch batch of its own.
     if !(1000..4 * u64::from(SLOT_COUNT)).contains(&counts.total()) {
         return SLOT_COUNT;
     }

@@ -17,8 +17,8 @@ use crate::mutation::Mutation;
 use crate::platform::sabotage::{self, Switch};
 use crate::types::key_hash::hash_of;
 
-/// The changes are no longer worth noting after this many without a read that would have waited, or when
-/// this many are waiting for the log.
+/// Tracking stops after this many changes during which no read would have had to wait, or when this many
+/// changes are waiting for the log.
 const CHANGES_MAX: usize = 1024;
 /// The LSN of a change that is not in the log yet.
 const UNLOGGED: Lsn = Lsn(u64::MAX);
@@ -27,8 +27,8 @@ const UNLOGGED: Lsn = Lsn(u64::MAX);
 pub(super) struct RecentChanges {
     /// Every change that is not in `changes` ends at this LSN or before it.
     floor: Lsn,
-    /// The hash of a key and the LSN of its change, oldest first. Keys with the same hash, and the same key
-    /// in several databases, only wait longer than they need to.
+    /// For each change, the hash of its key and its LSN, oldest first. Hash collisions, and the same key in
+    /// several databases, are harmless: they only make a read wait longer than necessary.
     changes: VecDeque<(u64, Lsn)>,
     /// Number of changes since the last read.
     unread: usize,
@@ -42,10 +42,11 @@ impl RecentChanges {
         Self { floor: newest_lsn, changes: VecDeque::new(), unread: 0, level }
     }
 
-    /// Notes a mutation before it is applied. After `false` the caller must drop `self`: the mutation may
-    /// concern any key, or there were too many.
+    /// Records a mutation before it is applied. If this returns `false`, the caller must drop `self`, because
+    /// the mutation may affect any key, or there were too many changes.
     pub(super) fn note(&mut self, database: DatabaseId, mutation: &Mutation<'_>) -> bool {
-        // The system's database holds the notes that decide whether the slot's keys are shown.
+        // The internal system database holds the migration notes, which decide whether any of the slot's keys
+        // are visible. So a change in it affects every key.
         let Some(key) = mutation.key().filter(|_| database <= DatabaseId::IN_FLIGHT) else { return false };
         if !sabotage::is_on(Switch::ChangedKeysForgotten) {
             self.changes.push_back((hash_of(key), UNLOGGED));

@@ -78,7 +78,8 @@ impl SlotRecords {
         self.full.insert(0, RecordBytes::InMemory(first.take()));
     }
 
-    /// Makes the next mutation begin a record. One must follow.
+    /// Ends the current record, so that the next mutation begins a new one. The caller must add another
+    /// mutation afterwards.
     pub(crate) fn end_record(&mut self) {
         if !self.last.is_empty() {
             self.full.push(RecordBytes::InMemory(self.last.take()));
@@ -91,7 +92,9 @@ impl SlotRecords {
     /// # Errors
     /// As [`Log::spill`]. The other records stay in memory.
     pub(crate) fn spill(&mut self, log: &Log, file: &mut SpillFile) -> Result<(), AppendError> {
-        /// Each record takes 56 bytes of memory until it is written. All slots together keep 16 MiB at most.
+        /// A shorter last record stays in memory, because even a spilled record takes 56 bytes of memory
+        /// until it is written. The records of all slots that stay in memory for this reason take at most 16
+        /// MiB.
         const SPILLED_BYTES_MIN: usize = 1 << 10;
         if !self.is_empty() && self.last.len() >= SPILLED_BYTES_MIN {
             self.end_record();
@@ -230,7 +233,7 @@ impl SlotRecords {
     }
 }
 
-/// What goes into a record as it is.
+/// A part of a mutation that goes into a record without being divided further.
 #[derive(Clone, Copy)]
 pub(crate) enum Part<'p, 'm> {
     Mutation(&'p Mutation<'m>),
@@ -238,7 +241,7 @@ pub(crate) enum Part<'p, 'm> {
 }
 
 impl Part<'_, '_> {
-    /// The most bytes that it takes in the log.
+    /// Upper bound for the part's size in the log, in bytes.
     pub(crate) fn bytes_max(&self) -> usize {
         match self {
             Self::Mutation(mutation) => mutation.bytes_max(),
@@ -254,7 +257,8 @@ pub(crate) fn split(
     record_size: usize,
     each: &mut dyn FnMut(Part<'_, '_>),
 ) {
-    /// No note is ever cut, however short the records are, so its readers need not join fragments.
+    /// Mutations up to this size are never cut into fragments, however small the record size is. So code that
+    /// reads internal notes need not join fragments.
     const UNCUT_BYTES: usize = 256;
     let bytes_max = record_size.saturating_sub(RECORD_HEADER_SIZE);
     split_mutation(mutation, bytes_max, &mut |part| {

@@ -53,7 +53,8 @@ pub enum ReplayError {
 }
 
 impl ReplayError {
-    /// Whether a later version has written the record. No data may be given up because of it.
+    /// Whether a newer version of holdfast has written the record. Such an error must never cause data to be
+    /// discarded.
     pub fn is_newer(&self) -> bool {
         match self {
             Self::Body { source, .. } => source.is_newer,

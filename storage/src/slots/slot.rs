@@ -32,9 +32,9 @@ pub struct Slot {
     /// The other databases that hold a key, or that have watchers, ascending. It has no spare capacity: small
     /// databases have hardly more than one key in a slot.
     others: Vec<Database>,
-    /// If `others` holds only the note [`notes::TOKENS`], and the totals have counted it: its bytes of
-    /// memory. Otherwise 0. Slots keep that note after a migration or a promotion, and reading it for each
-    /// command would be a cache miss.
+    /// If `others` holds only the note [`notes::TOKENS`], and the totals have counted that note, this is its
+    /// size in bytes of memory. Otherwise it is 0. Slots keep that note after a migration or a promotion, and
+    /// reading `others` for each command would cause a cache miss.
     lone_note_bytes: u8,
     /// Number of the slot's newest record.
     pub(super) sequence: SlotSequence,
@@ -44,29 +44,31 @@ pub struct Slot {
     /// `None` while a snapshot covers everything.
     unsnapshotted_from: Option<NonZeroU64>,
     pub(super) migration_phase: MigrationPhase,
-    /// Whether the slot's note decides if its keys are hidden. False only when this node, as master, has just
-    /// taken the slot over and has not deleted the note yet.
+    /// Whether the slot's migration note decides if its keys are hidden. This is `false` only when this node,
+    /// as master, has just taken the slot over and has not deleted the note yet.
     pub(super) heeds_note: bool,
     /// Something in [`DatabaseId::SYSTEM`] has changed since the last [`Self::take_system_change`].
     has_system_change: bool,
     /// See [`Self::reserve_for_keys`].
     expected_keys: u16,
-    /// The node's totals have a time at which something in this slot expires.
+    /// Whether the node's totals currently record an expiry time for this slot.
     pub(super) has_next_expiry: bool,
-    /// Exists while reads meet uncommitted changes of the slot.
+    /// The keys that the slot's newest records have changed. This is tracked only while reads encounter
+    /// uncommitted changes of the slot.
     pub(super) recent_changes: Option<Box<RecentChanges>>,
     /// A slot snapshot is being loaded; until it is complete, the totals do not count its keys.
     pub(super) is_loading: bool,
     /// Copies of the slot that are being made, step by step.
     copies: SlotCopies,
-    /// The fragments that have come of the next mutation.
+    /// Collects the fragments received so far of a mutation that spans several records.
     pub(crate) joiner: Joiner,
     /// Bytes of memory that the totals count for this slot.
     counted_bytes: usize,
     /// An index follows the slot, so changes of its keys are noted in `touched`.
     pub(super) is_indexed: bool,
     pub(super) touched: Option<Box<Touched>>,
-    /// See `set/time.rs`. Six bytes last until the year 10889, and eight would need a fourth cache line.
+    /// The time of the slot's newest command; see `set/time.rs`. Six bytes are enough until the year 10889,
+    /// and with eight bytes the slot would need a fourth cache line.
     pub(super) time_ms: [u8; 6],
 }
 
@@ -133,7 +135,7 @@ impl Slot {
         self.migration_phase.is_hidden() || self.heeds_note && self.has_others() && self.is_coming_in()
     }
 
-    /// Whether anything but database 0 and the note about tokens may be there.
+    /// Whether the slot may contain anything other than database 0 and the note about fencing tokens.
     fn has_others(&self) -> bool {
         !self.others.is_empty() && self.lone_note_bytes == 0
     }
@@ -216,7 +218,8 @@ impl Slot {
 
     /// Bytes of memory of the slot's keys and values.
     pub fn memory_bytes(&self) -> usize {
-        // Without its own size a small database would seem to take a third less than it does.
+        // Count the size of the `Database` struct too. Without it, a small database would seem to take a
+        // third less memory than it does.
         let own_bytes = |other: &Database| {
             if other.id == DatabaseId::SYSTEM || other.keys.is_empty() { 0 } else { size_of::<Database>() }
         };
@@ -271,8 +274,8 @@ impl Slot {
         system.keys.memory_bytes().try_into().ok().filter(|_| is_lone)
     }
 
-    /// By how many bytes the slot has grown since the last call. A snapshot counts once it is loaded, and a
-    /// value once all its pieces are there.
+    /// By how many bytes the slot has grown since the last call. A snapshot counts only once it is completely
+    /// loaded, and a value that arrives in pieces counts only once all its pieces have arrived.
     pub(super) fn recount_bytes(&mut self) -> i64 {
         let bytes = if self.is_loading {
             0
@@ -362,7 +365,8 @@ impl Slot {
         Ok(())
     }
 
-    /// Keys change without mutations, and maybe the definitions of indexes, too.
+    /// Records that any key may have changed without a mutation. With `has_definitions`, the definitions of
+    /// search indexes may have changed too.
     fn note_replaced(&mut self, has_definitions: bool) {
         if self.is_indexed || has_definitions {
             let touched = self.touched.get_or_insert_default();
@@ -414,8 +418,8 @@ impl Slot {
         }
     }
 
-    /// Removes a long range of a sorted set during a copy. Each piece frees the memory in which the copy
-    /// saves the next one.
+    /// Removes a long range of a sorted set piece by piece while a copy is in progress. Removing each piece
+    /// frees the memory that the copy needs to save the next piece.
     #[cold]
     fn remove_in_pieces(
         &mut self,
@@ -431,7 +435,8 @@ impl Slot {
             copies.give_way(database, keys, key, bytes);
         }
         self.copies = copies;
-        // From the end, so that a range beyond the set fails before anything has changed.
+        // Remove from the end of the range, so that a range that reaches beyond the set fails before anything
+        // has changed.
         let mut left = count;
         while left > 0 {
             let count = if self.copies.are_running() { left.min(RANKS_PER_PIECE) } else { left };
@@ -600,7 +605,8 @@ impl Slot {
                 lsn: record.lsn,
             });
         }
-        // Only commands tell it the LSNs of their changes.
+        // Stop tracking recent changes, because only local commands report the LSNs of their changes to the
+        // tracker.
         self.recent_changes = None;
         let mut failed = None;
         let mut database = DatabaseId::ZERO;

@@ -13,10 +13,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::platform::locks::{self, RwLock, RwLockWriteGuard};
 
-/// More than most nodes have workers. Threads that share a stripe only slow each other down a little.
+/// Number of stripes. It is higher than the number of workers on most nodes. Threads that share a stripe only
+/// slow each other down a little.
 const STRIPES: usize = 32;
 
-/// The number of a stripe. Each new one is the next in turn.
+/// The index of a stripe. New values are assigned round-robin.
 #[derive(Clone, Copy)]
 pub(super) struct Stripe(usize);
 
@@ -45,7 +46,7 @@ impl Default for StripeLock {
 #[derive(Default)]
 pub(super) struct Stripes([StripeLock; STRIPES]);
 
-/// The stripes stay closed until this is dropped.
+/// Write guards for all stripes. They keep other commands out of all slots until they are dropped.
 pub(super) type ClosedStripes<'a> = [RwLockWriteGuard<'a, ()>; STRIPES];
 
 impl Stripes {
@@ -54,7 +55,8 @@ impl Stripes {
         &self.0[stripe.0 % STRIPES].0
     }
 
-    /// Waits for the commands that are in a stripe. The caller must have the multi-slot lock exclusively.
+    /// Locks all stripes exclusively, waiting for the commands that hold one. The caller must hold the
+    /// multi-slot lock exclusively.
     pub(super) fn close(&self) -> ClosedStripes<'_> {
         self.0.each_ref().map(|stripe| stripe.0.write())
     }

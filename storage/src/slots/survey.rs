@@ -36,9 +36,9 @@ pub struct DatabaseSurvey {
 pub struct ExpiryEstimate {
     /// Number of keys with an expiry.
     pub keys: u64,
-    /// How many of them have expired and are not deleted yet.
+    /// Number of keys with an expiry that have expired but are not deleted yet.
     pub expired: u64,
-    /// Average TTL of the others; 0 without such keys.
+    /// Average TTL of the keys with an expiry that have not expired yet; 0 if there are none.
     pub average_ttl_ms: u64,
 }
 
@@ -59,7 +59,8 @@ impl Slots {
         found
     }
 
-    /// Counts the keys that clients wait for. Skips the slots that have had none since the last call.
+    /// Counts the keys that clients watch or are blocked on. Skips the slots that have had no such clients
+    /// since the last call.
     pub fn survey_watchers(&self) -> WatcherSurvey {
         let mut survey = WatcherSurvey::default();
         for (id, flag) in SlotId::all().zip(&self.has_watchers).filter(|(_, flag)| flag.load(Relaxed)) {

@@ -17,7 +17,8 @@ thread_local! {
 /// What has changed in a slot since the last commit. Only names are kept: the indexer reads the values.
 #[derive(Default)]
 pub(super) struct Touched {
-    /// A key may be here several times. The numbers give the order of one command's changes in all its slots.
+    /// The changed keys; a key may be listed several times. The number with each key gives the order of one
+    /// command's changes across all its slots.
     pub keys: Vec<(u64, Box<[u8]>)>,
     /// Any key may have changed.
     pub is_replaced: bool,
@@ -30,14 +31,15 @@ pub(super) struct Touched {
 /// A part of [`Touched`] that a rollback has to take out of the indexes again.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Shown {
-    /// So many of the first keys.
+    /// Number of entries at the beginning of the list of changed keys that were already put into the indexes.
     pub keys: usize,
     /// Any key.
     pub is_replaced: bool,
 }
 
 impl Touched {
-    /// Notes a mutation that was just applied. A move between databases comes here as two deletions.
+    /// Records a mutation that was just applied. A move between databases is reported to this function as two
+    /// deletions.
     #[inline(never)]
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     pub fn note(

@@ -15,7 +15,7 @@ const UNCHECKED_BYTES: usize = 64 << 10;
 /// Why a change was refused. The refused change has not been made, and the command must make no further one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refusal {
-    /// Only the master's log may change these slots.
+    /// Commands may not change these slots; only records from the master may.
     #[error("the slots are closed to commands")]
     Closed,
     /// The node has become a standby or an import target since the command was admitted.
@@ -24,7 +24,7 @@ pub enum Refusal {
     /// The log's disk has no space for the record.
     #[error("the log's disk has no space for the change")]
     NoSpace,
-    /// The change would exceed the memory margin.
+    /// The change would exceed the memory margin, which is twice `maxmemory` plus 128 MiB.
     #[error("the change does not fit into memory")]
     NoMemory,
     /// The change needs a higher format level.
@@ -36,28 +36,30 @@ pub enum Refusal {
 pub(super) struct Uncommitted {
     /// Upper bound for the bytes of the uncommitted records.
     pub(super) record_bytes: usize,
-    /// Set once the records have become too long for memory: their file, and `record_bytes` at the last
-    /// spill.
+    /// Set once the records have become too long for memory. Holds their temporary file, and the value of
+    /// `record_bytes` when records were last written to that file.
     pub(super) spilled: Option<Box<(SpillFile, usize)>>,
     /// Bytes of records for which there is space.
     pub(super) room_bytes: usize,
-    /// Keeps other commands from counting on that space.
+    /// Reserves the disk space for `room_bytes`, so that other commands cannot use it.
     pub(super) claim: Option<SpaceClaim>,
     /// By how many bytes the data have grown, as of the last `LockedSlots::count_memory`.
     pub(super) grown_bytes: i64,
     /// The writer of the changes.
     pub(super) writer: WriterNumber,
-    /// Only for the databases whose size or keys a command has asked for. Reads fill it, so it needs a
-    /// lock; no other thread takes that.
+    /// The keys added by uncommitted changes, tracked only for databases whose size or keys a command has
+    /// asked for. Methods that take `&self` fill this field, so it needs a lock, but no other thread takes
+    /// that lock.
     added_keys: Mutex<Vec<(DatabaseId, AddedKeys)>>,
 }
 
-/// What the counts of a database's keys do not have yet.
+/// The keys that uncommitted changes have added to a database, which the node's key counts do not include
+/// yet.
 #[derive(Default)]
 pub(super) struct AddedKeys {
     /// By how many keys the database has grown.
     pub(super) count: i64,
-    /// The slots that have more keys than are counted.
+    /// The slots that now have more keys than the node's key counts say.
     pub(super) slots: BTreeSet<SlotId>,
 }
 

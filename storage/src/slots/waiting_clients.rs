@@ -57,7 +57,7 @@ impl LockedSlots<'_> {
     /// order of the changes. The caller serves those clients.
     #[inline]
     pub fn take_changed_key(&mut self) -> Option<DatabaseKey> {
-        // Hardly any command has such a key.
+        // Fast path: hardly any command changes a key on which clients are blocked.
         if self.scratch.changed_keys.is_empty() { None } else { self.take_first_changed_key() }
     }
 

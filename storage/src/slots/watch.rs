@@ -23,7 +23,7 @@ pub type QueuedClientRef = Arc<dyn QueuedClient>;
 struct ClientQueue {
     /// Ordered by number, ascending: the client that came first is served first.
     clients: Vec<(u64, QueuedClientRef)>,
-    /// How many of them must be notified when the key is deleted.
+    /// Number of queued clients that must be notified when the key is deleted.
     want_deletion: usize,
     /// The key has changed, and its queue was not served since.
     has_changed: bool,
@@ -32,7 +32,8 @@ struct ClientQueue {
 /// The keys of one slot that clients watch or are blocked on.
 #[derive(Default)]
 pub struct Watchers {
-    /// The usual key and its only watcher need no memory of their own: WATCH of 500 keys does this 500 times.
+    /// The watched keys and the flags of their watchers. A short key with a single watcher needs no
+    /// allocation, which matters because a WATCH of 500 keys adds 500 entries.
     keys: HashMap<SmallVec<[u8; 32]>, SmallVec<[WatchFlag; 2]>>,
     queues: HashMap<Box<[u8]>, ClientQueue>,
     /// Keys with blocked clients that have changed since the last [`Watchers::take_changed_keys`].

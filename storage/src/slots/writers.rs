@@ -9,8 +9,9 @@
 //! note = the deletion of the key ":writer " address " " user " " name in the system's database
 //! ```
 //!
-//! A note says which client its record's writer number stands for, in this record and the following ones. No
-//! such key ever exists, so the note leaves no data. A connection repeats its note after [`NOTE_LASTS_MS`].
+//! A writer's note is logged as a mutation of a special key. It says which client the record's writer number
+//! stands for, in this record and the following ones. No such key ever exists, so the note leaves no data. A
+//! connection repeats its note after [`NOTE_LASTS_MS`].
 //!
 //! [`NOTE_LASTS_MS`]: crate::slots::writers::NOTE_LASTS_MS
 
@@ -29,7 +30,7 @@ use crate::mutation::{DecodeError, DeleteReason, Joiner, Mutation, decode_body};
 pub const NOTE_LASTS_MS: u64 = 10_000;
 
 const NOTE: &str = ":writer ";
-/// A note has at most this many characters of a user's name, and of a client's.
+/// Maximum number of characters of the user name, and of the client name, in a writer's note.
 const NAME_CHARACTERS_MAX: usize = 100;
 
 /// The number of a writer.
@@ -85,7 +86,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// The key of its note.
+    /// The key under which the note that identifies this writer is logged.
     pub fn note_key(&self) -> Vec<u8> {
         let short = |name: &str| name.chars().take(NAME_CHARACTERS_MAX).collect::<String>();
         format!("{NOTE}{} {} {}", self.address, short(&self.user), short(&self.name)).into_bytes()
@@ -117,9 +118,10 @@ pub(crate) fn note(key: &[u8]) -> Mutation<'_> {
 /// The contents of a record.
 #[derive(Default, Debug)]
 pub struct Changes<'r> {
-    /// Its mutations, each with its database, without a writer's note and the marks of moved values.
+    /// The record's mutations, each with its database. Writers' notes and the marks of moved values are left
+    /// out.
     pub mutations: Vec<(DatabaseId, Mutation<'r>)>,
-    /// The client that has made it, if that is known.
+    /// The client that wrote the record, if that is known.
     pub writer: Option<Arc<Writer>>,
 }
 
@@ -129,7 +131,7 @@ pub struct ChangeReader {
     joiner: Joiner,
     /// The end of the last record that was understood.
     end: Option<Lsn>,
-    /// The body that the last record has completed.
+    /// The body that was joined from fragments, if the last record contained the final fragment.
     joined: Vec<u8>,
 }
 
@@ -140,7 +142,8 @@ impl Default for ChangeReader {
 }
 
 impl ChangeReader {
-    /// Reads the next record. A mutation in fragments counts as a change of the record with the last one.
+    /// Reads the next record. A mutation that is split into fragments is reported with the record that
+    /// contains its last fragment.
     ///
     /// # Errors
     /// When its body cannot be read.
@@ -160,7 +163,8 @@ impl ChangeReader {
                 &self.joined
             }
             Err(error) if follows => return Err(error),
-            // The reader has begun after the mutation's first record. It is told of no earlier change either.
+            // Reading began after the first fragment of this mutation, so skip the mutation, like all other
+            // changes from before that point.
             Err(_) => return Ok(Changes::default()),
         };
         self.end = Some(record.end());

@@ -25,7 +25,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 const VERSION: u8 = 1;
-/// Bytes in front of an item.
+/// Size of the header in front of each item, in bytes.
 const ITEM_HEAD_BYTES: usize = 7;
 /// The slot of a record that has no mutations.
 pub const NO_SLOT: u16 = u16::MAX;
@@ -53,7 +53,8 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, UnknownFormat> {
     }
 }
 
-/// Appends an item whose bytes are the concatenation of `parts`. They must be shorter than 4 GiB.
+/// Appends an item whose bytes are the concatenation of `parts`. Together, the parts must be shorter than 4
+/// GiB.
 pub fn push_item(out: &mut Vec<u8>, kind: u8, slot: u16, parts: &[&[u8]]) {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     let ([low, high], [a, b, c, d]) = (slot.to_le_bytes(), (length as u32).to_le_bytes());
@@ -80,7 +81,8 @@ pub enum Step {
     Apply = 0,
     /// Deletes the slot's keys.
     Flush = 1,
-    /// Appends to the steps that are staged for the slot. The item begins with the [`Id`] of their shard.
+    /// Appends to the steps that are staged (stored to be applied later) for the slot. The item begins with
+    /// the [`Id`] of the shard that the steps come from.
     Stage = 2,
     /// Applies the steps that are staged for the slot and this [`Id`], and deletes them.
     Unstage = 3,
@@ -110,7 +112,7 @@ impl Step {
     }
 }
 
-/// The id of a node, a shard or a cluster. People see its first eight digits.
+/// The id of a node, a shard or a cluster. Only its first eight digits are displayed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug, Serialize, Deserialize)]
 pub struct Id(#[serde(with = "serde_bytes")] pub [u8; 20]);
 
@@ -120,12 +122,13 @@ impl fmt::Display for Id {
     }
 }
 
-/// A position in a shard's log. The same LSN means the same records only with the same epoch.
+/// A position in a shard's log. Two positions with the same LSN refer to the same records only if they also
+/// have the same epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug, Serialize, Deserialize)]
 pub struct Position {
     /// Where the next record begins.
     pub lsn: u64,
-    /// The epoch of the record before it.
+    /// The epoch of the record that ends at `lsn`.
     pub epoch: u64,
 }
 
@@ -158,12 +161,12 @@ impl SlotList {
 /// Whether a master's cluster takes writes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize)]
 pub enum Phase {
-    /// It does, except during a switch.
+    /// The cluster accepts writes, except during a switch to the standby.
     #[default]
     Open,
     /// It is a standby.
     Following,
-    /// The other cluster was promoted. This one may have writes that the other lacks.
+    /// The other cluster was promoted. This cluster may have writes that the other cluster lacks.
     #[serde(rename = "Fenced")]
     Superseded,
 }
@@ -177,7 +180,7 @@ pub struct Standing {
     pub term: u64,
     /// The term of the newest switch that was begun.
     pub switch: u64,
-    /// That switch is undecided, as far as this master knows.
+    /// Whether the newest switch is still undecided, as far as this master knows.
     pub is_switching: bool,
 }
 
@@ -197,25 +200,28 @@ pub struct Role {
     pub peer: Id,
     /// The other cluster, as the operator has named it.
     pub peer_name: String,
-    /// When the master opens, its fencing tokens are raised above this.
+    /// When the master begins to accept writes, its fencing tokens are raised above this value.
     pub tokens: i64,
-    /// At the standby's first master: the operator's request for a switch.
+    /// The operator's request for a switch. It is stored only at the standby's first master.
     pub asked: Option<Asked>,
-    /// At that master: the service's answer to the last request.
+    /// The standby service's answer to the last request for a switch. It is stored only at the standby's
+    /// first master.
     pub answer: String,
-    /// At the standby's first master: the users that were copied, and so are deleted with the source's.
+    /// The users that were copied from the source, and are therefore deleted when the source deletes them.
+    /// They are stored only at the standby's first master.
     pub users: Vec<String>,
-    /// Where the writes that only this master has are kept; empty if there are none. `None`: not looked at.
+    /// The folder in which the writes that only this master has are preserved. It is empty if there are no
+    /// such writes, and `None` if that has not been checked yet.
     pub kept: Option<String>,
-    /// The node that has them.
+    /// The node that has preserved the writes in `kept`.
     pub kept_by: Id,
     /// This cluster was promoted, and the other one is not known to reject writes: both may take writes.
     pub is_peer_writable: bool,
 }
 
 impl Role {
-    /// [`Self::kept`], as it holds for this node. After a failover the quarantine may be lost with the old
-    /// master, so the new one makes its own.
+    /// [`Self::kept`], if it applies to this node. After a failover, the quarantined writes may be lost
+    /// together with the old master, so the new master makes its own copy.
     pub fn kept_at(&self, node: Id) -> Option<&str> {
         self.kept.as_deref().filter(|path| path.is_empty() || self.kept_by == node)
     }
@@ -224,16 +230,16 @@ impl Role {
 /// A request for a switch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Asked {
-    /// It is void after this time of the master's clock, ms since 1970.
+    /// The request expires after this time, by the master's clock, in ms since 1970.
     pub until_ms: u64,
     /// The switch may stop writes for this many ms.
     pub pause_ms: u64,
 }
 
-/// The moment at which a master was opened by a switch or a promotion.
+/// The point at which a master began to accept writes after a switch or a promotion.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Opened {
-    /// The end of its log.
+    /// The end of the master's log at that point.
     pub position: Position,
     /// Its slots.
     pub slots: SlotList,
@@ -242,61 +248,65 @@ pub struct Opened {
 /// What a standby still needs of a shard's log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Needs {
-    /// The log from this LSN on.
+    /// The standby needs the log from this LSN on.
     pub lsn: u64,
-    /// When the standby said so, ms since 1970.
+    /// When the standby last reported this LSN, in ms since 1970.
     pub heard_ms: u64,
-    /// See [`Read::format_level`]; 0 until it has read.
+    /// See [`Read::format_level`]; 0 until the standby has read the log for the first time.
     #[serde(default)]
     pub format_level: u16,
 }
 
-/// How far one master of the standby has one shard of the source.
+/// How far one master of the standby has replicated one shard of the source.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct ShardProgress {
-    /// It has applied the log up to here.
+    /// The standby's master has applied the shard's log up to this position.
     pub position: Position,
-    /// It has every write that the shard acknowledged before this time, by the source's clock, in ms since
-    /// 1970. 0 until the first copy is complete.
+    /// The standby's master has every write that the shard acknowledged before this time, by the source's
+    /// clock, in ms since 1970. It is 0 until the first copy is complete.
     pub moment_ms: u64,
-    /// The age of that moment when this was stored, ms. It is measured with a monotonic clock.
+    /// The age of `moment_ms` when this progress was stored, in ms. It is measured with a monotonic clock.
     pub age_ms: u64,
-    /// It has the effect of all records up to here. That is before `position` while slots wait for snapshots.
+    /// The standby's master has the effect of all records up to this position. This is before `position`
+    /// while slots wait for snapshots.
     pub complete: Position,
-    /// Snapshots have replaced only some of its slots, so transactions over several slots may be there in
-    /// part.
+    /// Snapshots have replaced only some of the master's slots, so transactions over several slots may be
+    /// only partly present.
     pub is_mixed: bool,
-    /// Bytes of log after `position`, when the shard was last heard.
+    /// Bytes of log after `position`, as of the last contact with the shard.
     pub behind_bytes: u64,
-    /// Number of slots that it has from this shard.
+    /// Number of slots that the standby's master has from this shard.
     pub slots: u16,
-    /// Its slot snapshots may have the effect of records up to here, which can be beyond `position`.
+    /// The slot snapshots that the master has received may contain the effect of records up to this position,
+    /// which can be beyond `position`.
     pub snapshotted: Position,
-    /// The end of the last transaction that has changed slots both of this master and of another one.
+    /// The end of the last transaction that changed both slots of this master and slots of another master of
+    /// the standby.
     pub spread_lsn: u64,
 }
 
-/// How far one master of the standby is.
+/// The replication progress of one master of the standby.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Progress {
-    /// By shard of the source.
+    /// The progress for each shard of the source.
     pub shards: BTreeMap<Id, ShardProgress>,
-    /// Number of its slots that were never copied.
+    /// Number of the master's slots that were never copied.
     pub uncopied: u16,
     /// The highest fencing token that the source is known to have reached.
     pub tokens: i64,
     /// The addresses of the source's nodes.
     pub addresses: Vec<String>,
-    /// Why it does not advance; empty if nothing is wrong.
+    /// Why replication does not advance; empty if nothing is wrong.
     pub trouble: String,
     /// When this was stored, by the master's own clock, in ms since 1970.
     pub heard_ms: u64,
     /// Which slots wait for an operator, and why; empty if none does.
     pub stopped: String,
-    /// The end of the master's own log when a service attached. After a salvage the log lacks this position.
+    /// The end of the master's own log when a standby service attached to it. If the log no longer contains
+    /// this position, it has been salvaged since.
     pub attached_at: Position,
-    /// The master has lost data, or a slot differs. So its slots are not known to be a past state of the
-    /// source's, until all have been found equal.
+    /// The master has lost data, or a slot differs from the source. So the master's slots are not known to
+    /// match a past state of the source, until a comparison has found all of them equal.
     pub is_doubtful: bool,
     /// Each slot was found equal to the source's after this time, by the source's clock, in ms since 1970; 0:
     /// not yet.
@@ -306,12 +316,13 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Whether the master has all of its slots, and no transaction in part.
+    /// Whether the master has all of its slots, and no partly applied transaction.
     pub fn is_whole(&self) -> bool {
         self.moment_ms().is_some() && !self.is_doubtful && self.shards.values().all(|shard| !shard.is_mixed)
     }
 
-    /// What is wrong with the master's data. Unlike [`Self::trouble`], it holds without a running service.
+    /// What is wrong with the master's data. Unlike [`Self::trouble`], this is valid even when no standby
+    /// service is running.
     pub fn defect(&self) -> Option<&str> {
         match self.stopped.as_str() {
             "" if self.is_doubtful => Some(
@@ -322,20 +333,21 @@ impl Progress {
         }
     }
 
-    /// It has every write that the source acknowledged before this time; `None` during the first copy.
+    /// The master has every write that the source acknowledged before this time; `None` during the first
+    /// copy.
     pub fn moment_ms(&self) -> Option<u64> {
         let moments = self.shards.values().filter(|shard| shard.slots > 0).map(|shard| shard.moment_ms);
         moments.min().filter(|ms| *ms > 0 && self.uncopied == 0)
     }
 
     /// The age of [`Self::moment_ms`] when the master's own clock shows `now_ms`. A jump of that clock in
-    /// either direction adds to it, until the progress is stored again.
+    /// either direction increases the result, until the progress is stored again.
     pub fn behind_ms(&self, now_ms: u64) -> Option<u64> {
         let ages = self.shards.values().filter(|shard| shard.slots > 0).map(|shard| shard.age_ms);
         Some(self.moment_ms().and(ages.max())?.saturating_add(now_ms.abs_diff(self.heard_ms)))
     }
 
-    /// Bytes of the source's logs that it had not applied when the source was last heard.
+    /// Bytes of the source's logs that the master had not applied as of the last contact with the source.
     pub fn behind_bytes(&self) -> u64 {
         self.shards.values().fold(0, |sum, shard| sum.saturating_add(shard.behind_bytes))
     }
@@ -346,7 +358,7 @@ impl Progress {
 pub struct Origin {
     /// The shard.
     pub shard: Id,
-    /// The slot's snapshot has that shard's records below this LSN.
+    /// The slot's snapshot contains the effect of the source shard's records below this LSN.
     pub snapshot_lsn: u64,
     /// A fencing token of the slot from the time of its snapshot or its migration. Tokens grow from owner to
     /// owner, so they order the migrations in the logs of different shards.
@@ -358,24 +370,28 @@ pub struct Origin {
 /// How a slot of the standby relates to its [`Origin`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Link {
-    /// It takes the shard's records.
+    /// The slot applies the source shard's records.
     Follows,
-    /// The shard's history has these data, but the log after them is gone.
+    /// The slot's data is a past state of the source shard, but the shard no longer has the log that follows
+    /// that state.
     Skipped,
-    /// The shard has handed the slot to another one.
+    /// The source shard has handed the slot over to another shard.
     Left,
-    /// The source may lack these data: the shard has gone back in time, or the slot came from elsewhere.
+    /// The source may lack the slot's data, because the source shard has gone back in time, or the slot came
+    /// from elsewhere.
     Lost,
     /// The data differed from the shard's at the same position.
     Differs,
 }
 
-/// A migration of a slot whose data are staged.
+/// A slot's migration between two shards of the source. The standby stores the arriving data aside until the
+/// migration ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Arrival {
     /// The shard that hands the slot over.
     pub from: Id,
-    /// See [`Origin::token`]. It is set once the data are nearly whole.
+    /// See [`Origin::token`]. It is set once all of the slot's data has arrived, except for the latest
+    /// writes.
     pub token: Option<i64>,
 }
 
@@ -384,83 +400,86 @@ pub struct Arrival {
 pub struct SlotState {
     /// `None`: the slot was never copied.
     pub origin: Option<Origin>,
-    /// The shards to which it is migrating.
+    /// The shards of the source to which the slot is migrating.
     pub arriving: BTreeMap<Id, Arrival>,
 }
 
-/// What only a look at all slots of a master shows.
+/// Facts about a master that can be found only by examining all of its slots.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Survey {
-    /// Number of keys in its slots.
+    /// Number of keys in the master's slots.
     pub keys: u64,
-    /// Its highest next fencing token.
+    /// The highest fencing token that any of the master's slots would issue next.
     pub tokens: i64,
-    /// A slot is migrating from or to it.
+    /// Whether a slot is migrating from or to the master.
     pub is_moving: bool,
 }
 
 /// A node's answer to HF.STANDBY STATE, ATTACH and CHANGE.
 #[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
 pub struct State {
-    /// Its cluster; zeros while it has none.
+    /// The node's cluster; zeros while the node belongs to none.
     pub cluster: Id,
-    /// Changes when the members of its cluster do.
+    /// A counter that changes when the members of the node's cluster change.
     pub registry_version: u64,
-    /// It serves as the master of its shard. The fields below are set only then.
+    /// Whether the node serves as the master of its shard. The fields below are set only if it does.
     pub is_master: bool,
     /// The node itself.
     pub node: Id,
     /// Its shard.
     pub shard: Id,
-    /// All shards of its cluster.
+    /// All shards of the node's cluster.
     pub shards: Vec<Id>,
     /// Its slots.
     pub slots: SlotList,
-    /// Number of databases that its clients can select.
+    /// Number of databases that the node's clients can select.
     pub databases: u16,
     /// Number of the highest database that has keys.
     pub highest_database: u8,
     /// Where its log begins.
     pub first: Position,
-    /// Up to here its log can be read.
+    /// The node's log can be read up to this position.
     pub safe: Position,
     /// Where its log ends.
     pub end: Position,
-    /// Its wall clock, ms since 1970.
+    /// The node's wall clock, in ms since 1970.
     pub now_ms: u64,
     /// Its role.
     pub role: Role,
-    /// When it was opened; `None` if its log has lost that position since.
+    /// When a switch or a promotion opened the node to writes; `None` if the node's log has lost that
+    /// position since.
     pub opened: Option<Opened>,
-    /// How far it has followed.
+    /// How far the node has replicated the source.
     pub progress: Progress,
-    /// A service is sending it batches.
+    /// Whether a standby service is sending batches to the node.
     pub is_attached: bool,
-    /// It is closed to writes, by its role or by an import.
+    /// Whether the node rejects writes, because of its role or because of an import.
     pub is_closed: bool,
-    /// The memory that counts towards its `maxmemory`, without a standby's notes; bytes.
+    /// Bytes of memory that count towards the node's `maxmemory`, without the internal notes of a standby.
     pub memory_bytes: u64,
-    /// Its `maxmemory`; 0 for none.
+    /// The node's `maxmemory`; 0 means no limit.
     pub maxmemory: u64,
     /// See [`Head::users_version`].
     pub users_version: u64,
-    /// Why it cannot write its log; empty if it can.
+    /// Why the node cannot write its log; empty if it can.
     pub cannot_write: String,
-    /// In the answers to STATE FULL and CHANGE.
+    /// Set only in the answers to STATE FULL and CHANGE.
     pub survey: Option<Survey>,
-    /// In the answer to ATTACH.
+    /// Filled only in the answer to ATTACH.
     pub slot_states: BTreeMap<u16, SlotState>,
-    /// The clusters from which its own was recovered. Set also if it is not master.
+    /// The clusters from which the node's cluster was recovered. This field is set even if the node is not a
+    /// master.
     #[serde(default)]
     pub ancestors: Vec<Id>,
-    /// The format level that it uses.
+    /// The format level that the node uses.
     pub format_level: u16,
     /// It has `requirepass-previous`.
     pub has_previous_password: bool,
-    /// It has the definition of a search index. Since version 1.1, as the next one.
+    /// Whether the node has the definition of a search index. This field and the next one exist since version
+    /// 1.1.
     #[serde(default)]
     pub has_indexes: bool,
-    /// Its layout or its settings allow no search.
+    /// Whether the node's layout or settings make search impossible.
     #[serde(default)]
     pub cannot_search: bool,
 }
@@ -472,16 +491,17 @@ pub struct Read {
     pub standby: Id,
     /// Where to begin.
     pub from: Position,
-    /// The furthest position that a master of the standby has. It must be in the log, too.
+    /// The furthest position that any master of the standby has reached. The source's log must contain this
+    /// position, too.
     pub furthest: Position,
     /// The log from this LSN on must be kept.
     pub needed_lsn: u64,
     /// Whether to wait a moment if there are no new records.
     pub waits: bool,
-    /// Asks for digests: the first slot, and the most slots. The source reads about a kilobyte of data for
-    /// each slot that is asked for, and at least one slot.
+    /// Requests digests of slots: the first slot, and the maximum number of slots. The source reads about a
+    /// kilobyte of data for each requested slot, and always at least one slot.
     pub digests: Option<(u16, u16)>,
-    /// The highest format level that the service and the standby both take.
+    /// The highest format level that both the standby service and the standby support.
     pub format_level: u16,
 }
 
@@ -506,28 +526,29 @@ pub struct Chunk {
     pub records: Vec<u8>,
     /// Where they end.
     pub to: Position,
-    /// The last group continues in the next chunk.
+    /// Whether the chunk's last group of records continues in the next chunk.
     pub is_open: bool,
 }
 
-/// A shard of the source at one moment.
+/// The state of a shard of the source at one point in time.
 #[derive(Clone, PartialEq, Default, Debug, Serialize, Deserialize)]
 pub struct Head {
-    /// The moment, ms since 1970.
+    /// The time at which this state was taken, in ms since 1970.
     pub now_ms: u64,
-    /// How long the request had waited by then, ms.
+    /// How long the request had waited when this state was taken, in ms.
     pub waited_ms: u64,
     /// All acknowledged writes were below this LSN.
     pub end_lsn: u64,
     /// Its slots.
     pub slots: SlotList,
-    /// Its highest next fencing token, as of a few seconds before.
+    /// The highest fencing token that the shard would issue next, as of a few seconds earlier.
     pub tokens: i64,
-    /// Changes with its function libraries, on this node.
+    /// A counter on this node that changes when the shard's function libraries change.
     pub libraries_version: u64,
-    /// Changes with the users, the settings and the stored scripts, on this node.
+    /// A counter on this node that changes when the users, the settings or the stored scripts change.
     pub users_version: u64,
-    /// Changes whenever its cluster may have lost writes, or has taken slots from their owner.
+    /// A counter that changes whenever the shard's cluster may have lost writes, or has taken slots from
+    /// their owner.
     pub loss_epoch: u64,
     /// The digests that were asked for, in the order of the slots.
     pub digests: Vec<SlotDigest>,
@@ -538,9 +559,10 @@ pub struct Head {
 pub enum ReadReply {
     /// Committed records; there may be none.
     Records(Head, Vec<Chunk>),
-    /// The log does not go back so far. It can be read from this position on.
+    /// The log no longer contains the requested position. The log can be read from the given position on.
     Gone(Position),
-    /// The standby has records that this log's history lacks. It can be read from this position on.
+    /// The standby has records that are not in this log's history. The log can be read from the given
+    /// position on.
     Diverged(Position),
 }
 
@@ -565,9 +587,9 @@ pub enum Piece {
 pub struct Copied {
     /// Snapshots. A slot that the shard does not serve gets no [`Piece::End`].
     pub pieces: Vec<Piece>,
-    /// How many of the wanted slots were dealt with; `None`: more pieces follow.
+    /// Number of requested slots that have been processed; `None` if more pieces follow.
     pub done: Option<usize>,
-    /// The slot snapshots have the effect of no record after this.
+    /// The slot snapshots contain no changes from records after this position.
     pub end: Position,
 }
 

@@ -30,13 +30,13 @@ pub fn load(root: &Path) -> io::Result<Role> {
 /// Saves the role, durably.
 ///
 /// # Errors
-/// When it cannot be written. The earlier one stays then.
+/// When the file cannot be written. The previously saved role is then kept.
 pub fn save(root: &Path, role: &Role) -> io::Result<()> {
     files::replace(root, FILE, &encode(role))
 }
 
-/// Gives the salvaged data the saved role, if they have an older one. At a standby, the slots that have keys
-/// and have lost their notes stop: they may be the only copy.
+/// Restores the saved role in the salvaged data, if the data has an older role. At a standby, slots that have
+/// keys but have lost their notes stop following the source, because their keys may be the only copy.
 ///
 /// # Errors
 /// As [`load`].

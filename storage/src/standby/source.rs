@@ -34,23 +34,26 @@ pub fn position_at(history: &EpochHistory, lsn: Lsn) -> Position {
     Position { lsn: lsn.0, epoch: before.map_or(0, |(epoch, _)| epoch.0) }
 }
 
-/// Whether the log, or its part that was released, has exactly the records before this position. A position
-/// that is older than all remembered epochs is believed.
+/// Whether the log, including its already deleted beginning, has exactly the records before this position. A
+/// position that is older than all remembered epochs is assumed to match.
 pub fn is_in_history(log: &Log, position: Position) -> bool {
     let lsn = Lsn(position.lsn);
     let history = log.epoch_history();
-    // A salvage forgets all epochs, but it makes the log begin far beyond. It lies before the first epoch.
+    // A salvage forgets all epochs, but it makes the new log begin far beyond the old log's end. That jump
+    // lies before the first known epoch, and reveals the salvage.
     let known_from = history.first().map_or(log.first_lsn(), |(_, start)| start.next().min(log.first_lsn()));
     let is_salvaged = lsn > Lsn::ZERO && first_lsn_after(lsn) <= known_from;
     let fits = position_at(&history, lsn) == position || is_forgotten(&history, Epoch(position.epoch), lsn);
     lsn <= log.end().lsn && fits && !is_salvaged
 }
 
-/// How far a log with this history and this end is known to have the same records as all of these positions.
-/// If it has gone back in time, the lowest position need not be the one that decides.
+/// The LSN up to which a log with this history and this end is known to have the same records as the logs at
+/// all of these positions. If the log has gone back in time, the lowest position is not necessarily the one
+/// that determines the result.
 fn common_end(history: &EpochHistory, end: Lsn, positions: &[Position]) -> Lsn {
     let with = |position: &Position| {
-        // A power cut may have taken the end of that epoch. An older directory may never have had the epoch.
+        // A power cut may have removed the end of the position's epoch from this log. An older copy of the
+        // data directory may never have had that epoch.
         let next = history.iter().position(|(epoch, _)| epoch.0 == position.epoch).map(|index| index + 1);
         let next = next.or((position.epoch == 0).then_some(0))?;
         Some(history.get(next).map_or(end, |(_, first)| *first).min(Lsn(position.lsn)))
@@ -58,7 +61,8 @@ fn common_end(history: &EpochHistory, end: Lsn, positions: &[Position]) -> Lsn {
     positions.iter().map(with).min().flatten().unwrap_or_default()
 }
 
-/// The records from `from` on that end by `up_to`. The result is void if the log was truncated meanwhile.
+/// Reads the records from `from` on that end at or before `up_to`. The result is invalid if the log was
+/// truncated meanwhile.
 ///
 /// # Errors
 /// As [`Log::read_chunk`].
@@ -81,12 +85,13 @@ pub fn read(log: &Log, from: Lsn, up_to: Lsn, bytes_max: u64) -> Result<Vec<Chun
     Ok(chunks)
 }
 
-/// Copies the log after what all of these `positions` have, or without any the whole log, into a folder in
-/// `quarantine/`, durably, where `holdfast wal` can read it and no size limit removes it. The keys that have
-/// changed since then go into [`KEYS_FILE`] there; if the log does not go back so far, all keys of the slots
-/// that have changed. Returns the folder; `None` if there are no such writes. Clients must not be able to
-/// write. `is_partitioned` recognises the key of a partitioned sorted set. `libraries` are the names and
-/// texts of all libraries of functions.
+/// Durably copies the part of the log that at least one of `positions` has not reached into a folder in
+/// `quarantine/`. If `positions` is empty, the whole log is copied. `holdfast wal` can read the copy, and no
+/// size limit removes it. The keys that this part of the log has changed are written to [`KEYS_FILE`] in the
+/// same folder. If the log no longer reaches back far enough, all keys of the changed slots are written.
+/// Returns the folder, or `None` if there are no such writes. Clients must not be able to write meanwhile.
+/// `is_partitioned` recognises the key of a partitioned sorted set. `libraries` are the names and code of all
+/// function libraries.
 ///
 /// # Errors
 /// When the log cannot be read, the copy cannot be written, or it would take space that the node needs.
@@ -161,18 +166,20 @@ fn check_space(store: &Store, bytes: u64) -> io::Result<()> {
 /// What some records have changed.
 #[derive(Default)]
 struct Changed {
-    /// Keys or functions. A migration counts: it may bring the writes of a shard that has been removed since.
+    /// Whether keys or functions have changed. A migration counts as a change, because it may have brought
+    /// the writes of a shard that has since been removed.
     has_writes: bool,
     libraries: BTreeSet<Vec<u8>>,
-    /// Any key of a slot that has changed may be among them.
+    /// If set, any key of a changed slot may have changed.
     is_all: bool,
     swapped: BTreeSet<DatabaseId>,
-    /// Parts of a partitioned sorted set. It can be restored only with its key and all other parts.
+    /// Whether parts of a partitioned sorted set have changed. Such a set can be restored only together with
+    /// its key and all its other parts.
     has_parts: bool,
     keys: BTreeSet<KeyMark>,
 }
 
-/// Stands for a key in a few bytes. If two keys have the same mark, one more key is quarantined.
+/// A short fingerprint of a key. A collision only means that one additional key is quarantined.
 type KeyMark = (SlotId, DatabaseId, u32);
 
 fn mark_of(slot: SlotId, database: DatabaseId, key: &[u8]) -> KeyMark {

@@ -28,9 +28,11 @@ const PROGRESS: &[u8] = b":standby progress";
 const SLOTS: &[u8] = b":standby slots";
 const REPLACED: &[u8] = b":standby replaced";
 const STAGED: &str = ":standby staged ";
-/// A longer batch is staged in pieces of this length, because a request has a limit.
+/// A longer batch is sent and stored in pieces of this length before it is applied, because the size of a
+/// request is limited.
 pub const PIECE_BYTES: usize = 8 << 20;
-/// A batch that is too long for one request is staged, and may itself apply what is staged for a slot.
+/// Maximum nesting of staged (stored) steps. A batch that is too long for one request is staged, and may
+/// itself apply the steps that are staged for a slot.
 const UNSTAGE_DEPTH_MAX: usize = 2;
 
 /// Why steps were not applied.
@@ -42,10 +44,10 @@ pub enum StepError {
     /// A record cannot be read, or contradicts the slot's data.
     #[error(transparent)]
     Record(#[from] MigrationError),
-    /// They would take the node above its memory margin.
+    /// The steps would take the node's memory usage above its limit.
     #[error("OOM The standby's keys do not fit into its maxmemory: raise maxmemory")]
     Memory,
-    /// The log's disk cannot take what is staged.
+    /// The log's disk has no space for the staged steps.
     #[error("the log's disk has no space for the staged changes")]
     Space,
     /// A change was refused.
@@ -71,9 +73,9 @@ pub struct Notes {
     pub role: Role,
     /// When it was opened.
     pub opened: Option<Opened>,
-    /// How far it has followed.
+    /// How far the shard has replicated the source.
     pub progress: Progress,
-    /// What its standbys need, by their clusters.
+    /// What each standby cluster still needs of the shard's log, by cluster id.
     pub needs: BTreeMap<Id, Needs>,
 }
 
@@ -92,10 +94,10 @@ fn hash<K: Ord, T: DeserializeOwned>(
 }
 
 impl Notes {
-    /// Reads them from slot 0's keys in the system's database.
+    /// Reads the notes from slot 0's keys in the system database.
     ///
     /// # Errors
-    /// When a newer version has written them.
+    /// When a newer version has written the notes.
     pub fn read(notes: &Keyspace) -> Result<Self, UnknownFormat> {
         Ok(Self {
             role: string(notes, ROLE)?.unwrap_or_default(),
@@ -105,7 +107,7 @@ impl Notes {
         })
     }
 
-    /// Whether the shard is a standby that lacks slots, or has transactions in part.
+    /// Whether the shard is a standby that lacks slots, or has partly applied transactions.
     pub fn is_partial_copy(&self) -> bool {
         self.role.standing.phase == Phase::Following && !self.progress.is_whole()
     }
@@ -122,7 +124,7 @@ impl Notes {
 /// The states of the slots, by their numbers.
 ///
 /// # Errors
-/// When a newer version has written them.
+/// When a newer version has written the notes.
 pub fn slot_states(data: &LockedSlots<'_>) -> Result<BTreeMap<u16, SlotState>, UnknownFormat> {
     slot_states_in(data.notes(SlotId::default()))
 }
@@ -160,7 +162,8 @@ fn delete(data: &mut LockedSlots<'_>, key: &[u8]) -> Result<(), Refusal> {
 fn delete_all(data: &mut LockedSlots<'_>, is_deleted: impl Fn(&[u8]) -> bool) -> Result<(), Refusal> {
     let mut keys = Vec::new();
     data.notes(SlotId::default()).for_each(|key, _, _| keys.extend(is_deleted(key).then(|| key.to_vec())));
-    // The order of a table differs from run to run, and the simulation needs the same log each time.
+    // Sort the keys, because the order of a hash table differs from run to run, and the simulation needs the
+    // same log each time.
     keys.sort_unstable();
     keys.iter().try_for_each(|key| delete(data, key))
 }
@@ -202,8 +205,8 @@ pub(super) fn role_notes(role: &Role) -> [Mutation<'static>; 2] {
     [string(ROLE, encode(role)), write_block]
 }
 
-/// Notes that the node opens now. If it was a standby, its progress stays: that says which writes only the
-/// other cluster has.
+/// Records that the node now begins to accept writes. If the node was a standby, its replication progress is
+/// kept, because the progress shows which writes only the other cluster has.
 pub fn open(data: &mut LockedSlots<'_>, opened: &Opened, was_standby: bool) -> Result<(), Refusal> {
     delete_all(data, |key| {
         key == SLOTS || key.starts_with(STAGED.as_bytes()) || key == PROGRESS && !was_standby
@@ -246,7 +249,8 @@ pub fn check_memory(mut steps: &[u8], used: u64, maxmemory: u64) -> Result<(), S
         adds |= matches!(step, Step::Apply | Step::Stage | Step::Unstage);
         loads_slot |= step == Step::Flush || step == Step::Stage && !bytes.starts_with(&Id::default().0);
     }
-    // The source may be just at the same limit. One of its commands may then copy or rename its largest key.
+    // Allow more than `maxmemory`, because the source may be right at the same limit, and one of its commands
+    // may then copy or rename its largest key.
     let limit = maxmemory.saturating_add(if loads_slot { maxmemory / 4 } else { maxmemory });
     if adds && maxmemory > 0 && used > limit { Err(StepError::Memory) } else { Ok(()) }
 }
@@ -276,15 +280,16 @@ impl Comparisons {
         self.0.iter().all(|(_, digest, _)| digest.is_known())
     }
 
-    /// Finishes them, and returns the numbers of the slots that differ. The caller must hold no slot.
+    /// Finishes the comparisons, and returns the numbers of the slots that differ. The caller must hold no
+    /// slot.
     pub fn differing(self, slots: &Slots) -> Vec<u16> {
         let each = self.0.into_iter();
         each.filter_map(|(id, own, source)| (own.finish(slots)? != source).then_some(id.number())).collect()
     }
 }
 
-/// Applies steps to the slots of [`slots_of`]. Without `comparisons`, [`Step::Compare`] does nothing. The
-/// caller must finish them, also after an error.
+/// Applies steps to the slots that [`slots_of`] has returned. If `comparisons` is not given,
+/// [`Step::Compare`] does nothing. The caller must finish the comparisons, even after an error.
 ///
 /// # Errors
 /// At the first step that fails. The caller must roll back those before it.
@@ -375,7 +380,8 @@ fn unstage(
         apply_within(data, &steps[..whole], depth, comparisons)?;
         data.count_memory(slots_of(&steps[..whole])?.into_iter());
         if !data.has_memory_for(PIECE_BYTES) {
-            // A checkpoint may keep the pieces that were removed.
+            // Abort the slot's copies in progress, because a checkpoint's copy may retain the memory of the
+            // removed pieces.
             data.slot_mut(SlotId::default()).end_copies();
             data.has_memory_for(PIECE_BYTES).then_some(()).ok_or(StepError::Memory)?;
         }
@@ -389,7 +395,8 @@ fn unstage(
 pub enum MigrationEvent {
     /// The slot begins to come in from this shard. The records that follow have all of its data.
     Begins(Id),
-    /// All but the latest writes have come. The slot's fencing tokens had reached this.
+    /// All of the slot's data has arrived, except for the latest writes. Holds the value that the slot's
+    /// fencing tokens had reached.
     NearlyWhole(i64),
     /// The slot is migrating away, so this shard owns it.
     Leaving,

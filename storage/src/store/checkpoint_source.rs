@@ -33,10 +33,11 @@ pub(super) struct Source<'s> {
 /// How long a checkpoint waits until the in-sync replicas have the log. Then it fails, and another one is
 /// tried later.
 const COMMIT_MS_MAX: u64 = 10_000;
-/// It waits longer by the time that the missing log takes at this rate, because one command may log
-/// gigabytes.
+/// The timeout is extended by the time that sending the missing log takes at this rate, because one command
+/// may log gigabytes.
 const SLOWEST_BYTES_PER_MS: u64 = 10_000;
-/// The timeout while the node stops: its replicas may be stopping too, and its log has everything.
+/// The timeout while the node stops. It is short, because the replicas may be stopping too, and the node's
+/// log contains all data anyway.
 const COMMIT_MS_MAX_AT_STOP: u64 = 1000;
 /// How often a checkpoint checks whether the replicas have the log.
 const COMMIT_PERIOD: Duration = Duration::from_millis(5);

@@ -12,7 +12,7 @@ use crate::log::LogHealth;
 use crate::log::retention::{LogUsers, oldest_to_keep};
 use crate::platform::{clock, files};
 
-/// The most bytes of log that are kept for a full copy, for each byte of data.
+/// Maximum number of bytes of log that are kept for a full copy, per byte of data.
 const COPY_LOG_PER_DATA: u64 = 4;
 
 /// Stats of checkpoints for INFO.
@@ -97,8 +97,8 @@ impl Store {
         }
     }
 
-    /// After a failed checkpoint the next one waits, each time twice as long, between 5 s and 5 minutes:
-    /// without free space it would fail again at once.
+    /// Sets the pause before the next checkpoint. After each failure the pause doubles, from 5 s up to 5
+    /// minutes, because without free space the next checkpoint would fail again at once.
     fn pause_checkpoints(&self, has_failed: bool) {
         const PAUSE_MS: std::ops::RangeInclusive<u64> = 5000..=300_000;
         let mut pause = self.checkpoint_pause.lock();
@@ -132,9 +132,8 @@ impl Store {
         self.checkpointer.pace().run_at_full_speed();
     }
 
-    /// Removes the log that was kept only for the archive or a standby, if they have it now or the disk gets
-    /// short.
-    /// Call this every second, on a thread that may wait.
+    /// Removes the part of the log that was kept only for the archive or a standby, if they have received it
+    /// by now or the disk is running out of space. Call this every second, on a thread that may block.
     pub fn release_archived_log(&self) {
         let Some(_maintaining) = self.maintaining.try_lock() else { return };
         let below = self.needed_by_archive.lock().only_user_below.min(self.manifest().covered_lsn());

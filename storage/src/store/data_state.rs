@@ -13,7 +13,7 @@ pub(super) enum DataState {
     /// are outdated: they predate the node's last start and may lack acknowledged writes. The node must act
     /// neither as master nor as replica.
     Damaged,
-    /// As `Copying`; the copy replaces damaged slot snapshots.
+    /// As `Copying`, but the copy replaces damaged slot snapshots.
     ReplacingDamaged,
 }
 

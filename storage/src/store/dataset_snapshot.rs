@@ -22,7 +22,7 @@ pub enum DatasetSnapshotError {
     /// This replica's slots lack some records of its log.
     #[error("this node is catching up with its master")]
     Incomplete,
-    /// The same keys may be in two shards.
+    /// A slot is migrating, so the same keys may be in two shards.
     #[error("slots are moving")]
     Moving,
     /// A slot was emptied before the snapshot had read it.
@@ -48,7 +48,8 @@ pub struct DatasetSnapshot<'s> {
     /// The snapshot reflects the log up to this point. It must not be sent before the log is committed up to
     /// here.
     pub point: ReplyPoint,
-    /// The elements that were in flight, by their lists.
+    /// The elements that were in flight (popped, but not yet confirmed), by the database and name of their
+    /// list.
     pub returning: BTreeMap<(DatabaseId, Vec<u8>), Returning>,
 }
 
@@ -85,7 +86,8 @@ impl Store {
     /// # Errors
     /// When the operating system reports an error.
     pub fn temporary_file(&self) -> io::Result<TemporaryFile> {
-        // An export is needed most when the directory was deleted.
+        // Recreate the data directory if it is missing, because an export is needed most when the directory
+        // was deleted.
         files::create_dir_all(self.directory.root())?;
         let path = self.directory.root().join("temporary");
         if files::exists(&path)? {
@@ -108,7 +110,7 @@ impl DatasetSnapshot<'_> {
         mut each: impl FnMut(DatabaseId, &[u8], &SnapshotValue<'_>, Option<u64>) -> Result<(), E>,
     ) -> Result<(), E> {
         // Large values arrive in parts, interleaved with other values. The parts wait in a file until no
-        // value is open.
+        // value is incomplete.
         let mut file = self.store.temporary_file().map_err(DatasetSnapshotError::File)?;
         let (mut waiting, mut parts) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
         while let Some(&(id, copy)) = self.copies.last() {
@@ -145,7 +147,8 @@ impl DatasetSnapshot<'_> {
 
 /// A value of a snapshot.
 pub enum SnapshotValue<'f> {
-    /// A small value, one of the system's database, or a stream, whose parts are no values by themselves.
+    /// A value that is held in memory as a whole: a small value, a value of the system database, or a stream,
+    /// whose parts are not valid values by themselves.
     Whole(Value),
     /// The offsets and lengths of the parts in a file.
     Parts(&'f TemporaryFile, &'f [(u64, usize)]),
@@ -173,7 +176,8 @@ impl<'f> SnapshotValue<'f> {
         if let Self::Whole(value) = self { Some(value.as_ref()) } else { None }
     }
 
-    /// Calls `each` with values of this type that have all items together.
+    /// Calls `each` with each part of the value. Every part is a value of the same type, and together the
+    /// parts contain all items.
     ///
     /// # Errors
     /// The first error of `each`, or when the file cannot be read.
@@ -210,7 +214,7 @@ impl TemporaryFile {
     /// Appends bytes.
     ///
     /// # Errors
-    /// `StorageFull` when they would take space that the store's log and next checkpoint need.
+    /// `StorageFull` when the bytes would take disk space that the store's log and its next checkpoint need.
     pub fn append(&mut self, store: &Store, bytes: &[u8]) -> io::Result<()> {
         let (free, needed) = match store.disk_space() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {

@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicU64;
 pub(super) struct DiskUse {
     /// Free space.
     pub(super) free: u64,
-    /// Log that the running or the next checkpoint makes superfluous.
+    /// Size of the log that can be deleted after the running or the next checkpoint.
     pub(super) log: u64,
     /// Upper bound for the additional space that slot snapshots need until that checkpoint ends.
     pub(super) snapshots: u64,
@@ -33,7 +33,8 @@ impl DiskUse {
         self.snapshots + 2 * self.segment
     }
 
-    /// `has_failed`: the newest checkpoint has failed, and the next one is not due yet.
+    /// Decides whether writes may continue. `has_failed` says that the newest checkpoint has failed, and that
+    /// the next one is not due yet.
     pub(super) fn decide(&self, has_failed: bool) -> Decision {
         // A checkpoint may rewrite all slot snapshots, so it must free enough to be worth it. Otherwise every
         // write on a small disk would wait for one.
@@ -51,8 +52,8 @@ impl DiskUse {
 pub(super) struct NewestDecision {
     /// Writes go on while the log ends below this LSN. Then the decision is made again.
     pub(super) holds_up_to: AtomicU64,
-    /// 0 while writes go on. Otherwise they wait, and the decision is made again at this time, on the
-    /// monotonic clock in ms.
+    /// 0 while writes are allowed. Otherwise writes wait, and this is the time at which the decision is made
+    /// again, in ms on the monotonic clock.
     pub(super) waits_until_ms: AtomicU64,
 }
 

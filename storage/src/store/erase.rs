@@ -13,10 +13,11 @@ use crate::log::{ReadError, view_checked_record};
 use crate::platform::{clock, files};
 
 impl Store {
-    /// Ensures that no value stays on the disk for longer than `keep_ms` after its deletion. Must be called
-    /// several times within a third of that time. A value may pass through the log, a spare segment and the
-    /// unused end of an overwritten one, so each stage gets a third. Quarantined data stay, and so does log
-    /// that the archive lacks. This may take as long as a checkpoint.
+    /// Ensures that no value stays on the disk for longer than `keep_ms` after its deletion. This must be
+    /// called several times within a third of `keep_ms`. A deleted value may pass through three stages: the
+    /// log, a spare segment, and the unused end of a reused segment. So each stage gets a third of the time.
+    /// Quarantined data is not erased, and neither is log that the archive lacks. A call may take as long as
+    /// a checkpoint.
     ///
     /// # Errors
     /// When the log cannot be read, or the checkpoint or the new slot snapshot files cannot be made.
@@ -29,7 +30,7 @@ impl Store {
             return Ok(());
         }
         let old_end = self.end_of_segments_before(now_ms.saturating_sub(age_ms))?;
-        // A replica that has been away for this long gets a full copy.
+        // Log that is this old is deleted even if a replica still needs it. Such a replica gets a full copy.
         let overdue_end = self.end_of_segments_before(now_ms.saturating_sub(age_ms.saturating_mul(2)))?;
         if let Some(end) = old_end {
             if self.log.segment_ranges().last().is_some_and(|(first, _)| *first < end) {

@@ -70,7 +70,7 @@ pub enum StoreError {
 pub enum Damage {
     /// The log is damaged: use [`crate::repair::at_start::repair_log`].
     Log,
-    /// Slot snapshots are damaged, missing or cut, or a valid log does not fit them: use
+    /// Slot snapshots are damaged, missing or truncated, or a valid log does not match them: use
     /// [`super::Store::open_damaged`].
     SlotSnapshots,
 }

@@ -78,8 +78,8 @@ impl Store {
     /// begins anew with the first chunk.
     ///
     /// # Errors
-    /// When the log has failed: the slot may then hold changes that the log does not have, and no other node
-    /// may see these. When `send` returned `false`.
+    /// When the log has failed, because the slot may then hold changes that are not in the log, and no other
+    /// node may see these changes. Also when `send` has returned `false`.
     pub fn send_snapshot(
         &self,
         slot: SlotId,
@@ -127,9 +127,9 @@ impl Store {
         self.start_over(node, shard, first_lsn, history, keeps_all)
     }
 
-    /// As [`Store::restart_as_empty_member`], when the slot snapshots hold committed changes that the shard
-    /// has given up. The data are quarantined as a data directory of their own: the log alone may not have
-    /// these changes any more.
+    /// As [`Store::restart_as_empty_member`], for the case that the slot snapshots hold committed changes
+    /// that the shard has discarded. The data is quarantined as a separate data directory, because the log
+    /// alone may no longer contain these changes.
     ///
     /// # Errors
     /// As [`Store::restart_as_empty_member`].
@@ -193,10 +193,11 @@ impl Store {
         Ok(())
     }
 
-    /// Whether the log was given up ([`crate::repair::salvage`]) and the new one is still empty: any member
-    /// of the shard that has a record has more than this node.
+    /// Whether a salvage has abandoned the log ([`crate::repair::salvage`]) and the new log is still empty.
+    /// In that case, any member of the shard that has a record has more data than this node.
     pub fn has_abandoned_log(&self) -> bool {
-        // An empty log ends where it begins. The bus asks, and `first_lsn` would make it wait for the disk.
+        // An empty log ends where it begins, so use its end. The code that talks to other nodes calls this
+        // function, and `first_lsn` would make it wait for the disk.
         self.log.epoch() == Epoch::ZERO && was_started_over(self.log.end().lsn)
     }
 

@@ -16,25 +16,26 @@ use crate::platform::files;
 /// A file that the next start would miss.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MissingFile {
-    /// The directory is of no use without it.
+    /// The data directory is unusable without this file.
     Vital(PathBuf),
-    /// A checkpoint after [`Store::forget_missing_snapshots`] makes up for it.
+    /// A checkpoint after [`Store::forget_missing_snapshots`] replaces this file.
     Replaceable(PathBuf),
 }
 
-/// The path of the log's active segment, unless it still leads to all that was written there.
+/// Returns the path of the log's active segment if that path no longer refers to a file with everything that
+/// was written to the segment.
 fn lost_active_segment(log: &Log) -> io::Result<Option<PathBuf>> {
     let Some(active) = log.open_segments().pop() else { return Ok(None) };
     Ok((!active.is_in_place()? || log.is_active_segment_cut()?).then_some(active.path))
 }
 
 impl Store {
-    /// Looks for a missing file; with `is_thorough` also among the older segments and the slot snapshots. It
-    /// may name one that the node is just replacing, so believe only a result that repeats. `metadata` is a
-    /// member's log of its metadata group.
+    /// Looks for a missing file. With `is_thorough`, the older segments and the slot snapshots are checked
+    /// too. The result may name a file that the node is just replacing, so trust it only if a second call
+    /// returns the same file. In a cluster, `metadata` is the node's log of the metadata group.
     ///
     /// # Errors
-    /// When the disk does not tell.
+    /// When the file system reports an error.
     pub fn missing_file(&self, metadata: Option<&Log>, is_thorough: bool) -> io::Result<Option<MissingFile>> {
         let directory = &self.directory;
         for log in self.is_complete().then_some(&*self.log).into_iter().chain(metadata) {
@@ -84,10 +85,10 @@ impl Store {
         Ok(all.filter(|(_, file)| missing.contains(file)).collect())
     }
 
-    /// Has the next checkpoint make new snapshots of the slots whose files are gone.
+    /// Makes the next checkpoint write new snapshots of the slots whose snapshot files are missing.
     ///
     /// # Errors
-    /// When the disk does not tell which these are.
+    /// When the file system reports an error while the files are checked.
     pub fn forget_missing_snapshots(&self) -> io::Result<()> {
         for (slot, _) in self.missing_snapshots()? {
             self.slots.with(slot, |slot| slot.mark_not_snapshotted());

@@ -24,10 +24,11 @@ const BATCH_BYTES: usize = 256 << 10;
 pub struct NewDirectory {
     store: Arc<Store>,
     sequences: Vec<SlotSequence>,
-    /// The slot that `records` belong to, and their approximate size in bytes.
+    /// The slot that `records` belong to, and the approximate size of these records in bytes.
     open: (SlotId, usize),
     records: SlotRecords,
-    /// The least that the keys need, so that a restore during an upgrade keeps the way back.
+    /// The lowest format level that the keys need. Using it keeps a downgrade possible after a restore during
+    /// an upgrade.
     level: FormatLevel,
 }
 
@@ -38,7 +39,7 @@ impl NewDirectory {
     /// Begins the directory of a new node. `root` must be missing or empty.
     ///
     /// # Errors
-    /// When it cannot be made.
+    /// When the directory cannot be created.
     pub fn create(root: &Path) -> Result<Self, StoreError> {
         let (store, _) = Store::open(root, StoreConfig::default())?;
         let sequences = vec![SlotSequence::ZERO; SLOT_COUNT.into()];
@@ -80,7 +81,8 @@ impl NewDirectory {
         SlotId::all().try_for_each(|slot| self.make_room(slot).map(|()| self.push(DatabaseId::SYSTEM, &note)))
     }
 
-    /// Appends the open records if they are long, or those of another slot.
+    /// Appends the collected records to the log if they have become long, or if they belong to a different
+    /// slot than `slot`.
     fn make_room(&mut self, slot: SlotId) -> Result<(), AppendError> {
         if self.open.0 != slot || self.open.1 >= BATCH_BYTES {
             self.append()?;

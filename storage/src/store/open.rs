@@ -44,8 +44,8 @@ impl Store {
     /// they end.
     ///
     /// # Errors
-    /// When anything in it is damaged, missing, of another shard or of a newer version. The message names
-    /// file, offset and slot.
+    /// When anything in the directory is damaged or missing, belongs to another shard, or was written by a
+    /// newer version. The message names the file, the offset and the slot.
     pub fn open(root: &Path, config: StoreConfig) -> Result<(Arc<Self>, Restart), StoreError> {
         Self::open_with(root, config, false)
     }

@@ -24,7 +24,7 @@ impl OpenGroup {
     /// Adds the next records, all or none.
     ///
     /// # Errors
-    /// When one is damaged, or the disk does not take them.
+    /// When a record is damaged, or the records cannot be written to the disk.
     pub(super) fn push(&mut self, log: &Log, mut bytes: &[u8]) -> Result<(), AppendError> {
         if log.health() == LogHealth::NoSpace {
             return Err(AppendError::NoSpace);

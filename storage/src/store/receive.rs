@@ -18,13 +18,13 @@ use crate::slots::prefetch_batch::PrefetchBatch;
 /// Why records from the master were not accepted.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
-    /// They do not continue the log, or it cannot be written.
+    /// The records do not continue the log, or the log cannot be written.
     #[error(transparent)]
     Append(#[from] AppendError),
-    /// A later version has written one of them.
+    /// A newer version of holdfast has written one of the records.
     #[error("the record at LSN {0}: {1}")]
     Newer(Lsn, String),
-    /// They contradict the slots' state.
+    /// The records contradict the slots' state.
     #[error(transparent)]
     Replay(#[from] ReplayError),
 }
@@ -32,12 +32,13 @@ pub enum ReceiveError {
 /// How long received records wait for a slot's lock before they are queued, so that the log can accept
 /// further records. Hardly any command holds a slot for so long.
 const SLOT_TIMEOUT: Duration = Duration::from_millis(20);
-/// Applying more than this takes longer than the master's writers should wait.
+/// Maximum number of bytes of records that are applied immediately. Applying more would take longer than
+/// clients that write to the master should wait.
 const QUICK_BYTES_MAX: usize = 512 << 10;
 
-/// Checks that this version can apply the records, which begin at `at`: one that it cannot must be neither
-/// logged nor acknowledged. Returns whether they are applied within some milliseconds. The log checks them
-/// for damage afterwards.
+/// Checks that this version can apply the records, which begin at `at`. A record that it cannot apply must be
+/// neither logged nor acknowledged. Returns whether the records can be applied within a few milliseconds. The
+/// log checks the records for damage afterwards.
 fn inspect(mut at: Lsn, mut records: &[u8]) -> Result<bool, ReceiveError> {
     let mut are_quick = records.len() <= QUICK_BYTES_MAX && threads::apply_delay().is_zero();
     while let Some((header, length)) = claimed_header(records)
@@ -59,15 +60,16 @@ fn inspect(mut at: Lsn, mut records: &[u8]) -> Result<bool, ReceiveError> {
 }
 
 impl Store {
-    /// Takes whole records that the master sent and that continue the log: writes them to the log, then
-    /// applies them. Returns the log's new end. When the last record's group continues in the master's next
-    /// piece, the records wait for it in a file, and the log's end does not move. When applying may take
-    /// long, or a command holds a slot, the records wait for [`Self::apply_waiting`]. They can be
-    /// acknowledged.
+    /// Writes whole records that the master has sent, and that continue the log, to the log, and then applies
+    /// them. Returns the log's new end. If the last record's group continues in the master's next piece, the
+    /// records wait for that piece in a file, and the log's end does not move. If applying the records may
+    /// take long, or a command holds a slot, the records are queued for [`Self::apply_waiting`]. Queued
+    /// records can already be acknowledged.
     ///
     /// # Errors
-    /// When the records do not continue the log or cannot be written; nothing was taken then. When they
-    /// contradict the state; the node must then copy its data anew.
+    /// When the records do not continue the log or cannot be written, in which case none of them was
+    /// accepted. Also when they contradict the slots' state, in which case the node needs a new full copy of
+    /// the data.
     pub fn append_received(&self, at: Lsn, bytes: &[u8]) -> Result<Lsn, ReceiveError> {
         let are_quick = inspect(at, bytes)?;
         if self.is_backlog_full() {
@@ -139,8 +141,8 @@ impl Store {
         waiting.announce(at);
         let end = self.log.append_from_master(at, bytes).inspect_err(|_| waiting.settle())?;
         threads::yield_in_simulation();
-        // Records are applied in the order of the log. A full copy ends by the log's position, so it leaves
-        // nothing for later.
+        // Records are applied in the order of the log. During a full copy they are always applied at once,
+        // because the log's position alone decides when the copy is complete.
         let applies_now = waiting.is_empty() && (!self.is_complete() || are_quick);
         let applied = if applies_now { self.apply(at, bytes, 0, SLOT_TIMEOUT) } else { Ok(0) };
         let length = *applied.as_ref().unwrap_or(&0);

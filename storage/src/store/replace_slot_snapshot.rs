@@ -18,7 +18,8 @@ use crate::platform::memory::available_memory_bytes;
 use crate::repair::check_slot_snapshots::check_snapshot;
 use crate::slots::Slots;
 
-/// Largest slot, in bytes of memory, of which a past state is made. It is a second copy of the slot.
+/// Maximum size, in bytes of memory, of a slot whose past state is rebuilt. There is a limit because the past
+/// state is a second copy of the slot in memory.
 const PAST_SLOT_BYTES_MAX: u64 = 256 << 20;
 
 /// Why a slot snapshot was not made, or not taken.
@@ -27,7 +28,8 @@ pub enum ReplaceSlotSnapshotError {
     /// The node lacks the slot's past state, or the memory to make it.
     #[error("{0}")]
     Unavailable(&'static str),
-    /// The snapshot is not one of this slot between the damaged snapshot and the log's end.
+    /// The snapshot belongs to another slot, or does not lie between the damaged snapshot and the end of the
+    /// log.
     #[error("the slot snapshot does not match this node's log")]
     Unfit,
     /// The slot's snapshot or records cannot be read.
@@ -42,8 +44,8 @@ pub enum ReplaceSlotSnapshotError {
 }
 
 impl Store {
-    /// The chunks of a snapshot of a slot with its committed records below `end`. May wait for the disk. The
-    /// result is void if the log was truncated meanwhile.
+    /// Returns the chunks of a snapshot of the slot as of its committed records below `end`. May wait for the
+    /// disk. The result is invalid if the log was truncated meanwhile.
     ///
     /// # Errors
     /// When a checkpoint has replaced that state by a newer one, or the slot is too large.
@@ -105,8 +107,8 @@ impl Store {
         let first = chunks.first().ok_or(ReplaceSlotSnapshotError::Unfit)?;
         let stamp = ChunkHeader::decode(first).map_err(CopyError::Header)?.stamp;
         let old = self.manifest().row(SlotSnapshotOf::Slot(id)).ok_or(ReplaceSlotSnapshotError::Unfit)?;
-        // The log may lack the records up to the old slot snapshot. And after a crash the newest snapshot is
-        // used.
+        // The new snapshot must not be older than the damaged one. The log may lack the records up to the
+        // damaged snapshot, and after a crash the newest snapshot is used.
         let is_new_enough = stamp.sequence >= old.sequence && stamp.freshness() >= old.freshness();
         let is_of_slot =
             (stamp.kind, stamp.shard, stamp.slot) == (SlotSnapshotKind::Slot, self.shard_id(), id);
@@ -125,7 +127,7 @@ impl Store {
             return Err(ReplaceSlotSnapshotError::Unfit);
         }
         receiver.make_durable().map_err(CopyError::from)?;
-        // Otherwise the new file's number would make up for a lost file in the tally.
+        // Update the tally of snapshot files now. Otherwise the new file could hide the loss of another file.
         Ok(self.manifest().note_tally().map_err(CopyError::from)?)
     }
 }

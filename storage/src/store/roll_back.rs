@@ -22,8 +22,8 @@ use crate::platform::locks::Mutex;
 use crate::slots::{LockedSlots, ReplayError, Slot};
 
 impl Store {
-    /// Rolls back all changes of `data`, which stays locked. Clients that watch keys of the changed slots are
-    /// told of a change, and copies of these slots begin anew.
+    /// Rolls back all changes of `data`, whose slots stay locked. Clients that watch keys of the changed
+    /// slots are notified of a change, and copies of these slots that are in progress are restarted.
     ///
     /// # Errors
     /// When a snapshot or the log cannot be read. `data` keeps its changes then.
@@ -32,7 +32,8 @@ impl Store {
     /// When data that were just read and checked cannot be loaded. The slots are then unusable.
     pub fn roll_back(&self, data: &mut LockedSlots<'_>) -> Result<(), RebuildError> {
         data.undo_changes(|changed| {
-            // Checked first and then loaded in place: a second copy of the slots might not fit into memory.
+            // Verify the snapshots and the log first, and then load them in place, because a second copy of
+            // the slots might not fit into memory.
             let oldest = changed.values().filter_map(|slot| slot.unsnapshotted_from()).min();
             let from = oldest.unwrap_or(Lsn(u64::MAX));
             self.check_history(changed, from)?;
@@ -73,7 +74,8 @@ impl Store {
     }
 
     fn load_again(&self, slots: &mut BTreeMap<SlotId, &mut Slot>, from: Lsn) -> Result<(), RebuildError> {
-        // All are emptied first, or a value that has moved between them would be in memory twice.
+        // Empty all slots first. Otherwise a value that has moved between two of them would be in memory
+        // twice.
         slots.values_mut().for_each(|slot| slot.begin_load(SlotSequence::ZERO, Lsn::ZERO));
         for (&id, slot) in slots.iter_mut() {
             self.load_snapshot(id, &LoadsSlot(Mutex::new(slot)))?;

@@ -55,7 +55,7 @@ pub struct NeededByReplicas {
 /// What the archive needs of the log.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct NeededByArchive {
-    /// The archive lacks the log from here on.
+    /// The first LSN that has not been archived yet.
     pub(super) from: Option<Lsn>,
     /// `archive-backlog`, bytes.
     pub(super) backlog_bytes: u64,
@@ -76,7 +76,8 @@ pub(super) struct CheckpointPause {
 /// Records from a master that the slots do not have yet.
 #[derive(Default)]
 pub(super) struct Received {
-    /// The beginning of a group of records. It is not in the log yet either.
+    /// The first records of a group that has not been received completely. These records are not in the log
+    /// yet.
     pub(super) open_group: Option<OpenGroup>,
     /// Records that are in the log, and wait for a slot.
     pub(super) waiting: WaitingRecords,
@@ -101,7 +102,7 @@ pub struct Store {
     pub(super) maintaining: LongMutex<()>,
     pub(super) last_checkpoint_at_ms: AtomicU64,
     pub(super) failed_checkpoints: AtomicU64,
-    /// Number of keys, and of records that were replayed, at the start.
+    /// Number of keys that were loaded at startup, and number of records that were replayed then.
     pub(super) keys_at_start: u64,
     pub(super) changes_at_start: u64,
     /// Number of changes, those replayed at the start included, when the newest complete checkpoint began.
@@ -118,7 +119,8 @@ pub struct Store {
     pub(super) receiving: LongMutex<Received>,
     /// Held while waiting records are applied. Taken after `maintaining` and before `receiving`.
     pub(super) applying: LongMutex<()>,
-    /// A part of `receiving` that can be read without its lock.
+    /// The LSN of the first received record that is not applied yet. This is a part of the state in
+    /// `receiving` that can be read without its lock.
     pub(super) unapplied_from: UnappliedFrom,
     /// Whether log and slots have the shard's complete data. The directory's header says it, too; this copy
     /// is read for every command.
@@ -209,7 +211,8 @@ impl Store {
         *self.needed_by_replicas.lock() = needed;
     }
 
-    /// Sets which part of the log the psync replicas still need.
+    /// Sets which part of the log the psync replicas (Redis or Valkey servers that replicate this node) still
+    /// need.
     pub fn set_needed_by_psync_replicas(&self, needed: NeededByReplicas) {
         *self.needed_by_psync_replicas.lock() = needed;
     }
@@ -299,10 +302,10 @@ impl Store {
         }
     }
 
-    /// Bytes of log between two checkpoints: as configured, or half the size of all snapshots when that is
-    /// more. Random writes change nearly every slot, so a checkpoint writes nearly all snapshots again. This
-    /// limit keeps that to two bytes for each byte logged. A restart reads the snapshots, half as much log,
-    /// and what was logged during a checkpoint.
+    /// Bytes of log between two checkpoints: the configured size, or half the size of all snapshots if that
+    /// is more. Random writes change nearly every slot, so a checkpoint rewrites nearly all snapshots. This
+    /// minimum limits the rewriting to two bytes for each byte that is logged. A restart then reads the
+    /// snapshots, a log of half their size, and whatever was logged during a checkpoint.
     pub(super) fn log_bytes_per_checkpoint(&self) -> u64 {
         self.checkpoint_log_size.load(Ordering::Relaxed).max(self.manifest().snapshot_bytes() / 2)
     }

@@ -19,7 +19,8 @@ use crate::slots::ReplayError;
 /// Why the log was not truncated, or the slots were not loaded again.
 #[derive(Debug, thiserror::Error)]
 pub enum RebuildError {
-    /// Slot snapshots cover a part of the tail, or the log begins after that LSN.
+    /// Slot snapshots cover a part of the tail that was to be removed, or the log begins after the LSN of the
+    /// truncation.
     #[error(
         "the log cannot be truncated at LSN {lsn}: slot snapshots hold changes up to LSN {snapshotted}, or the log begins later"
     )]
@@ -68,8 +69,9 @@ impl Store {
     /// that the tail has changed. Returns that directory's path.
     ///
     /// # Errors
-    /// When snapshots cover a part of the tail, or the disk has no space to keep it; nothing was changed
-    /// then. When snapshots or log fail; the node must not serve then.
+    /// When snapshots cover a part of the tail, or the disk has no space to keep the tail; in these cases
+    /// nothing was changed. Also when the snapshots or the log cannot be read or written; in that case the
+    /// node must not serve clients.
     pub fn truncate_at(&self, lsn: Lsn) -> Result<PathBuf, RebuildError> {
         let _maintaining = self.maintaining.lock();
         // A checkpoint that ended just now may have made slot snapshots of the tail.
@@ -79,11 +81,11 @@ impl Store {
         let _applying = self.applying.lock();
         let mut received = self.receiving.lock();
         threads::yield_in_simulation();
-        // Reads end before the log changes. Otherwise one could take a value of the tail, and its reply would
-        // be sent when the new master's records have reached the same LSN.
+        // Stop reads before the log changes. Otherwise a read could return a value from the removed tail, and
+        // its reply would be sent as soon as the new master's records have reached the same LSN.
         self.slots.reload(|| {
             let kept = self.log.truncate_keeping_tail(lsn)?;
-            // A record that waits may have been applied in part, and the slot does not show that.
+            // A waiting record may have been applied in part, which the slot's state does not reveal.
             let has_applied_all = self.is_complete() && received.waiting.is_empty();
             received.waiting.clear();
             self.limit_quarantine();
@@ -159,13 +161,13 @@ impl Store {
         self.load_slots(&|_| true, Lsn::ZERO)
     }
 
-    /// Loads empty slots from their snapshots and the log. Their snapshots have all their records before
-    /// `from`.
+    /// Loads empty slots from their snapshots and the log. The snapshots must cover all records of these
+    /// slots before `from`.
     fn load_slots(&self, is_wanted: &dyn Fn(SlotId) -> bool, from: Lsn) -> Result<(), RebuildError> {
         load::load_some(self.manifest(), is_wanted, self.config.load_threads, &LoadIntoSlots(&self.slots))?;
         replay::on_threads(&self.slots, self.config.load_threads, |replay| {
             let range = from.max(self.manifest().covered_lsn())..self.log.positions().written_lsn();
-            // After a record that cannot be applied, `close` has the error.
+            // If a record cannot be applied, `close` returns the error.
             let fed = self.log.for_each_record_of::<RebuildError>(is_wanted, range, &mut |record| {
                 replay.push(record);
                 Ok(())

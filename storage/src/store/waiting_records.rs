@@ -16,8 +16,8 @@ const BYTES_MAX: usize = 1 << 30;
 /// Records beyond this many waiting bytes are read from the log again, in batches of about this size.
 const IN_MEMORY_BYTES_MAX: usize = 8 << 20;
 const BATCH_BYTES: usize = 1 << 20;
-/// The log waits, too, when records have queued for longer than this before their turn. A promotion has to
-/// apply them all.
+/// When records have been queued for longer than this, the log stops accepting further records. The queue has
+/// to stay short, because a promotion must apply all queued records first.
 const QUEUED_MS_MAX: u64 = 10_000;
 
 /// The LSN of the first record that is in the log but not applied to the slots. Any thread can read it
@@ -41,9 +41,10 @@ impl UnappliedFrom {
 /// The records of a [`Batch`].
 #[derive(Clone)]
 pub(super) enum Unapplied {
-    /// With the number of bytes that are in the slots already.
+    /// The records are in memory. The number says how many of their bytes have already been applied to the
+    /// slots.
     InMemory(Arc<[u8]>, usize),
-    /// Only in the log, where they take this many bytes.
+    /// The records are only in the log, where they take this many bytes.
     InLog(usize),
     Long(Arc<LongGroup>),
 }
@@ -51,7 +52,7 @@ pub(super) enum Unapplied {
 /// Records that were received together.
 #[derive(Clone)]
 pub(super) struct Batch {
-    /// Where they begin in the log. They end with the end of a group.
+    /// LSN at which the records begin. The last record always ends a group.
     pub(super) at: Lsn,
     pub(super) records: Unapplied,
     length: usize,
@@ -62,11 +63,12 @@ pub(super) struct Batch {
 pub(super) struct WaitingRecords {
     batches: VecDeque<Batch>,
     bytes: usize,
-    /// How long the first batch has waited for the ones before it, apart from the slowest. The short records
-    /// behind one long one are applied quickly, and a pause of the log would cost the place in the in-sync
-    /// set.
+    /// How long the first batch has waited for the batches before it, not counting the slowest of those. The
+    /// slowest is left out because short records behind a single long one are applied quickly, and pausing
+    /// the log would get this node removed from the in-sync set.
     queued_ms: u64,
-    /// The longest time for one batch since the queue was empty, and when the last batch was done.
+    /// The longest time that applying one batch has taken since the queue was empty, and the time at which
+    /// the last batch was finished.
     slowest_ms: u64,
     removed_at_ms: u64,
     /// When more bytes than this wait behind the first batch, the log accepts nothing until some are applied.
@@ -99,7 +101,7 @@ impl WaitingRecords {
         self.batches.is_empty()
     }
 
-    /// Whether so many records wait that the log has to wait, too.
+    /// Whether so many records are waiting that the log must stop accepting further records.
     pub(super) fn is_full(&self) -> bool {
         self.bytes - self.first().map_or(0, |batch| batch.length) > self.bytes_max
             || self.queued_ms > QUEUED_MS_MAX
@@ -118,14 +120,15 @@ impl WaitingRecords {
         self.unapplied_from.set(self.first().map_or(UnappliedFrom::NOWHERE, |batch| batch.at));
     }
 
-    /// Adds whole groups, of which the slots have the first `applied` bytes. The log can be read up to
-    /// `written`, which on a full disk is not their end.
+    /// Queues whole groups of records, of which the first `applied` bytes have already been applied to the
+    /// slots. The log can be read up to `written`, which on a full disk may be before the end of these
+    /// records.
     pub(super) fn push_groups(&mut self, at: Lsn, bytes: &[u8], applied: usize, written: Lsn, now_ms: u64) {
         let is_readable = written >= at.advance(bytes.len() as u64);
         if self.is_empty() || !is_readable || self.bytes + bytes.len() <= IN_MEMORY_BYTES_MAX {
             return self.push(at, Unapplied::InMemory(bytes.into(), applied), now_ms);
         }
-        // The first batch may be in another thread's hands.
+        // Do not extend the first batch, because another thread may be applying it.
         match self.batches.range_mut(1..).next_back() {
             Some(Batch { records: Unapplied::InLog(in_log), length, .. }) if *length < BATCH_BYTES => {
                 [in_log, length, &mut self.bytes].into_iter().for_each(|count| *count += bytes.len());
@@ -138,7 +141,7 @@ impl WaitingRecords {
         let length = match &records {
             Unapplied::InMemory(bytes, _) => bytes.len(),
             Unapplied::InLog(length) => *length,
-            // One of them must never fill the queue.
+            // Cap the counted size, because a single long group must never fill the queue.
             Unapplied::Long(group) => (group.len() as usize).min(BYTES_MAX / 4),
         };
         self.bytes += length;

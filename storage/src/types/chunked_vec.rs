@@ -55,7 +55,8 @@ impl<T> ChunkedVec<T> {
         self.0.iter().flatten()
     }
 
-    /// Memory in bytes, without what the elements own; known without a walk.
+    /// Memory in bytes, without the memory that the elements own. It is computed without iterating over the
+    /// elements.
     pub(crate) fn memory_bytes(&self) -> usize {
         let places = match &self.0[..] {
             [] => 0,

@@ -7,8 +7,8 @@
 //! freed at once, which slows down the commands that produce garbage. The keys of an emptied slot are still
 //! handed over, unless they are very few, because FLUSHALL empties all slots while it holds all their locks.
 //!
-//! Garbage counts towards the memory margin (the bound on the node's total memory). So the backlog may not
-//! grow beyond `maxmemory`. At that limit, the caller frees its collection itself.
+//! Memory that waits to be freed counts towards the memory margin (the bound on the node's total memory). So
+//! the backlog may not grow beyond `maxmemory`. At that limit, the caller frees its collection itself.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,7 +17,8 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use super::limits::MAXMEMORY;
 use crate::platform::{heap, threads};
 
-/// Collections that take less memory are freed at once, which takes some ten microseconds at most.
+/// Collections that take fewer bytes than this are freed immediately, which takes about ten microseconds at
+/// most.
 pub const DEFER_BYTES_MIN: usize = 64 << 10;
 /// The keys of an emptied slot are freed at once when they take less memory than this.
 const SLOT_BYTES: usize = 1 << 10;
@@ -114,7 +115,8 @@ fn free(garbage: &Receiver<Garbage>, is_low_priority: bool) {
     for (value, bytes) in garbage {
         drop(value);
         if bytes > BACKLOG_BYTES {
-            // Or the memory would stay with the process for a while after it has left the backlog.
+            // Return the memory to the system now. Otherwise the process would keep it for a while, although
+            // it no longer counts in the backlog.
             heap::purge();
         }
         BACKLOG.fetch_sub(bytes, Ordering::Relaxed);

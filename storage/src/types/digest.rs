@@ -66,7 +66,7 @@ pub fn of_value(value: ValueRef<'_>) -> u64 {
         }
         ValueRef::Stream(stream) => (6, stream.len(), of_stream(stream)),
         ValueRef::Json(json) => {
-            // Byte by byte, because equal documents may be divided differently.
+            // Hash the document byte by byte, because equal documents may be divided into blocks differently.
             let mut mix = Mix(7);
             json.write(&mut |piece| mix = piece.bytes().map(u64::from).fold(mix, Mix::word));
             (7, json.text_bytes(), mix.finish())
@@ -81,8 +81,8 @@ impl Mix {
     }
 }
 
-/// Digest of a stream: entries, counters, groups and their pending entries, and remembered messages; but not
-/// when a consumer was last seen.
+/// Digest of a stream: its entries, counters, groups with their pending entries, and idempotency records. The
+/// times at which consumers were last seen are left out.
 fn of_stream(stream: &Stream) -> u64 {
     let Counters { last_id, added, max_deleted } = stream.counters();
     let mut mix = Mix(6).id(last_id).word(added).id(max_deleted);

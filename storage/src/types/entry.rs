@@ -25,16 +25,17 @@ const INTEGER: u8 = 0x40;
 const LONG_KEY: u8 = 0x3f;
 /// Longest key, in bytes, whose block can also hold a string.
 const INLINE_KEY_MAX: usize = u16::MAX as usize - INLINE_MAX - FRONT_MAX;
-/// Most bytes before a key.
+/// Maximum number of bytes that precede the key in an entry's block.
 const FRONT_MAX: usize = 15;
-/// Short expiries count from here: 1 January 2026, in ms since 1970. They reach into 2060.
+/// The base of the short encoding of expiry times: 1 January 2026, in ms since 1970. The short encoding
+/// covers times up to 2060.
 const SHORT_EXPIRY_BASE_MS: u64 = 1_767_225_600_000;
-/// The first byte of an expiry that is not short.
+/// The first byte of an expiry time that does not fit the short encoding.
 const LONG_EXPIRY: u8 = 0xff;
 /// Largest string, in bytes, that [`Entry::relocate`] moves. A larger one has pages to itself.
 const RELOCATED_MAX: usize = 128 << 10;
 
-/// A value that is not in the bytes of its key's block.
+/// A value that is stored in the header of its key's block, and not inline in the block's bytes.
 pub(crate) enum HeaderValue {
     /// A string that is long, or was changed in place.
     #[expect(clippy::box_collection, reason = "one word, as all others are, so that a header is two")]
@@ -290,8 +291,8 @@ impl Entry {
         }
     }
 
-    /// The earliest expiry of a hash's fields, or of the messages that a stream remembers, in ms since 1970;
-    /// `None` when the value has no such parts.
+    /// The earliest expiry of a hash's fields, or of a stream's idempotency records, in ms since 1970; `None`
+    /// when the value has nothing that expires separately.
     pub(crate) fn next_field_expiry_ms(&self) -> Option<u64> {
         match self.0.view() {
             Kind::Large(block) => match block.header() {
@@ -329,7 +330,7 @@ impl Entry {
         }
     }
 
-    /// When the key was last used, and how often, as a word of `last_use`.
+    /// When the key was last used and how often, packed into one `u32` as the module `last_use` describes.
     pub(crate) fn last_use(&self) -> u32 {
         self.used().get()
     }
@@ -437,7 +438,8 @@ impl Entry {
         text[offset..end].copy_from_slice(bytes);
     }
 
-    /// Moves the key, and its value if that is a string or a packed collection, to newly allocated memory.
+    /// Moves the key to newly allocated memory, and also its value if that is a string or a small (packed)
+    /// collection.
     pub(crate) fn relocate(&mut self) {
         let block = match self.0.view_mut() {
             Kind::Small(block) => return block.relocate(),
@@ -448,7 +450,8 @@ impl Entry {
         }
         match block.header_mut() {
             HeaderValue::Text(text) if text.capacity() <= RELOCATED_MAX => {
-                // With the same capacity, which is what the keyspace has counted.
+                // Keep the same capacity, because that is what the keyspace has counted as the string's
+                // memory.
                 let mut moved = Box::new(Vec::with_capacity(text.capacity()));
                 moved.extend_from_slice(text);
                 drop(std::mem::replace(text, moved));
@@ -461,7 +464,7 @@ impl Entry {
         }
     }
 
-    /// Memory of the entry with its value in bytes, known without a walk.
+    /// Memory of the entry with its value, in bytes. It is computed without iterating over the value.
     pub(crate) fn memory_bytes(&self) -> usize {
         match self.0.view() {
             Kind::Small(block) => block.memory_bytes(),

@@ -1,6 +1,6 @@
-//! A heap block behind a pointer of eight bytes. A block contains a header, a word, and any number of bytes.
-//! Keys with small values, members of large collections and packed runs are stored in such blocks. A table of
-//! blocks needs eight bytes per entry.
+//! A heap block behind a pointer of eight bytes. A block contains a header, a small fixed-size field called
+//! the *word*, and any number of bytes. Keys with small values, members of large collections and whole small
+//! collections are stored in such blocks. A table of blocks needs eight bytes per entry.
 //!
 //! ```text
 //! HeapBlock<H, W> → | header H | word W | length u32 or u16 | bytes … |
@@ -41,7 +41,8 @@ use std::ptr::NonNull;
 
 use super::prefetch::prefetch;
 
-/// The word of a block. Its type also chooses how wide the block's length is.
+/// The small fixed-size field that follows a block's header. Its type also determines the width of the
+/// block's length field.
 pub trait Word {
     /// The type of the length. It limits the number of bytes.
     type Length: Copy + Into<u32> + TryFrom<usize>;
@@ -59,7 +60,8 @@ impl Word for Cell<u32> {
     type Length = u32;
 }
 
-/// The word of a block of less than 64 KiB, which saves two bytes.
+/// The word (small fixed-size field) of a block of less than 64 KiB. Such a block has a shorter length field,
+/// which saves two bytes.
 pub struct ShortBlockWord(pub Cell<u32>);
 
 impl Word for ShortBlockWord {
@@ -89,7 +91,8 @@ pub struct HeapBlock<H = (), W: Word = (), const TAG: usize = 0> {
 
 // SAFETY: a `HeapBlock` owns its block as a `Box` would.
 unsafe impl<H: Send, W: Word + Send, const TAG: usize> Send for HeapBlock<H, W, TAG> {}
-// SAFETY: as above; a `&HeapBlock` gives out only `&H`, `&W` and bytes.
+// SAFETY: a `HeapBlock` owns its block as a `Box` would, and a `&HeapBlock` gives out only `&H`, `&W` and
+// shared bytes.
 unsafe impl<H: Sync, W: Word + Sync, const TAG: usize> Sync for HeapBlock<H, W, TAG> {}
 
 fn as_length<W: Word>(length: usize) -> W::Length {
@@ -109,7 +112,7 @@ impl<H, W: Word, const TAG: usize> HeapBlock<H, W, TAG> {
     /// A new block whose bytes are these pieces, one after the other.
     ///
     /// # Panics
-    /// When the pieces have more than [`HEAP_BLOCK_MAX`] bytes together, or than [`Word::Length`] can count.
+    /// When the total length of the pieces exceeds [`HEAP_BLOCK_MAX`], or does not fit into [`Word::Length`].
     pub fn new(header: H, word: W, pieces: &[&[u8]]) -> Self {
         const { assert!(TAG < align_of::<Prefix<H, W>>()) };
         let length = pieces.iter().fold(0, |sum: usize, piece| sum.saturating_add(piece.len()));
@@ -142,7 +145,7 @@ impl<H, W: Word, const TAG: usize> HeapBlock<H, W, TAG> {
         self.block().cast()
     }
 
-    /// Begins to fetch the beginning of the block.
+    /// Prefetches the beginning of the block.
     pub fn prefetch(&self) {
         prefetch(self.tagged.as_ptr());
     }
@@ -155,8 +158,8 @@ impl<H, W: Word, const TAG: usize> HeapBlock<H, W, TAG> {
 
     /// The bytes.
     pub fn bytes(&self) -> &[u8] {
-        // SAFETY: `len` initialised bytes of this block; the slice lives no longer than the borrow of the
-        // `HeapBlock`.
+        // SAFETY: the block has `len` initialised bytes at this offset, and the slice lives no longer than
+        // the borrow of the `HeapBlock`.
         unsafe { std::slice::from_raw_parts(self.block().add(Self::BYTES), self.len()) }
     }
 
@@ -168,7 +171,8 @@ impl<H, W: Word, const TAG: usize> HeapBlock<H, W, TAG> {
 
     /// The header.
     pub fn header(&self) -> &H {
-        // SAFETY: initialised by `new`; the reference lives no longer than the borrow, as for `bytes`.
+        // SAFETY: `new` has initialised the header, and the reference lives no longer than the borrow of the
+        // `HeapBlock`.
         unsafe { &(*self.prefix()).header }
     }
 
@@ -200,8 +204,8 @@ impl<H, W: Word, const TAG: usize> HeapBlock<H, W, TAG> {
             return;
         }
         let (old, new) = (layout::<H, W>(before), layout::<H, W>(length));
-        // SAFETY: the block was allocated with the layout of its length; the new size is neither zero nor
-        // beyond `isize`.
+        // SAFETY: the block was allocated with the layout for its current length, and the new size is neither
+        // zero nor greater than `isize::MAX`.
         let block = unsafe { realloc(self.block(), old, new.size()) };
         let Some(block) = NonNull::new(block) else { handle_alloc_error(new) };
         // SAFETY: `realloc` has moved the prefix with the bytes. The added bytes are within the new block,
@@ -279,7 +283,8 @@ impl<H, W: Word, const TAG: usize> HeapBlock<H, W, TAG> {
 impl<H, W: Word, const TAG: usize> Drop for HeapBlock<H, W, TAG> {
     fn drop(&mut self) {
         let layout = layout::<H, W>(self.len());
-        // SAFETY: initialised by `new` and dropped here only; allocated with this layout.
+        // SAFETY: `new` has initialised the block's prefix, and it is dropped only here. The block was
+        // allocated with this layout.
         unsafe {
             (&raw mut (*self.prefix()).header).drop_in_place();
             (&raw mut (*self.prefix()).word).drop_in_place();
@@ -311,17 +316,17 @@ pub enum Kind<X, Y> {
 }
 
 impl<A, B, WA: Word, WB: Word> SmallOrLarge<A, B, WA, WB> {
-    /// Holds the block of a small form.
+    /// Wraps a block of the small kind.
     pub fn small(block: HeapBlock<A, WA, 0>) -> Self {
         Self { tagged: ManuallyDrop::new(block).tagged, owns: PhantomData }
     }
 
-    /// Holds the block of a large form.
+    /// Wraps a block of the large kind.
     pub fn large(block: HeapBlock<B, WB, 1>) -> Self {
         Self { tagged: ManuallyDrop::new(block).tagged, owns: PhantomData }
     }
 
-    /// Begins to fetch the beginning of the block.
+    /// Prefetches the beginning of the block.
     pub fn prefetch(&self) {
         prefetch(self.tagged.as_ptr());
     }
@@ -360,7 +365,8 @@ impl<A, B, WA: Word, WB: Word> SmallOrLarge<A, B, WA, WB> {
         }
     }
 
-    /// Moves a small form to newly allocated memory. A large one stays where it is.
+    /// Moves a block of the small kind to newly allocated memory. A block of the large kind stays where it
+    /// is.
     pub fn relocate_small(&mut self) {
         if let Kind::Small(block) = self.view_mut() {
             block.relocate();

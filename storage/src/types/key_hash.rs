@@ -22,8 +22,8 @@ static HASHER: LazyLock<SeedableRandomState> = LazyLock::new(|| {
     SeedableRandomState::with_seed(first, SHARED.get_or_init(|| SharedSeed::from_u64(second)))
 });
 
-/// Sets the seed of [`hash_of`], so that processes with the same one scan in the same order. It has no effect
-/// once a key was hashed.
+/// Sets the seed of [`hash_of`], so that processes with the same seed scan keys in the same order. The call
+/// has no effect once a key has been hashed.
 pub fn set_seed(seed: [u64; 2]) {
     SEED.get_or_init(|| seed);
 }
@@ -38,8 +38,8 @@ pub fn cursor_of(position: u64, bits: u32) -> u64 {
     }
 }
 
-/// Reads what [`cursor_of`] has returned. A cursor that was made under another seed gives 0: to go on from
-/// its position would skip elements.
+/// Converts a cursor that [`cursor_of`] has returned back to a position. A cursor that was made under another
+/// seed gives 0, because continuing from its position would skip elements.
 pub fn position_of(cursor: u64, bits: u32) -> u64 {
     let position = cursor % (1 << CURSOR_BITS);
     if cursor_of(position, bits) == cursor { position } else { 0 }
@@ -61,8 +61,9 @@ pub(crate) fn hashes_of<'k>(keys: impl Iterator<Item = &'k [u8]>) -> SmallVec<[u
     keys.map(hash_of).collect()
 }
 
-/// The position of a hash in scan order: bits 47 to 21 of the hash. Within a segment, the home line depends
-/// mainly on the lowest bits, and the tag on the highest 8.
+/// The position of a hash in scan order: bits 47 to 21 of the hash. Lookups within a segment of the table use
+/// other bits: the choice of a cache line depends mainly on the lowest bits, and the element's tag on the
+/// highest 8.
 pub(super) fn scan_position(hash: u64) -> u64 {
     hash.rotate_left(16) >> (64 - CURSOR_BITS)
 }

@@ -1,4 +1,4 @@
-//! When a key was last used, and how often: both in one word of its entry.
+//! When a key was last used, and how often. Both are packed into one 32-bit word in the key's entry.
 //!
 //! ```text
 //! word = seconds, 24 bits | frequency, 8 bits
@@ -50,12 +50,12 @@ fn word_of(seconds: u32, frequency: u8) -> u32 {
     (seconds << 8) | u32::from(frequency)
 }
 
-/// The word of a key that is new.
+/// The last-use word (access time and frequency) of a new key.
 pub(crate) fn of_new_key() -> u32 {
     word_of(clock::coarse_seconds(), FREQUENCY_OF_NEW_KEY)
 }
 
-/// The key's word after another use.
+/// The last-use word (access time and frequency) of a key after another use.
 #[inline]
 pub(crate) fn after_use(word: u32) -> u32 {
     let now = clock::coarse_seconds();
@@ -97,15 +97,15 @@ fn frequency_at(word: u32, now: u32) -> u8 {
     (word as u8).saturating_sub(u8::try_from(steps).unwrap_or(u8::MAX))
 }
 
-/// The word of a key that was last used `seconds` ago.
+/// Returns `word` with its access time set to `seconds` ago.
 pub(crate) fn with_idle_seconds(word: u32, seconds: u64) -> u32 {
-    // Half of the largest value, so that the seconds do not wrap around soon, which would make the key look
-    // recently used.
+    // Limit the idle time to half of the largest value, so that the seconds do not wrap around soon, which
+    // would make the key look recently used.
     let seconds = seconds.min(u64::from(SECONDS_MAX / 2)) as u32;
     word_of(clock::coarse_seconds().wrapping_sub(seconds), word as u8)
 }
 
-/// The word of a key with this frequency.
+/// Returns `word` with its frequency set to `frequency`.
 pub(crate) fn with_frequency(word: u32, frequency: u8) -> u32 {
     (word & !0xff) | u32::from(frequency)
 }

@@ -35,7 +35,8 @@ impl Limit {
 
 /// `maxmemory`, bytes; 0: no limit
 pub static MAXMEMORY: Limit = Limit::new(0);
-/// What a node needs beside twice `maxmemory`, bytes. docs/operations/sizing.md has the measurements.
+/// Bytes of memory that a node needs in addition to twice `maxmemory`. docs/operations/sizing.md has the
+/// measurements.
 pub const FIXED_MARGIN_BYTES: usize = 128 << 20;
 /// `hash-max-listpack-entries`
 pub static HASH_MAX_LISTPACK_ENTRIES: Limit = Limit::new(512);

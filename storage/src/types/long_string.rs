@@ -12,9 +12,11 @@ const RESERVED_BYTES: usize = 512 << 20;
 /// Makes room for a string of `length` bytes.
 pub(super) fn reserve(text: &mut Vec<u8>, length: usize) {
     if length > LONG_BYTES.max(text.capacity()) && length <= RESERVED_BYTES {
-        // If the system limits addresses, the string grows as any vector does.
+        // If the system limits the address space, the reservation fails, and the string grows like any other
+        // vector.
         text.try_reserve_exact(RESERVED_BYTES - text.len()).ok();
-        // The allocator would keep the old blocks for a while.
+        // Return the old blocks to the system now, because the allocator would otherwise keep them for a
+        // while.
         heap::purge();
     }
 }

@@ -153,8 +153,8 @@ impl MemberStore {
         }
     }
 
-    /// Moves all members to the lowest places. `renumber` must call its argument once with each member's
-    /// number, which that updates.
+    /// Moves all members to the lowest places. `renumber` must call the function that it is given once for
+    /// each member's number, and that function updates the number.
     pub(crate) fn compact(&mut self, renumber: impl FnOnce(&mut dyn FnMut(&mut u32))) {
         let length = self.places.len() - self.free;
         let mut to = 0;
@@ -171,7 +171,7 @@ impl MemberStore {
         (0..std::mem::take(&mut self.free)).for_each(|_| drop(self.places.pop()));
     }
 
-    /// Memory in bytes, known without a walk.
+    /// Memory in bytes, computed without iterating over the members.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.bytes + self.places.memory_bytes()
     }

@@ -1,6 +1,6 @@
-//! The data types: what a key can hold, in memory. A small collection is one packed run of bytes. A large
-//! collection is a table or a tree that grows without pausing commands. Clients see the encoding only in
-//! OBJECT ENCODING. Modules in layer order, lowest first.
+//! The data types: what a key can hold, in memory. A small collection is packed into one block of bytes. A
+//! large collection is a table or a tree that grows without pausing commands. Clients see the encoding only
+//! in OBJECT ENCODING. The modules are listed in layer order, lowest first.
 
 /// Directives that data types and data commands read, such as the sizes of small collections.
 pub mod limits;
@@ -18,7 +18,7 @@ mod chunked_vec;
 mod packed;
 /// The elements of one segment of a table.
 mod segment_table;
-/// Hashes of keys, and the order in which scans walk.
+/// Hashes of keys, and the order in which scans visit keys.
 pub mod key_hash;
 /// A hash table that grows without a pause and whose scans survive growth.
 pub(crate) mod table;

@@ -4,20 +4,21 @@
 
 use super::heap_block::{HeapBlock, Word};
 
-/// A run of strings; the block's word holds their count.
+/// Strings stored back to back in one block, together with their count.
 pub(crate) type Packed = HeapBlock<(), u32>;
 
-/// A run of strings without a stored count, so counting walks the run. It takes four bytes less, which puts a
-/// small hash into the allocator's next smaller size class.
+/// Strings stored back to back in one block without their count, so counting them needs a scan. This takes
+/// four bytes less, which puts a small hash into the allocator's next smaller size class.
 pub(crate) type Uncounted = HeapBlock<(), ()>;
 
-/// The most bytes of a small collection, whatever the configured limits are. A block can have twice as many.
+/// Maximum size of a small collection in bytes, regardless of the configured limits. A heap block can hold
+/// twice as much.
 const SMALL_BYTES_MAX: usize = 1 << 30;
 
-/// The string count that a run stores, if it stores one.
+/// The number of strings that is stored with a block of packed strings, if one is stored.
 pub(crate) trait Count: Word {
     fn of(count: usize) -> Self;
-    /// `None`: no count is stored, and the run has to be walked.
+    /// The stored count. `None` means that no count is stored, so the strings have to be scanned.
     fn known(&self) -> Option<usize>;
     fn change(&mut self, by: isize);
 }
@@ -121,13 +122,13 @@ impl Integer {
 
     /// Reads an integer of at most eight bytes.
     pub(crate) fn value(bytes: &[u8]) -> i64 {
-        // A loop, because a copy of a variable length is a call of `memcpy`.
+        // Use a loop, because copying a variable number of bytes would call `memcpy`.
         let sign = bytes.last().map_or(0, |&last| i64::from(last as i8 >> 7));
         bytes.iter().rev().fold(sign, |value, &byte| value << 8 | i64::from(byte))
     }
 }
 
-/// Iterator over the strings of a run.
+/// Iterator over the packed strings of a block.
 #[derive(Clone, Debug)]
 pub struct Items<'a> {
     rest: &'a [u8],
@@ -160,7 +161,7 @@ impl<C: Count> HeapBlock<(), C> {
         Self::new((), C::of(0), &[])
     }
 
-    /// A run of these strings.
+    /// Packs these strings into a new block.
     pub(crate) fn of<'i>(items: impl IntoIterator<Item = &'i [u8]>) -> Self {
         let mut bytes = Vec::new();
         let mut count = 0;

@@ -77,7 +77,8 @@ impl<T: Copy> Node<T> {
                 let place = elements.partition_point(before);
                 if elements.len() < LEAF_MAX {
                     if elements.len() == elements.capacity() {
-                        // Grows in smaller steps than a vector does by itself: most trees are one leaf.
+                        // Grow in smaller steps than a vector would, because most trees consist of a single
+                        // leaf.
                         let step = (elements.len() / 4).max(4).min(LEAF_MAX - elements.len());
                         elements.reserve_exact(step);
                     }
@@ -341,7 +342,7 @@ impl<T: Copy> RankTree<T> {
         Walk::new(&self.root, if rank < self.length { Some(rank) } else { None })
     }
 
-    /// Approximate memory in bytes, known without a walk.
+    /// Approximate memory in bytes, computed without traversing the tree.
     pub fn memory_bytes(&self) -> usize {
         if self.length == 0 {
             return 0;

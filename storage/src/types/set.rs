@@ -1,4 +1,4 @@
-//! A set of unordered members. A small set of integers is a sorted run, in which each integer takes as many
+//! A set of unordered members. A small set of integers is a sorted array, in which each integer takes as many
 //! bytes as the widest one needs. Any other small set is one packed run (strings stored back to back). A
 //! large set is a table of blocks, one for each member.
 
@@ -30,11 +30,11 @@ struct Members {
     bytes: usize,
 }
 
-/// A set. In the small form, the block's word is the packed run's count or, for integers, the flag
-/// [`INTEGERS`] plus the width of one integer in bytes.
+/// A set. In the small encoding, the `u32` that is stored with the block holds the number of members or, for
+/// a set of integers, the flag [`INTEGERS`] plus the width of one integer in bytes.
 pub struct Set(SmallOrLarge<(), Members, u32>);
 
-/// Flag in the word of a small set: it is a run of integers.
+/// Flag in the `u32` that is stored with a small set. It marks the set as a sorted array of integers.
 const INTEGERS: u32 = 1 << 31;
 const WIDTH_MIN: usize = 2;
 
@@ -44,7 +44,7 @@ impl Default for Set {
     }
 }
 
-/// A sorted run of integers, little endian, `width` bytes each.
+/// A sorted array of integers, little endian, `width` bytes each.
 #[derive(Clone, Copy)]
 struct Integers<'a> {
     bytes: &'a [u8],
@@ -104,12 +104,12 @@ fn integer_text<'a>(number: i64) -> Cow<'a, [u8]> {
 }
 
 impl Set {
-    /// An empty set in the large form, whose lookups never walk the members.
+    /// An empty set that is stored as a hash table, so that lookups never scan the members.
     pub(crate) fn table() -> Self {
         Self(SmallOrLarge::large(HeapBlock::new(Members::default(), (), &[])))
     }
 
-    /// Moves the packed form to newly allocated memory.
+    /// If the set uses a small encoding, moves it to newly allocated memory (for defragmentation).
     pub(crate) fn relocate(&mut self) {
         self.0.relocate_small();
     }
@@ -147,7 +147,7 @@ impl Set {
         }
     }
 
-    /// Begins to fetch the memory that lookups of these members will read.
+    /// Prefetches the memory that lookups of these members will read.
     pub(crate) fn prefetch<'m>(&self, members: impl Iterator<Item = &'m [u8]>) {
         if let Kind::Large(large) = self.0.view() {
             large.header().table.prefetch(&KeyInElement, &hashes_of(members));

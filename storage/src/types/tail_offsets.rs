@@ -1,13 +1,14 @@
-//! Remembers the byte offsets of the last elements in a list's last node. A packed run can only be traversed
-//! from its front, so without the offsets each pop at the tail would traverse the run twice. On nodes of 40
-//! elements, these traversals took a seventh of RPOP's processor time.
+//! Remembers the byte offsets of the last elements in a list's last node. A node's elements are stored back
+//! to back and can only be traversed from the front, so without the offsets each pop at the tail would
+//! traverse the node twice. On nodes of 40 elements, these traversals took a seventh of RPOP's processor
+//! time.
 
 use super::packed::Packed;
 
-/// Most offsets that are remembered: one walk serves this many pops.
+/// Maximum number of offsets that are remembered, so one scan of the node serves this many pops.
 const KNOWN_MAX: usize = 16;
 
-/// Byte offsets of the last elements of a run, ascending.
+/// Byte offsets of the last elements in a list's node, ascending.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TailOffsets {
     starts: [u16; KNOWN_MAX],
@@ -15,7 +16,7 @@ pub(super) struct TailOffsets {
 }
 
 impl TailOffsets {
-    /// Forgets all offsets, because the run may have changed elsewhere than at its end.
+    /// Forgets all offsets, because the node may have changed elsewhere than at its end.
     pub(super) fn forget(&mut self) {
         self.known = 0;
     }
@@ -37,8 +38,8 @@ impl TailOffsets {
         self.known += 1;
     }
 
-    /// Returns the byte offset of the last element, which the caller then removes. Walks the run
-    /// when the offset is not known.
+    /// Returns the byte offset of the last element, which the caller then removes. Scans the node when the
+    /// offset is not known.
     pub(super) fn pop(&mut self, run: &Packed) -> usize {
         if self.known == 0 {
             let mut at = 0;

@@ -119,8 +119,8 @@ impl Value {
     }
 }
 
-/// The type of a value. Code that gets a type's name from a server matches on this, so that the compiler asks
-/// about each new type.
+/// The type of a value. Code that gets a type's name from a server matches on this enum, so that the compiler
+/// points out every match that has to handle a new type.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "they are the variants of `ValueRef`")]
 pub enum Type {

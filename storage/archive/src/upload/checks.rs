@@ -24,9 +24,11 @@ use crate::timeline::{self, ShardListing};
 
 /// Number of names that one listing request returns.
 const NAMES_PER_REQUEST: usize = 1000;
-/// The pause between looks is this factor × `archive-delay` × the number of requests in the last look.
+/// The pause between two looks (quick checks of the newest objects) is this factor × `archive-delay` × the
+/// number of requests in the last look.
 const LOOK_DELAYS: u64 = 5;
-/// As `LOOK_DELAYS`, for checks. Checks also re-read one object per this many `archive-delay` periods.
+/// The same factor as `LOOK_DELAYS`, but for full checks. Checks also re-read one object per this many
+/// `archive-delay` periods.
 const CHECK_DELAYS: u64 = 3;
 /// Interval at which a check deletes old objects. It is also the longest pause between checks.
 const PRUNE_PERIOD_MS: u64 = 3_600_000;
@@ -66,13 +68,15 @@ pub struct Verdict {
 pub(super) struct Checks {
     pub(super) verdict: Verdict,
     pub(super) next_look_ms: u64,
-    /// The pause before the last look, while something is absent.
+    /// The pause before the last quick check (look), while an expected object is absent.
     absent_pause_ms: u64,
     next_check_ms: u64,
-    /// The pause after the last successful check, and after the last check if it failed.
+    /// The pause after the last successful check. `retry_ms` is the pause after the last check, if that check
+    /// failed.
     pause_ms: u64,
     retry_ms: u64,
-    /// `Some` while a check runs; `true` if it still concerns the master's timeline and index.
+    /// `Some` while a check runs. The value is `true` if the check still concerns the master's current
+    /// timeline and index.
     running: Option<bool>,
     findings: Option<Findings>,
     /// The next check belongs to a repair, and reads everything.
@@ -99,7 +103,7 @@ impl Checks {
         };
     }
 
-    /// Schedules a look at once, and also a check if the last check failed.
+    /// Schedules a quick check (look) at once, and also a full check if the last full check failed.
     pub(super) fn hurry(&mut self) {
         self.next_look_ms = 0;
         if self.verdict.error.is_some() {
@@ -172,7 +176,7 @@ impl Checks {
                 .unwrap_or_else(|| timeline::Timeline { id, ..Default::default() });
             let read = timeline.read_index(objects, *name);
             if let Err(ArchiveError::Damaged { object, .. }) = &read {
-                // Mark the index as garbled, or the check would accept it just because it is listed.
+                // Mark the index as corrupt, or the check would accept the index just because it is listed.
                 master.has_news |= master.complete.garbled.insert(object.clone());
             }
             let whole = read
@@ -279,7 +283,7 @@ impl Checks {
         self.reads_all = self.verdict.is_repairing;
     }
 
-    /// Acts on the findings of the last check. The node must have been confirmed as master since.
+    /// Acts on the findings of the last check. The node must have been confirmed as master since that check.
     pub(super) fn act(
         &mut self,
         step: &mut Step<'_>,
@@ -341,7 +345,7 @@ impl Checks {
         if let Some((_, index)) = master.index.as_mut().filter(|_| found.damage.is_some()) {
             let is_lost = |object: usize| found.lost_snapshots.contains(&index.objects[object]);
             index.rows.retain(|row| !row.parts.iter().any(|part| is_lost(part.object)));
-            // Drop a running pass: it may have reused these rows.
+            // Drop a running pass of slot snapshots, because it may have reused these rows.
             master.needs_index = true;
             *pass = None;
         }
@@ -394,7 +398,7 @@ impl Checks {
 }
 
 /// Why this master's keys cannot decrypt the next shard's newest object. If each master can read the next
-/// shard, all have the same keys.
+/// shard, all masters have the same keys.
 fn other_key(
     objects: &dyn Objects,
     completes: &[Listed],

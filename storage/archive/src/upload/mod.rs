@@ -42,7 +42,8 @@ pub struct Uploader {
     /// Distinguishes this uploader's claims from any other writer's.
     writer: u64,
     master: Option<MasterState>,
-    /// The timeline that this master had to leave; kept until it has a new one.
+    /// The state of the timeline that this master had to leave. It is kept until the master has a new
+    /// timeline.
     left: Option<MasterState>,
     /// The pass that is building the next index.
     pass: Option<Pass>,
@@ -190,8 +191,9 @@ impl Uploader {
         Ok(has_more || !step.can_continue(master))
     }
 
-    /// On a replica: reads how far the master has archived, so as to keep the remaining log for a takeover.
-    /// Also checks that it sees the same storage as its master, since it will write there after a takeover.
+    /// On a replica: reads how far the master has archived, so that the replica keeps the remaining log for a
+    /// takeover. Also checks that the replica sees the same storage as its master, because it will write to
+    /// that storage after a takeover.
     fn follow(&mut self, role: &Role, shard: ShardId, settings: Settings) -> Result<()> {
         let now_ms = clock::monotonic_ms();
         if now_ms < self.next_complete_ms {
@@ -239,7 +241,7 @@ impl Step<'_> {
         Ok(())
     }
 
-    /// Goes on with the next index, if one is due. Returns whether more of it can be done at once.
+    /// Continues building the next index, if one is due. Returns whether more work can be done at once.
     fn upload_snapshots(
         &mut self,
         master: &mut MasterState,

@@ -25,7 +25,7 @@ const LOST_MS_MAX: u64 = 30_000;
 /// How a timeline relates to a node's log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Relation {
-    /// The log continues it from this LSN on.
+    /// The node's log continues the timeline from this LSN on.
     Continues(Lsn),
     /// The timeline seems to be an earlier part of the log, but the records in between are gone.
     Precedes,
@@ -40,8 +40,8 @@ pub(super) fn newest_complete(timelines: &[Timeline]) -> Option<&Complete> {
     completes.max_by_key(|complete| complete.at_ms)
 }
 
-/// Finds and claims a timeline. `left` is the one that this master has just had to leave. `None` if the node
-/// is no longer master.
+/// Finds and claims a timeline. `left` is the timeline that this master has just had to leave. Returns `None`
+/// if the node is no longer master.
 pub(super) fn begin(
     step: &mut Step<'_>,
     role_now: &dyn Fn() -> Role,
@@ -221,7 +221,8 @@ fn inherited(timelines: &[Timeline], id: TimelineId) -> Complete {
     complete
 }
 
-/// Time of the log's first record (now, if it is empty), ms since 1970; `None` if that was released.
+/// The time of the log's first record, ms since 1970, or the current time if the log is empty. `None` if the
+/// first record has been deleted.
 fn first_record_ms(log: &Log) -> Result<Option<u64>> {
     let mut first = Vec::new();
     match log.read_records(Lsn::ZERO, 1, &mut first) {
@@ -251,7 +252,7 @@ fn relation(log: &Log, objects: &dyn Objects, timeline: &Timeline, is_lone: bool
     // A lone node must not cut off the timeline's end: the node that wrote that end is not blocked, and may
     // still be running.
     let lacks_end = at < timeline.end();
-    // After a fork that end may hold acknowledged writes.
+    // After a fork, the end of the timeline may hold acknowledged writes.
     let is_fork = history.iter().all(|(own, _)| *own != newest)
         && history.iter().any(|(own, _)| own.number() == newest.number());
     let keeps_end = is_lone || is_fork || chunk.is_none();
@@ -268,8 +269,8 @@ fn relation(log: &Log, objects: &dyn Objects, timeline: &Timeline, is_lone: bool
             let Some(last) = chunk.records().find(|record| record.end() == at) else {
                 return Ok(Relation::Diverges);
             };
-            // Continuing here discards the timeline's log after `at`. That is right for the last points in
-            // time before a failover, but not for days of log written since this directory was copied.
+            // Continuing here discards the timeline's log after `at`. That is right for the last moments
+            // before a failover, but not for days of log that were written since this directory was copied.
             let newest_ms = timeline.chunks.last().map_or(0, |chunk| chunk.name.newest_ms);
             if lacks_end && newest_ms.saturating_sub(last.header.wall_clock_ms) > LOST_MS_MAX {
                 return Ok(Relation::Diverges);
@@ -287,8 +288,8 @@ fn relation(log: &Log, objects: &dyn Objects, timeline: &Timeline, is_lone: bool
     })
 }
 
-/// Adopts the timeline's newest index, if its slot snapshots and all log since are there. Returns the time
-/// from which every point in time can be restored, ms since 1970.
+/// Adopts the timeline's newest index, if the archive has its slot snapshots and all log since. Returns the
+/// time from which every point in time can be restored, ms since 1970.
 fn take_over(objects: &dyn Objects, mut timeline: Timeline, master: &mut MasterState) -> Result<Option<u64>> {
     let archived = master.archived;
     if timeline.indexes.first().is_some_and(|index| index.end > archived) {
@@ -296,7 +297,8 @@ fn take_over(objects: &dyn Objects, mut timeline: Timeline, master: &mut MasterS
         master.complete.first_ms = None;
     }
     timeline.forget_named(&master.complete.garbled);
-    // Ignore the end that `complete` reports: any log missing there is uploaded next.
+    // Ignore the end that `complete` reports, because any log that is missing before that end is uploaded
+    // next.
     timeline.complete = None;
     let Some(&name) = timeline.indexes.iter().rfind(|index| index.end <= archived) else { return Ok(None) };
     let checked = timeline.read_index(objects, name).and_then(|index| {

@@ -14,10 +14,10 @@ use crate::contents::{self, Index, Row, SlotSnapshotObject, SlotSnapshotPart, ep
 use crate::error::Result;
 use crate::names::{IndexName, Object, PASSES_PER_MS};
 
-/// Bounds how long a deleted value stays in the archive. A new index is due once the last one is this old and
-/// has log after it. An object of this age is not reused if one of its slot snapshots is outdated. So two
-/// indexes after a deletion, no index refers to the value. Pruning runs hourly, so the value is gone within
-/// `archive-keep` plus one day.
+/// Bounds how long a deleted value stays in the archive. A new index is due once the last index is this old
+/// and has log after it. An object of this age is not reused if one of its slot snapshots is outdated. So the
+/// second index after a deletion no longer refers to the deleted value. Pruning runs hourly, so the value is
+/// gone within `archive-keep` plus one day.
 const OUTDATED_MS_MAX: u64 = 10 * 3_600_000;
 /// A slot snapshot object older than this is never reused. So a bucket lifecycle rule must keep objects this
 /// much longer than the period that is to stay restorable.
@@ -56,7 +56,8 @@ pub(super) struct Pass {
     reused: BTreeMap<usize, Option<usize>>,
     /// The object that is being filled: its place in the index, and its bytes.
     open: Option<(usize, Vec<u8>)>,
-    /// Set when all slot snapshots are uploaded. The index then waits for the log that they cover.
+    /// Set when all slot snapshots are uploaded. The index then waits until the log that the snapshots cover
+    /// is uploaded.
     name: Option<IndexName>,
     pub(super) is_done: bool,
 }

@@ -45,19 +45,19 @@ pub struct Settings {
     /// An index is due once the log since the last index is at least this large, and at least as large as all
     /// slot snapshots together.
     pub index_bytes: u64,
-    /// This is a backup: it gets one index, and no log from before that.
+    /// This upload is a backup, which gets one index, and no log from before that index.
     pub is_backup: bool,
-    /// Every point in time up to this age is kept, ms; `None`: nothing is deleted.
+    /// Every point in time up to this age is kept, ms. `None` means that nothing is deleted.
     pub keep_ms: Option<u64>,
-    /// Scales how much the checks re-read. With 1 they read one object and 1 MB every 3 × `delay_ms`, plus a
-    /// quarter of the uploaded bytes.
+    /// Scales how much the checks re-read. With the value 1, the checks read one object and 1 MB every 3 ×
+    /// `delay_ms`, plus a quarter of the uploaded bytes.
     pub reading: u64,
 }
 
 /// The progress of the upload.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Progress {
-    /// The archive has the log up to here; `None` while that is unknown.
+    /// The archive has the log up to this LSN. `None` while that is unknown.
     pub archived: Option<Lsn>,
     /// The timeline that this node continues as master.
     pub timeline: Option<TimelineId>,
@@ -88,20 +88,22 @@ pub(super) struct MasterState {
     pub(super) has_outdated_snapshots: bool,
     /// Bytes of log since `index`, with each chunk counted as at least `CHUNK_WEIGHT_MIN`.
     pub(super) weight: u64,
-    /// The running upload round: its target LSN, which was the log's end when the round began, and that
-    /// wall-clock time.
+    /// The running upload round: its target LSN, which was the log's end when the round began, and the
+    /// wall-clock time at which the round began.
     pub(super) round: Option<(Lsn, u64)>,
     /// When the next round begins, monotonic clock, ms.
     pub(super) next_round_ms: u64,
-    /// The last `complete` that was written, with the changes since.
+    /// The last `complete` object that was written, including the changes made to it in memory since.
     pub(super) complete: Complete,
     /// `complete` has unwritten changes.
     pub(super) has_news: bool,
     /// Contents of the setup that `complete` names, if this master has written or read it.
     pub(super) setup: Option<Arc<Setup>>,
-    /// When a changed setup may be written, monotonic clock, ms. With 0 the stored one is checked at once.
+    /// The earliest time at which a changed setup (users and configuration) may be written, monotonic clock,
+    /// ms. With 0 the stored setup is checked at once.
     pub(super) next_setup_ms: u64,
-    /// The timeline's `complete` was missing, so it may have had setups that this master does not know.
+    /// The timeline's `complete` object was missing, so the timeline may have had setups that this master
+    /// does not know.
     pub(super) was_undescribed: bool,
     /// The index can no longer restore the newest point in time. Its rows with missing slot snapshots were
     /// removed.
@@ -164,8 +166,8 @@ impl Step<'_> {
         }
     }
 
-    /// Whether the log still continues the timeline, and has the records not yet uploaded. If not, the next
-    /// step looks for another place to continue.
+    /// Whether the log still continues the timeline, and still has the records that are not uploaded yet. If
+    /// not, the next step looks for another place to continue.
     pub(super) fn can_continue(&self, master: &MasterState) -> bool {
         master.ended.is_none()
             && self.store.log().positions().history_version() == master.history_version
@@ -194,7 +196,8 @@ impl Step<'_> {
         } else if (stored.claim, stored.epoch, stored.lsn, stored.at_ms)
             < (own.claim, own.epoch, own.lsn, own.at_ms)
         {
-            // The previous master's upload came late, or the storage has gone back to an earlier state.
+            // The stored `complete` object is older than this master's own. Either the previous master's
+            // upload arrived late, or the storage has gone back to an earlier state.
             self.put(&name, contents::encode(&name, own))?;
             master.doubt = Some(format!("{name} was older than the version that this master had written"));
         }
@@ -205,10 +208,11 @@ impl Step<'_> {
     pub(super) fn upload_log(&mut self, master: &mut MasterState) -> Result<bool> {
         let log = self.store.log();
         if master.round.is_none() && clock::monotonic_ms() >= master.next_round_ms {
-            // The last tenth of the delay is for the upload.
+            // The last tenth of the allowed delay is reserved for the upload itself.
             master.next_round_ms = clock::monotonic_ms() + self.settings.delay_ms / 10 * 9;
             let at_ms = clock::wall_clock_ms();
-            // Not the committed LSN: on a new master, that can be below the last acknowledged write.
+            // Use the written LSN, not the committed LSN. On a new master the committed LSN can be below the
+            // last acknowledged write.
             let end = log.positions().written_lsn();
             master.round = Some((end, at_ms));
             if end > log.positions().durable_lsn() {
@@ -247,7 +251,8 @@ impl Step<'_> {
         Ok(is_due)
     }
 
-    /// Uploads the log from `first` on, at most up to `safe`. `None` if this node cannot continue.
+    /// Uploads the log from `first` on, at most up to `safe`. Returns `None` if this node cannot continue the
+    /// timeline.
     pub(super) fn upload_chunk(
         &mut self,
         master: &MasterState,

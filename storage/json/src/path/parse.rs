@@ -11,12 +11,13 @@ use winnow::token::{any, none_of, one_of, take_while};
 use super::syntax::{Filter, Operand, Path, PathError, Segment, Selector};
 use crate::text::{DEPTH_MAX, Text};
 
-/// Most filters and parentheses within each other.
+/// Maximum nesting depth of filters and parentheses.
 const NESTING_MAX: usize = 8;
-/// Most bytes of a path.
+/// Maximum length of a path, in bytes.
 const BYTES_MAX: usize = 1 << 20;
 
-/// A syntax error has the number of bytes that are left, until [`Path::parse`] turns that into an offset.
+/// A syntax error holds the number of bytes that are left to parse, until [`Path::parse`] turns that number
+/// into an offset.
 type Parsed<T> = Result<T, PathError>;
 
 impl ParserError<&str> for PathError {
@@ -39,7 +40,7 @@ impl Path {
     /// Reads a path in either form: `$.a[0]`, or `.a[0]` and `a[0]`.
     ///
     /// # Errors
-    /// When it is not valid, is too long, or has something that is not supported.
+    /// When the path is not valid, is too long, or uses a feature that is not supported.
     pub fn parse(bytes: &[u8]) -> Result<Self, PathError> {
         if bytes.len() > BYTES_MAX {
             return Err(PathError::TooDeep);
@@ -90,7 +91,7 @@ fn segments(input: &mut &str, nesting: usize) -> Parsed<Vec<Segment>> {
             let name: Parsed<&str> = take_while(1.., |letter| !ends.contains(letter)).parse_next(input);
             vec![match name? {
                 "*" => Selector::All,
-                // Arithmetic and functions are not supported, and must not pass for a name.
+                // Arithmetic and functions are not supported, and must not be mistaken for a name.
                 name if name.ends_with("()") || nesting > 0 && name.contains(['+', '*', '%']) => {
                     return fail(input);
                 }

@@ -7,9 +7,10 @@ use crate::edit::Step;
 use crate::text::Number;
 use crate::view::{JsonRef, Kind};
 
-/// Limits what one command spends on paths. A short path can name each value millions of times.
+/// Limits the time and memory that one command spends on paths. A short path can select each value millions
+/// of times.
 pub struct Budget {
-    /// A step is one value, or 16 bytes that are scanned: about 10 ns.
+    /// The remaining steps. A step is one value, or 16 scanned bytes, and takes about 10 ns.
     steps: usize,
     /// Bytes of memory for the matches.
     bytes: usize,
@@ -22,7 +23,7 @@ impl Default for Budget {
 }
 
 impl Budget {
-    /// Adds enough for a few walks through this document.
+    /// Adds enough budget for a few traversals of this document.
     pub fn grant(&mut self, root: JsonRef<'_>) {
         self.steps += 4 * root.text_bytes();
     }
@@ -32,7 +33,7 @@ impl Budget {
         self.steps
     }
 
-    /// Pays for one walk through each of these values.
+    /// Deducts the cost of one traversal of each of these values.
     ///
     /// # Errors
     /// When the budget does not suffice.
@@ -49,7 +50,7 @@ impl Budget {
 
 /// A value that a path names.
 pub struct Match<'d> {
-    /// How to get there from the root.
+    /// The steps from the root to the value.
     pub steps: Vec<Step<'d>>,
     /// What is there.
     pub value: JsonRef<'d>,
@@ -85,7 +86,8 @@ impl Path {
         let mut found = Vec::new();
         Walk { root, budget, steps: Vec::new() }.visit(&self.segments, root, &mut |steps, value| {
             found.push(Match { steps: steps.to_vec(), value });
-            // The caller compares their names. Only very long ones count for that.
+            // The caller compares the names in the steps of the matches. Only very long names are charged for
+            // that comparison.
             let names =
                 steps.iter().map(|step| if let Step::Name(name) = step { name.len() / 256 * 64 } else { 0 });
             size_of::<Match<'_>>() + size_of_val(steps) + names.sum::<usize>()
@@ -100,7 +102,7 @@ struct Walk<'d, 'b> {
     steps: Vec<Step<'d>>,
 }
 
-/// Takes a match, and returns how many bytes of memory that has cost.
+/// A callback that receives a match, and returns how many bytes of memory the match has cost.
 type Found<'f, 'd> = &'f mut dyn FnMut(&[Step<'d>], JsonRef<'d>) -> usize;
 
 impl<'d> Walk<'d, '_> {
@@ -187,10 +189,11 @@ impl<'d> Walk<'d, '_> {
                 let left = self.first_and_count(left, current)?;
                 let right = self.first_and_count(right, current)?;
                 let ((Some(left), 1), (Some(right), 1)) = (left, right) else {
-                    // As in RFC 9535, only `!=` holds between a value and nothing.
+                    // As in RFC 9535, only `!=` is true when a value is compared with a missing value.
                     return Ok(orders.contains(&None) && left.0.is_some() != right.0.is_some());
                 };
-                // Containers of one length are compared item by item, and strings without their escapes.
+                // Containers of equal length are compared item by item, and strings are compared without
+                // their escapes.
                 let is_deep = left.scanned_bytes() > 0 && left.text_bytes() == right.text_bytes();
                 let bytes = left.text_bytes() + right.text_bytes();
                 self.budget.spend(if is_deep { 16 * bytes } else { bytes }, 0)?;
@@ -219,7 +222,8 @@ impl<'d> Walk<'d, '_> {
     }
 }
 
-/// An index from the front; an error if it lies before the first element.
+/// Converts an index that may count from the end into an index from the front. Fails if the index lies before
+/// the first element.
 fn from_end(index: i64, array: JsonRef<'_>) -> Result<usize, std::num::TryFromIntError> {
     usize::try_from(if index < 0 { index + array.count() as i64 } else { index })
 }

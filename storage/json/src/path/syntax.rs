@@ -5,24 +5,24 @@ use std::cmp::Ordering;
 use crate::edit::Step;
 use crate::text::Text;
 
-/// Names any number of values in a document.
+/// A JSONPath, which selects any number of values in a document.
 #[derive(Clone, Debug)]
 pub struct Path {
     pub(super) segments: Vec<Segment>,
-    /// It does not begin with `$`. Commands then answer with one value instead of a list.
+    /// The path does not begin with `$`. Commands then answer with one value instead of a list.
     pub is_legacy: bool,
 }
 
 /// Why a path gives no result.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PathError {
-    /// It cannot be read from this byte on.
+    /// The path cannot be parsed from this byte on.
     #[error("the JSON path has a syntax error at offset {0}")]
     Syntax(usize),
     /// It has `=~`.
     #[error("regular expressions in JSON paths are not supported")]
     Pattern,
-    /// It has too many segments, or filters within too many others.
+    /// The path has too many segments, or its filters are nested too deeply.
     #[error("the JSON path is too long, or nested too deep")]
     TooDeep,
     /// The [`Budget`](super::Budget) is used up.
@@ -40,7 +40,7 @@ pub(super) struct Segment {
 #[derive(Clone, Debug)]
 pub(super) enum Selector {
     Name(Text),
-    /// From the end, if it is negative. So it is with the bounds of a slice.
+    /// An array index. A negative index counts from the end, as the bounds of a slice do.
     Index(i64),
     Slice {
         start: Option<i64>,
@@ -57,7 +57,8 @@ pub(super) enum Filter {
     All(Vec<Filter>),
     Not(Box<Filter>),
     Exists(Operand),
-    /// True if the order is one of these. `None` stands for values that have no order and differ.
+    /// A comparison, which is true if the order of the operands is one of the listed ones. `None` stands for
+    /// values that differ and have no order.
     Compare(Operand, &'static [Option<Ordering>], Operand),
 }
 
@@ -69,18 +70,18 @@ pub(super) enum Operand {
 }
 
 impl Path {
-    /// Whether it names the whole document.
+    /// Whether the path selects the whole document.
     pub fn is_root(&self) -> bool {
         self.segments.is_empty()
     }
 
-    /// Whether it consists of single names and indexes, and so names one place at most.
+    /// Whether the path consists only of single names and indexes, and so selects at most one place.
     pub fn is_singular(&self) -> bool {
         let is_one = |it: &Segment| matches!(it.selectors[..], [Selector::Name(_) | Selector::Index(_)]);
         self.segments.iter().all(|segment| !segment.is_recursive && is_one(segment))
     }
 
-    /// The path to the parent and the step from there, if this path ends with one name.
+    /// If this path ends with a single name, returns the path to the parent, and the step from the parent.
     pub fn split_last_name(&self) -> Option<(Self, Step<'_>)> {
         let (last, front) = self.segments.split_last()?;
         let [Selector::Name(name)] = &last.selectors[..] else { return None };

@@ -3,10 +3,11 @@
 //! database). A power cut may leave the small state stale, broken or missing. The manifest is then rebuilt
 //! from the snapshot files, which are self-describing.
 //!
-//! So nothing relies on the small state. A snapshot file is removed only when durable files contain newer
-//! snapshots of all its slots. Log is removed only after the directory's header has recorded the covered LSN,
-//! together with the snapshots' [`SlotSnapshotTally`]. At startup the node decides according to this table,
-//! in which the *stamp* is the summary and checksum that the small state stores with its rows:
+//! So nothing relies on the small state (the sled database). A snapshot file is removed only when durable
+//! files contain newer snapshots of all its slots. Log is removed only after the directory's header has
+//! recorded the covered LSN, together with the snapshots' [`SlotSnapshotTally`]. At startup the node decides
+//! according to this table, in which the *stamp* is the summary and checksum that the small state stores with
+//! its rows:
 //!
 //! | small state | snapshot files | meaning and action |
 //! |---|---|---|
@@ -47,7 +48,7 @@ use crate::types::value_format;
 /// Why the manifest cannot be opened or changed.
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
-    /// The node's small state failed, even after it was rebuilt.
+    /// The node's sled database, which stores the manifest, failed even after it was rebuilt.
     #[error(transparent)]
     State(#[from] NodeStateError),
     /// A slot snapshot file cannot be read or written.
@@ -121,16 +122,17 @@ impl Manifest {
     /// when they differ.
     ///
     /// # Errors
-    /// When snapshot files are damaged or missing, or the small state fails even after it was rebuilt.
+    /// When snapshot files are damaged or missing, or when the sled database fails even after it was rebuilt.
     pub fn open(dir: Arc<DataDir>) -> Result<Self, ManifestError> {
         Self::open_with(dir, false)
     }
 
-    /// As [`Self::open`], but slot snapshot files may be missing or truncated. Their snapshots cannot be
-    /// loaded. If the small state does not say which snapshots were lost, [`Self::check_tally`] fails.
+    /// Like [`Self::open`], but slot snapshot files may be missing or truncated. The snapshots in those files
+    /// cannot be loaded. If the sled database does not say which snapshots were lost, [`Self::check_tally`]
+    /// fails.
     ///
     /// # Errors
-    /// When a file cannot be scanned and the small state is of no use either.
+    /// When a file cannot be scanned, and the manifest in the sled database is unusable, too.
     pub fn open_despite_losses(dir: Arc<DataDir>) -> Result<Self, ManifestError> {
         Self::open_with(dir, true)
     }
@@ -162,11 +164,12 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// As [`Self::open`], for a directory whose slot snapshots are all void, because they belong to an
-    /// unfinished full copy. It does not matter whether they can be read, or are there at all.
+    /// Like [`Self::open`], for a directory whose slot snapshots are all invalid, because they belong to an
+    /// unfinished full copy. It does not matter whether the snapshots can be read, or whether they exist at
+    /// all.
     ///
     /// # Errors
-    /// When the directory cannot be changed, or the small state fails even after it was rebuilt.
+    /// When the directory cannot be changed, or when the sled database fails even after it was rebuilt.
     pub fn open_void(dir: Arc<DataDir>) -> Result<Self, ManifestError> {
         let newest_known = match NodeState::open(&dir.state()) {
             Ok((_, rows)) => rows.newest_file,
@@ -184,7 +187,7 @@ impl Manifest {
     /// same damage.
     ///
     /// # Errors
-    /// When the directory cannot be read, or the small state fails even after it was rebuilt.
+    /// When the directory cannot be read, or when the sled database fails even after it was rebuilt.
     pub fn open_unusable(dir: Arc<DataDir>) -> Result<Self, ManifestError> {
         let directory = dir.snapshots();
         let snapshots_from = dir.identity().snapshots_from;
@@ -233,30 +236,31 @@ impl Manifest {
         self.dir.identity().covered_lsn
     }
 
-    /// Notes durably that the slot snapshots cover every record of the log below `lsn`, after a pass or a
-    /// full copy (`receive.rs`). The log below may be removed afterwards.
+    /// Records durably that the slot snapshots cover every record of the log below `lsn`. Called after a
+    /// checkpoint pass or a full copy (`receive.rs`). The log below `lsn` may be removed afterwards.
     ///
     /// # Errors
-    /// When it cannot be noted durably; the log must be kept then.
+    /// When the LSN cannot be recorded durably. The log must be kept in that case.
     pub fn raise_covered_lsn(&self, lsn: Lsn) -> Result<(), ManifestError> {
         let current = self.current.lock();
         Ok(self.dir.raise_covered_lsn(lsn, tally_of(&current.rows))?)
     }
 
-    /// Notes the tally of the slot snapshots in the directory's header, so that a lost snapshot file is
-    /// detected even without the small state.
+    /// Records the tally (a summary) of the slot snapshots in the directory's header, so that a lost snapshot
+    /// file is detected even without the sled database.
     ///
     /// # Errors
-    /// When it cannot be noted durably.
+    /// When the tally cannot be recorded durably.
     pub fn note_tally(&self) -> Result<(), ManifestError> {
         self.raise_covered_lsn(Lsn::ZERO)
     }
 
-    /// Checks that the rows reach the tally in the directory's header. They may fall short after
-    /// [`Self::open_despite_losses`] and [`Self::open_unusable`].
+    /// Checks that the manifest's rows account for all slot snapshots that the tally in the directory's
+    /// header counts. The rows may fall short after [`Self::open_despite_losses`] and
+    /// [`Self::open_unusable`].
     ///
     /// # Errors
-    /// When slot snapshots are lost, and it is unknown which.
+    /// When slot snapshots are lost, and it is unknown which ones.
     pub fn check_tally(&self) -> Result<(), ManifestError> {
         match shortfall(&self.dir, &self.current.lock().rows) {
             Some(what) => Err(ManifestError::SlotSnapshotsLost { what }),
@@ -282,7 +286,7 @@ impl Manifest {
     /// `newest_file` is the highest number of the files that were published for these rows.
     ///
     /// # Errors
-    /// When the small state fails. The manifest in memory is unchanged then.
+    /// When the sled database fails. The manifest in memory is then unchanged.
     pub fn commit(
         &self,
         changes: &[(SlotSnapshotOf, SlotSnapshotRow)],
@@ -330,7 +334,7 @@ impl Manifest {
         }
         let state = self.working_state(&current.rows)?;
         let was = files_of(&current.rows);
-        // Changed in place, because a copy of all rows takes megabytes.
+        // Change the rows in place, because a copy of all rows takes megabytes.
         let undo = Undo::change(&mut current.rows, changes, newest_file);
         if let Err(error) = state.put_snapshots(&current.rows, changes.iter().map(|(of, _)| *of)) {
             undo.revert(&mut current.rows);
@@ -344,8 +348,8 @@ impl Manifest {
         Ok(())
     }
 
-    /// Makes all slot snapshots void, durably, before a full copy, or when the node joins another shard.
-    /// After a crash at any point either all snapshots are void or none.
+    /// Invalidates all slot snapshots durably. Called before a full copy, or when the node joins another
+    /// shard. After a crash at any point, either all snapshots are invalid or none is.
     ///
     /// # Errors
     /// When this cannot be made durable.
@@ -359,7 +363,7 @@ impl Manifest {
         self.working_state(&current.rows)?.put_snapshots(&after, current.rows.rows.keys().copied())?;
         current.rows = after;
         drop(current);
-        // Includes files that no row names: damage may have prevented finding their rows.
+        // This includes files that no row names, because damage may have prevented finding their rows.
         match slot_snapshot_files::list(&self.directory, false) {
             Ok(found) => found.range(..first).for_each(|(number, _)| self.remove(*number)),
             Err(error) => {
@@ -369,9 +373,10 @@ impl Manifest {
         Ok(())
     }
 
-    /// Returns the node's small state. If it has failed (full disk, failed sync), it is first quarantined and
-    /// replaced by a new state with the same `rows`, because sled does not recover from a failure by itself,
-    /// and because it is unknown what it has really synced.
+    /// Returns the node's sled database. If the database has failed, for example on a full disk or after a
+    /// failed sync, it is first quarantined and replaced by a new database with the same `rows`. This is
+    /// needed because sled does not recover from a failure by itself, and because it is unknown what sled has
+    /// really synced.
     fn working_state(&self, rows: &SlotSnapshotRows) -> Result<Arc<NodeState>, ManifestError> {
         let mut state = self.state.lock();
         let Some(failure) = state.failure() else { return Ok(state.clone()) };
@@ -475,7 +480,7 @@ fn remove_void(
     Ok(())
 }
 
-/// Opens the small state. One that is broken is replaced by an empty one.
+/// Opens the sled database. A broken database is replaced by an empty one.
 fn open_or_replace_state(dir: &DataDir) -> Result<(NodeState, SlotSnapshotRows), ManifestError> {
     open_state(dir).or_else(|failure| {
         let rows = SlotSnapshotRows::default();
@@ -489,7 +494,8 @@ fn open_state(dir: &DataDir) -> Result<(NodeState, SlotSnapshotRows), NodeStateE
     let void: Vec<SlotSnapshotOf> =
         rows.rows.iter().filter(|(_, row)| row.file < snapshots_from).map(|(of, _)| *of).collect();
     if !void.is_empty() {
-        // The state is from before [`Manifest::void_all`].
+        // Drop the rows of invalidated files. They exist if the stored state is from before
+        // [`Manifest::void_all`].
         rows.rows.retain(|_, row| row.file >= snapshots_from);
         rows.generation += 1;
         state.put_snapshots(&rows, void)?;
@@ -497,7 +503,8 @@ fn open_state(dir: &DataDir) -> Result<(NodeState, SlotSnapshotRows), NodeStateE
     Ok((state, rows))
 }
 
-/// Writes all `rows`. A state that a power cut has damaged may open, and fail only now; it is replaced then.
+/// Writes all `rows`. A sled database that a power cut has damaged may open successfully and fail only now.
+/// It is replaced in that case.
 fn store_all(dir: &DataDir, state: NodeState, rows: &SlotSnapshotRows) -> Result<NodeState, ManifestError> {
     match state.put_snapshots(rows, rows.rows.keys().copied()) {
         Ok(()) => Ok(state),
@@ -505,7 +512,7 @@ fn store_all(dir: &DataDir, state: NodeState, rows: &SlotSnapshotRows) -> Result
     }
 }
 
-/// Quarantines the small state, and makes a new one with these `rows`.
+/// Quarantines the sled database, and creates a new one with these `rows`.
 fn replace_state(
     dir: &DataDir,
     failure: &NodeStateError,
@@ -556,8 +563,9 @@ format!("the newest snapshots of some slots are missing from {}, which contains 
 })
 }
 
-/// Checks the `known` rows of the small state against the directory's header and the slot snapshot files
-/// (`found`: number → length). Returns rows rebuilt from the files, or `None` if `known` is to be kept.
+/// Checks the `known` rows from the sled database against the directory's header and the slot snapshot files.
+/// `found` maps each file's number to its length. Returns rows that were rebuilt from the files, or `None` if
+/// `known` is to be kept.
 fn rebuild_if_stale(
     dir: &DataDir,
     known: &SlotSnapshotRows,
@@ -571,11 +579,11 @@ fn rebuild_if_stale(
     // file.
     let seems_current = newest <= known.newest_file
         && (shortfall(dir, known).is_none() || sabotage::is_on(Switch::StaleIndexTrusted));
-    // A slot snapshot that is missing need not be lost: a newer one, which the state lacks, may have replaced
-    // it.
+    // A missing slot snapshot is not necessarily lost. A newer snapshot, which the stored manifest lacks, may
+    // have replaced it.
     let missing = missing_snapshot(known, found);
-    // Startup deletes files that no row names. If there are any, scan the files first instead of trusting the
-    // small state, which may come from another node.
+    // Startup deletes files that no row names. If there are any such files, scan the files first instead of
+    // trusting the sled database, which may come from another node.
     let used = files_of(known);
     if seems_current && missing.is_none() && found.keys().all(|number| used.contains(number)) {
         return Ok(None);
@@ -608,8 +616,8 @@ fn rebuild_if_stale(
     Ok(Some(rows))
 }
 
-/// The error for missing slot snapshots: with no snapshot file left (`found`: number → length), the directory
-/// itself may be missing.
+/// The error for missing slot snapshots. `found` maps each file's number to its length. If no snapshot file
+/// is left, the directory itself may be missing.
 fn lost(directory: &Path, found: &BTreeMap<u64, u64>, what: String) -> ManifestError {
     if found.is_empty() {
         ManifestError::AllSlotSnapshotsLost { path: directory.to_owned() }
@@ -636,7 +644,8 @@ fn missing_snapshot(rows: &SlotSnapshotRows, found: &BTreeMap<u64, u64>) -> Opti
 /// Verifies the slot snapshots that a start in `dir` would load, and returns their rows. It changes nothing.
 ///
 /// # Errors
-/// When one is damaged or missing. Beside a running node, also when a checkpoint replaces it meanwhile.
+/// When a slot snapshot is damaged or missing. While the node is running, also when a checkpoint replaces a
+/// snapshot during the verification.
 pub fn verify(dir: &DataDir) -> Result<SlotSnapshotRows, ManifestError> {
     let rows = scan(&dir.snapshots(), dir.identity().snapshots_from)?;
     if let Some(what) = shortfall(dir, &rows) {
@@ -680,8 +689,8 @@ pub fn scan(directory: &Path, snapshots_from: u64) -> Result<SlotSnapshotRows, S
                 foreign_at = foreign_at.or(Some(row.offset));
             }
             let known = newest.entry(stamp.of()).or_insert((*stamp, row));
-            // A copy that was moved to another file is as fresh as its original. The copy is in the later
-            // file, and is taken.
+            // A snapshot that was copied to another file is as fresh as its original. The copy is in the
+            // later file, and is preferred.
             if stamp.freshness() >= known.0.freshness() {
                 *known = (*stamp, row);
             }

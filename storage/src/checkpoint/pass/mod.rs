@@ -31,8 +31,8 @@ use crate::node_state::{SlotSnapshotOf, SlotSnapshotRow};
 use crate::platform::clock;
 use crate::platform::sabotage::{self, Switch};
 
-/// Compresses and stores the part of an unfinished slot snapshot that exists so far, so that no snapshot is
-/// in memory as a whole.
+/// Compresses and stores the part of an unfinished slot snapshot that exists so far, so that no snapshot has
+/// to be in memory as a whole.
 pub type StoreChunks<'s> = &'s mut dyn FnMut(&mut SlotSnapshotBuilder) -> Result<(), SlotSnapshotFileError>;
 
 /// Provides the snapshots for a pass. Implemented by the owner of slots and log.
@@ -41,8 +41,9 @@ pub trait SlotSource {
     /// below this LSN.
     fn applied_lsn(&self) -> Lsn;
 
-    /// How many bytes were added to the log since it ended at `since`, and the most that may be added while a
-    /// pass runs. When the log grows faster, the pass does not give way to commands.
+    /// Returns how many bytes were added to the log since it ended at `since`, and the maximum that may be
+    /// added while a pass runs. When the log grows faster than that allows, the pass no longer pauses for
+    /// commands.
     fn log_growth(&self, _since: Lsn) -> (u64, u64) {
         (0, u64::MAX)
     }
@@ -66,10 +67,10 @@ pub trait SlotSource {
     /// Called during the pass when every record below `covered` is in a slot snapshot, durably.
     fn on_covered(&self, _covered: Lsn) {}
 
-    /// Begins the slot's snapshot and pushes its keys as of that moment, under the slot's lock. A large slot
-    /// is copied in steps that each hold the lock for a short time, with a call of `store` between them. The
-    /// stamp's LSN is the end of the slot's newest record, or of the group to which that record belongs. The
-    /// snapshot may be restarted several times; only the last attempt is kept.
+    /// Begins the slot's snapshot, and pushes the slot's keys as of that point in time, under the slot's
+    /// lock. A large slot is copied in steps that each hold the lock for a short time, with a call of `store`
+    /// between the steps. The stamp's LSN is the end of the slot's newest record, or of the group to which
+    /// that record belongs. The snapshot may be restarted several times; only the last attempt is kept.
     ///
     /// # Errors
     /// When `store` fails.
@@ -83,7 +84,8 @@ pub trait SlotSource {
     /// Checks that the disk has space for more slot snapshots; called before each snapshot.
     ///
     /// # Errors
-    /// When there is no space to spare, because the log needs the rest; with the reason.
+    /// When there is no space to spare, because the log needs the remaining space. The error gives the
+    /// reason.
     fn has_disk_space(&self) -> Result<(), String> {
         Ok(())
     }
@@ -91,7 +93,8 @@ pub trait SlotSource {
     /// Waits until the log is durable and committed up to `lsn`.
     ///
     /// # Errors
-    /// When that will not happen. The pass ends then; slot snapshots that it stored before stay valid.
+    /// When the log will never be durable and committed that far. The pass then ends, and the slot snapshots
+    /// that it stored before stay valid.
     fn wait_until_safe(&self, lsn: Lsn) -> Result<(), String>;
 
     /// Called when the slot's snapshot is durable.
@@ -135,9 +138,9 @@ pub enum PassError {
     /// The log will not become durable and committed as far as the slot snapshots reach.
     #[error("checkpoint aborted: the log up to LSN {lsn} is not safe: {reason}")]
     LogNotSafe {
-        /// Up to where the log has to be safe.
+        /// The LSN up to which the log has to be durable and committed.
         lsn: Lsn,
-        /// Why it will not be.
+        /// Why the log will not get that far.
         reason: String,
     },
     /// The shard is electing a master, or has a new one. Nothing is wrong with this node.
@@ -158,13 +161,14 @@ pub struct PassReport {
     pub bytes: u64,
     /// Number of files with these slot snapshots.
     pub files: u64,
-    /// Number of mostly dead files whose slot snapshots were moved to other files.
+    /// Number of files with mostly outdated slot snapshots, whose current snapshots were moved to other
+    /// files.
     pub rewritten_files: u64,
     /// Duration of the pass.
     pub took_ms: u64,
 }
 
-/// Stats for INFO. Each value is correct by itself, but they may be from different moments.
+/// Stats for INFO. Each value is correct by itself, but the values may be from different points in time.
 #[derive(Default, Debug)]
 pub struct PassProgress {
     running: AtomicBool,
@@ -328,8 +332,8 @@ impl Checkpointer {
                     self.manifest.raise_covered_lsn(covered)?;
                     source.on_covered(self.manifest.covered_lsn());
                 } else {
-                    // Update the header's tally now: otherwise the new slot snapshots could make up for a
-                    // lost older file in the sum, and hide the loss.
+                    // Update the header's tally (its summary of the snapshots) now. Otherwise the new slot
+                    // snapshots could make up for a lost older file in the sum, and hide the loss.
                     self.manifest.note_tally()?;
                 }
             }
@@ -401,8 +405,8 @@ impl OpenFile {
 
     /// Adds the row of a slot snapshot in this file.
     fn add_row(&mut self, of: SlotSnapshotOf, row: SlotSnapshotRow) {
-        // Most simulated runs use few slots, and need several portions, too. Only the first ones are small,
-        // because each portion costs a pass over all rows.
+        // Most simulated runs use few slots, but should also exercise several portions. Only the first
+        // portions are small, because each portion costs a pass over all rows.
         let portion = if cfg!(feature = "simulation") && self.rows.len() < 16 { 8 } else { ROWS_AT_ONCE };
         match self.rows.last_mut() {
             Some(rows) if rows.len() < portion => rows.push((of, row)),
@@ -423,7 +427,7 @@ impl OpenFile {
         snapshot.pack();
         let (is_first, chunks) = snapshot.take_chunks();
         if is_first {
-            // The slot snapshot was begun anew, so the part that was stored before is void.
+            // The slot snapshot was restarted, so the part that was stored before is invalid.
             self.writer.truncate(begins_at);
         }
         self.writer.append(&chunks)

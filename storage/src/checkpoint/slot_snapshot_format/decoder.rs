@@ -56,8 +56,8 @@ impl SlotSnapshotDecoder {
     /// complete entries.
     ///
     /// # Errors
-    /// When the chunk is damaged or not the next one. The whole snapshot is then void, including the entries
-    /// that `on_entry` got.
+    /// When the chunk is damaged or is not the next one. The whole snapshot is then invalid, including the
+    /// entries that were already passed to `on_entry`.
     pub fn push_chunk(
         &mut self,
         chunk: &[u8],

@@ -133,7 +133,8 @@ pub struct Entry<'a> {
 }
 
 impl Entry<'_> {
-    /// The database of the entries that follow, when this entry names one instead of a key.
+    /// If this entry names a database instead of a key, returns that database, which applies to the entries
+    /// that follow.
     fn names_database(&self) -> Option<DatabaseId> {
         match *self.key {
             [number] if self.is_more && self.value.is_empty() => Some(DatabaseId(number)),
@@ -159,14 +160,14 @@ pub enum SlotSnapshotError {
     /// A newer version of holdfast wrote the slot snapshot.
     #[error("the slot snapshot has {format} {found}, and this program knows up to {known}: {NEEDS_NEWER}")]
     Newer {
-        /// Which field of the header shows it.
+        /// The field of the header that has the newer version.
         format: &'static str,
         /// Version in the header.
         found: u8,
         /// The newest version that this program reads.
         known: u8,
     },
-    /// A value in it has a type that only a later version knows.
+    /// A value in the slot snapshot has a type that only a later version knows.
     #[error("the slot snapshot has an unknown type of value: {NEEDS_NEWER}")]
     NewerValue,
     /// The body's crc is wrong.

@@ -20,8 +20,8 @@ use crate::mutation::MUTATION_FORMAT_VERSION;
 pub const SEGMENT_VERSION: u32 = 1;
 /// Size of a segment's header block, which precedes the first record.
 pub const SEGMENT_HEADER_SIZE: u64 = 4096;
-/// Number of epochs kept in a segment's header. A log knows these of its first segment, and all later ones.
-/// See [`is_forgotten`] for the earlier ones.
+/// Maximum number of epochs stored in a segment's header. A log knows the epochs in its first segment's
+/// header, and all later epochs. See [`is_forgotten`] for earlier epochs.
 pub const HISTORY_MAX: usize = (SEGMENT_HEADER_SIZE as usize - HISTORY_AT - 2 - 4) / 16;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"HFWAL\r\n\x1a";
@@ -35,8 +35,9 @@ const _: () = assert!(WATERMARK_SIZE == 4 + 8 + 8 + 16 + 4 && WATERMARK_SIZE <= 
 /// The epochs in which the log was written: `(epoch, LSN of its first record)`, both ascending.
 pub type EpochHistory = Vec<(Epoch, Lsn)>;
 
-/// Whether a record of `epoch` that ends at `end` is older than all that a full `history` remembers. The
-/// history then cannot tell whether the record belongs to its log, and that is no sign of a fork.
+/// Whether `history` has reached its maximum length, and a record of `epoch` that ends at `end` is older than
+/// every entry in it. The history then cannot tell whether the record belongs to its log, so a mismatch does
+/// not mean that two logs have diverged.
 pub fn is_forgotten(history: &EpochHistory, epoch: Epoch, end: Lsn) -> bool {
     history.len() >= HISTORY_MAX && epoch < history[0].0 && end <= history[0].1
 }
@@ -52,7 +53,8 @@ pub struct SegmentHeader {
     pub history: EpochHistory,
 }
 
-/// A durable watermark: up to where this node's log was known to be durable, and during which boot.
+/// A durable watermark: the position up to which this node's log was known to be durable, and the boot of the
+/// machine in which the watermark was written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Watermark {
     /// The watermark with the higher counter is the newer one.
@@ -156,8 +158,8 @@ impl SegmentHeader {
         Ok((Self { shard, first_lsn: Lsn(u64_at(block, 36)), history }, watermark))
     }
 
-    /// The epoch history in a header block, no matter how damaged the rest of the block is; `None` when it
-    /// cannot be read itself.
+    /// Reads the epoch history from a header block, even if the rest of the block is damaged. Returns `None`
+    /// if the history itself is damaged.
     pub fn history_in(block: &[u8]) -> Option<EpochHistory> {
         if block.len() < SEGMENT_HEADER_SIZE as usize { None } else { decode_history(block).ok() }
     }
@@ -189,8 +191,8 @@ impl Watermark {
         bytes
     }
 
-    /// Whether the watermark was written in this boot. Then everything that was ever written to the log can
-    /// still be read.
+    /// Whether the watermark was written during `boot`. If the machine has not rebooted since then,
+    /// everything that was written to the log can still be read, even if it was not synced.
     pub fn is_of(&self, boot: BootId) -> bool {
         self.boot == boot && boot != BootId::default()
     }

@@ -8,7 +8,7 @@
 //!  36  body
 //! ```
 //!
-//! No other file knows these offsets.
+//! No other source file knows these byte offsets.
 
 use std::ops::Range;
 
@@ -27,7 +27,8 @@ pub const RECORD_SIZE_MAX: usize = 1 << 30;
 /// The most bytes of log that are sent to another node in one piece. A frame of the bus has the same size
 /// limit as a record, and needs some space for its own header.
 pub const CHUNK_SIZE_MAX: usize = RECORD_SIZE_MAX - (1 << 20);
-/// Size of the longest key that can be written. A reader of a mutation has a key and an element in memory.
+/// Maximum size of a key that can be written. Code that reads a mutation from the log has to hold one key and
+/// one element in memory.
 pub const KEY_BYTES_MAX: usize = 64 << 20;
 /// Size of the longest element of a collection. A hash's field and its value together count as one element.
 pub const ELEMENT_BYTES_MAX: usize = 896 << 20;
@@ -42,7 +43,7 @@ const _: () = assert!(KEY_BYTES_MAX + ELEMENT_BYTES_MAX + (1 << 10) <= CHUNK_SIZ
 pub enum RecordKind {
     /// Mutations of one slot.
     Mutations,
-    /// A new master begins its epoch; the body is its node id.
+    /// The first record of a new master's epoch. The body is the master's node id.
     EpochStart,
     /// An entry of the metadata group's log. This crate does not interpret it.
     Metadata,
@@ -148,8 +149,8 @@ pub fn encode_record(out: &mut Vec<u8>, header: &RecordHeader, body: &[u8]) {
     finish_record(&mut out[start..], header);
 }
 
-/// Fills in the header of a record whose body is already in place, after [`RECORD_HEADER_SIZE`] free bytes.
-/// As in [`encode_record`], the CRC is not complete.
+/// Fills in the header of a record. `record` must consist of [`RECORD_HEADER_SIZE`] free bytes followed by
+/// the body. As in [`encode_record`], the CRC does not include the record's LSN yet.
 pub fn finish_record(record: &mut [u8], header: &RecordHeader) {
     let length = record.len();
     assert!((RECORD_HEADER_SIZE..=RECORD_SIZE_MAX).contains(&length), "a record of {length} bytes");
@@ -217,8 +218,8 @@ pub fn whole_records(bytes: &[u8]) -> (usize, bool) {
     (at, ends_group)
 }
 
-/// The header of the record at the beginning of `bytes`, and the record's length. Neither is checked. `None`
-/// when they are impossible.
+/// The header of the record at the beginning of `bytes`, and the record's length. The CRC is not checked.
+/// Returns `None` if the header or the length cannot be valid.
 pub fn claimed_header(bytes: &[u8]) -> Option<(RecordHeader, usize)> {
     let header = bytes.first_chunk::<RECORD_HEADER_SIZE>()?;
     let length = u32_at(header, 0) as usize;
@@ -226,14 +227,14 @@ pub fn claimed_header(bytes: &[u8]) -> Option<(RecordHeader, usize)> {
     (RECORD_HEADER_SIZE..=RECORD_SIZE_MAX).contains(&length).then_some((record.header, length))
 }
 
-/// The time that the record at the beginning of `bytes` claims. It is not checked. `None` when the bytes end
-/// before it.
+/// The timestamp in the header of the record at the beginning of `bytes`. The record is not validated.
+/// Returns `None` if `bytes` is too short to contain the timestamp.
 pub fn claimed_wall_clock_ms(bytes: &[u8]) -> Option<u64> {
     bytes.first_chunk::<RECORD_HEADER_SIZE>().map(|header| u64_at(header, RECORD_HEADER_SIZE - 8))
 }
 
-/// The slot that the record at the beginning of `bytes` claims. It is not checked. `None` when the bytes end
-/// before it.
+/// The slot in the header of the record at the beginning of `bytes`. The record is not validated. Returns
+/// `None` if `bytes` is too short to contain the slot.
 pub fn record_slot(bytes: &[u8]) -> Option<u16> {
     bytes.get(10..12).map(|slot| u16::from_le_bytes([slot[0], slot[1]]))
 }
@@ -266,8 +267,8 @@ pub fn decode_record(bytes: &[u8], lsn: Lsn) -> Result<RecordView<'_>, RecordFau
     view(header, bytes, lsn).map_err(|(kind, slot)| RecordFault::Unknown { kind, slot })
 }
 
-/// Longer records are not found by [`next_valid_record`]. Otherwise long runs of damaged bytes would be
-/// checksummed again and again.
+/// Size of the longest record that [`next_valid_record`] can find. Without this limit, long runs of damaged
+/// bytes would be checksummed again and again.
 pub const FOUND_RECORD_MAX: usize = 16 << 20;
 
 /// The first of `offsets` in `bytes` at which a valid record begins. `lsn_at` converts an offset to an LSN.
@@ -291,7 +292,7 @@ pub fn next_valid_record(
 /// checked it before; it is not checked again.
 ///
 /// # Panics
-/// When `bytes` cannot have passed that check.
+/// When `bytes` does not begin with a record that `decode_record` would accept.
 pub fn view_checked_record(bytes: &[u8], lsn: Lsn) -> RecordView<'_> {
     let header = bytes.first_chunk::<RECORD_HEADER_SIZE>().expect("a checked record has a header");
     let record = bytes.get(..u32_at(header, 0) as usize).filter(|record| record.len() >= RECORD_HEADER_SIZE);
@@ -299,7 +300,7 @@ pub fn view_checked_record(bytes: &[u8], lsn: Lsn) -> RecordView<'_> {
     view(header, record, lsn).expect("a checked record is of a known kind")
 }
 
-/// Interprets a whole record. The error contains its kind and slot, one of which is unknown.
+/// Interprets a complete record. If the record's kind or slot is unknown, the error contains both values.
 fn view<'a>(
     header: &[u8; RECORD_HEADER_SIZE],
     bytes: &'a [u8],

@@ -1,9 +1,9 @@
 //! Tracks the slot and file offset of each record in the active segment while records are written. This
 //! information goes into the index in the segment's seal.
 
-/// Number of records in one piece. Pieces never move when more records are added. With a single vector, the
-/// worker that added one record too many had to copy half a million of them, into pages that the kernel had
-/// to clear first.
+/// Number of records in one piece of the list. The list is split into pieces so that existing entries never
+/// move when it grows. With a single vector, the worker that triggered a reallocation had to copy half a
+/// million entries, into pages that the kernel had to clear first.
 pub const PIECE: usize = 4096;
 
 /// Slot and file offset of each record, in the order of the log.
@@ -44,7 +44,8 @@ impl RecordOffsets {
         self.pieces.last().map_or(0, |last| (self.pieces.len() - 1) * PIECE + last.count)
     }
 
-    /// The first record at this file offset or after it: the number of records before it, and its offset.
+    /// Finds the first record that begins at or after `offset`. Returns the number of records before that
+    /// record, and its file offset.
     pub fn first_from(&self, offset: u64) -> Option<(usize, u64)> {
         self.pieces().enumerate().find_map(|(piece, (_, offsets))| {
             let place = offsets.partition_point(|&known| u64::from(known) < offset);
@@ -61,7 +62,8 @@ impl RecordOffsets {
         }
     }
 
-    /// All records in order, one piece at a time: its slots, and in a second slice their offsets.
+    /// All records in order, one piece at a time. Each item consists of a slice with the records' slots and a
+    /// slice with their file offsets.
     pub fn pieces(&self) -> impl Iterator<Item = (&[u16], &[u32])> {
         self.pieces.iter().map(|piece| (&piece.slots[..piece.count], &piece.offsets[..piece.count]))
     }

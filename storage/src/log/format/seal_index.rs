@@ -19,7 +19,8 @@ const HEAD: usize = 6;
 /// megabytes of fresh pages at once. That took 4 to 7 ms in a virtual machine whose host had not backed the
 /// pages yet.
 pub struct Buffers {
-    /// For each slot the number of its records, and later the place for its next offset.
+    /// For each slot, first the number of its records, and later the position in the index at which its next
+    /// offset is written.
     counts: Vec<u32>,
     piece: Vec<u8>,
 }
@@ -33,8 +34,8 @@ impl Buffers {
     }
 }
 
-/// Passes slot, count and offsets of each slot that has records to `out`, in ascending order of slots, some
-/// hundred kilobytes at a time. `pause` is called now and then.
+/// For each slot that has records, in ascending order, passes the slot number, the record count and the
+/// records' offsets to `out`, a few hundred kilobytes at a time. `pause` is called periodically.
 ///
 /// # Errors
 /// When `out` returns an error.
@@ -78,7 +79,8 @@ fn next_slots(counts: &[u32], from: usize) -> Option<Range<usize>> {
     Some(first..end)
 }
 
-/// Writes the index of a slot that has a piece to itself. Its offsets are in order already.
+/// Writes the index of a slot that fills a whole piece (output buffer) alone. The slot's offsets are already
+/// sorted.
 fn encode_one_slot<E>(
     records: &RecordOffsets,
     slot: u16,

@@ -18,20 +18,21 @@ use crate::log::format::{EpochHistory, RECORD_HEADER_SIZE, RecordKind, RecordVie
 /// Size of a record that begins an epoch. Its body is the id of the epoch's master.
 pub const EPOCH_START_SIZE: u64 = (RECORD_HEADER_SIZE + size_of::<NodeId>()) as u64;
 
-/// The beginning of a log that a start gives up.
+/// The beginning of a log that is discarded at startup.
 #[derive(Debug, Default)]
 pub struct Discarded {
-    /// What is damaged or missing there, and where; `None` when nothing is given up.
+    /// What is damaged or missing in the discarded part, and where; `None` when nothing is discarded.
     pub why: Option<String>,
     /// The files of segments that are not needed any more.
     pub segments: Vec<PathBuf>,
-    /// The first segment that is still needed is damaged, too. A new one has to take its place, which begins
-    /// where the slot snapshots end.
+    /// The first segment that is still needed is damaged, too. It must be replaced by a new segment that
+    /// begins where the slot snapshots end.
     pub is_first_damaged: bool,
 }
 
 impl Discarded {
-    /// Notes what is wrong. Only the first place is kept: all others are given up with it.
+    /// Records why the beginning of the log is discarded. Only the first reason is kept, because any later
+    /// damage is discarded together with the first.
     pub(super) fn note(&mut self, why: String) {
         self.why.get_or_insert(why);
     }
@@ -46,16 +47,16 @@ pub(super) fn header_again(block: &[u8], first_lsn: Lsn, owner: Option<ShardId>)
     SegmentHeader { shard: owner.unwrap_or_default(), first_lsn, history }
 }
 
-/// Damage in the part that slot snapshots hold.
+/// Damage in the part of the log whose data is also contained in slot snapshots.
 pub(super) struct Damage {
-    /// LSN of its first byte.
+    /// LSN of the first damaged byte.
     pub begins_at: Lsn,
     /// The epoch history is complete up to `begins_at`.
     pub is_history_whole: bool,
 }
 
-/// Notes what this record says about epochs that began in lost records. `damage` is the damage directly
-/// before the record, if any.
+/// Updates `history` if `record` shows that an epoch began in records that were lost. `damage` is the damage
+/// directly before the record, if any.
 pub(super) fn note_lost_epoch(history: &mut EpochHistory, record: &RecordView<'_>, damage: Option<Damage>) {
     if record.header.kind == RecordKind::EpochStart {
         if damage.is_some() {

@@ -3,7 +3,7 @@
 
 /// The decision between a torn tail and damage.
 mod rows;
-/// The part of a log that a start gives up because slot snapshots hold it.
+/// The part of a log that is discarded at startup because slot snapshots contain its data.
 mod covered;
 
 use std::path::{Path, PathBuf};
@@ -79,11 +79,13 @@ pub struct FoundLog {
     pub has_valid_records_after_end: bool,
     /// The machine's present boot.
     pub boot: BootId,
-    /// Files of segments after the end, to be quarantined (rows C, G).
+    /// Files of segments after the end of the log, which are to be quarantined (rows C and G of the table in
+    /// `rows.rs`).
     pub segments_after_end: Vec<PathBuf>,
-    /// Slot snapshots hold everything below this LSN; the newest of them was made in this epoch.
+    /// Slot snapshots contain all data below this point's LSN. The newest snapshot was made in this point's
+    /// epoch.
     pub covered: LogPoint,
-    /// The beginning of the log that is to be given up (row J).
+    /// The beginning of the log that is to be discarded (row J of the table in `rows.rs`).
     pub discarded: Discarded,
 }
 
@@ -96,8 +98,8 @@ fn io_error(path: &Path) -> impl FnOnce(std::io::Error) -> OpenError + '_ {
 /// began can be read, whether it was synced or not.
 ///
 /// # Errors
-/// When a header is damaged (except in rows G and J), was written by a newer version, or belongs to another
-/// shard.
+/// When a header is damaged (except in rows G and J of the table in `rows.rs`), was written by a newer
+/// version, or belongs to another shard.
 pub fn find_segments(
     directory: &Path,
     owner: Option<ShardId>,
@@ -141,8 +143,8 @@ pub fn find_segments(
                     found.discarded.segments.push(path);
                     continue;
                 }
-                // Only the watermarks say how far the log was durable. The rest of the header can be made
-                // again.
+                // Only the watermarks say how far the log was durable, so they must be readable. The rest of
+                // the header can be rebuilt.
                 let Some(watermark) = Watermark::newest_in(&block[..filled]) else { return Err(fault) };
                 damaged_header = Some(fault);
                 let first_lsn = lsn_of_name(&name).unwrap_or_default();
@@ -206,8 +208,8 @@ pub(crate) fn is_half_made(block: &[u8], first_lsn: Lsn, before: &FoundSegment, 
 /// Reads all records, passes those at or above `from` to `visitor`, and decides where the log ends.
 ///
 /// # Errors
-/// In rows D, E, H and I, and when the visitor or the operating system reports an error. In row J `visitor`
-/// may get a record twice.
+/// In rows D, E, H and I of the table in `rows.rs`, and when the visitor or the operating system reports an
+/// error. In row J, `visitor` may get a record twice.
 pub fn read_all(found: FoundLog, from: Lsn, visitor: &mut dyn RecordVisitor) -> Result<FoundLog, OpenError> {
     let places: Vec<(Lsn, PathBuf)> =
         found.segments.iter().map(|segment| (segment.header.first_lsn, segment.path.clone())).collect();
@@ -228,7 +230,7 @@ fn read_records(
     let mut durable = found.watermark.durable_lsn;
     let covered = found.covered.lsn;
     let mut group = GroupBuffer::default();
-    // The log begins with this segment.
+    // Index of the segment with which the log begins.
     let mut first_needed = 0;
     let mut index = 0;
     let mut start = first.header.first_lsn;
@@ -364,7 +366,8 @@ fn read_records(
         end = start;
         index = segment_with(&found.segments, start);
         let last = &mut found.segments[index];
-        // Subtract the open group's records in this segment from its count.
+        // The records of the unfinished group are not part of the log, so subtract those in this segment from
+        // the segment's record count.
         let next = last.end_lsn;
         last.records -= group.held.iter().filter(|(lsn, _)| *lsn < next).count() as u64;
         last.end_lsn = end;
@@ -421,7 +424,7 @@ struct GroupBuffer {
     since: Option<Lsn>,
     /// LSN and length of each record.
     held: Vec<(Lsn, usize)>,
-    /// The first of these records. The others are read a second time.
+    /// The bytes of the first held records. The remaining records are read from the file a second time.
     bytes: Vec<u8>,
 }
 

@@ -24,9 +24,9 @@
 /// What follows a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Next {
-    /// A segment that begins where the records of this one end.
+    /// The next segment begins exactly where the records of the current segment end.
     Here,
-    /// A segment that begins elsewhere.
+    /// The next segment does not begin where the records of the current segment end.
     Elsewhere,
     /// A segment that was never finished ([`super::is_half_made`]).
     HalfMade,
@@ -34,14 +34,15 @@ pub(super) enum Next {
     Nothing,
 }
 
-/// The group of records that is open at the place, because its last record was not found.
+/// Whether a group of records is unfinished at the examined position because its last record was not found,
+/// and where that group began.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum OpenGroup {
     /// None is open.
     None,
-    /// It began at or above the durable watermark.
+    /// The unfinished group began at or above the durable watermark.
     AboveWatermark,
-    /// It began below the durable watermark.
+    /// The unfinished group began below the durable watermark.
     BelowWatermark,
 }
 
@@ -54,7 +55,7 @@ pub(super) struct Place {
     /// The place is below the durable watermark.
     pub(super) is_below_watermark: bool,
     pub(super) group: OpenGroup,
-    /// Slot snapshots hold everything from here up to a later place at which the log can go on.
+    /// Slot snapshots contain all data from this position up to a later position at which the log can resume.
     pub(super) is_covered: bool,
 }
 

@@ -43,7 +43,8 @@ pub(crate) fn of_slots<L: Default, T>() -> Checked<L, T> {
     lock
 }
 
-/// For code that waits only if `try_lock` fails. Without this its order would be checked only in a race.
+/// Tells the lock order check that this thread may wait for a slot lock. This is for code that waits only if
+/// `try_lock` fails, whose lock order would otherwise be checked only when the lock is contended.
 #[track_caller]
 pub(crate) fn may_wait_for_slots() {
     order::may_wait_for(SLOTS, true);
@@ -77,7 +78,8 @@ impl<L, T> Checked<L, T> {
 }
 
 impl<T> Mutex<T> {
-    /// A new lock, of the class that the caller's place and `T` make.
+    /// Creates a lock. Its class for the lock order check is determined by the caller's source location and
+    /// by `T`.
     #[track_caller]
     pub const fn new(value: T) -> Self {
         Self { inner: parking_lot::Mutex::new(value), class: Class::of_caller(), guarded: PhantomData }
@@ -114,7 +116,8 @@ impl<T> Mutex<T> {
 }
 
 impl<T> RwLock<T> {
-    /// A new lock, of the class that the caller's place and `T` make.
+    /// Creates a lock. Its class for the lock order check is determined by the caller's source location and
+    /// by `T`.
     #[track_caller]
     pub const fn new(value: T) -> Self {
         Self { inner: parking_lot::RwLock::new(value), class: Class::of_caller(), guarded: PhantomData }

@@ -32,7 +32,7 @@ mod unchecked {
     #[inline(always)]
     pub(crate) fn may_wait_for_disk() {}
 
-    /// Only builds with debug assertions check this.
+    /// Does nothing. Only builds with debug assertions check that a thread does not wait for the disk.
     pub fn forbid_disk_waits() {}
 }
 

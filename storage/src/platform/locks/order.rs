@@ -21,11 +21,12 @@ pub(super) type ClassId = u8;
 const CLASSES_MAX: usize = 256;
 /// The class has no number yet.
 const UNKNOWN: ClassId = 0;
-/// The locks of the slots, their stripes and the multi-slot lock. `slots/set/held.rs` has the rules among
-/// them, so only their order with other locks is checked.
+/// The class of the slot locks, their stripe locks and the multi-slot lock. `slots/set/held.rs` enforces the
+/// order among these locks, so this module checks only their order relative to other locks.
 pub(super) const SLOTS: ClassId = 1;
-/// Stands for the disk. File operations take it, and a thread that must not wait for the disk holds it all
-/// the time. So any lock between the two closes a cycle.
+/// A pseudo-lock that represents the disk. File operations acquire it, and a thread that must not wait for
+/// the disk holds it permanently. So if such a thread takes a lock that another thread holds during a file
+/// operation, the check finds a cycle.
 pub(super) const DISK: ClassId = 2;
 const FIRST_NUMBERED: usize = 3;
 
@@ -40,9 +41,9 @@ static EDGES: [[AtomicBool; CLASSES_MAX]; CLASSES_MAX] =
 
 /// The locks that a thread holds.
 struct HeldLocks {
-    /// How many of each class.
+    /// How many locks of each class the thread holds.
     counts: [Cell<u32>; CLASSES_MAX],
-    /// A bit for each count above zero.
+    /// A bit set of the classes of which the thread holds at least one lock.
     classes: [Cell<u64>; CLASSES_MAX / 64],
 }
 
@@ -69,7 +70,7 @@ impl Class {
         self.id.store(id, Relaxed);
     }
 
-    /// The number, for a lock that guards a `T`.
+    /// The number of this class, for a lock that guards a `T`.
     #[inline]
     pub(super) fn id<T>(&self) -> ClassId {
         match self.id.load(Relaxed) {
@@ -118,10 +119,11 @@ impl Drop for Holding {
     }
 }
 
-/// Notes that this thread may wait for a lock of `class` now. With `may_nest` it may hold one already.
+/// Records that this thread may now wait for a lock of `class`. If `may_nest` is set, the thread is allowed
+/// to hold another lock of the same class already.
 ///
 /// # Panics
-/// When that can deadlock with an order that any thread has used before.
+/// When the wait could deadlock with a lock order that any thread has used before.
 #[track_caller]
 pub(super) fn may_wait_for(class: ClassId, may_nest: bool) {
     let wanted = usize::from(class);
@@ -162,7 +164,8 @@ fn add_edge(held: usize, wanted: usize) {
     }
     if let Some(folder) = std::env::var_os("HOLDFAST_LOCK_ORDERS") {
         let file = Path::new(&folder).join(format!("{held} {wanted}").replace('/', "."));
-        // Tests take a node's file descriptors away, so this must not end it.
+        // Some tests leave a node without free file descriptors, so a failure to write this file must not end
+        // the process.
         if !file.exists()
             && let Err(error) = std::fs::write(&file, [])
         {
@@ -179,7 +182,7 @@ fn name((made_at, guarded): Origin) -> String {
     format!("{file}:{}({short})", made_at.line())
 }
 
-/// The classes on a way along the edges, with both ends.
+/// The classes on a path along the edges from `from` to `to`, including both ends.
 fn path(from: usize, to: usize, visited: &mut [bool; CLASSES_MAX]) -> Option<Vec<usize>> {
     if from == to {
         return Some(vec![to]);

@@ -22,7 +22,8 @@ type Sector = Box<[u8; SECTOR]>;
 struct Unsynced {
     /// A truncation of the file removed what the sector held on disk.
     zeroed: bool,
-    /// The whole sector as last written; `None` when it holds zeros since a truncation.
+    /// The whole sector as last written; `None` when a truncation has zeroed the sector and it has not been
+    /// written since.
     written: Option<Sector>,
 }
 

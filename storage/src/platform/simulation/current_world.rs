@@ -23,7 +23,8 @@ pub trait World {
     /// Microseconds since 1970 by the clock of the node's machine.
     fn wall_clock_us(&self) -> u64;
 
-    /// Stores how far the cluster's time is ahead of the node's monotonic clock, until its process ends.
+    /// Stores how far the cluster's time is ahead of the node's monotonic clock. The value is kept until the
+    /// node's process ends.
     fn set_cluster_offset_ms(&self, offset_ms: Option<i64>) {
         let _ = offset_ms;
     }
@@ -63,8 +64,8 @@ pub trait World {
         false
     }
 
-    /// Called when a task of the running node had to wait for a lock that a job held. A task cannot be
-    /// suspended, so the node stood still meanwhile, and served no client.
+    /// Called when a task of the running node had to wait for a lock that a background job held. A task
+    /// cannot be suspended during such a wait, so the whole node was blocked and served no client.
     fn note_blocked(&self) {}
 
     /// A command has been executed. Its reply has not been sent yet.
@@ -99,7 +100,7 @@ thread_local! {
 
 /// The world of this thread, if it lives in a simulated one.
 pub fn world() -> Option<Rc<dyn World>> {
-    // A thread that is ending, or that is just dropping its world, has none.
+    // A thread that is ending, or that is just dropping its simulated world, has no world.
     WORLD.try_with(|place| place.try_borrow().ok()?.clone()).ok().flatten()
 }
 

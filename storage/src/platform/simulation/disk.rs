@@ -97,8 +97,8 @@ impl Disk {
         cut
     }
 
-    /// The process that works below `directory` dies. Its open files can no longer be used and its locks are
-    /// released. Everything it wrote is kept.
+    /// Simulates the death of the process that works below `directory`. The process's open files can no
+    /// longer be used and its locks are released. Everything that it wrote is kept.
     pub fn kill(&self, directory: &Path) {
         let mut state = self.state.lock();
         let dead = state.handles.iter().filter(|(_, handle)| handle.path.starts_with(directory));

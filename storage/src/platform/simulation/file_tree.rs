@@ -28,15 +28,16 @@ pub struct Faults {
     pub hangs: bool,
     /// The disk is full after this many more bytes.
     pub space_left: Option<u64>,
-    /// After this many more changes (writes, syncs, names) every operation fails and nothing changes any
-    /// more. This simulates a power cut, or the death of a process, in the middle of an operation.
+    /// After this many more changes (writes, syncs and changes of directory entries), every operation fails
+    /// and nothing changes any more. This simulates a power cut, or the death of a process, in the middle of
+    /// an operation.
     pub changes_left: Option<u64>,
 }
 
 /// How a power cut treated the changes that were not synced.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct PowerCut {
-    /// Sectors that reached the disk all the same.
+    /// Number of unsynced sectors that reached the disk anyway.
     pub kept: u32,
     /// Sectors that did not reach the disk.
     pub lost: u32,

@@ -102,7 +102,7 @@ pub async fn run<T: 'static>(work: impl FnOnce() -> T + 'static) -> T {
     result.take().expect("a job that has ended has a result")
 }
 
-/// Runs these as jobs beside each other, while the calling job waits for all of them.
+/// Runs all closures in `all` as concurrent jobs. The calling job waits until all of them have finished.
 ///
 /// # Panics
 /// When the caller is not a job.
@@ -161,7 +161,7 @@ pub fn sleep(time: Duration) {
     suspend(time.max(CHECK_INTERVAL));
 }
 
-/// Called by a job between two steps: other work may run now. The job must hold no lock except those of
+/// Called by a job between two steps, to let other work run. The job must hold no lock except those of
 /// [`super::super::locks`].
 pub fn yield_now() {
     if is_job()

@@ -30,10 +30,10 @@ pub use current_world::{Task, World, world};
 #[must_use = "the simulated world ends when this is dropped"]
 pub struct InstalledWorld(std::marker::PhantomData<Rc<()>>);
 
-/// Makes this thread live in `world` from now on.
+/// Makes all code on this thread run in the simulated `world` from now on.
 ///
 /// # Panics
-/// When the thread lives in a simulated world already.
+/// When a simulated world is already installed on this thread.
 pub fn install(world: Rc<dyn World>) -> InstalledWorld {
     let before = current_world::replace(Some(world));
     assert!(before.is_none(), "this thread lives in a simulated world already");

@@ -39,9 +39,9 @@ pub struct RepairReport {
     pub watermark_is_lost: bool,
 }
 
-/// Repairs every damaged segment of the closed log in `directory`. Damage below `covered` stays: slot
-/// snapshots hold those records, and the next start does not need them. The other members may have deleted
-/// them already.
+/// Repairs every damaged segment of the closed log in `directory`. Damage below `covered` is not repaired,
+/// because slot snapshots contain the effect of those records, and the next start does not need them. The
+/// other members may also have deleted those records already.
 ///
 /// # Errors
 /// When records cannot be fetched, are not what the log contained, or the disk fails. Segments repaired

@@ -15,7 +15,7 @@ pub const KEYS_NAMED: usize = 10;
 pub struct Keys {
     /// At most [`KEYS_NAMED`] keys.
     pub named: BTreeSet<Vec<u8>>,
-    /// There are more keys than `named` has.
+    /// Whether more keys are affected than `named` lists.
     pub and_more: bool,
 }
 
@@ -34,7 +34,8 @@ impl Keys {
 pub struct LostPlace {
     /// The range's position in the file and in the log.
     pub lost: LostPart,
-    /// The slots whose records were there, as far as the segment's index or the bytes themselves tell.
+    /// The slots that had records in the damaged range, as far as the segment's index or the damaged bytes
+    /// show.
     pub slots: BTreeSet<SlotId>,
     /// `slots` is complete, because it comes from the segment's index.
     pub all_slots_known: bool,
@@ -53,9 +54,9 @@ pub struct SlotWithGap {
     pub newest_ms: Option<u64>,
     /// Number of records that are left out.
     pub left_out: u64,
-    /// LSN of the first of them.
+    /// LSN of the first record that is left out.
     pub from_lsn: Lsn,
-    /// When the first and the last of them were written.
+    /// When the first and the last of the left-out records were written.
     pub written_ms: (u64, u64),
     /// Keys that they change.
     pub keys: Keys,
@@ -75,36 +76,39 @@ pub struct LostSlotSnapshot {
 pub struct Losses {
     /// Ranges of the log with records that cannot be read.
     pub places: Vec<LostPlace>,
-    /// Slots that are empty afterwards. With `RecordsAfterGap::Apply` they have only what was written since
-    /// their last snapshot.
+    /// Slots that are empty after the salvage. With `RecordsAfterGap::Apply`, they contain only what was
+    /// written since their last snapshot.
     pub snapshots: BTreeMap<SlotId, LostSlotSnapshot>,
     /// Slots whose snapshot is damaged but that the log can rebuild, each with a description of the damage.
     /// They lose nothing, but a start does not rebuild them: only a salvage does.
     pub rebuilt: BTreeMap<SlotId, String>,
-    /// The error message if snapshot files are lost, along with the index of their slots. Slots that are not
-    /// listed here may then be empty or outdated after the salvage.
+    /// An error message if snapshot files are lost, together with the index that says which slots they
+    /// contained. Slots that this report does not list may then also be empty or outdated after the salvage.
     pub unknown_snapshots: Option<String>,
     /// Slots with records that were left out.
     pub slots: BTreeMap<SlotId, SlotWithGap>,
     /// Slots whose records were applied although earlier ones are missing.
     pub doubtful: BTreeSet<SlotId>,
-    /// Keys that a command has changed whose part in another slot may be lost.
+    /// Keys changed by a command that also changed another slot, where the change to the other slot may be
+    /// lost.
     pub in_part: Keys,
-    /// Damage without loss, because slot snapshots have the effect of the records that were there.
+    /// Damaged ranges that cause no data loss, because slot snapshots contain the effect of the damaged
+    /// records.
     pub harmless: Vec<LostPart>,
     /// Number of records that were applied.
     pub valid_records: u64,
-    /// An earlier salvage had given up the old log and was interrupted. Its report lists what was lost.
+    /// An earlier salvage was interrupted after it had abandoned the old log. That salvage's report lists
+    /// what was lost.
     pub is_interrupted: bool,
 }
 
 impl Losses {
-    /// Whether the node starts with everything that it had, without a salvage.
+    /// Whether the node can start with all its data, without a salvage.
     pub fn need_no_salvage(&self) -> bool {
         self.lose_nothing() && self.rebuilt.is_empty()
     }
 
-    /// Whether the node can go on with everything that it had.
+    /// Whether the node can continue with all its data.
     pub fn lose_nothing(&self) -> bool {
         let Self { places, snapshots, unknown_snapshots, slots, doubtful, is_interrupted, .. } = self;
         places.is_empty()

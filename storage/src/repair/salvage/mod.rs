@@ -67,7 +67,7 @@ pub enum SalvageError {
     /// The data directory cannot be opened or written.
     #[error(transparent)]
     Directory(#[from] DataDirError),
-    /// The node was copying a master's data, and had never finished.
+    /// The node was receiving a full copy of a master's data, and the copy was never completed.
     #[error(
         "the copy of a master's data was not finished: there is nothing to save; start the node, and it will copy all data again automatically"
     )]
@@ -78,11 +78,11 @@ pub enum SalvageError {
     /// The index of the slot snapshots cannot be used.
     #[error(transparent)]
     Manifest(#[from] ManifestError),
-    /// A segment is not damaged, but cannot be used: it belongs to another log, is of a newer version, or
-    /// cannot be read.
+    /// A segment is not damaged, but cannot be used: it belongs to another log, was written by a newer
+    /// version, or cannot be read.
     #[error(transparent)]
     Segment(#[from] RepairError),
-    /// As `Segment`, found while the records were read.
+    /// The same problems as in `Segment`, but found while the records were read.
     #[error(transparent)]
     Log(#[from] OpenError),
     /// Slot snapshots of the recovered data could not be made.
@@ -255,14 +255,15 @@ impl Salvage {
     /// When the disk fails. The directory is then as damaged as before, and the salvage can be repeated.
     pub fn accept(self) -> Result<Option<PathBuf>, SalvageError> {
         let Self { directory, manifest, slots, beginning, epoch, .. } = &self;
-        // Another member may have the lost records, so this node asks it before it becomes master.
+        // Another member may have the lost records, so mark the log as incomplete. This node then asks the
+        // other members before it becomes master.
         directory.mark_log_incomplete()?;
         let source = Source { slots, directory, covered: manifest.covered_lsn(), epoch: *epoch };
         Checkpointer::new(manifest.clone(), PassSettings::default()).run(&source)?;
         let wal = directory.wal();
         let identity = directory.identity();
-        // Without a cluster the node begins epochs by itself. The next one has to be above those that the
-        // lost records may have had, or fencing tokens would be repeated.
+        // A node without a cluster begins new epochs by itself. Its next epoch has to be higher than any
+        // epoch that the lost records may have had, or fencing tokens would be issued twice.
         let above = epoch.begin(EPOCHS_LEFT_OUT, 0);
         let history = if identity.in_group { Vec::new() } else { vec![(above, Lsn(beginning.0 - 1))] };
         let header = SegmentHeader { shard: identity.shard, first_lsn: *beginning, history };

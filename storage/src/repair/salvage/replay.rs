@@ -16,11 +16,11 @@ use crate::slots::{ReplayError, Slots};
 /// What to do with a slot's valid records after a missing one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum RecordsAfterGap {
-    /// Leave them out: the slot then has a state that it really had once.
+    /// Skip the records. The slot then has a state that really existed at an earlier time.
     #[default]
     LeaveOut,
-    /// Apply them as far as possible: a key that a lost record changed may then have a value that it never
-    /// had.
+    /// Apply the records as far as possible. A key that a lost record changed may then have a value that it
+    /// never had.
     Apply,
 }
 
@@ -42,7 +42,7 @@ pub(super) struct SalvageReplay<'s> {
     may_lack_beginning: bool,
     newest_ms: BTreeMap<SlotId, u64>,
     last_ms: Option<u64>,
-    /// Set if joined fragments have turned out to be of a later version.
+    /// Set if a mutation that was joined from fragments turns out to have been written by a newer version.
     newer: Option<ReplayError>,
 }
 
@@ -92,7 +92,8 @@ impl<'s> SalvageReplay<'s> {
         }
     }
 
-    /// Notes the keys of a group that is not whole, unless their slots go back.
+    /// Adds the keys of an incomplete group of records to the loss report, except for slots that are already
+    /// reported as reverting to an earlier state.
     fn note_part<'r>(&mut self, records: impl Iterator<Item = RecordView<'r>>) {
         for record in records.filter(|record| !self.losses.slots.contains_key(&record.header.slot)) {
             note_keys(record.body, record.header.slot, &mut self.losses.in_part);
@@ -136,7 +137,7 @@ impl<'s> SalvageReplay<'s> {
                     return;
                 }
                 Err(error) if error.is_newer() => self.newer = Some(error),
-                // The rest of a change that is lost already.
+                // This record is a later fragment of a mutation whose beginning is already lost.
                 Err(ReplayError::Body { .. })
                     if self.losses.doubtful.contains(&slot) && Fragment::of(record.body).is_some() =>
                 {

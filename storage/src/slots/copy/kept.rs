@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 static TOTAL: AtomicUsize = AtomicUsize::new(0);
 
-/// About how many bytes all copies of this process keep.
+/// Approximate number of bytes of old data that all copies in progress in this process retain.
 pub(crate) fn kept_bytes() -> usize {
     TOTAL.load(Relaxed)
 }

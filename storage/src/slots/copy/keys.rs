@@ -17,16 +17,17 @@ pub(super) const LARGE_BYTES: usize = 64 << 10;
 pub(super) struct KeysCopy {
     /// Keys before this scan position have been copied; `None` when all have.
     next: Option<u64>,
-    /// Small keys as they were before a mutation changed them, until the scan reaches them. They have the
-    /// same form as in the keyspace, so each takes as much memory as its deletion frees.
+    /// The old state of small keys that a mutation has changed before the scan reached them. The entries have
+    /// the same representation as in the keyspace, so a saved entry takes only as much memory as deleting its
+    /// key frees.
     saved: Table<Entry>,
-    /// Other keys that the scan must skip, because they are new or were copied out of turn.
+    /// Other keys that the scan must skip, because they are new or were copied before the scan reached them.
     to_skip: Set,
     /// The key of the last mutation.
     last_changed: Vec<u8>,
     /// Large values that are being copied.
     large: Vec<LargeValueCopy>,
-    /// Memory of the entries in `saved`, and what `large` keeps, bytes.
+    /// Bytes of memory of the entries in `saved` and of the data that `large` retains.
     values_bytes: usize,
     kept: Kept,
 }
@@ -38,8 +39,8 @@ impl KeysCopy {
         Self { next: Some(0), saved, to_skip: Set::table(), last_changed, large, values_bytes, kept }
     }
 
-    /// Copies about `budget` further bytes; `true` when the copy is complete. A part of a large value is the
-    /// last thing that a step emits.
+    /// Copies about `budget` more bytes. Returns `true` when the copy is complete. If a step emits a part of
+    /// a large value, that part is the last thing that it emits.
     pub(super) fn step(&mut self, keys: &Keyspace, budget: usize, emit: Emit<'_>) -> bool {
         let mut value = Vec::new();
         let mut emit_small = |entry: &Entry| {
@@ -64,8 +65,8 @@ impl KeysCopy {
         self.next.is_none() && self.large.is_empty() && self.saved.is_empty()
     }
 
-    /// Scans the keyspace and the saved keys side by side. A saved key that was copied out of turn would need
-    /// further memory in `to_skip`.
+    /// Scans the keyspace and the saved keys together, in the same order. Copying a saved key ahead of the
+    /// scan would need additional memory for an entry in `to_skip`.
     fn scan(&mut self, keys: &Keyspace, from: u64, budget: usize, emit: &mut impl FnMut(&Entry)) {
         let mut names = Vec::new();
         let count = scan_count(budget, self.values_bytes, self.saved.len());
@@ -108,8 +109,8 @@ impl KeysCopy {
         !self.large.is_empty()
     }
 
-    /// A mutation of `key` begins. The key of the one before needs no skipping if it is gone, so short-lived
-    /// keys leave nothing behind.
+    /// Called when a mutation of `key` begins. If the key of the previous mutation no longer exists, it is
+    /// removed from `to_skip`, so that short-lived keys leave no entries behind.
     pub(super) fn begin_mutation(&mut self, keys: &Keyspace, key: &[u8]) {
         if keys.entry_and_size(&self.last_changed).is_none() {
             self.to_skip.remove(&self.last_changed);
@@ -117,8 +118,8 @@ impl KeysCopy {
         key.clone_into(&mut self.last_changed);
     }
 
-    /// A mutation is about to change the key. A small value that was not copied yet is saved now. Returns
-    /// whether the key has a large one that is still being copied.
+    /// Called before a mutation changes the key. A small value that has not been copied yet is saved now.
+    /// Returns whether the key has a large value that is still being copied.
     pub(super) fn save(&mut self, keys: &Keyspace, key: &[u8]) -> bool {
         if self.is_ahead(key) && !self.is_skipped(key) {
             match keys.entry_and_size(key) {
@@ -151,7 +152,7 @@ impl KeysCopy {
         self.kept.set(self.values_bytes + self.saved.memory_bytes() + self.to_skip.memory_bytes());
     }
 
-    /// About how many bytes of memory only this copy needs.
+    /// Approximate number of bytes of memory that are retained only for this copy.
     pub(super) fn kept_bytes(&self) -> usize {
         self.kept.bytes()
     }

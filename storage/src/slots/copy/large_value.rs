@@ -13,8 +13,9 @@ use crate::types::table::Keyed;
 use crate::types::value_format::PartWriter;
 use crate::types::{Hash, Json, Set, SortedSet, ValueRef};
 
-/// Receives the copied data of a keyspace: key, expiry, value in the value format, and whether that is a
-/// further part of the key's value. A part is handed over, because it may have a huge element.
+/// A callback that receives the copied data of a keyspace: the key, its expiry, the value in the value
+/// format, and whether the value is a further part of a value emitted earlier. The callback gets ownership of
+/// a part, because a part may contain a huge element.
 pub(super) type Emit<'e> = &'e mut dyn FnMut(&[u8], Option<u64>, Bin<'_>, bool);
 
 /// The progress of the copy of one large value.
@@ -40,7 +41,8 @@ enum Walk {
     Members(MembersWalk),
     List(ListWalk),
     Stream(StreamWalk),
-    /// A clone shares the document's memory until that `has_changed`.
+    /// A clone of a JSON document. It shares the original's memory until the original changes, which sets
+    /// `has_changed`.
     Json {
         clone: Json,
         has_changed: bool,
@@ -71,7 +73,7 @@ impl LargeValueCopy {
         }
     }
 
-    /// About how many bytes of memory only this copy needs.
+    /// Approximate number of bytes of memory that are retained only for this copy.
     pub(super) fn kept_bytes(&self) -> usize {
         let of_walk = match &self.walk {
             Walk::Text(walk) => walk.kept_bytes(),
@@ -103,8 +105,8 @@ impl LargeValueCopy {
             ValueLocation::Taken(value) => value.as_deref().map(HeaderValue::as_ref),
         };
         let part = &mut self.part;
-        // If there is no value of the walk's type any more, mutations have removed all its elements, and each
-        // was saved before its removal.
+        // If the key no longer holds a value of the type that is being copied, mutations have removed all
+        // elements of the value, and each element was saved before its removal.
         match &mut self.walk {
             Walk::Text(walk) => {
                 let Some(ValueRef::String(text)) = value else { return true };

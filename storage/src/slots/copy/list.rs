@@ -10,16 +10,18 @@ use crate::types::List;
 use crate::types::list::{NODE_LEN_MAX, SharedNode};
 use crate::types::value_format::PartWriter;
 
-/// One step shares this many further nodes at each end.
+/// Number of additional nodes at each end of the list that one step begins to share with the copy.
 const NODES_PER_STEP: usize = if cfg!(test) { 2 } else { 256 };
 
-/// The nodes left to copy are `head`, `middle`, and `tail` from its end.
+/// The progress of a list's copy. The nodes left to copy are, in order, those in `head`, those in `middle`,
+/// and those in `tail` in reverse.
 pub(super) struct ListWalk {
     head: VecDeque<SharedNode>,
     /// The numbers of the nodes that are not shared yet. None of them is at an end of the list.
     middle: Range<i64>,
     tail: Vec<SharedNode>,
-    /// About how many bytes are left to copy, and how many the list has dropped or changed.
+    /// Approximate number of bytes that are left to copy, and of bytes that the list has dropped or changed
+    /// since the copy began.
     left_bytes: usize,
     changed_bytes: usize,
 }
@@ -71,12 +73,13 @@ impl ListWalk {
                 return;
             }
         };
-        // Each element may have a node of its own.
+        // In the worst case each element is in a node of its own, so share one node for each element.
         self.share(list, if is_at_ends { elements } else { usize::MAX });
         self.changed_bytes += elements.min(list.len()) * list.memory_bytes().div_ceil(list.len().max(1));
     }
 
-    /// The node with this element is about to change. It counts once, however often that happens.
+    /// Called before the node that contains the element at `index` changes. The node's memory is counted only
+    /// once, however often it changes.
     fn save_node(&mut self, list: &List, index: u64) {
         self.share(list, usize::MAX);
         self.changed_bytes += list.shared_bytes_at(index as usize);

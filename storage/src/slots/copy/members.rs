@@ -10,7 +10,7 @@ use crate::types::key_hash::scan_position_of_key;
 use crate::types::value_format::{self, PartWriter};
 use crate::types::{Hash, Set, SortedSet, ValueRef};
 
-/// One step looks at no more members than this, also if it has to skip them all.
+/// Maximum number of members that one step visits, even if it has to skip all of them.
 const VISITS_MAX: usize = 4096;
 
 /// How many of `length` elements, which take `bytes` together, one scan may visit within `budget` bytes.
@@ -18,12 +18,13 @@ pub(super) fn scan_count(budget: usize, bytes: usize, length: usize) -> usize {
     (budget / (bytes / length.max(1)).max(1)).clamp(1, 256)
 }
 
-/// The position before which a scan that has returned `cursor` has shown everything.
+/// Converts the `cursor` that a scan has returned to the position before which the scan has visited every
+/// member.
 pub(super) fn end_of_scan(cursor: u64) -> u64 {
     if cursor == 0 { u64::MAX } else { cursor }
 }
 
-/// Old members that are not copied yet.
+/// The old state of members that were changed or removed before the copy reached them.
 pub(super) enum Saved {
     Hash(Hash),
     Set(Set),
@@ -42,11 +43,13 @@ struct Cursor {
 
 pub(super) struct MembersWalk {
     cursor: Cursor,
-    /// Number of members that are not copied yet. Without it, the walk could chase new members for ever.
+    /// Number of members that have not been copied yet. Without this count, the copy could keep following
+    /// newly added members forever.
     left: usize,
-    /// Except in a hash, the walk goes on only when this is empty.
+    /// Members that were saved before a change. Except in a hash, the iteration over the collection continues
+    /// only when all of these have been emitted.
     saved: Saved,
-    /// Members of the collection that are new, or were copied out of turn.
+    /// Members to skip, because they are new or were copied before the iteration reached them.
     to_skip: Set,
 }
 
@@ -94,7 +97,7 @@ impl Saved {
 }
 
 impl Cursor {
-    /// Goes on until `part` has about `budget` bytes, and adds the members that are `wanted`.
+    /// Advances the cursor, adding the `wanted` members to `part`, until `part` has about `budget` bytes.
     fn advance(
         &mut self,
         value: ValueRef<'_>,
@@ -105,7 +108,8 @@ impl Cursor {
         let mut visits = 0;
         while !self.is_done && part.len() < budget && visits < VISITS_MAX {
             let from = self.position;
-            // A small collection is not a table: a scan also shows its members before `from`.
+            // A small collection is not stored as a hash table, so its scan also returns the members before
+            // `from`.
             let mut wanted = |member: &[u8]| {
                 visits += 1;
                 (from == 0 || scan_position_of_key(member) >= from) && wanted(member)
@@ -145,7 +149,7 @@ impl Cursor {
         }
     }
 
-    /// Whether `value` is a sorted set in which the member is behind the cursor now.
+    /// Whether `value` is a sorted set and the cursor has already passed the member's current score.
     fn has_passed_score(&self, value: ValueRef<'_>, member: &[u8]) -> bool {
         let (ValueRef::SortedSet(set), Some((last_score, last))) = (value, &self.last) else { return false };
         set.score(member).is_some_and(|score| (score, member) <= (*last_score, &**last))
@@ -153,7 +157,8 @@ impl Cursor {
 }
 
 impl MembersWalk {
-    /// A copy of `length` members. `saved` is empty, and of their type.
+    /// Begins a copy of a collection with `length` members. `saved` must be empty and of the same type as the
+    /// collection.
     pub(super) fn new(saved: Saved, length: usize) -> Self {
         Self { cursor: Cursor::default(), left: length, saved, to_skip: Set::table() }
     }
@@ -189,8 +194,8 @@ impl MembersWalk {
         self.cursor.is_done || self.left == 0
     }
 
-    /// A step through a hash and its saved fields side by side; `None` when none is saved. A field that was
-    /// copied out of turn would need further memory in `to_skip`.
+    /// Runs one step that scans a hash and its saved fields together; returns `None` if no field is saved.
+    /// Copying a saved field ahead of the scan would need additional memory for an entry in `to_skip`.
     fn scan_with_saved(&mut self, hash: &Hash, budget: usize, part: &mut PartWriter) -> Option<bool> {
         let Self { cursor, left, saved: Saved::Hash(saved), to_skip } = self else { return None };
         if saved.is_empty() {
@@ -240,7 +245,7 @@ impl MembersWalk {
             | Mutation::SetAdd { members, .. }
             | Mutation::SetRemove { members, .. }
             | Mutation::SortedSetRemove { members, .. } => {
-                // In two passes, because a member may be named twice.
+                // Use two passes, because the mutation may name a member twice.
                 members.iter().for_each(|member| save(member));
                 for member in members.iter().filter(|_| is_removal) {
                     self.to_skip.remove(member);

@@ -53,7 +53,7 @@ pub(crate) use kept::{Kept, kept_bytes};
 use keys::KeysCopy;
 use large_value::ValueLocation;
 
-/// No copy is ended to save less memory than this.
+/// A copy is never aborted if that would free less memory than this.
 const NOTABLE_BYTES: usize = if cfg!(test) { 100 << 10 } else { 8 << 20 };
 
 /// Receives the copied data of a slot: as [`large_value::Emit`], with the database as first argument.
@@ -64,7 +64,8 @@ pub(crate) type EmitOfSlot<'e> = &'e mut dyn FnMut(DatabaseId, &[u8], Option<u64
 pub(crate) struct Stepped {
     /// The copy is complete.
     pub(crate) is_done: bool,
-    /// Further parts of a value may follow. Of what a step emits, only the last can be a part.
+    /// Whether further parts of a value may follow. Only the last item that a step emits can be a part of a
+    /// value.
     pub(crate) has_open_values: bool,
 }
 
@@ -91,7 +92,7 @@ struct Running {
     copy: KeysCopy,
     /// See [`SlotCopies::allow_cancel`].
     gives_way: bool,
-    /// The most memory that the keys have taken before a mutation, bytes.
+    /// The highest memory usage of the database's keys that was seen before any mutation, in bytes.
     keys_bytes: usize,
 }
 
@@ -112,7 +113,7 @@ impl SlotCopies {
         number
     }
 
-    /// Continues a copy. `None` when it was ended, and has to begin anew.
+    /// Continues a copy. Returns `None` if the copy was aborted and has to be restarted.
     pub(crate) fn step<'k>(
         &mut self,
         number: CopyNumber,
@@ -141,9 +142,9 @@ impl SlotCopies {
         self.running.iter_mut().for_each(|running| running.gives_way |= running.number == number);
     }
 
-    /// About `bytes` bytes of the value at `key` are about to leave.
-    /// If they are much of the keyspace, beginning anew costs no more time than saving them, and no
-    /// memory.
+    /// Called before about `bytes` bytes of the value at `key` are removed. If that is a large share of the
+    /// keyspace, this aborts the cancellable copies that still need the value, because restarting them takes
+    /// no more time than saving these bytes, and needs no memory.
     pub(crate) fn give_way(&mut self, database: DatabaseId, keys: &Keyspace, key: &[u8], bytes: usize) {
         if bytes >= NOTABLE_BYTES.max(keys.memory_bytes() / 8) {
             let willing =
@@ -154,11 +155,13 @@ impl SlotCopies {
         }
     }
 
-    /// Makes the copies independent of the value at `key`, so that its deletion can hand it on. Those that do
-    /// not give way take the value, and the key gets a duplicate.
+    /// Makes the copies independent of the value at `key`, so that deleting the key can pass its value on to
+    /// another key. Copies that still need the value, and are not aborted, take ownership of it, and the key
+    /// gets a duplicate.
     pub(crate) fn release(&mut self, database: DatabaseId, keys: &mut Keyspace, key: &[u8]) {
         let Some((entry, bytes)) = keys.entry_and_size(key) else { return };
-        // The duplicate of a list or a document shares its memory.
+        // Duplicating a list or a JSON document is cheap, because the duplicate shares the original's memory.
+        // So no copy is aborted for these types.
         if !matches!(entry.value(), ValueRef::List(_) | ValueRef::Json(_)) {
             self.give_way(database, keys, key, bytes);
         }
@@ -177,9 +180,10 @@ impl SlotCopies {
         concerned.map(|running| &mut running.copy).collect()
     }
 
-    /// Ends this slot's newest copy that keeps much, if all copies together keep more than the margin allows.
-    /// The oldest goes on, so that one of them finishes. Each may keep as much as its keys took, because
-    /// `maxmemory` may have been set below that.
+    /// If all copies together retain more memory than `maxmemory` plus a margin, aborts this slot's newest
+    /// copy that retains a significant amount. Older copies continue, so that at least one copy finishes. A
+    /// copy may always retain as much memory as its keys took, because `maxmemory` may have been set below
+    /// that amount.
     fn limit_kept(&mut self, all_kept_bytes: usize, maxmemory: usize) {
         let is_too_much = |running: &&Running| {
             running.copy.kept_bytes() >= NOTABLE_BYTES
@@ -192,8 +196,9 @@ impl SlotCopies {
         }
     }
 
-    /// The node's data have grown by `bytes` beyond `maxmemory`, which leaves that much less for copies. A
-    /// master refuses such growth while its copies keep much, but a replica cannot.
+    /// Called when the node's data has grown by `bytes` beyond `maxmemory`, which leaves that much less
+    /// memory for copies. A master refuses such growth while its copies retain a lot of memory, but a replica
+    /// cannot refuse it.
     pub(crate) fn make_room(&mut self, bytes: usize, maxmemory: usize) {
         self.limit_kept(kept_bytes() + bytes, maxmemory);
     }
@@ -215,7 +220,7 @@ impl SlotCopies {
         self.running.drain(..).for_each(|running| running.copy.discard());
     }
 
-    /// Follows a swap of two databases.
+    /// Updates the copies after two databases have been swapped.
     pub(crate) fn swap(&mut self, one: DatabaseId, other: DatabaseId) {
         for running in &mut self.running {
             running.current_database = match running.current_database {
@@ -252,7 +257,8 @@ impl SlotCopies {
             running.keys_bytes = running.keys_bytes.max(keys.memory_bytes());
             running.copy.begin_mutation(keys, mutation.key().unwrap_or_default());
         }
-        // A slow copy would keep a deleted value while the next one of its size is made.
+        // A slow copy would keep a large deleted value in memory while the next value of that size is already
+        // being built.
         if let (mutations_of!(Replacing), Some(key)) = (mutation, mutation.key())
             && let Some((_, bytes)) = keys.entry_and_size(key)
         {

@@ -12,9 +12,10 @@ use crate::types::value_format::PartWriter;
 
 /// Entries are copied node by node. A node that is about to change is kept as it was.
 pub(super) struct StreamWalk {
-    /// The stream's counters and its retention, encoded as items.
+    /// The stream's counters and its retention settings for idempotency records, encoded as items of the
+    /// value format.
     head: VecDeque<Vec<u8>>,
-    /// The messages that the stream remembered when the copy of this value began.
+    /// The stream's idempotency records (XADD with IDMP) as they were when the copy of this value began.
     messages: VecDeque<Remembered>,
     /// The groups as they were when the copy of this value began.
     groups: VecDeque<GroupItems<Group>>,
@@ -27,7 +28,8 @@ pub(super) struct StreamWalk {
     only_kept: bool,
     /// Memory of the nodes in `kept`, bytes.
     nodes_bytes: usize,
-    /// Memory of `groups`, and about how much of it the stream no longer shares, bytes.
+    /// Bytes of memory of `groups`, and approximately how many of these bytes are no longer shared with the
+    /// stream.
     groups_bytes: usize,
     changed_bytes: usize,
 }

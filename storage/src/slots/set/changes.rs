@@ -23,7 +23,7 @@ use crate::slots::records::{SlotRecords, Stamp};
 use crate::slots::slot::Slot;
 use crate::slots::writers::WriterNumber;
 
-// Every write returns this, so it must stay small.
+// Every write returns this type, so the type must stay small.
 const _: () = assert!(size_of::<Result<Applied, Refusal>>() <= 24);
 
 /// Marks a branch that refuses a change as unlikely.
@@ -93,8 +93,8 @@ impl LockedSlots<'_> {
         self.change_by::<true>(position, mutation, change)
     }
 
-    /// As [`Self::mutate_by`]. Unless it `RECORDS`, the caller has had the change admitted, and has recorded
-    /// it.
+    /// As [`Self::mutate_by`]. If `RECORDS` is `false`, the caller has already checked that the change is
+    /// allowed, and has added it to the command's records.
     #[inline]
     pub(super) fn change_by<const RECORDS: bool>(
         &mut self,
@@ -108,7 +108,8 @@ impl LockedSlots<'_> {
         }
         match self.apply_admitted::<RECORDS>(position, mutation, bytes, change) {
             Ok(applied) => {
-                // Not for mutations from another node, whose records have these effects already.
+                // This is not done for mutations from another node, because that node's records already
+                // contain these effects.
                 if self.held[position].slot.may_have_watchers() && applied.changed > 0 {
                     self.follow_pops(position, mutation)?;
                 }
@@ -118,8 +119,8 @@ impl LockedSlots<'_> {
         }
     }
 
-    /// As [`Self::mutate_in`], for a mutation from another node: one that contradicts the state is the
-    /// inner error, not a panic.
+    /// As [`Self::mutate_in`], for a mutation from another node. A mutation that contradicts the state is
+    /// returned as the inner error, instead of causing a panic.
     pub(crate) fn try_mutate_in(
         &mut self,
         id: SlotId,
@@ -134,8 +135,8 @@ impl LockedSlots<'_> {
         Ok(self.apply_admitted::<true>(position, mutation, bytes, |keys| apply(keys, mutation)))
     }
 
-    /// Whether nothing of this level may be logged yet, because the version before this one could not read
-    /// it.
+    /// Whether data of the format level `needed` must not be logged yet, because the previous version of
+    /// holdfast could not read it and the upgrade is not finished.
     #[inline(always)]
     pub fn awaits_upgrade(&self, needed: FormatLevel) -> bool {
         needed > FormatLevel::FIRST
@@ -143,7 +144,7 @@ impl LockedSlots<'_> {
             && !sabotage::is_on(Switch::UpgradeNotAwaited)
     }
 
-    /// Checks that changes with this many bytes of records may be made.
+    /// Checks that the command may make changes whose records take this many bytes.
     #[inline]
     pub(super) fn admits(&mut self, bytes: usize) -> Result<(), Refusal> {
         self.check_open()?;
@@ -154,7 +155,7 @@ impl LockedSlots<'_> {
     #[inline]
     fn admits_mutation(&mut self, mutation: &Mutation<'_>, bytes: usize) -> Result<(), Refusal> {
         self.check_open()?;
-        // Nearly always the first comparison decides, which saves a look at the mutation.
+        // The first comparison nearly always decides, so the mutation rarely has to be examined.
         if self.slots.format_level() < FormatLevel::newest() && self.awaits_upgrade(mutation.format_level()) {
             return refuse(Refusal::UpgradeUnfinished);
         }
@@ -167,7 +168,8 @@ impl LockedSlots<'_> {
         if !self.may_change {
             return refuse(Refusal::Closed);
         }
-        // Checked under the locks, or a write that was admitted just before a switch would be lost.
+        // Check this while the slots are locked. Otherwise a write that was admitted just before a switch to
+        // the standby cluster would be lost.
         if self.is_import_target() && !self.scratch.is_of_import && self.database != DatabaseId::SYSTEM {
             return refuse(Refusal::ImportTarget);
         }
@@ -252,8 +254,8 @@ impl LockedSlots<'_> {
         }
     }
 
-    /// Logs which client the writer's number stands for ([`crate::slots::writers::Writer::note_key`]). Call
-    /// it after the last change.
+    /// Logs a note that says which client the writer number in the records stands for
+    /// ([`crate::slots::writers::Writer::note_key`]). Call this after the last change.
     pub fn note_writer(&mut self, key: &[u8]) {
         let changed =
             self.held.iter().zip(&mut self.scratch.records).filter(|(_, records)| !records.is_empty());
@@ -263,9 +265,9 @@ impl LockedSlots<'_> {
         }
     }
 
-    /// A fencing token greater than any that a master of any shard has issued for the slot of `key`
-    /// ([`holdfast_ids::TokenBase`]). It counts the slot's next record, which the caller has to write. That
-    /// record has to be durable before a client sees the number.
+    /// Returns a fencing token greater than any that a master of any shard has issued for the slot of `key`
+    /// ([`holdfast_ids::TokenBase`]). The token is derived from the sequence number of the slot's next
+    /// record, which the caller has to write. That record has to be durable before a client sees the token.
     pub fn fencing_token(&mut self, key: &[u8]) -> Result<i64, Refusal> {
         let position = self.position_of_key(key);
         self.raise_tokens(self.held[position].id, 0)?;
@@ -277,7 +279,8 @@ impl LockedSlots<'_> {
         let position = self.position(id).expect("a command touches only the slots it holds");
         let note = TokenNote::of(self.notes(id));
         let sequence = self.held[position].slot.sequence;
-        // The time that has passed must not go into the note's offset, or a later base would count it again.
+        // The offset that is stored for the slot's tokens must not include the elapsed time, or a later token
+        // base would count that time again.
         let base = self.log.token_base().at(if given > 0 { self.now_ms } else { 0 });
         let raised = note.above(sequence, base, given);
         if raised != note {
@@ -286,7 +289,7 @@ impl LockedSlots<'_> {
         Ok(())
     }
 
-    /// As [`Self::mutate`], followed by [`Self::report_needless`] if everything was as wanted already.
+    /// As [`Self::mutate`], followed by [`Self::report_needless`] if the mutation changed nothing.
     pub fn mutate_or_report(&mut self, mutation: &Mutation<'_>) -> Result<(), Refusal> {
         if self.mutate(mutation)?.changed == 0 {
             self.report_needless(mutation);
@@ -294,8 +297,9 @@ impl LockedSlots<'_> {
         Ok(())
     }
 
-    /// Tells watchers, caches and the listener of a mutation that is not applied or logged, because it would
-    /// change nothing. In Redis such a command still counts as a write.
+    /// Notifies watching clients, client-side caches and the key event listener about a mutation that is
+    /// neither applied nor logged, because it would change nothing. In Redis such a command still counts as a
+    /// write.
     pub fn report_needless(&mut self, mutation: &Mutation<'_>) {
         let Some(key) = mutation.key() else { return };
         let position = self.position_of_key(key);
@@ -303,7 +307,7 @@ impl LockedSlots<'_> {
         held.slot.change_watchers(self.database, |watchers| watchers.set_flags(key));
         if let Some(observer) = self.slots.observer().filter(|_| mutation.is_seen_by_clients(self.database)) {
             observer.changed(held.id, mutation);
-            // Otherwise the commit does this.
+            // If the command has made changes, the commit does this instead.
             if !self.has_changes {
                 observer.changes_reported();
             }
@@ -400,7 +404,7 @@ impl LockedSlots<'_> {
         let (first_lsn, newest_lsn) =
             appended.as_ref().map_or((Lsn::ZERO, Lsn(u64::MAX)), |added| (added.start, added.end));
         if held.len() > 1 && held.iter().any(|held| held.slot.touched.is_some()) {
-            // With one slot, `update_totals` does this.
+            // If the command holds only one slot, `update_totals` publishes the changes to the indexes.
             indexer::publish(
                 self.slots.indexer(),
                 held.iter_mut().map(|held| &mut *held.slot),

@@ -17,8 +17,9 @@ thread_local! {
     static WALKED: Cell<usize> = const { Cell::new(0) };
 }
 
-/// How many held slots this thread has passed in walks over all slots of a command. Tests use it to check
-/// that a transaction's work is linear. Only a build with debug assertions counts.
+/// Number of held slots that this thread has visited while iterating over all slots of a command. Tests use
+/// this number to check that a transaction's work is linear. It is counted only in builds with debug
+/// assertions.
 pub fn held_slots_walked() -> usize {
     WALKED.get()
 }
@@ -46,7 +47,8 @@ impl<'a> Held<'a> {
         Some(Self { id, slot: lock.try_lock().or_else(|| policy.wait(|time| lock.try_lock_for(time)))? })
     }
 
-    /// Locks the only slot of a command, and enters its stripe.
+    /// Locks the only slot of a command, and takes a read lock on the command's stripe (one part of the lock
+    /// over all slots).
     #[inline]
     pub(super) fn lock_in_stripe(
         slots: &'a Slots,
@@ -62,8 +64,8 @@ impl<'a> Held<'a> {
         Self::lock_when_stripe_opens(slots, id, stripe, policy)
     }
 
-    /// Never waits for one of the two locks while it has the other: the command that closes the stripes may
-    /// hold the slot, or need it.
+    /// Takes the slot's lock and the stripe's lock, but never waits for one while holding the other. The
+    /// reason is that the command that has locked all stripes may hold the slot, or need it.
     #[cold]
     fn lock_when_stripe_opens(
         slots: &'a Slots,
@@ -100,7 +102,8 @@ pub(super) enum MultiSlotLock<'a> {
     Alone(#[allow(dead_code, reason = "held")] Box<(ClosedStripes<'a>, RwLockWriteGuard<'a, ()>)>),
 }
 
-/// How long a lock is waited for: in attempts of this length, until `should_stop` says yes after one.
+/// How to wait for a lock: in attempts that each last `attempt`, until `should_stop` returns `true` after a
+/// failed attempt.
 pub(super) struct WaitPolicy<'p> {
     pub(super) attempt: Duration,
     pub(super) should_stop: &'p dyn Fn() -> bool,
@@ -110,7 +113,8 @@ impl<'p> WaitPolicy<'p> {
     /// The policy of a command.
     #[inline]
     pub(super) fn until(should_stop: &'p dyn Fn() -> bool) -> Self {
-        // Far longer than a command takes, because each attempt begins at the end of the lock's queue.
+        // An attempt lasts far longer than a command takes, because each new attempt begins at the end of the
+        // lock's queue.
         Self { attempt: Duration::from_millis(100), should_stop }
     }
 
@@ -126,8 +130,8 @@ impl<'p> WaitPolicy<'p> {
     }
 }
 
-/// The held slots, in the order in which they were locked. It gives out no slice, so that
-/// [`held_slots_walked`] sees every walk.
+/// The held slots, in the order in which they were locked. The type does not expose a slice, so that
+/// [`held_slots_walked`] counts every iteration.
 pub(in crate::slots) struct HeldSlots<'a>(SmallVec<[Held<'a>; 1]>);
 
 impl<'a> HeldSlots<'a> {
@@ -139,7 +143,8 @@ impl<'a> HeldSlots<'a> {
     #[inline(never)]
     pub(super) fn lock_unless(slots: &'a Slots, ids: &[SlotId], policy: &WaitPolicy<'_>) -> Option<Self> {
         let mut held = SmallVec::with_capacity(ids.len());
-        // Taking a lock waits for its memory, so that is fetched some slots ahead.
+        // Taking a lock stalls until the lock's memory is in the CPU cache, so that memory is prefetched this
+        // many slots ahead.
         const AHEAD: usize = 8;
         ids.iter().take(AHEAD).for_each(|id| slots.prefetch(*id));
         for (position, &id) in ids.iter().enumerate() {

@@ -11,8 +11,8 @@ use crate::slots::slot::Slot;
 use crate::slots::touched::Shown;
 
 impl LockedSlots<'_> {
-    /// Lets an index read a slot. From then on the indexer is told of the slot's changes. `None` if another
-    /// command holds the slot for long.
+    /// Lets a search index read a slot. From then on, the indexer is notified of the slot's changes. Returns
+    /// `None` if another command holds the slot for too long.
     pub fn visit_for_index<R>(&mut self, id: SlotId, work: impl FnOnce(&Slot) -> R) -> Option<R> {
         const TIMEOUT: Duration = Duration::from_millis(1);
         let Some(position) = self.position(id) else {
@@ -23,14 +23,16 @@ impl LockedSlots<'_> {
         let slot = &mut self.held[position].slot;
         slot.is_indexed = true;
         if self.has_changes {
-            // The index may take uncommitted changes that were never noted.
+            // The index may now read uncommitted changes that were never tracked, so a rollback must treat
+            // every key of the slot as changed.
             slot.touched.get_or_insert_default().shown.get_or_insert_default().is_replaced = true;
         }
         Some(work(slot))
     }
 
-    /// Has the indexer told of all changes from now on, so that a new index gets keys in the order in which
-    /// they are written, and not in that of their slots. It stops at a slot that is held for long.
+    /// Makes the slots report all changes to the indexer from now on, so that a new index gets keys in the
+    /// order in which they are written, and not in the order of their slots. Stops early at a slot that
+    /// another command holds for too long.
     pub fn note_changes_for_indexes(&mut self) {
         _ = SlotId::all()
             .all(|id| self.has_changes && self.holds(id) || self.visit_for_index(id, |_| ()).is_some());
@@ -43,7 +45,8 @@ impl LockedSlots<'_> {
         }
     }
 
-    /// The slots have their old contents again. Takes out of the indexes what was shown to them.
+    /// Removes the uncommitted changes that were put into the search indexes. Called after the slots have
+    /// been restored to their old contents.
     pub(super) fn roll_back_indexes(&mut self) {
         for held in self.held.iter_mut() {
             held.slot.touched.take_if(|touched| touched.shown.is_none());

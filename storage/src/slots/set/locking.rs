@@ -38,8 +38,9 @@ impl Slots {
         self.lock_unless(ids, false, now_ms, log, scratch, &|| false).expect("it never gives up")
     }
 
-    /// As [`Self::lock`], or as [`Self::lock_for_script`] with `for_script`. While it waits for a lock, it
-    /// asks `should_stop` ten times a second. If that says yes, it returns `None` and holds nothing.
+    /// As [`Self::lock`], or as [`Self::lock_for_script`] if `for_script` is set. While waiting for a lock,
+    /// this calls `should_stop` ten times a second. If `should_stop` returns `true`, this returns `None` and
+    /// holds no lock.
     pub fn lock_unless<'a>(
         &'a self,
         ids: &[SlotId],
@@ -118,7 +119,7 @@ impl Slots {
 }
 
 impl LockedSlots<'_> {
-    /// Locks one more slot. Returns `false` when another command may be waiting for one that this command
+    /// Locks one more slot. Returns `false` when another command may be waiting for a slot that this command
     /// holds; see [`Self::hold_if`].
     pub fn hold(&mut self, id: SlotId) -> bool {
         self.hold_if(id, || true).is_ok()
@@ -138,7 +139,8 @@ impl LockedSlots<'_> {
         }
         let mut added = match self.multi_slot_lock {
             MultiSlotLock::None | MultiSlotLock::InStripe(_) => {
-                // A slot that was not served has left its stripe behind.
+                // An earlier attempt on a slot that this node does not serve may have left the stripe locked,
+                // so release it first.
                 self.multi_slot_lock = MultiSlotLock::None;
                 let locked =
                     Held::lock_in_stripe(self.slots, id, self.scratch.stripe, &WaitPolicy::until(&|| false));
@@ -173,11 +175,12 @@ impl LockedSlots<'_> {
         matches!(self.multi_slot_lock, MultiSlotLock::Exclusive(_) | MultiSlotLock::Alone(_))
     }
 
-    /// Waits for the commands that run, and lets no other command or replicated record at any slot until this
-    /// one ends. So what it sees of all slots, and of their counts, is of one moment.
+    /// Waits for the running commands, and keeps all other commands and replicated records out of all slots
+    /// until this command ends. So this command sees all slots, and their key counts, as of one point in
+    /// time.
     ///
-    /// Does nothing for a command that holds slots but may not lock more ([`Self::may_hold_any`]): another
-    /// one may be waiting for these slots.
+    /// Does nothing for a command that holds slots but may not lock more ([`Self::may_hold_any`]), because
+    /// another command may be waiting for these slots.
     pub fn exclude_others(&mut self) {
         if !self.held.is_empty() && !self.may_hold_any() || sabotage::is_on(Switch::WalksInterrupted) {
             return;
@@ -196,8 +199,8 @@ impl LockedSlots<'_> {
         self.multi_slot_lock = MultiSlotLock::Alone(Box::new((self.slots.stripes.close(), exclusive)));
     }
 
-    /// Whether the command holds a slot, or has excluded others from all. It has read data then, and its
-    /// thread must not lock slots in another way.
+    /// Whether the command holds a slot, or has excluded other commands from all slots. If so, the command
+    /// has read data, and its thread must not lock slots in any other way.
     #[inline]
     pub fn holds_any(&self) -> bool {
         !self.held.is_empty() || matches!(self.multi_slot_lock, MultiSlotLock::Alone(_))
@@ -209,7 +212,9 @@ impl LockedSlots<'_> {
         const TIMEOUT: Duration = Duration::from_millis(100);
         if !self.may_hold_any() {
             if let MultiSlotLock::Shared(_) = self.multi_slot_lock {
-                // The command's own shared lock would block this. While it has that, the stripes are open.
+                // The command's own shared lock would block the exclusive lock, so exchange it for a stripe
+                // lock first. That cannot block, because the stripes cannot be locked exclusively while the
+                // shared lock is held.
                 self.multi_slot_lock =
                     MultiSlotLock::InStripe(self.slots.stripes.get(self.scratch.stripe).read());
             }

@@ -12,9 +12,11 @@ use crate::slots::copy;
 use crate::types::deferred_free::backlog_bytes;
 use crate::types::limits::{FIXED_MARGIN_BYTES, MAXMEMORY};
 
-/// The part of the 128 MiB that data may take. The program and its buffers need the rest.
+/// How much of the 128 MiB in the memory margin (twice `maxmemory` plus 128 MiB) data may use. The program
+/// and its buffers need the rest.
 const SPARE_BYTES: usize = 32 << 20;
-/// This much is always granted, also on a node whose `maxmemory` was set far below its data.
+/// Allocations up to this size are always allowed, even on a node whose `maxmemory` was set far below the
+/// size of its data.
 const UNCHECKED_BYTES: usize = 4 << 20;
 
 impl LockedSlots<'_> {
@@ -23,7 +25,8 @@ impl LockedSlots<'_> {
         self.counted_left().min(recent_growth_left().saturating_add(backlog_bytes())).max(UNCHECKED_BYTES)
     }
 
-    /// What the counted data leave of the margin, bytes.
+    /// Bytes of the memory margin (twice `maxmemory` plus 128 MiB) that are left after subtracting the
+    /// accounted size of the data.
     fn counted_left(&self) -> usize {
         let maxmemory @ 1.. = MAXMEMORY.get() else { return usize::MAX };
         let used = (self.slots.memory_bytes() + self.slots.unfinished_bytes() + self.slots.index_bytes())
@@ -32,8 +35,9 @@ impl LockedSlots<'_> {
         maxmemory.saturating_mul(2).saturating_add(SPARE_BYTES).saturating_sub(used).max(UNCHECKED_BYTES)
     }
 
-    /// Whether the counted data leave room for this many bytes. Call it before the first change. If only
-    /// garbage is in the way, it waits until that is freed.
+    /// Whether the accounted size of the data leaves room for this many bytes. Call this before the first
+    /// change. If the only obstacle is memory that is waiting to be freed in the background, this waits until
+    /// that memory is freed.
     pub fn has_memory_for(&self, bytes: usize) -> bool {
         if bytes <= UNCHECKED_BYTES || MAXMEMORY.get() == 0 {
             return true;
@@ -43,8 +47,9 @@ impl LockedSlots<'_> {
         true
     }
 
-    /// Whether the process may grow by this many bytes from its present size. Above 4 MiB that reads files of
-    /// the kernel, and waits for garbage that is in the way.
+    /// Whether the process may grow by this many bytes from its current size. For more than 4 MiB, this reads
+    /// the kernel's memory statistics, and if necessary waits for memory that is being freed in the
+    /// background.
     pub fn may_grow_by(&self, bytes: usize) -> bool {
         if bytes <= UNCHECKED_BYTES || bytes <= growth_left() {
             return true;
@@ -56,7 +61,7 @@ impl LockedSlots<'_> {
 }
 
 fn wait_until_garbage_is_below(bytes: usize) {
-    // The threads that free take no lock, so this ends.
+    // The threads that free memory in the background take no lock, so this loop cannot wait forever.
     while threads::are_real() && backlog_bytes() > bytes {
         threads::sleep(Duration::from_millis(1));
     }
@@ -65,7 +70,7 @@ fn wait_until_garbage_is_below(bytes: usize) {
 /// By how many bytes the process may grow: up to the margin, and further as far as its machine and its
 /// control groups have memory.
 fn growth_left() -> usize {
-    /// For the program's code, and for the log's buffers while a result is stored.
+    /// Memory that is set aside for the program's code, and for the log's buffers while a result is stored.
     const RESERVED_BYTES: usize = 48 << 20;
     let maxmemory = MAXMEMORY.get();
     if maxmemory == 0 || !threads::are_real() {
@@ -78,7 +83,8 @@ fn growth_left() -> usize {
     most.saturating_sub(size + RESERVED_BYTES + most / 64)
 }
 
-/// [`growth_left`] as of a moment ago, for each script. Asking the kernel takes longer than a short script.
+/// A recently cached value of [`growth_left`], used for each script. Asking the kernel would take longer than
+/// running a short script.
 fn recent_growth_left() -> usize {
     const KEPT_MS: u64 = 20;
     static BYTES: AtomicUsize = AtomicUsize::new(usize::MAX);

@@ -16,7 +16,7 @@ mod recording;
 mod indexing;
 /// How a command changes its slots.
 mod changes;
-/// Pops whose elements may come back.
+/// Pops whose elements may be returned to their key.
 mod popping;
 /// Changes of whole values.
 mod whole_values;
@@ -59,7 +59,7 @@ const KEPT_SLOTS: usize = 2048;
 /// The first slots of a command may each keep some ten kilobytes. The others keep [`KEPT_BYTES_OF_REST`].
 const FIRST_SLOTS: usize = 64;
 const KEPT_BYTES_OF_REST: usize = 1024;
-/// Up to this many held slots are searched one by one.
+/// Up to this many held slots, a slot is found by linear search.
 const SEARCHED_MAX: usize = 8;
 
 /// Memory that a worker reuses from command to command.
@@ -67,14 +67,15 @@ const SEARCHED_MAX: usize = 8;
 pub struct Scratch {
     /// The records of each held slot, at the same index as the slot. There may be more, which are empty.
     records: Vec<SlotRecords>,
-    /// For each slot, its position among the held ones, if a command holds more than [`SEARCHED_MAX`]. An
-    /// entry is never cleared, so it counts only if that position has the slot.
+    /// For each slot, its position in the list of held slots. This is used only if a command holds more than
+    /// [`SEARCHED_MAX`] slots. Entries are never cleared, so an entry is valid only if that slot really is at
+    /// that position.
     positions: Vec<u16>,
     uncommitted: Uncommitted,
     /// Keys that the command has changed and on which clients are blocked, each once.
     pub(super) changed_keys: VecDeque<(DatabaseId, Box<[u8]>)>,
-    /// How far the log was safe when this worker last looked. It only decides whether
-    /// [`LockedSlots::lsn_of_keys`] is worth the work.
+    /// The LSN up to which the log was safe when this worker last checked. It is used only to decide whether
+    /// calling [`LockedSlots::lsn_of_keys`] is worth the work.
     safe_lsn: Lsn,
     /// Keys may be changed although the node is an import target.
     is_of_import: bool,
@@ -94,7 +95,8 @@ impl Scratch {
         Self { is_of_import: true, ..Self::default() }
     }
 
-    /// Provides records for the `held` slots, and notes the positions of those from `first_new` on.
+    /// Allocates record buffers for the `held` slots, and stores the positions of the slots from index
+    /// `first_new` on.
     #[inline]
     fn make_room(&mut self, held: &HeldSlots<'_>, first_new: usize) {
         if held.len() > SEARCHED_MAX || !(held.len()..=KEPT_SLOTS).contains(&self.records.len()) {
@@ -160,11 +162,11 @@ pub struct SlotSize {
 /// Why a command does not hold a slot ([`LockedSlots::hold_if`]).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NotHeld {
-    /// This node does not serve it.
+    /// This node does not serve the slot.
     NotServed,
-    /// Another command may be waiting for a slot that this one holds. Or the slot is being handed over to
-    /// another shard: a command normally waits for that by being run again, but this one has already changed
-    /// something.
+    /// Another command may be waiting for a slot that this command holds. Or the slot is being handed over to
+    /// another shard. A command normally waits for a handover by being run again, but this command has
+    /// already changed something.
     Busy,
 }
 
@@ -353,7 +355,8 @@ impl LockedSlots<'_> {
         work(&slot)
     }
 
-    /// What this command has added to the database. The counts have that only after the commit.
+    /// The keys that this command has added to the database. The node's key counts include them only after
+    /// the commit.
     fn added_keys(&self) -> Option<MappedMutexGuard<'_, AddedKeys>> {
         let held = self.held.iter().map(|held| (held.id, &*held.slot));
         self.has_changes.then(|| self.scratch.uncommitted.added_keys(self.database, held))
@@ -365,8 +368,8 @@ impl LockedSlots<'_> {
         self.slots.with_settled_counts(|| self.slots.counts_of(self.database).0).saturating_add_signed(added)
     }
 
-    /// The first slot from the number `from` on that may have keys in the database. The reply then shows that
-    /// the slots before it have none, and waits as if they were visited.
+    /// The first slot, from the number `from` on, that may have keys in the database. The reply then reveals
+    /// that the skipped slots are empty, so it waits for the log as if those slots had been visited.
     pub fn next_slot_with_keys(&self, from: u16) -> Option<SlotId> {
         let counted = self.slots.counts(self.database).keys.next_slot(from);
         let added = SlotId::new(from).and_then(|from| self.added_keys()?.slots.range(from..).next().copied());
@@ -383,8 +386,9 @@ impl LockedSlots<'_> {
         super::prefetch_batch::prefetch_slots(self.slots, self.database, from)
     }
 
-    /// The slot of a random key of the database, each key equally likely; those that this command has added
-    /// only roughly. `None` when there is no key, and now and then while other commands delete keys.
+    /// The slot of a random key of the database. Each key is equally likely, although this holds only
+    /// approximately for keys that this command has added. Returns `None` when there is no key, and
+    /// occasionally while other commands delete keys.
     pub fn slot_of_random_key(&self, rng: &mut fastrand::Rng) -> Option<SlotId> {
         let counts = &self.slots.counts(self.database).keys;
         let total = counts.total();
@@ -410,8 +414,8 @@ impl LockedSlots<'_> {
         self.scratch.is_of_import = true;
     }
 
-    /// A number that depends only on what the slot's databases hold. A slot that is not held is locked
-    /// meanwhile.
+    /// A hash that depends only on the contents of the slot's databases. A slot that is not held is locked
+    /// temporarily.
     pub fn digest(&self, id: SlotId) -> u64 {
         match self.position(id) {
             Some(position) => self.held[position].slot.digest(),
@@ -447,7 +451,8 @@ impl LockedSlots<'_> {
     ) -> Option<Lsn> {
         let safe_lsn = self.log.positions().reached(level);
         self.scratch.safe_lsn = safe_lsn;
-        // The worker writes the log itself before it sends replies, so that position is never a wait.
+        // The worker writes the log itself before it sends replies, so a reply never has to wait for the
+        // written position.
         if level == AckLevel::Written {
             return None;
         }
@@ -480,7 +485,8 @@ impl LockedSlots<'_> {
         &self.held[self.position(id).expect("a command touches only the slots it holds")].slot
     }
 
-    /// A held slot, for its copies and its fragments. Its keys must not be changed through this.
+    /// Mutable access to a held slot, for its copies in progress and its partly received mutation fragments.
+    /// The slot's keys must not be changed through this reference.
     pub(crate) fn slot_mut(&mut self, id: SlotId) -> &mut Slot {
         let position = self.position(id).expect("a command touches only the slots it holds");
         &mut self.held[position].slot
@@ -519,8 +525,8 @@ impl LockedSlots<'_> {
         self.position(id).is_some()
     }
 
-    /// Whether the held slots may have keys that expire, in the selected database. With more than `slots_max`
-    /// held slots the answer is yes, without a look at them.
+    /// Whether the held slots may have keys that expire in the selected database. If more than `slots_max`
+    /// slots are held, this returns `true` without examining them.
     pub fn may_have_volatile_keys(&self, slots_max: usize) -> bool {
         self.held.len() > slots_max
             || self.held.iter().any(|held| held.slot.keyspace(self.database).may_have_volatile_keys())

@@ -18,7 +18,8 @@ use crate::mutation::{Expiry, Mutation};
 use crate::slots::entries::deletion;
 use crate::types::{StringRef, ValueRef, value_format};
 
-/// Most bytes of a piece. A request with one is below the lowest limits that a node can have for clients.
+/// Maximum size of one piece of a value that is transferred in pieces. A request that carries one piece is
+/// below the lowest size limits that a node can set for clients.
 pub const PIECE_BYTES: usize = 256 << 10;
 /// An unfinished value expires this long after its newest piece. A slower sender has to begin again.
 const KEPT_MS: u64 = 120_000;
@@ -27,22 +28,23 @@ const HEAD_BYTES: usize = 2 * size_of::<u64>();
 /// One step of a transfer.
 #[derive(Clone, Copy, Debug)]
 pub enum Piece<'p> {
-    /// Ends any other transfer of this name.
+    /// Begins a transfer, and ends any other transfer with the same name.
     Begin,
     /// Bytes of a string, from this offset on.
     Text(usize, &'p [u8]),
-    /// Bytes from this offset on of the tail of a part that is longer than a piece.
+    /// If a part of a collection is longer than a piece, the rest of the part (its tail) is sent separately.
+    /// These are bytes of that tail, from this offset on.
     Tail(usize, &'p [u8]),
     /// A part of a collection, in the value format, without its tail.
     Part(&'p [u8]),
-    /// Gives the key the value.
+    /// Ends the transfer, and stores the value under the key.
     End {
         /// When the key expires, in ms since 1970; 0: never.
         expiry_ms: u64,
-        /// Whether the key may exist.
+        /// Whether an existing key may be replaced.
         replaces: bool,
     },
-    /// Removes what is left of the transfer, whatever its number is.
+    /// Removes what is left of the transfer, regardless of this piece's number.
     Drop,
 }
 
@@ -67,12 +69,13 @@ impl From<Refusal> for PieceFault {
     }
 }
 
-/// What a piece belongs to.
+/// The transfer that a piece belongs to.
 #[derive(Clone, Copy)]
 pub struct Transfer<'t> {
     /// The key that gets the value.
     pub key: &'t [u8],
-    /// A name in the same slot for the progress. It must not be the `key` of any transfer.
+    /// A key in the same slot under which the transfer's progress is stored. It must not be the `key` of any
+    /// transfer.
     pub progress_key: &'t [u8],
     /// The sender's random number.
     pub id: u64,
@@ -107,8 +110,9 @@ pub fn for_each_piece<E>(
 }
 
 impl LockedSlots<'_> {
-    /// Takes the piece with this number, counted from 0, for a key of the selected database. A piece that was
-    /// taken before does nothing. The unfinished values may grow by `room` bytes.
+    /// Adds the piece with this number, counted from 0, to the unfinished value for a key of the selected
+    /// database. A piece that was already received is ignored. The unfinished values may grow by at most
+    /// `room` bytes.
     ///
     /// # Errors
     /// See [`PieceFault`]. Nothing that clients see was changed then.
@@ -161,7 +165,8 @@ impl LockedSlots<'_> {
             }
             (Piece::Part(front), _) if front.len() > PIECE_BYTES => return Err(PieceFault::Invalid),
             (Piece::Part(front), _) if front.len() as u64 > room => return Err(PieceFault::NoRoom),
-            // A tail is for one long item. Many short ones would take several times their bytes.
+            // A separately sent tail is meant for one long item. Reject a part with very many short items,
+            // which would take several times their encoded size in memory.
             (Piece::Part(front), Some((_, [_, ..])))
                 if value_format::item_count(front).is_none_or(|count| count > PIECE_BYTES as u64 / 4) =>
             {
@@ -179,8 +184,8 @@ impl LockedSlots<'_> {
         }
         let head = [id, number + 1].map(u64::to_le_bytes).concat();
         self.mutate(&Mutation::SpliceString { key: progress_key.into(), offset: 0, bytes: head.into() })?;
-        // The progress expires first. So while it exists, a missing value is a hash whose fields have
-        // expired.
+        // The progress key expires before the unfinished value. So if the progress key exists but the value
+        // is missing, the value was a hash whose fields have all expired.
         for (key, kept_ms) in [(progress_key, KEPT_MS), (key, KEPT_MS + 1000)] {
             self.mutate(&Mutation::ExpireAt { key: key.into(), at_ms: self.now_ms + kept_ms })?;
         }
@@ -252,7 +257,8 @@ impl LockedSlots<'_> {
         }
         let Some(bytes) = self.keyspace(key).memory_usage(key, 0) else { return Ok(()) };
         if !self.has_memory_for(bytes) {
-            // A copy of the slot would keep the old value, or a duplicate of the new one. It begins anew.
+            // A copy of the slot that is in progress would retain the old value, or a duplicate of the new
+            // one. So restart that copy instead.
             let position = self.position_of_key(key);
             self.held[position].slot.end_copies();
         }
@@ -261,7 +267,7 @@ impl LockedSlots<'_> {
             at_ms => Mutation::ExpireAt { key: key.into(), at_ms },
         })?;
         if self.mutate(&Mutation::Move { key: key.into(), to_database: home })?.changed > 0 {
-            // For key events and for popped elements, this is a RESTORE.
+            // For keyspace events, and for pops that could still be undone, this change counts as a RESTORE.
             let restore = Mutation::Restore { key: key.into(), value: b""[..].into(), expiry: Expiry::Clear };
             self.listener.inspect(|listener| listener.changed(home, &restore, !exists, true));
             self.in_database(home, |data| data.make_pops_final(key))?;

@@ -1,8 +1,9 @@
 //! Pops whose elements may return to their key, either because the pop is undone ([`Pop`]), or because the
 //! elements are in flight, that is, their receipt is not confirmed yet ([`Ticket`]).
 //!
-//! One rule holds for both cases. Any operation that deletes or replaces the key as a whole makes the key's
-//! pops final. This is true even if the key no longer exists because its last element was popped.
+//! One rule holds for both cases. After any operation that deletes or replaces the key as a whole, the key's
+//! pops are final, which means that their elements can no longer return. This is true even if the key no
+//! longer exists because its last element was popped.
 
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,7 +21,8 @@ use crate::types::key_hash::hash_of;
 
 /// The most elements of a pop that one mutation carries.
 const PIECE_LEN: usize = 256;
-/// About how much more memory an element takes in flight than in its list.
+/// Approximately how many more bytes an element takes while it is in flight (popped, but not yet confirmed)
+/// than in its list.
 const IN_FLIGHT_BYTES: usize = 80;
 
 fn pieces<T>(items: impl Iterator<Item = T>) -> impl Iterator<Item = SmallList<T>> {
@@ -34,7 +36,8 @@ impl LockedSlots<'_> {
         self.scratch.expects_pop = true;
     }
 
-    /// That pop may go to [`Self::keep_in_flight`]. It is refused if there is no memory for that.
+    /// Announces that the next pop may be passed to [`Self::keep_in_flight`]. The pop is refused if there is
+    /// not enough memory to keep its elements.
     pub fn expect_flight(&mut self) {
         self.scratch.expects_flight = true;
     }
@@ -77,7 +80,7 @@ impl LockedSlots<'_> {
         if let (Some(pop), Some(ValueRef::SortedSet(set))) = (&mut pop, self.keyspace(key).peek(key, 0)) {
             let members = || set.iter_from(ranks.start).take(ranks.len());
             if ranks.len() > PIECE_LEN {
-                // A vector that grows is in memory twice for a moment.
+                // While a vector is reallocated, its contents are briefly in memory twice.
                 pop.bytes
                     .reserve_exact(members().map(|(member, _)| size_of::<(u32, u64)>() + member.len()).sum());
             }
@@ -120,7 +123,7 @@ impl LockedSlots<'_> {
         Some(Pop { number: key.next_number(), key, end, made_in, bytes: Vec::new(), taken: None })
     }
 
-    /// The list `key` of the selected database as of now.
+    /// Captures the current state of the list `key` in the selected database, for a later comparison.
     pub fn list_moment(&mut self, key: &[u8]) -> ListMoment {
         let database = self.database;
         let position = self.position_of_key(key);
@@ -128,7 +131,8 @@ impl LockedSlots<'_> {
         ListMoment { made_in: self.circumstances(database), removals: key.removals.load(Relaxed), key }
     }
 
-    /// Whether it is certain that each element that has left the list since then has gone into a [`Pop`].
+    /// Whether it is certain that every element that has left the list since the given `ListMoment` was
+    /// removed by a [`Pop`].
     pub fn has_only_popped_since(&self, ListMoment { key, made_in, removals }: &ListMoment) -> bool {
         !key.is_gone.load(Relaxed)
             && key.removals.load(Relaxed) == *removals
@@ -141,8 +145,8 @@ impl LockedSlots<'_> {
         (self.log.epoch().number(), history_version, self.slots.counts(database).replacements.load(Relaxed))
     }
 
-    /// Puts the elements of a pop back, unless it has become final. Returns how many are back. Selects the
-    /// pop's database.
+    /// Puts the elements of a pop back, unless the pop can no longer be undone. Returns the number of
+    /// elements that were put back. Selects the pop's database.
     pub fn undo(&mut self, pop: &Pop) -> Result<usize, Refusal> {
         let key = pop.key();
         let expiry_ms = pop.key.expiry_ms.load(Relaxed);
@@ -190,8 +194,8 @@ impl LockedSlots<'_> {
         Ok(added)
     }
 
-    /// Keeps the elements of a list's pop in flight. `numbers` gets their count, and returns the number of
-    /// the first.
+    /// Keeps the elements that were popped from a list until their receipt is confirmed. `numbers` is called
+    /// with the count of elements, and returns the number to assign to the first element.
     pub fn keep_in_flight(
         &mut self,
         pop: &Pop,
@@ -212,7 +216,7 @@ impl LockedSlots<'_> {
         Ok(ticket)
     }
 
-    /// Deletes the elements of a ticket, because their client has them.
+    /// Deletes the in-flight elements of a ticket, because their client has received them.
     pub fn settle(&mut self, ticket: &Ticket) -> Result<(), Refusal> {
         pieces(ticket.fields()).try_for_each(|fields| self.settle_fields(&ticket.key, &fields))
     }
@@ -248,8 +252,8 @@ impl LockedSlots<'_> {
         Ok(())
     }
 
-    /// Makes the pops of `key` final. Mutations do that by themselves, so this is for a command that deletes
-    /// or replaces a missing key.
+    /// Makes the pops of `key` final, so that their elements can no longer return. Mutations do this
+    /// automatically, so this function is for a command that deletes or replaces a key that does not exist.
     #[inline]
     pub fn make_pops_final(&mut self, key: &[u8]) -> Result<(), Refusal> {
         let position = self.position_of_key(key);
@@ -259,8 +263,8 @@ impl LockedSlots<'_> {
         Ok(())
     }
 
-    /// Runs `work`, which renames or copies a value to a name that is free. That replaces nothing, so the
-    /// pops that have emptied a list of that name may still come back.
+    /// Runs `work`, which renames or copies a value to a key that does not exist. Because nothing is
+    /// replaced, the elements of pops that have emptied a list of that name may still return.
     pub fn fill_free_name(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<(), Refusal>,
@@ -280,7 +284,8 @@ impl LockedSlots<'_> {
         self.delete_in_flight(position, database, key)
     }
 
-    /// Makes the pops of all keys of a database in a held slot final.
+    /// Makes the pops of all keys of a database in a held slot final, so that their elements can no longer
+    /// return.
     pub(super) fn make_all_pops_final(
         &mut self,
         position: usize,
@@ -309,7 +314,8 @@ impl LockedSlots<'_> {
         })
     }
 
-    /// The list may be gone when its elements return, so they carry its expiry time.
+    /// Stores the list's expiry time with its in-flight elements, because the list may no longer exist when
+    /// these elements return.
     fn set_expiry_in_flight(&mut self, position: usize, key: &[u8], expiry_ms: u64) -> Result<(), Refusal> {
         let Some(hash) = in_flight::hash_of_list(&self.held[position].slot, key) else { return Ok(()) };
         let own = hash.iter().filter(|(field, _)| field.first() == Some(&self.database.0));

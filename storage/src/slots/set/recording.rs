@@ -58,8 +58,8 @@ impl Scratch {
         let (file, spilled_at) = &mut **spilled.get_or_insert_default();
         *spilled_at = bytes;
         if self.records.iter_mut().try_for_each(|records| records.spill(log, file)).is_err() {
-            // The log has reported it. The records stay in memory, and the next command looks at the disk
-            // again.
+            // The log has already reported the error. The records stay in memory, and the next command checks
+            // the disk's free space again.
             self.uncommitted.room_bytes = 0;
         }
     }

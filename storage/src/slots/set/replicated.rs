@@ -155,9 +155,9 @@ impl Slots {
     }
 }
 
-/// Orders a group's records so that each value leaves its slot before it arrives in the next, however often
-/// it moves. A record comes with its slot and with the number of the value that arrives in it. The records of
-/// a slot keep their order.
+/// Sorts a group's records so that each moved value leaves its slot before it arrives in the next slot,
+/// however often it moves. Each item of `records` consists of the record's slot, the number of the value that
+/// arrives in the record (if any), and the record. The records of a slot keep their order.
 #[inline(never)]
 fn in_order_of_moves<R>(mut records: Vec<(SlotId, Option<u64>, R)>) -> impl Iterator<Item = R> {
     records.sort_by_key(|(id, ..)| *id);

@@ -45,7 +45,8 @@ impl LockedSlots<'_> {
         Ok(())
     }
 
-    /// As [`Self::has_room_for`], also after the first change. The caller rolls back if there is none.
+    /// As [`Self::has_room_for`], but also checks the disk after the first change. If there is no room, the
+    /// caller rolls back.
     pub(crate) fn has_room_to_continue(&mut self, bytes: usize) -> bool {
         let before = std::mem::replace(&mut self.may_refuse, true);
         let has_room = self.has_room_for(bytes).is_ok();

@@ -8,9 +8,9 @@ use super::LockedSlots;
 use crate::platform::clock;
 use crate::slots::slot::Slot;
 
-/// When the clock steps back by at most this much, the time of a slot stands still until the clock has caught
-/// up. After a larger step the slot follows the clock. Otherwise no key would expire for a day after a clock
-/// was a day ahead for a moment.
+/// When the clock steps back by at most this many ms, the time of a slot stands still until the clock has
+/// caught up. After a larger step, the slot's time follows the clock back. Otherwise, if a clock was briefly
+/// a day ahead, no key would expire for a day.
 const STAND_STILL_MS_MAX: u64 = 1000;
 
 impl Slot {
@@ -63,7 +63,7 @@ impl LockedSlots<'_> {
     }
 
     /// The time of a script that is running now, or an earlier time. The script may still lock this command's
-    /// slots. It must then find every key that had not expired at its own time.
+    /// slots, and must then find every key that had not expired at the script's time.
     pub fn time_of_running_script_ms(&self) -> Option<u64> {
         let is_running = self.slots.multi_slot_lock.try_read().is_none();
         is_running.then(|| self.slots.script_time_ms.load(Ordering::Acquire))

@@ -12,9 +12,9 @@ use crate::platform::sabotage::{self, Switch};
 use crate::slots::migration_phase::MigrationPhase;
 
 impl LockedSlots<'_> {
-    /// Removes all keys of the selected database, and with those of database 0 its indexes. Like
-    /// [`Self::flush_all`] and [`Self::swap`], it needs a command that holds all slots, or
-    /// [may hold any](Self::may_hold_any).
+    /// Removes all keys of the selected database. For database 0, the search indexes are removed too. Like
+    /// [`Self::flush_all`] and [`Self::swap`], this requires that the command holds all slots, or [may hold
+    /// any](Self::may_hold_any).
     pub fn flush(&mut self) -> Result<(), Refusal> {
         let selected = self.database;
         let indexes = if selected == DatabaseId::ZERO { DatabaseId::INDEXES } else { selected };
@@ -47,8 +47,8 @@ impl LockedSlots<'_> {
         Ok(())
     }
 
-    /// Keeps other commands out of all slots, and holds those in which these databases have keys or elements
-    /// in flight. Returns them, or [`Refusal::Closed`] if one cannot be changed now.
+    /// Keeps other commands out of all slots, and locks the slots in which these databases have keys or
+    /// in-flight elements. Returns these slots, or [`Refusal::Closed`] if one of them cannot be changed now.
     fn hold_to_replace(&mut self, databases: &[DatabaseId]) -> Result<Vec<SlotId>, Refusal> {
         self.exclude_others();
         let slots = self.slots;
@@ -57,7 +57,7 @@ impl LockedSlots<'_> {
         // The reply shows that the other slots have no keys.
         self.note_shown_lsn(slots.emptied_lsn());
         if self.has_changes {
-            // The counts do not have this command's own keys yet.
+            // The key counts do not include the keys that this command has added yet, so add the held slots.
             ids.extend(self.ids());
         }
         ids.sort_unstable();

@@ -11,13 +11,14 @@ use crate::slots::moved_values::{MARKED_BYTES_MIN, Mark};
 use crate::types::{StringRef, Value, ValueRef, value_format};
 
 impl LockedSlots<'_> {
-    /// Moves `key`, which must exist, with its expiry to another database, and replaces what it held there.
+    /// Moves `key`, which must exist, with its expiry to another database. A key of the same name in that
+    /// database is replaced.
     pub fn move_to_database(&mut self, key: &[u8], database: DatabaseId) -> Result<(), Refusal> {
         self.mutate(&Mutation::Move { key: key.into(), to_database: database })?;
         Ok(())
     }
 
-    /// Moves the value of `from`, with its expiry, to another key, and replaces what that held.
+    /// Moves the value of `from`, with its expiry, to the key `to`, replacing any value of `to`.
     ///
     /// A record concerns one slot. So a value that moves to another slot is logged in full. In memory it is
     /// moved without copying, here and [on replicas](crate::slots::moved_values).
@@ -31,11 +32,13 @@ impl LockedSlots<'_> {
         let Some(value) = self.keyspace(from).peek(from, self.now_ms) else { return Ok(()) };
         let bytes = value_format::encoded_len(value) as usize;
         let expiry = self.expiry_of(from);
-        // A short string is rebuilt as quickly as it is read from the record.
+        // Only large values get marks in the log that let a replica move the value in memory. A short string
+        // can be rebuilt as quickly as it is read from the record.
         let is_marked = bytes
             >= if matches!(value, ValueRef::String(_)) { self.log.record_size() } else { MARKED_BYTES_MIN };
         self.admits(from.len() + to.len() + bytes)?;
-        // This grows with each change, so the values of a group are numbered in the order of their moves.
+        // The size of the uncommitted records grows with each change, so using it as the number orders a
+        // group's values by their moves.
         let number = self.uncommitted_record_bytes() as u64;
         let mark = |data: &mut Self, position: usize, mark: Mark| {
             if is_marked {
@@ -48,10 +51,11 @@ impl LockedSlots<'_> {
         };
         let mut moving = None;
         self.held[source].slot.release_from_copies(self.database, from);
-        // The change is admitted as a whole.
+        // The change has been admitted as a whole, so its individual mutations must not be refused.
         self.may_refuse = false;
         mark(self, source, Mark::Leaves(number));
-        // A refusal is returned only at the end, so that a value that has left arrives, and the marks match.
+        // A refusal is returned only at the end, so that a value that has left its slot always arrives in the
+        // other slot, and the marks in the log match.
         let left = self.mutate_by(source, &deletion(from), |keys| Ok(take_into(keys, from, &mut moving)));
         mark(self, target, Mark::Arrives(number));
         let mut arrived = Ok(());
@@ -83,7 +87,8 @@ impl LockedSlots<'_> {
         expiry: Expiry,
         put: impl FnOnce(&mut Keyspace),
     ) -> Result<(), Refusal> {
-        // Copies, watchers and listeners do not look at the value.
+        // Use a dummy value, because copies in progress, watching clients and listeners do not examine the
+        // value.
         let mut any = Vec::new();
         value_format::encode(ValueRef::String(StringRef::Int(0)), &mut any);
         let restoring = Mutation::Restore { key: key.into(), value: any.into(), expiry };
@@ -94,8 +99,8 @@ impl LockedSlots<'_> {
         Ok(())
     }
 
-    /// Copies the value of `from`, with its expiry, to the key `to` of a database, and replaces what that
-    /// held. The keys must not be the same.
+    /// Copies the value of `from`, with its expiry, to the key `to` of a database, replacing any value of
+    /// that key. Source and destination must not be the same.
     pub fn copy_value(&mut self, from: &[u8], database: DatabaseId, to: &[u8]) -> Result<(), Refusal> {
         if database == self.database && self.position_of_key(from) == self.position_of_key(to) {
             self.mutate(&Mutation::Copy { from: from.into(), to: to.into() })?;
@@ -112,7 +117,8 @@ impl LockedSlots<'_> {
             let Some(value) = data.held[source].slot.keyspace(here).peek(from, data.now_ms) else {
                 return Ok(());
             };
-            // Recording holds each element once more. That memory is free again when the copy is made.
+            // Adding the value to the records needs memory for a second copy of each element. That memory is
+            // free again by the time that the value is copied.
             data.scratch.record_value(data.log, (target, database), to, value, expiry);
             let copy = value_format::copy(value);
             data.put_recorded(to, expiry, |keys| keys.put_value(to, copy, expiry))

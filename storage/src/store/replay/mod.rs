@@ -27,8 +27,8 @@ const GROUP_SLOTS: usize = 128;
 const GROUPS: usize = SLOT_COUNT as usize / GROUP_SLOTS;
 /// A batch is applied when it has this many bytes: some fifty small records of each slot.
 const BATCH_BYTES: usize = 512 << 10;
-/// A batch is also applied when this much log has added nothing to it. It may delete a large value, whose
-/// memory the following records need.
+/// A batch is also applied when this many bytes of log have been read without adding a record to it. The
+/// batch may delete a large value, whose memory the following records need.
 const IDLE_BYTES: u64 = 4 << 20;
 /// The most records of the next slot that are prefetched while a slot's records are applied.
 const PREFETCHED_RECORDS: usize = 64;
@@ -68,7 +68,8 @@ impl Batch {
             records.extend(places.iter().map(view));
             match slots.apply_records(&records) {
                 Ok(applied) => drop(outcome.applied.fetch_add(applied, Ordering::Relaxed)),
-                // The other slots go on, because one of them may fail at an earlier record.
+                // Continue with the other slots, because one of them may fail at an earlier record, and the
+                // earliest failure is reported.
                 Err((lsn, error)) => outcome.refuse(lsn, error),
             }
         }
@@ -145,12 +146,14 @@ impl Replay<'_> {
             let batch = &mut self.filling[group];
             batch.records.push((slot, batch.bytes.len() as u32, record.lsn));
             batch.bytes.extend_from_slice(record.bytes);
-            // The processor does not see that this many buffers are each written from front to back.
+            // Prefetch explicitly, because the processor's own prefetcher cannot follow sequential writes to
+            // this many buffers.
             for lines in 1..=3 {
                 prefetch(batch.bytes.as_ptr_range().end.wrapping_add(lines * LINE));
             }
             prefetch(batch.records.as_ptr_range().end.wrapping_byte_add(LINE));
-            // The next record is probably as long, and should not make the buffer grow.
+            // The next record is probably as long as this one, so submit the batch now if that record would
+            // make the buffer grow.
             if batch.bytes.len() + record.bytes.len() > batch.bytes_max {
                 let records = Vec::with_capacity(batch.records.len());
                 let next = Batch { bytes: Vec::with_capacity(BATCH_BYTES), records, bytes_max: BATCH_BYTES };
@@ -162,7 +165,7 @@ impl Replay<'_> {
         !self.outcome.has_failed.load(Ordering::Relaxed)
     }
 
-    /// Hands on the incomplete batches whose last record begins before `lsn`.
+    /// Submits the incomplete batches whose last record begins before `lsn`, so that they are applied.
     fn hand_on_older(&mut self, lsn: Lsn) {
         for group in 0..GROUPS {
             if self.filling[group].records.last().is_some_and(|(.., last)| *last < lsn) {

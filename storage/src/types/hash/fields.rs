@@ -12,7 +12,8 @@ use super::super::packed::{Length, take_length};
 use super::super::rank_tree::RankTree;
 use super::super::table::{KeyInElement, Keyed, Table};
 
-/// A hash of at most this many fields is searched for expiries, which saves the memory of an index.
+/// A hash of at most this many fields has no expiry index, which saves memory. Its expiries are found by a
+/// linear search.
 const UNINDEXED_MAX: usize = 8;
 
 /// A field with its value and expiry, in one block.
@@ -87,8 +88,8 @@ pub(super) struct Fields {
     pub(super) table: Table<Field>,
     /// Memory of the fields' blocks, bytes.
     pub(super) bytes: usize,
-    /// `(expiry, hash of the name)` of every field that expires, soonest first. `None` until a hash of
-    /// more than [`UNINDEXED_MAX`] fields has one.
+    /// `(expiry, hash of the name)` of every field that expires, soonest first. It is `None` until the hash
+    /// has more than [`UNINDEXED_MAX`] fields and one of them expires.
     expiries: Option<Box<RankTree<(u64, u64)>>>,
     /// Number of fields that expire.
     volatile: usize,

@@ -16,7 +16,8 @@ impl Hash {
     pub fn at(&self, now_ms: u64) -> Option<LiveHash<'_>> {
         let is_due = self.next_expiry_ms().is_some_and(|at_ms| at_ms <= now_ms);
         let live = LiveHash { hash: self, now_ms: is_due.then_some(now_ms) };
-        // Counting the fields of a small hash walks it.
+        // Count the fields only if some have expired, because counting the fields of a small hash iterates
+        // over it.
         (if is_due { live.len() > 0 } else { !self.is_empty() }).then_some(live)
     }
 }
@@ -71,8 +72,8 @@ impl<'h> LiveHash<'h> {
 
     /// A random live field with its value; each is equally likely.
     pub fn random(self, rng: &mut fastrand::Rng) -> (&'h [u8], &'h [u8]) {
-        /// After this many expired draws in a row, few live fields are probably left, so they are walked
-        /// instead.
+        /// After this many random draws in a row have hit expired fields, probably few live fields are left,
+        /// so the code iterates over them instead.
         const DRAWS_MAX: usize = 32;
         for _ in 0..DRAWS_MAX {
             let (field, value) = self.hash.random(rng);

@@ -24,8 +24,8 @@ impl Default for Hash {
     }
 }
 
-/// The index of the field's name in the packed run, or `Err` with the number of fields when the field is
-/// missing.
+/// The index of the field's name in the small hash's packed list of fields and values, or `Err` with the
+/// number of fields when the field is missing.
 fn find(packed: &Uncounted, field: &[u8]) -> Result<usize, usize> {
     let mut items = packed.items();
     let mut fields = 0;
@@ -38,7 +38,8 @@ fn find(packed: &Uncounted, field: &[u8]) -> Result<usize, usize> {
     Err(fields)
 }
 
-/// The run of these fields; `None` when one is too long for a run, or two may have the same name.
+/// Packs these fields and values into the small encoding. Returns `None` when one of them is too long for
+/// that encoding, or two fields may have the same name.
 fn pack_if_distinct<'p>(pairs: impl Iterator<Item = (&'p [u8], &'p [u8])> + Clone) -> Option<Uncounted> {
     let items = pairs.clone().flat_map(|(field, value)| [field, value]);
     let fits = items.clone().all(|item| item.len() <= HASH_MAX_LISTPACK_VALUE.get())
@@ -73,7 +74,7 @@ impl<'h> Iterator for Pairs<'h> {
 }
 
 impl Hash {
-    /// Moves the packed form to newly allocated memory.
+    /// If the hash uses the small encoding, moves it to newly allocated memory (for defragmentation).
     pub(crate) fn relocate(&mut self) {
         self.0.relocate_small();
     }
@@ -121,7 +122,7 @@ impl Hash {
         }
     }
 
-    /// Begins to fetch the memory that lookups of these fields will read.
+    /// Prefetches the memory that lookups of these fields will read.
     pub(crate) fn prefetch<'f>(&self, fields: impl Iterator<Item = &'f [u8]>) {
         if let Kind::Large(large) = self.0.view() {
             large.header().table.prefetch(&KeyInElement, &hashes_of(fields));
@@ -188,7 +189,7 @@ impl Hash {
         }
     }
 
-    /// When its last field expires, in ms since 1970; `None` if a field stays.
+    /// When the hash's last field expires, in ms since 1970; `None` if some field never expires.
     pub fn end_ms(&self) -> Option<u64> {
         match self.0.view() {
             Kind::Large(fields) if self.volatile_len() == self.len() => fields.header().last_expiry_ms(),
@@ -257,8 +258,8 @@ impl Hash {
         fields.header_mut().set(field, value)
     }
 
-    /// Adds `pairs` as [`Self::set`] would, and returns how many fields are new. Many fields for an empty
-    /// hash take linear time, whereas each `set` on a small hash walks it.
+    /// Adds `pairs` as [`Self::set`] would, and returns how many fields are new. Adding many fields to an
+    /// empty hash takes linear time, whereas each call of `set` on a small hash would scan the whole hash.
     pub(crate) fn set_all<'p>(
         &mut self,
         pairs: impl ExactSizeIterator<Item = (&'p [u8], &'p [u8])> + Clone,
@@ -280,7 +281,7 @@ impl Hash {
     pub(crate) fn copy(&self) -> Self {
         let mut copy = Self::default();
         let mut pairs = self.iter();
-        // One more than a small hash takes.
+        // Take one field more than the small encoding can hold, to find out whether the hash needs a table.
         let first = Vec::from_iter(pairs.by_ref().take(HASH_MAX_LISTPACK_ENTRIES.get().saturating_add(1)));
         copy.set_all(first.iter().copied());
         pairs.for_each(|(field, value)| _ = copy.set(field, value));

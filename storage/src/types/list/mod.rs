@@ -12,12 +12,12 @@ use super::limits::is_small_list;
 use super::packed::{Items, Packed};
 use super::tail_offsets::TailOffsets;
 
-/// Most bytes of a node; a longer element has a node of its own. Half of Redis's 8 KiB, because a push at the
-/// head moves all bytes of the node.
+/// Maximum size of a node in bytes; a longer element gets a node of its own. This is half of Redis's 8 KiB,
+/// because a push at the head moves all bytes of the node.
 const NODE_BYTES_MAX: usize = 4 * 1024 - 16;
-/// Most elements of a node, so that a walk within one is short.
+/// Maximum number of elements in a node, so that a linear scan of one node stays short.
 pub(crate) const NODE_LEN_MAX: usize = 128;
-/// The nodes of a pop of more elements than this are passed to [`free_later`].
+/// When a pop removes more elements than this, the removed nodes are passed to [`free_later`].
 const FEW_ELEMENTS: usize = 10_000;
 
 /// An end of a list.
@@ -32,8 +32,8 @@ pub enum ListEnd {
 /// A list.
 pub struct List(SmallOrLarge<(), Nodes, u32>);
 
-/// A packed run with its number of elements. The number is stored outside the run, so that a search by index
-/// reads only the node that it looks for.
+/// A node of a large list: packed elements and their number. The number is stored outside the packed block,
+/// so that a search by index reads only the block that it looks for.
 #[derive(Clone)]
 struct Node {
     packed: Arc<Packed>,
@@ -44,7 +44,7 @@ struct Node {
 struct Nodes {
     nodes: VecDeque<Node>,
     length: usize,
-    /// Bytes of all nodes' runs.
+    /// Total size of all nodes' packed elements, in bytes.
     bytes: usize,
     /// Offsets of the last elements of the last node.
     tail: TailOffsets,
@@ -87,13 +87,13 @@ fn copy_of(run: &Packed) -> Packed {
     Packed::new((), run.count() as u32, &[run.bytes()])
 }
 
-/// A run's elements from the last to the first.
+/// The elements of one packed node, from the last to the first.
 fn items_rev(packed: &Packed) -> impl Iterator<Item = &[u8]> {
     packed.items().collect::<Vec<_>>().into_iter().rev()
 }
 
 impl List {
-    /// Moves the packed form to newly allocated memory.
+    /// If the list uses the small encoding, moves it to newly allocated memory (for defragmentation).
     pub(crate) fn relocate(&mut self) {
         self.0.relocate_small();
     }
@@ -117,12 +117,12 @@ impl List {
             Kind::Small(packed) => packed.len(),
             Kind::Large(nodes) => nodes.header().bytes,
         };
-        // In Redis's form an element takes one byte more, for walking backwards, and the list takes seven
-        // more.
+        // In a Redis listpack, each element takes one more byte, for backward traversal, and the list takes
+        // seven more bytes.
         if is_small_list(self.len(), bytes + self.len() + 7) { "listpack" } else { "quicklist" }
     }
 
-    /// The packed runs, from head to tail.
+    /// The blocks of packed elements that make up the list, from head to tail.
     fn runs(&self) -> impl DoubleEndedIterator<Item = &Packed> {
         let (one, many) = match self.0.view() {
             Kind::Small(packed) => (Some(packed), None),
@@ -155,7 +155,8 @@ impl List {
 
     /// The elements from tail to head.
     pub fn iter_rev(&self) -> impl Iterator<Item = &[u8]> {
-        // Reliable queues look for the element that they pushed last, which needs no walk of its node.
+        // Check the last element first, which needs no scan of its node. Reliable queues usually look for the
+        // element that they pushed last.
         let last = match self.0.view() {
             Kind::Small(_) => None,
             Kind::Large(nodes) => nodes.header().known_last(),
@@ -336,7 +337,7 @@ impl List {
         match self.0.view() {
             Kind::Small(packed) => packed.memory_bytes(),
             Kind::Large(nodes) => {
-                // An `Arc` has two counts.
+                // Include the two reference counts of each node's `Arc`.
                 let each =
                     size_of::<Node>() + size_of::<(usize, usize, Packed)>() + Packed::empty().memory_bytes();
                 nodes.memory_bytes() + nodes.header().bytes + nodes.header().nodes.len() * each
@@ -345,14 +346,14 @@ impl List {
     }
 }
 
-/// Removes the elements at these indexes, which must be ascending, from one run.
+/// Removes the elements at these indexes, which must be ascending, from one packed node.
 fn remove_from(packed: &mut Packed, places: impl Iterator<Item = usize>) {
     let mut gone = places.peekable();
     let Some(first) = gone.next() else { return };
     if gone.peek().is_none() {
         return packed.remove(first, 1);
     }
-    // To remove more than one, the run is written anew in one walk.
+    // To remove more than one element, rewrite the node in a single pass.
     let is_kept = |(place, item)| (place != first && gone.next_if_eq(&place).is_none()).then_some(item);
     let kept = Packed::of(packed.items().enumerate().filter_map(is_kept));
     *packed = kept;
@@ -563,8 +564,8 @@ impl Nodes {
                 self.nodes[node].count = place as u32;
                 self.nodes.insert(node + 1, tail);
             }
-            // The insertion point is between two nodes now. The element goes to the second, or to a node of
-            // its own if that is full.
+            // The insertion point is now between two nodes. The element goes into the second node or, if that
+            // is full, into a node of its own.
             if place > 0 {
                 node += 1;
                 place = 0;

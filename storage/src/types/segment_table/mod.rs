@@ -55,7 +55,8 @@ const SPARSE: usize = 4;
 #[repr(align(64))]
 struct Line(#[expect(dead_code, reason = "read through pointers")] [u8; LINE]);
 
-/// The line that lookups read in a table without an allocation: all its tags are 0.
+/// The cache line that lookups read when the table has no allocation. All its tags are 0, so it holds no
+/// element.
 static NOTHING: Line = Line([0; LINE]);
 
 /// The lowest bit of each byte.
@@ -68,8 +69,8 @@ fn zero_bytes(bytes: u64) -> u64 {
     !(((bytes & LOW_7) + LOW_7) | bytes | LOW_7)
 }
 
-/// The highest 8 bits of the hash, or 1 instead of 0. Neither the order of a scan nor the choice of a home
-/// line uses them.
+/// The tag of a hash: its highest 8 bits, with 0 replaced by 1. Neither the order of a scan nor the choice of
+/// an element's home line uses these bits.
 fn tag_of(hash: u64) -> u8 {
     ((hash >> 56) as u8).max(1)
 }
@@ -82,9 +83,9 @@ pub(crate) struct SegmentTable<T> {
     owns: PhantomData<T>,
 }
 
-// SAFETY: it owns its elements as a `Vec` would.
+// SAFETY: the table owns its elements as a `Vec` would.
 unsafe impl<T: Send> Send for SegmentTable<T> {}
-// SAFETY: as above; a `&SegmentTable` gives out only `&T`.
+// SAFETY: the table owns its elements as a `Vec` would, and a `&SegmentTable` gives out only `&T`.
 unsafe impl<T: Sync> Sync for SegmentTable<T> {}
 
 impl<T> Default for SegmentTable<T> {
@@ -97,7 +98,8 @@ fn layout(words: u32) -> Layout {
     Layout::from_size_align(words as usize * WORD, WORD).expect("far below the address space")
 }
 
-/// Where an element is: its line, the number of full lines that it has passed, and its place in the line.
+/// The location of an element: its cache line, the number of full lines that its probe sequence has skipped,
+/// and its place in the line.
 struct Found {
     line: usize,
     passed: usize,
@@ -107,7 +109,8 @@ struct Found {
 impl<T> SegmentTable<T> {
     /// Places in one line.
     pub(crate) const PLACES: usize = (LINE - 1) / (size_of::<T>() + 1);
-    /// Bytes of a line before its elements. The last one counts the elements that have passed the line.
+    /// Size of a cache line's front, which precedes the line's elements and holds their tags. The front's
+    /// last byte counts the elements that have skipped the line because it was full.
     const FRONT: usize = (Self::PLACES + 1).next_multiple_of(WORD);
     /// Words of 8 bytes that hold a line's tags.
     const GROUPS: usize = Self::FRONT / WORD;
@@ -167,7 +170,8 @@ impl<T> SegmentTable<T> {
         let Some(first) = NonNull::new(unsafe { alloc(layout) }) else { handle_alloc_error(layout) };
         let made = Self { first, words, len: 0, owns: PhantomData };
         for line in 0..made.lines() {
-            // SAFETY: the front of every line is in the allocation, also when there is only part of a line.
+            // SAFETY: the front (the tag bytes) of every line lies within the allocation, even if the table
+            // consists of only part of a line.
             unsafe { made.line(line).write_bytes(0, Self::FRONT) };
         }
         made
@@ -198,8 +202,9 @@ impl<T> SegmentTable<T> {
         self.words as usize * WORD
     }
 
-    /// The home line of an element with this hash. The lowest byte of the hash has the most weight, because
-    /// with many segments the bytes above it are the same for all elements of a segment.
+    /// The home line of an element with this hash, which is the first cache line that is probed. The lowest
+    /// byte of the hash has the most weight, because with many segments the bytes above it are the same for
+    /// all elements of a segment.
     fn home(&self, hash: u64) -> usize {
         ((u64::from((hash as u32).swap_bytes()) * self.lines() as u64) >> 32) as usize
     }
@@ -221,17 +226,18 @@ impl<T> SegmentTable<T> {
 
     /// Eight tags as one word, the first tag in its lowest byte.
     fn group(line: *const u8, group: usize) -> u64 {
-        // SAFETY: `line` is a line of a table, whose front is initialised and aligned to words.
+        // SAFETY: `line` points to a line of a table, and the line's front (its tag bytes) is initialised and
+        // aligned to words.
         u64::from_le(unsafe { line.add(group * WORD).cast::<u64>().read() })
     }
 
     fn passed(line: *mut u8) -> *mut u8 {
-        // SAFETY: in the front of a line.
+        // SAFETY: the offset `PASSED_AT` lies within the front of the line, which is always allocated.
         unsafe { line.add(Self::PASSED_AT) }
     }
 
     fn element(line: *mut u8, place: usize) -> *mut T {
-        // SAFETY: callers give places that are in the allocation.
+        // SAFETY: callers pass only places that lie within the allocation.
         unsafe { line.add(Self::FRONT + place * size_of::<T>()).cast() }
     }
 
@@ -243,7 +249,7 @@ impl<T> SegmentTable<T> {
             let mut hits = zero_bytes(Self::group(line, group) ^ wanted) & Self::tags(group);
             while hits != 0 {
                 let place = group * 8 + hits.trailing_zeros() as usize / 8;
-                // SAFETY: `wanted` is not 0, so the place holds an element.
+                // SAFETY: the place's tag equals `wanted`, which is not 0, so the place holds an element.
                 if visit(unsafe { &*Self::element(line, place) }) {
                     return Some(place);
                 }
@@ -261,7 +267,7 @@ impl<T> SegmentTable<T> {
             if let Some(place) = Self::matching(at, tag, &mut is_it) {
                 return Some(Found { line, passed, place });
             }
-            // SAFETY: initialised, as all fronts are.
+            // SAFETY: the counter is in the front of a line, and the fronts of all lines are initialised.
             if unsafe { Self::passed(at).read() } == 0 {
                 return None;
             }
@@ -273,8 +279,8 @@ impl<T> SegmentTable<T> {
     /// The element with this hash for which `is_it` returns true.
     pub(crate) fn find(&self, hash: u64, is_it: impl FnMut(&T) -> bool) -> Option<&T> {
         let found = self.locate(hash, is_it)?;
-        // SAFETY: `locate` found an element there; the reference lives no longer than the borrow of the
-        // table.
+        // SAFETY: `locate` found an element at this place, and the reference lives no longer than the borrow
+        // of the table.
         Some(unsafe { &*Self::element(self.line(found.line), found.place) })
     }
 
@@ -285,7 +291,7 @@ impl<T> SegmentTable<T> {
         Some(unsafe { &mut *Self::element(self.line(found.line), found.place) })
     }
 
-    /// Begins to fetch the home line of this hash, where its element most likely is.
+    /// Prefetches the home line of this hash, which is the cache line that most likely holds its element.
     pub(crate) fn prefetch_home(&self, hash: u64) {
         prefetch(self.line(self.home(hash)));
     }
@@ -313,7 +319,7 @@ impl<T> SegmentTable<T> {
         if words as usize > LINE_WORDS {
             return self.rebuild(words, rehash);
         }
-        // All elements are in one line before and after, so they keep their places.
+        // The table has only one line both before and after growing, so the elements keep their places.
         let mut grown = Self::with_words(words);
         let bytes = self.words as usize * WORD;
         // SAFETY: both allocations have at least this many bytes. The copy has the initialised tags, and all
@@ -351,7 +357,8 @@ impl<T> SegmentTable<T> {
             if let Some(place) = Self::free_place(at) {
                 break (at, place);
             }
-            // SAFETY: in the front of a line of this table. The line is full, so it is not `NOTHING`.
+            // SAFETY: the counter is in the front of a line of this table. The line is full, so it is not the
+            // shared static `NOTHING`.
             unsafe {
                 let passed = Self::passed(at);
                 passed.write(passed.read().saturating_add(1));
@@ -359,8 +366,8 @@ impl<T> SegmentTable<T> {
             line = self.line_after(line, hash, step);
             step += 1;
         };
-        // SAFETY: the table is not full. So if there is only part of a line, the lowest place without an
-        // element is in it; a whole line has all of `PLACES`.
+        // SAFETY: the table is not full. So if the table consists of only part of a line, the lowest free
+        // place lies within that part. A whole line has all `PLACES` places.
         unsafe {
             Self::element(at, place).write(element);
             at.add(place).write(tag_of(hash));
@@ -387,8 +394,8 @@ impl<T> SegmentTable<T> {
         let mut line = self.home(hash);
         for step in 0..found.passed {
             let passed = Self::passed(self.line(line));
-            // SAFETY: in the front of a line of this table. At 255 the count may have missed elements, so it
-            // is never lowered again.
+            // SAFETY: the counter is in the front of a line of this table. Once it has reached 255, it may
+            // have missed elements, so it is never lowered again.
             unsafe {
                 match passed.read() {
                     u8::MAX => {}
@@ -398,8 +405,8 @@ impl<T> SegmentTable<T> {
             line = self.line_after(line, hash, step);
         }
         let at = self.line(found.line);
-        // SAFETY: `locate` found an element there. Its tag is set to 0, so the element is moved out, not
-        // copied.
+        // SAFETY: `locate` found an element at this place. The place's tag is set to 0, so the element is
+        // moved out, not copied.
         let element = unsafe {
             at.add(found.place).write(0);
             Self::element(at, found.place).read()
@@ -444,7 +451,7 @@ impl<T> SegmentTable<T> {
         let first = std::mem::replace(&mut self.first, NonNull::from(&NOTHING).cast());
         self.len = 0;
         if words > 0 {
-            // SAFETY: allocated with this layout, and no longer referred to.
+            // SAFETY: the memory was allocated with this layout, and nothing refers to it any more.
             unsafe { dealloc(first.as_ptr(), layout(words)) };
         }
     }
@@ -455,8 +462,8 @@ impl<T> Drop for SegmentTable<T> {
         if std::mem::needs_drop::<T>() && self.len > 0 {
             let mut walk = self.walk();
             while let Some(element) = walk.next() {
-                // SAFETY: an element, which is not used after this. If its drop panics, the remaining
-                // elements are leaked.
+                // SAFETY: the pointer refers to a live element, which is not used afterwards. If its drop
+                // panics, the remaining elements are leaked.
                 unsafe { element.drop_in_place() };
             }
         }
@@ -464,13 +471,14 @@ impl<T> Drop for SegmentTable<T> {
     }
 }
 
-/// Walks the filled places of a table.
+/// Iterates over the occupied places of a table.
 struct Walk<T> {
     line: *mut u8,
     /// Number of lines after this one.
     after: usize,
     group: usize,
-    /// The places of this group that are still to visit: the highest bit of each filled place's tag byte.
+    /// The places in the current word of eight tags that have not been visited yet. For each occupied place,
+    /// the highest bit of its tag byte is set.
     taken: u64,
     of: PhantomData<T>,
 }
@@ -505,12 +513,12 @@ impl<'c, T> Iterator for Iter<'c, T> {
     type Item = &'c T;
 
     fn next(&mut self) -> Option<&'c T> {
-        // SAFETY: an element, and the table is borrowed for `'c`.
+        // SAFETY: the pointer refers to a live element of the table, and the table is borrowed for `'c`.
         self.0.next().map(|element| unsafe { &*element })
     }
 }
 
-// SAFETY: it gives out only what a `&SegmentTable` gives out.
+// SAFETY: the iterator gives out only `&T`, as a `&SegmentTable` does.
 unsafe impl<T: Sync> Send for Iter<'_, T> {}
 // SAFETY: as above.
 unsafe impl<T: Sync> Sync for Iter<'_, T> {}
@@ -518,7 +526,8 @@ unsafe impl<T: Sync> Sync for Iter<'_, T> {}
 /// Iterator that gives out the elements by value, and drops the rest when it is dropped.
 pub(crate) struct IntoIter<T> {
     walk: Walk<T>,
-    /// Owns the allocation. Its `len` is 0, so it does not drop the elements, which belong to `walk`.
+    /// The table that owns the allocation. Its `len` is 0, so it does not drop the elements, which belong to
+    /// `walk`.
     emptied: SegmentTable<T>,
 }
 
@@ -538,7 +547,8 @@ impl<T> Iterator for IntoIter<T> {
 
     fn next(&mut self) -> Option<T> {
         debug_assert!(self.emptied.is_empty());
-        // SAFETY: the walk visits each element once. The table does not drop it, because its `len` is 0.
+        // SAFETY: the iteration visits each element once. The table does not drop the element, because the
+        // table's `len` is 0.
         self.walk.next().map(|element| unsafe { element.read() })
     }
 }

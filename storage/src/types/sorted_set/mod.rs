@@ -48,8 +48,8 @@ impl Ranked {
     }
 }
 
-/// A sorted set. Its small form is a run of score ([`ScoreBytes`]), member, score, member …,
-/// ascending by score, then member.
+/// A sorted set. Its small encoding is one packed block in which scores ([`ScoreBytes`]) and members
+/// alternate, sorted by score and then by member.
 pub struct SortedSet(SmallOrLarge<(), Ordered, u32>);
 
 /// A bound in a range of scores.
@@ -85,7 +85,8 @@ fn compare(a: (&[u8], f64), b: (&[u8], f64)) -> Ordering {
     a.1.partial_cmp(&b.1).unwrap_or(Ordering::Equal).then_with(|| a.0.cmp(b.0))
 }
 
-/// A score in a packed run: an integer in as few bytes as it needs, at most 7; any other score in 8 bytes.
+/// A score in the small encoding. An integer takes as few bytes as it needs, at most 7; any other score takes
+/// 8 bytes.
 enum ScoreBytes {
     Integer(Integer),
     Other([u8; 8]),
@@ -114,7 +115,7 @@ impl ScoreBytes {
     }
 }
 
-/// Walks the members of a packed run.
+/// Iterates over the members and scores of a sorted set in the small encoding.
 struct Pairs<'s>(Items<'s>);
 
 impl<'s> Iterator for Pairs<'s> {
@@ -153,7 +154,7 @@ impl<'s, const DOWN: bool> Iterator for Entries<'s, DOWN> {
 }
 
 impl SortedSet {
-    /// Moves the packed form to newly allocated memory.
+    /// If the sorted set uses the small encoding, moves it to newly allocated memory (for defragmentation).
     pub(crate) fn relocate(&mut self) {
         self.0.relocate_small();
     }
@@ -187,7 +188,7 @@ impl SortedSet {
         }
     }
 
-    /// Begins to fetch the memory that lookups of these members will read.
+    /// Prefetches the memory that lookups of these members will read.
     pub(crate) fn prefetch<'m>(&self, members: impl Iterator<Item = &'m [u8]>) {
         if let Kind::Large(large) = self.0.view() {
             let Ordered { store, members: table, .. } = large.header();
@@ -344,8 +345,8 @@ impl SortedSet {
         ordered.header_mut().add(member, score)
     }
 
-    /// Announces that `count` members will be added. An empty set that will outgrow its run begins large,
-    /// because each addition to a run walks it.
+    /// Announces that `count` members will be added. An empty set that would outgrow the small encoding
+    /// switches to the large one at once, because each addition in the small encoding scans the whole set.
     pub(crate) fn expect(&mut self, count: usize) {
         if count > ZSET_MAX_LISTPACK_ENTRIES.get() && self.is_empty() {
             self.make_large();
@@ -456,7 +457,8 @@ impl Ordered {
             });
             return self.shrink_store();
         }
-        // Fewer members stay than go, so a new table of them is less work.
+        // More members are removed than remain, so building a new table of the remaining members is less
+        // work.
         *members = Table::default();
         order.remove_range(ranks, |ranked| store.remove(ranked.number));
         store.compact(|renumber| order.change_all(|ranked| renumber(&mut ranked.number)));

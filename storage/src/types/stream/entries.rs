@@ -75,7 +75,8 @@ impl Entries {
 
     /// Frees the spare capacity of the last node, which takes no more entries.
     fn shrink_last_node(&mut self) {
-        /// A larger node has one long entry, and no spare capacity to speak of.
+        /// Only nodes up to this size are copied to free their spare capacity. A larger node consists of one
+        /// long entry, and has hardly any spare capacity.
         const COPIED_BYTES_MAX: usize = 4 << 20;
         let Some(mut last) = self.nodes.last_entry().filter(|last| memory_of(last.get()) <= COPIED_BYTES_MAX)
         else {
@@ -89,7 +90,8 @@ impl Entries {
         *last.get_mut() = Arc::new(exact);
     }
 
-    /// The only node that can have the entry with this ID; `None` when the ID is lower than all nodes'.
+    /// The only node that can contain the entry with this ID; `None` when the ID is lower than the IDs of all
+    /// nodes.
     pub(crate) fn node_of(&self, id: StreamId) -> Option<(StreamId, &Arc<Node>)> {
         self.nodes.range(..=id).next_back().map(|(base, node)| (*base, node))
     }

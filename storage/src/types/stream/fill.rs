@@ -18,7 +18,8 @@ pub(super) struct Fill {
 impl Fill {
     /// For a new node whose first entry has this ID and these fields.
     pub(super) fn new<P: AsRef<[u8]>>(base: StreamId, pairs: &[(P, P)]) -> Self {
-        // A listpack's head and end, and four small numbers.
+        // Size of a listpack's header and terminator, plus the four small numbers that Redis stores in every
+        // node.
         const EMPTY_BYTES: usize = 15;
         Self { base, entries: 0, bytes: EMPTY_BYTES + name_bytes(pairs) }
     }

@@ -23,9 +23,9 @@ pub struct Group {
     pub(super) last_id: StreamId,
     pub(super) entries_read: Option<u64>,
     pending: RankTree<Delivered>,
-    /// The pending entries of all consumers, by [`Delivered::place`].
+    /// The pending entries of all consumers, sorted by [`Delivered::place`].
     by_time: RankTree<(u64, StreamId)>,
-    /// The released entries, which have no consumer, by [`Delivered::place`].
+    /// The entries that XNACK has released, which have no consumer, sorted by [`Delivered::place`].
     released: RankTree<(u64, StreamId)>,
     /// The consumers, by number. The number of a removed consumer is used again.
     consumers: Vec<Option<Consumer>>,
@@ -38,7 +38,8 @@ pub struct Group {
 #[derive(Clone, Copy, Debug)]
 struct Delivered {
     id: StreamId,
-    /// For a released entry this is not a time, but a number that grows with the order of release.
+    /// The time of the delivery. For an entry that XNACK has released, this is not a time, but a number that
+    /// grows with the order of release.
     at_ms: u64,
     count: u32,
     consumer: u32,
@@ -67,16 +68,16 @@ pub struct Consumer {
 pub struct Pending<'g> {
     /// The entry, which may be deleted by now.
     pub id: StreamId,
-    /// When it was delivered last, milliseconds since 1970; 0 when it is released.
+    /// When the entry was last delivered, in milliseconds since 1970; 0 if XNACK has released it.
     pub delivered_ms: u64,
-    /// How often it was delivered.
+    /// How often the entry was delivered.
     pub count: u32,
-    /// The consumer to which it was delivered last; `None` when it is released.
+    /// The consumer to which the entry was last delivered; `None` if XNACK has released the entry.
     pub consumer: Option<&'g Consumer>,
 }
 
 impl<'g> Pending<'g> {
-    /// The name of its consumer; empty when it is released.
+    /// The name of the entry's consumer; empty if XNACK has released the entry.
     pub fn consumer_name(&self) -> &'g [u8] {
         self.consumer.map_or(&[], Consumer::name)
     }
@@ -110,12 +111,12 @@ impl Consumer {
         &self.name
     }
 
-    /// When it last asked for entries, in ms since 1970.
+    /// When the consumer last asked for entries, in ms since 1970.
     pub fn seen_ms(&self) -> u64 {
         self.seen_ms.load(Ordering::Relaxed)
     }
 
-    /// When it last got entries, in ms since 1970; 0: never.
+    /// When the consumer last received entries, in ms since 1970; 0 means never.
     pub fn active_ms(&self) -> u64 {
         self.active_ms.load(Ordering::Relaxed)
     }
@@ -128,12 +129,12 @@ impl Consumer {
         }
     }
 
-    /// Number of entries that it has not acknowledged.
+    /// Number of entries that the consumer has not acknowledged.
     pub fn pending_len(&self) -> usize {
         self.pending.len()
     }
 
-    /// The entries that it has not acknowledged, from this ID on.
+    /// The entries that the consumer has not acknowledged, from this ID on.
     pub fn pending_from(&self, from: StreamId) -> impl Iterator<Item = StreamId> {
         self.pending.iter_from(self.pending.rank(|id| *id < from))
     }
@@ -185,7 +186,8 @@ impl Group {
         self.released_from(0).chain(self.by_time.iter_from(0).filter_map(|(_, id)| self.pending(id)))
     }
 
-    /// A copy in which the released entries belong to a consumer without a name, and are idle since 1970.
+    /// A copy of the group in which the entries that XNACK has released belong to a consumer with an empty
+    /// name, and have been idle since 1970.
     pub(crate) fn without_released(&self) -> Self {
         let mut copy = self.clone();
         for Pending { id, count, .. } in self.released_from(0) {
@@ -235,9 +237,9 @@ impl Group {
         self.consumers.get(number as usize)?.as_ref()
     }
 
-    /// Approximate memory in bytes, known without a walk.
+    /// Approximate memory in bytes, computed without iterating over the entries.
     pub(crate) fn memory_bytes(&self) -> usize {
-        // Each pending entry is in two of the group's trees and in its consumer's.
+        // Each pending entry is stored in two of the group's trees and in its consumer's tree.
         let of_consumers = self.pending.len() * size_of::<StreamId>() * 4 / 3;
         let of_order = self.by_time.memory_bytes() + self.released.memory_bytes();
         size_of::<Self>() + self.pending.memory_bytes() + of_order + of_consumers + self.consumers_memory

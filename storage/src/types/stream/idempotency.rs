@@ -11,29 +11,30 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::id::StreamId;
 
-/// Memory of a name besides its bytes: its places in three collections, which are about half full, and its
-/// reference counts.
+/// Memory of a name (idempotent ID) in addition to its bytes: its entries in three collections, which are
+/// about half full, and its reference counts.
 const NAME_BYTES: usize =
     2 * (size_of::<(u64, Remembered)>() + size_of::<(Arc<[u8]>, u64)>() + size_of::<u64>()) + 16;
-/// Memory of a producer besides its bytes. Its tree of names begins with room for eleven.
+/// Memory of a producer in addition to its bytes. The producer's tree of names starts with room for eleven
+/// names.
 const PRODUCER_BYTES: usize =
     2 * size_of::<(Arc<[u8]>, Producer)>() + 11 * size_of::<(Arc<[u8]>, u64)>() + 16;
 
-/// How long a stream remembers names, and how many.
+/// How long a stream remembers the idempotent IDs (names) of XADD with IDMP, and how many of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Retention {
-    /// Seconds after which a name expires.
+    /// Seconds after which an idempotent ID expires.
     pub duration_s: u64,
-    /// Most names of one producer.
+    /// Maximum number of idempotent IDs that are remembered for one producer.
     pub names_max: u64,
 }
 
 impl Retention {
-    /// The most that a client or the configuration may ask for.
+    /// The largest retention that a client or the configuration may set.
     pub const MAX: Self = Self { duration_s: 86_400, names_max: 10_000 };
 }
 
-/// A producer's message, and the entry that it became.
+/// An idempotency record: a producer's message (XADD with IDMP), and the ID of the entry that it created.
 #[derive(Clone)]
 pub(crate) struct Remembered {
     pub(crate) producer: Arc<[u8]>,
@@ -50,7 +51,7 @@ struct Producer {
     by_age: VecDeque<u64>,
 }
 
-/// The messages that a stream remembers.
+/// A stream's idempotency records: the messages of XADD with IDMP that the stream remembers.
 pub struct Idempotency {
     retention: Retention,
     /// All messages, keyed by an increasing number, so oldest first. Their timestamps never decrease.
@@ -69,22 +70,22 @@ impl Idempotency {
         Self { retention, by_age, producers, added: 0, duplicates: AtomicU64::new(0), memory: 0 }
     }
 
-    /// How long it remembers names, and how many.
+    /// How long the stream remembers idempotent IDs, and how many of them.
     pub fn retention(&self) -> Retention {
         self.retention
     }
 
-    /// Number of producers with at least one remembered name.
+    /// Number of producers with at least one remembered idempotent ID.
     pub fn producer_count(&self) -> usize {
         self.producers.len()
     }
 
-    /// Number of names of all producers.
+    /// Number of remembered idempotent IDs of all producers.
     pub fn name_count(&self) -> usize {
         self.by_age.len()
     }
 
-    /// Number of names that were ever added.
+    /// Number of idempotent IDs that were ever added.
     pub fn added(&self) -> u64 {
         self.added
     }
@@ -99,7 +100,8 @@ impl Idempotency {
         self.duplicates.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// The entry that this message became; `None` when its name is not known, or has expired.
+    /// The ID of the entry that this message created; `None` when the message's idempotent ID `name` is
+    /// unknown or has expired.
     pub fn entry_of(&self, producer: &[u8], name: &[u8], now_ms: u64) -> Option<StreamId> {
         let known = &self.by_age[&self.number_of(producer, name)?];
         (self.expiry_ms(known) > now_ms).then_some(known.id)
@@ -110,7 +112,7 @@ impl Idempotency {
         self.by_age.values()
     }
 
-    /// When the names expire, in ms since 1970, soonest first.
+    /// When the idempotent IDs expire, in ms since 1970, soonest first.
     pub(crate) fn expiries_ms(&self) -> impl Iterator<Item = u64> {
         self.remembered().map(|known| self.expiry_ms(known))
     }
@@ -127,7 +129,7 @@ impl Idempotency {
         size_of::<Self>() + self.memory
     }
 
-    /// Forgets all names, and goes on with this retention.
+    /// Forgets all idempotent IDs, and uses this retention from now on.
     pub(super) fn begin_again(&mut self, retention: Retention) {
         let added = self.added;
         let duplicates = AtomicU64::new(self.duplicates());

@@ -56,7 +56,7 @@ pub(crate) fn put_entry_item(item: &mut Vec<u8>, entry: &StreamEntry<'_>) {
     }
 }
 
-/// The item of a message that a stream remembers.
+/// Encodes an idempotency record (XADD with IDMP) as an item of the value format.
 pub(crate) fn message_item(message: &Remembered) -> Vec<u8> {
     let mut item = vec![MESSAGE];
     put(&mut item, &message.producer);
@@ -77,7 +77,7 @@ pub(crate) struct GroupItems<G> {
     name: Box<[u8]>,
     group: G,
     is_begun: bool,
-    /// Number of released entries that are written.
+    /// Number of released entries (XNACK) that have been written so far.
     released: usize,
     /// The consumers still to come.
     consumers: std::vec::IntoIter<u32>,
@@ -180,7 +180,7 @@ impl Stream {
         Some(item)
     }
 
-    /// The messages that the stream remembers, oldest first.
+    /// The stream's idempotency records (XADD with IDMP), oldest first.
     pub(crate) fn messages(&self) -> impl Iterator<Item = &Remembered> {
         self.idempotency().into_iter().flat_map(|known| known.remembered())
     }

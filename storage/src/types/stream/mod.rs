@@ -39,7 +39,8 @@ pub struct Stream {
     counters: Counters,
     groups: BTreeMap<Box<[u8]>, Group>,
     groups_memory: usize,
-    /// `None` until the stream has a retention of its own.
+    /// The idempotency records (XADD with IDMP); `None` until retention settings have been stored for the
+    /// stream.
     idempotency: Option<Box<Idempotency>>,
 }
 
@@ -130,7 +131,7 @@ impl Stream {
         self.groups.iter().map(|(name, group)| (&**name, group))
     }
 
-    /// The messages that the stream remembers; `None` when the stream has no IDMP retention.
+    /// The stream's idempotency records (XADD with IDMP); `None` when the stream has no IDMP retention.
     pub fn idempotency(&self) -> Option<&Idempotency> {
         self.idempotency.as_deref()
     }
@@ -166,7 +167,8 @@ impl Stream {
         }
     }
 
-    /// Whether the counters, and those of the groups, are what one would estimate from the entries alone.
+    /// Whether the counters of the stream and of its groups equal the values that would be estimated from the
+    /// entries alone.
     pub fn are_counters_evident(&self) -> bool {
         self.counters.added == self.len() as u64
             && self.counters.max_deleted == StreamId::MIN
@@ -206,13 +208,13 @@ impl Stream {
         Some(added.wrapping_sub(read) as i64)
     }
 
-    /// Memory of the stream in bytes, known without a walk.
+    /// Memory of the stream in bytes, computed without iterating over the entries.
     pub fn memory_bytes(&self) -> usize {
         let of_idempotency = self.idempotency().map_or(0, Idempotency::memory_bytes);
         size_of::<Self>() + self.entries.memory_bytes() + self.groups_memory + of_idempotency
     }
 
-    /// Sets how long messages are remembered, and forgets all that are remembered now.
+    /// Sets how long idempotency records are kept, and discards all existing ones.
     pub(crate) fn set_retention(&mut self, retention: Retention) {
         match &mut self.idempotency {
             Some(known) => known.begin_again(retention),
@@ -220,7 +222,8 @@ impl Stream {
         }
     }
 
-    /// Remembers that a producer's message became the entry `id`. `None` when the stream has no retention.
+    /// Adds an idempotency record, which says that a producer's message created the entry `id`. Returns
+    /// `None` when the stream has no IDMP retention.
     pub(crate) fn remember(&mut self, producer: &[u8], name: &[u8], id: StreamId, at_ms: u64) -> Option<()> {
         let known = self.idempotency.as_mut()?;
         known.add(producer, name, id, at_ms);
@@ -323,7 +326,7 @@ impl Stream {
         now_ms: u64,
     ) -> Option<usize> {
         let from = self.groups.get(group)?.last_id.next();
-        // Taken out for a moment, because `claim` borrows the whole stream.
+        // Take the entries out of the stream temporarily, because `claim` borrows the whole stream.
         let entries = std::mem::take(&mut self.entries);
         let mut count = 0;
         let delivered = from.into_iter().flat_map(|from| entries.range(from, upto)).inspect(|_| count += 1);

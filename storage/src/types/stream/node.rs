@@ -20,8 +20,8 @@ use super::values::{FieldValue, Stored, most_bytes, put_first, put_value};
 use crate::types::limits::STREAM_NODE_MAX_BYTES;
 use crate::types::packed::{put_length, take_length};
 
-/// Longest value of the first entry that the node keeps. Longer ones are seldom repeated, and would stay
-/// after their entry is deleted.
+/// Maximum length of a value of the first entry that the node keeps for comparison with later entries. Longer
+/// values are seldom repeated, and would stay in memory after their entry is deleted.
 const FIRST_VALUE_MAX: usize = 64;
 /// An ID can have the short encoding only if it is at most this many ms after the expected ID.
 const NEAR_MS: u64 = u32::MAX as u64;
@@ -43,8 +43,8 @@ pub struct StreamEntry<'s> {
     /// Its ID.
     pub id: StreamId,
     count: usize,
-    /// The node's fields, if the entry uses them. `None` if it has its own: then `items` has a name before
-    /// each value.
+    /// The node's shared field names, if the entry uses them. `None` if the entry has its own field names, in
+    /// which case `items` has a name before each value.
     fields: Option<&'s [u8]>,
     items: &'s [u8],
 }
@@ -129,7 +129,8 @@ fn put_id(bytes: &mut Vec<u8>, expected: StreamId, id: StreamId, own_fields: usi
     if own_fields == 0 && id == expected {
         bytes.push(0);
     } else if own_fields == 0 && id.seq == 0 && ms <= NEAR_MS {
-        // `ms` is not 0 here: an ID of the same time with seq 0 would be the expected one.
+        // `ms` is not 0 here, because an ID with the same time and a sequence number of 0 would be the
+        // expected ID.
         put_length(bytes, ms as usize + 1);
     } else {
         bytes.push(1);
@@ -160,7 +161,7 @@ fn first_value(value: &[u8]) -> &[u8] {
 /// The position of an entry in its node.
 struct Place {
     bytes: Range<usize>,
-    /// The ID that is expected there.
+    /// The ID that is expected at this position: the successor of the previous entry's ID.
     expected: StreamId,
 }
 

@@ -48,7 +48,7 @@ pub(super) fn put_value(bytes: &mut Vec<u8>, text: &[u8]) {
     }
 }
 
-/// Appends a value that is the first value of its field in the node.
+/// Appends a marker which says that the value equals that of the same field in the node's first entry.
 pub(super) fn put_first(bytes: &mut Vec<u8>) {
     bytes.push(0);
 }
@@ -57,7 +57,7 @@ pub(super) fn put_first(bytes: &mut Vec<u8>) {
 /// character that is not in the alphabet.
 fn pack(text: &[u8]) -> Option<[u8; PACKED_MAX / 2]> {
     let place = |character: u8| PLACES[usize::from(character)];
-    // Most words are recognised by their first character.
+    // Fast path: the first character already rules out most texts.
     if !(2..=PACKED_MAX).contains(&text.len()) || place(text[0]) == ABSENT {
         return None;
     }
@@ -93,7 +93,7 @@ impl<'s> Stored<'s> {
         Self { code, bytes: stored }
     }
 
-    /// Whether it is the first value of its field in the node.
+    /// Whether the value is the marker for "same as this field's value in the node's first entry".
     pub(super) fn is_first(self) -> bool {
         self.code == 0
     }

@@ -26,7 +26,7 @@ pub trait Keyed {
     /// The key.
     fn key(&self) -> &[u8];
 
-    /// Begins to fetch the memory that [`Keyed::key`] will read.
+    /// Prefetches the memory that [`Keyed::key`] will read.
     fn prefetch(&self);
 }
 
@@ -69,13 +69,13 @@ enum Form<T> {
 
 struct Segment<T> {
     elements: SegmentTable<T>,
-    /// The segment holds the elements whose order begins with the same `depth` bits as `start`.
+    /// The segment holds the elements whose scan position begins with the same `depth` bits as `start`.
     depth: u32,
     start: u64,
 }
 
 struct Many<T> {
-    /// The index of the segment, by the first `depth` bits of the order.
+    /// Maps the first `depth` bits of a scan position to the index of its segment.
     directory: Vec<u32>,
     depth: u32,
     segments: ChunkedVec<Segment<T>>,
@@ -137,9 +137,9 @@ impl<T> Table<T> {
         self.segment_of(hash).for_each_candidate(hash, |element| keys.prefetch(element));
     }
 
-    /// Begins to fetch the memory that lookups of these hashes will read. A lookup is a chain of reads, each
-    /// of which depends on the one before. Memory answers many independent reads as quickly as one, so this
-    /// does the first read of all lookups, then the second of all, and so on.
+    /// Prefetches the memory that lookups of these hashes will read. A lookup is a chain of reads, each of
+    /// which depends on the one before. Memory answers many independent reads as quickly as one, so this does
+    /// the first read of all lookups, then the second read of all lookups, and so on.
     pub(crate) fn prefetch(&self, keys: &impl KeySource<T>, hashes: &[u64]) {
         if let Form::Many(many) = &self.0 {
             hashes.iter().for_each(|&hash| prefetch(&many.segments[many.segment_index(scan_position(hash))]));
@@ -269,7 +269,8 @@ impl<T> Table<T> {
     ) -> u64 {
         let mut cursor = cursor & ((1 << CURSOR_BITS) - 1);
         if cursor == 0 && self.len() <= count {
-            // Most slots have few keys, and their order does not matter then.
+            // Fast path: most slots have so few keys that all are returned at once, and then their order does
+            // not matter.
             self.iter().for_each(|element| keys.prefetch(element));
             self.iter().for_each(show);
             return 0;
@@ -314,7 +315,8 @@ impl<T> Table<T> {
         }
     }
 
-    /// Memory of the table in bytes, without what its elements own; known without a walk.
+    /// Memory of the table in bytes, without the memory that its elements own. It is computed without
+    /// iterating over the elements.
     pub fn memory_bytes(&self) -> usize {
         match &self.0 {
             Form::One(elements) => elements.memory_bytes(),
@@ -385,7 +387,7 @@ impl<T> Many<T> {
         result
     }
 
-    /// Splits a segment in two by the next bit of the order.
+    /// Splits a segment in two by the next bit of the elements' scan positions.
     fn split(&mut self, keys: &impl KeySource<T>, index: usize) {
         let depth = self.segments[index].depth + 1;
         if depth > self.depth {
@@ -459,10 +461,10 @@ impl<T> Many<T> {
     }
 }
 
-/// Splits a segment's elements by one bit of their order: first those without the bit, then those with it.
-/// Both halves get room for a full segment at once. If they grew in steps a large set would take more memory,
-/// not less (one of 5 million: 34 bytes a member instead of 31), because blocks of all the smaller sizes
-/// would be left over. It would also take a fifth longer.
+/// Splits a segment's elements by one bit of their scan position. Returns first those without the bit, and
+/// then those with it. Both halves get room for a full segment at once. If they grew in steps, a large set
+/// would take more memory, not less, because blocks of all the smaller sizes would be left over. (A set of 5
+/// million members took 34 bytes per member instead of 31.) Growing in steps would also take a fifth longer.
 fn split_elements<T>(
     elements: SegmentTable<T>,
     keys: &impl KeySource<T>,

@@ -107,13 +107,13 @@ fn version_of(kind: Kind) -> u8 {
     }
 }
 
-/// The newest version of any value at this level. Slot snapshots are stamped with it, and an older program
-/// refuses a stamp that it does not know.
+/// The newest version of the value format that may be written at this format level. Slot snapshots record
+/// this version, and an older holdfast refuses a snapshot with a version that it does not know.
 pub fn version_at(level: FormatLevel) -> u8 {
     version_of(if level < FormatLevel::DOCUMENTS { Kind::Stream } else { Kind::Json })
 }
 
-/// The first format level that has the value with these bytes.
+/// The lowest format level that supports the value that these bytes encode.
 #[inline]
 pub fn format_level(value: &[u8]) -> FormatLevel {
     if let [(3..), ..] = value { FormatLevel::DOCUMENTS } else { FormatLevel::FIRST }
@@ -286,7 +286,7 @@ pub fn copy(value: ValueRef<'_>) -> Value {
 pub(crate) struct PartWriter {
     kind: Kind,
     count: u64,
-    /// The header with room for the count, which take `head_size`, and the items.
+    /// The header, including room for the item count, which takes `head_size` bytes, followed by the items.
     bytes: Vec<u8>,
     head_size: usize,
 }
@@ -362,7 +362,8 @@ impl PartWriter {
         if self.kind != Kind::String {
             self.bytes[HEADER_SIZE..HEADER_SIZE + COUNT_SIZE].copy_from_slice(&count.to_le_bytes());
         }
-        // It is not copied, because an element may be huge.
+        // Hand over the buffer instead of copying it, because an element may be huge. Only the header is
+        // copied for the next part.
         let next = self.bytes[..self.head_size].to_vec();
         Some(std::mem::replace(&mut self.bytes, next))
     }
@@ -414,8 +415,8 @@ pub(crate) fn as_string(bytes: &[u8]) -> Option<&[u8]> {
     bytes.strip_prefix(&header_of(Kind::String)).filter(|text| text.len() <= STRING_MAX)
 }
 
-/// Calls `each` with every field of a hash's bytes, and with every member of a set's or a sorted set's. It
-/// stops where the bytes are not a value.
+/// Calls `each` with every field of an encoded hash, or with every member of an encoded set or sorted set.
+/// Stops at the first invalid bytes.
 pub(crate) fn each_name(value: &[u8], mut each: impl FnMut(&[u8])) {
     let mut reader = Reader { bytes: value, at: HEADER_SIZE + COUNT_SIZE };
     let Some(kind) = value.get(1).copied().and_then(Kind::from_byte) else { return };
@@ -522,7 +523,8 @@ fn read_items(
     match &mut value {
         Value::SortedSet(set) => set.expect(left as usize),
         Value::Hash(hash) if kind == Kind::Hash && hash.is_empty() => {
-            // One more than a small hash takes. The remaining fields go into a table one by one.
+            // Read one field more than the small encoding of a hash can hold. The remaining fields are
+            // inserted into a table one by one.
             let first = left.min(HASH_MAX_LISTPACK_ENTRIES.get() as u64 + 1);
             let pair = |_| {
                 let start = reader.at;
