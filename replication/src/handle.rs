@@ -57,7 +57,7 @@ pub struct ClusterPart {
     pub replicas: Arc<Replicas>,
     /// Published messages.
     pub pubsub: PubSub,
-    /// This node's identity for hellos.
+    /// The identity that this node presents in handshakes.
     pub me: SharedIdentity,
     /// The addresses of the other nodes.
     pub book: AddressBook,
@@ -109,7 +109,7 @@ impl Handle {
         self.status.events()
     }
 
-    /// Whether a thread of this node hangs, as [`Self::set_hangs`] has said.
+    /// Whether a thread of this node hangs, as reported through [`Self::set_hangs`].
     pub fn hangs(&self) -> bool {
         self.status.hangs()
     }
@@ -125,8 +125,8 @@ impl Handle {
         platform::ms_of(monotonic_ns) < self.status.lease_until_ms()
     }
 
-    /// Whether this node had every acknowledged change of the users at `monotonic_ns`. The caller must read
-    /// the users after this call.
+    /// Whether this node had every acknowledged change of the ACL users at `monotonic_ns`. The caller must
+    /// read the users after this call.
     pub fn knew_users_at(&self, monotonic_ns: u64) -> bool {
         platform::ms_of(monotonic_ns) < self.status.users_known_until_ms.load(Ordering::Acquire)
     }
@@ -152,7 +152,8 @@ impl Handle {
         self.cluster.replicas.in_sync_flag(node)
     }
 
-    /// The sockets on which this master's replicas acknowledge, for a worker whose replies wait for that.
+    /// The sockets on which this master receives its replicas' acknowledgements. A worker whose replies wait
+    /// for an acknowledgement can watch them.
     pub fn replica_sockets(&self) -> platform::SharedSockets {
         self.cluster.replicas.sockets.clone()
     }
@@ -167,7 +168,8 @@ impl Handle {
         self.cluster.replicas.sync_state()
     }
 
-    /// How many replicas are in sync, or will be in a moment. One that is later than `lag_max_ms` will not.
+    /// How many replicas are in sync, or will be in a moment. A replica that lags by more than `lag_max_ms`
+    /// is not counted as about to be in sync.
     pub fn expected_replicas(&self, lag_max_ms: u64) -> usize {
         self.cluster.replicas.expected(lag_max_ms)
     }
@@ -260,8 +262,8 @@ impl Handle {
     }
 
     /// Connects to whichever node has the secret and listens at `address`, to exchange introductions. This
-    /// node does not give its id: if it runs on a copy of a member's directory, the other cluster might take
-    /// it for that member.
+    /// node does not send its id, because if it runs on a copy of a member's directory, the other cluster
+    /// might mistake it for that member.
     pub async fn dial_relative(&self, address: SocketAddr) -> Option<BusConnection> {
         let mut stranger = self.cluster.me.identity();
         stranger.node = NodeId([0xff; 20]);
@@ -286,8 +288,8 @@ impl Handle {
     /// Notes what this node has sent in the last second, in bytes: to clients on other machines, and to its
     /// replicas.
     pub fn note_traffic(&self, to_clients: u64, to_replicas: u64) {
-        // What clients write does not count: a pipeline stays fast on a link that delays packets, so it would
-        // hide that fault.
+        // The clients' writes do not count as traffic. A pipeline stays fast on a link that delays packets,
+        // so its traffic would hide that fault.
         let is_copying = self.status.replicas().iter().any(|replica| !replica.online);
         let is_migrating = self.status.migrations.list().iter().any(|migration| !migration.stage.is_over());
         let to_other_shards = self.status.migrated_bytes.swap(0, Ordering::Relaxed);
@@ -306,8 +308,9 @@ impl Handle {
         self.status.slow_writes()
     }
 
-    /// Whether a client whose earlier request waits for the log up to `awaited` must run no further request
-    /// yet, because the replicas are too far behind. Ask again after a moment.
+    /// Whether a client must wait before it runs another request, because the replicas are too far behind.
+    /// `awaited` is the log position that the client's earlier request is waiting for. If the client must
+    /// wait, ask again after a moment.
     pub fn must_pipeline_wait(&self, awaited: Lsn) -> bool {
         self.cluster.replicas.must_pipeline_wait(awaited)
     }
@@ -346,7 +349,8 @@ impl Handle {
         self.send_request(Request::Core(ask)).await.map(drop)
     }
 
-    /// Whether this replica has stopped following, because a later version has written its master's log.
+    /// Whether this replica has stopped replicating, because its master's log was written by a newer version
+    /// of holdfast.
     pub fn needs_newer_program(&self) -> bool {
         self.status.needs_newer.load(std::sync::atomic::Ordering::Relaxed)
     }
@@ -359,7 +363,8 @@ impl Handle {
         self.send_request(Request::Core(AdminRequest::Change(change))).await
     }
 
-    /// Proposes a change of the users. `false`: another change came first, and this one is void.
+    /// Proposes a change of the ACL users. Returns `false` if another change came first, in which case this
+    /// change has no effect.
     pub async fn change_users(&self, change: UsersChange) -> Result<bool, String> {
         match self.propose(Change::SetUsers(change)).await {
             Err(why) if why == Refusal::UsersChanged.to_string() => Ok(false),
@@ -372,7 +377,7 @@ impl Handle {
         self.ask(AdminRequest::AwaitUsers { version }).await
     }
 
-    /// Begins to move slots of one shard to another master; they are served throughout.
+    /// Begins to move slots of one shard to another master. The slots are served throughout the migration.
     pub async fn move_slots(
         &self,
         name: MigrationName,
@@ -390,7 +395,7 @@ impl Handle {
     }
 
     /// Deletes this master's queued migrations of the slots that `is_meant` selects. A migration that has
-    /// begun goes on.
+    /// already begun continues.
     pub async fn withdraw_queued(&self, is_meant: impl Fn(&SlotId) -> bool) -> Result<(), String> {
         let slots: Vec<SlotId> =
             self.with_queue(|queue| queue.all().keys().copied().filter(is_meant).collect());
@@ -400,8 +405,8 @@ impl Handle {
         self.send_request(Request::WithdrawQueued(slots)).await.map(drop)
     }
 
-    /// Gives up all slot migrations from and to this node, except one whose change of owner is being decided.
-    /// Waits until they have ended, and returns them with their final stages.
+    /// Cancels all slot migrations from and to this node, except one whose change of owner is already being
+    /// decided. Waits until the migrations have ended, and returns them with their final stages.
     pub async fn cancel_migrations(&self) -> Result<Vec<Migration>, String> {
         let names = || self.migrations().into_iter().filter(|one| !one.stage.is_over()).map(|one| one.name);
         let mut under_way: BTreeSet<MigrationName> = names().collect();
@@ -442,8 +447,8 @@ impl Handle {
         self.send_request(Request::Stop).await.ok();
     }
 
-    /// Passes the vote of this node, which is about to stop, to another node. Returns when that is done, or
-    /// when no other node can take it.
+    /// Makes another node a voter in place of this node, which is about to stop. Returns when that is done,
+    /// or when no other node can become a voter.
     ///
     /// # Errors
     /// When the bus has stopped.
@@ -454,14 +459,14 @@ impl Handle {
     /// Removes this replica, which is about to stop, from the in-sync set, so that no write waits for it.
     ///
     /// # Errors
-    /// When the metadata group did not decide it. The master then notices the replica's absence by itself, a
-    /// little later.
+    /// When the metadata group did not commit the removal. The master then notices the replica's absence by
+    /// itself, a little later.
     pub async fn leave_in_sync_set(&self) -> Result<(), String> {
         self.ask(AdminRequest::LeaveInSyncSet).await
     }
 
-    /// Sets whether a worker hangs. While one does, this node stays master of its shard only if no other
-    /// member can.
+    /// Sets whether a worker hangs. While a worker hangs, this node stays master of its shard only if no
+    /// other member can take over.
     pub fn set_hangs(&self, hangs: bool) {
         self.status.set_hangs(hangs);
     }
@@ -473,8 +478,8 @@ impl Handle {
     }
 
     /// CLUSTER FAILOVER. Returns when this node is master of its shard, or after [`FAILOVER_TIMEOUT_MS`] with
-    /// the reason why it does not yet. With [`Failover::MasterStops`], and with `only_asks`, it returns at
-    /// once.
+    /// the reason why it is not master yet. With [`Failover::MasterStops`], and with `only_asks`, it returns
+    /// at once.
     pub async fn failover(&self, mode: Failover) -> Result<(), String> {
         self.ask(AdminRequest::Failover(mode)).await?;
         let asked_ms = platform::now_ms();

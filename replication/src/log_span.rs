@@ -27,9 +27,9 @@ impl LogSpan {
         Self { history: log.epoch_history(), first_lsn: log.first_lsn(), end }
     }
 
-    /// Adds epoch zero to the history if the log begins in it. That epoch has no record, and a replica set is
-    /// in it until its first failover. Only for a log that could be opened: its history has the epoch of each
-    /// of its other records.
+    /// Adds epoch zero to the history if the log begins in that epoch. No record marks the start of epoch
+    /// zero, and a replica set stays in it until its first failover. Use this only for a log that could be
+    /// opened, because only then does the history contain the epochs of all other records.
     pub fn with_epoch_zero(&self) -> Self {
         let mut span = self.clone();
         if let Some(&(epoch, start)) = self.history.first()

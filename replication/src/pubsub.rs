@@ -39,7 +39,7 @@ pub type Deliver = Arc<dyn Fn(Published) + Send + Sync>;
 pub struct Dialer {
     /// This node.
     pub me: SharedIdentity,
-    /// The addresses of the others.
+    /// The addresses of the other nodes.
     pub book: AddressBook,
     /// `cluster-node-timeout`
     pub node_timeout_ms: u64,
@@ -51,8 +51,8 @@ impl Dialer {
         let limit = Duration::from_millis(self.node_timeout_ms);
         let connected = connect(&self.me.identity(), address, FrameKind::Messages, Some(node)).await;
         let ready = connected.map_err(|error| error.to_string()).and_then(|(connection, _)| {
-            // After a network cut TCP would back off for minutes, and nothing else would show that the peer
-            // receives no messages.
+            // After a network cut, TCP would keep retrying for minutes, and nothing else would show that the
+            // peer receives no messages.
             let limited = platform::limit_unacknowledged(connection.writer.stream().socket(), limit);
             limited.map(|()| connection).map_err(|error| error.to_string())
         });
@@ -188,7 +188,8 @@ async fn send_queued(
     loop {
         let message = tokio::select! {
             biased;
-            // A message that is written to a connection that has ended is lost without an error.
+            // Watch for the end of the connection, because a message that is written to a closed connection
+            // is lost without an error.
             () = end_of(&mut connection) => None,
             next = platform::within_ms(IDLE_MS, queued.recv()) => match next {
                 Some(Some(message)) => Some(message),
@@ -218,7 +219,8 @@ async fn send_queued(
     }
 }
 
-/// Returns when the connection has ended; never if there is none. The other node sends nothing on it.
+/// Returns when the connection has ended. If there is no connection, it never returns. The other node sends
+/// nothing on this connection.
 async fn end_of(connection: &mut Option<BusConnection>) {
     let Some(connection) = connection else { return std::future::pending().await };
     while let Ok(Some(_)) = connection.reader.next().await {}

@@ -14,8 +14,8 @@ use crate::status::migrations::MigrationRequest;
 /// What a node announces about itself, and where it looks for other nodes. CONFIG SET can change all of it.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Announced {
-    /// Its address. `ip` may be a host name, which others look up. If it is empty, it is learned from the
-    /// bus's connections.
+    /// The node's address. `ip` may be a host name, which other nodes look up. If `ip` is empty, it is
+    /// learned from the bus's connections.
     pub address: NodeAddress,
     /// `cluster-replica-no-failover`
     pub no_failover: bool,
@@ -35,7 +35,7 @@ pub enum Request {
     MoveSlots {
         /// Which slots, and where to.
         request: MigrationRequest,
-        /// Whether the answer comes when the slots have moved; else it comes at once.
+        /// Whether the answer is sent only when the slots have moved. Otherwise it is sent at once.
         is_waited_for: bool,
     },
     /// Move one slot, now or together with others. The outcome is [`Outcome::Done`] if it has moved, and
@@ -43,7 +43,7 @@ pub enum Request {
     QueueSlot(SlotRequest),
     /// Delete this master's queued migrations of these slots.
     WithdrawQueued(Vec<SlotId>),
-    /// Give up all slot migrations, except one whose change of owner is being decided.
+    /// Cancel all slot migrations, except one whose change of owner is already being decided.
     CancelMigrations,
     /// CONFIG SET of a directive that the cluster core uses.
     Settings(Settings),
@@ -70,7 +70,7 @@ pub enum RequestFailure {
 impl From<AdminError> for RequestFailure {
     fn from(error: AdminError) -> Self {
         match error {
-            // `NoLeader` too: reporting an unknown outcome is always safe.
+            // This includes `NoLeader`, because reporting an unknown outcome is always safe.
             AdminError::NotMade(
                 ProposalError::NoLeader | ProposalError::Stopped(_) | ProposalError::OutcomeUnknown(_),
             ) => Self::OutcomeUnknown(error.to_string()),
@@ -127,7 +127,8 @@ impl Requests {
     }
 }
 
-/// As [`Requests`], for tasks that the driver has started itself: they do not keep it running.
+/// Like [`Requests`], but for tasks that the driver has started itself. These senders do not keep the driver
+/// running.
 pub struct WeakRequests(mpsc::WeakUnboundedSender<(Request, Answer)>);
 
 impl WeakRequests {
@@ -145,7 +146,7 @@ impl WeakRequests {
 async fn answer_of(
     answered: oneshot::Receiver<Result<Outcome, RequestFailure>>,
 ) -> Result<Outcome, RequestFailure> {
-    // Without an answer the driver has stopped while it worked on the request.
+    // If no answer arrives, the driver has stopped while it was working on the request.
     answered.await.unwrap_or_else(|_| Err(RequestFailure::OutcomeUnknown(STOPPING.into())))
 }
 

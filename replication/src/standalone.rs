@@ -44,7 +44,8 @@ impl Standalone {
     pub fn last_registry(store: &Store) -> Result<Registry, String> {
         let folder = store.directory().metadata();
         let boot = store.directory().boot();
-        // Opening would make a new log, and hide the loss of the old one from the next start.
+        // Opening the log would create a new one, which would hide the loss of the old log from the next
+        // start.
         if reader::open_segments(&folder).map_err(|error| error.to_string())?.segments.is_empty() {
             return Err(format!("{} is empty", folder.display()));
         }
@@ -112,8 +113,8 @@ impl Standalone {
         }
     }
 
-    /// Each start begins an epoch, because the directory may be one of several copies. It gets a new number
-    /// only if clients may have seen records that a power cut has taken.
+    /// Each start begins an epoch, because the directory may be one of several copies. The epoch gets a new
+    /// number only if clients may have seen records that were lost in a power cut.
     fn epoch_at_start(&self) -> io::Result<Epoch> {
         let end = self.member.store.log().end();
         let is_new = self.member.store.directory().identity().earlier == EarlierStarts::default();

@@ -14,8 +14,8 @@ use super::{forgotten, proposals};
 use crate::messages::sync::Having;
 use crate::messages::{Answer, Question, Request};
 
-/// Answers one request after the other until the connection ends. `run` returns this node's present run of
-/// Raft, if it is in a group.
+/// Answers one request after the other until the connection ends. `run` returns this node's running Raft
+/// instance, if the node is in a metadata group.
 pub async fn serve(run: impl Fn() -> Option<Arc<Run>>, connection: BusConnection) {
     let BusConnection { peer, start, mut reader, mut writer, .. } = connection;
     let talk = async {
@@ -47,7 +47,8 @@ pub async fn serve(run: impl Fn() -> Option<Arc<Run>>, connection: BusConnection
 async fn answer(run: Option<Arc<Run>>, request: Request) -> Answer {
     let Some(run) = run.filter(|run| run.cluster == request.cluster) else { return Answer::OtherCluster };
     let forks = &run.clients.forks;
-    // A new leader's first entry changes no registry, so the lineages may still agree.
+    // A new leader's first entry does not change the registry, so the registries' lineages may still agree
+    // although the logs have forked.
     let replaces_committed =
         || matches!(&request.question, Question::Append(append) if run.store.is_contradicted_by(append));
     if (forks.has_forked(&request.side) || replaces_committed()) && !sabotage::is_on(Switch::ForksIgnored) {
@@ -83,7 +84,8 @@ async fn answer_in(run: &Run, question: Question) -> Answer {
             run.leader_watch.note_message(request.vote.leader_id().voted_for());
             run.raft.install_snapshot(request).await.map_or_else(|e| failed(e.to_string()), Answer::Snapshot)
         }
-        // It would not get the vote, and its higher term would unseat the member that does.
+        // The asking node's log is too short to get this node's vote, and its higher term would depose the
+        // member that does get the vote.
         Question::MayStand(last) if last < run.store.last_log_id() => Answer::MayStand(false),
         Question::MayStand(_) => {
             let lives = run.leader_watch.may_have_leader(&run.raft.metrics().borrow(), run.settings);
@@ -98,7 +100,8 @@ async fn answer_in(run: &Run, question: Question) -> Answer {
         Question::Propose(change) => match run.write(change.clone()).await {
             WriteOutcome::Done(outcome, index) => Answer::Proposed { outcome, index },
             WriteOutcome::NotLeader => proposals::pass_on(run, &change).await,
-            // Only the proposer tries again: it may have given up by now, and made a newer change.
+            // Leave any retry to the proposer, because the proposer may have abandoned this change by now and
+            // made a newer one.
             WriteOutcome::Void => Answer::NotLeader,
             WriteOutcome::Unknown(why) => failed(why),
         },
@@ -111,14 +114,14 @@ async fn news(run: &Run, having: &Having) -> Answer {
     let until_ms = platform::now_ms() + run.settings.sync_pause_ms();
     loop {
         let registry = state.borrow_and_update().registry.clone();
-        // In a small cluster the leader sends the registry to all nodes through Raft. Only a node that it
-        // does not reach stays behind.
+        // In a small cluster, the leader sends the registry to all nodes through Raft. Only a node that the
+        // leader cannot reach falls behind.
         let is_behind = having.version > 0 && having.version < registry.version;
         if registry.learners.is_none() && !is_behind {
             return Answer::NoSync;
         }
-        // A node that uses registry sync itself does not pass on which node leads. Otherwise two such nodes
-        // could go on telling each other of a leader that has failed.
+        // A node that itself gets the registry by registry sync does not report who the leader is. Otherwise
+        // two such nodes could keep telling each other about a leader that has failed.
         let leader = run.leader().filter(|_| !run.sync_client.uses_sync() && run.has_leader());
         if let Some(news) = run.sync_client.news_for(having, leader) {
             return Answer::News(Box::new(news));

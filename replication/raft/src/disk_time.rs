@@ -6,11 +6,13 @@ use std::sync::Arc;
 use holdfast_net::platform;
 use holdfast_storage::platform::locks::Mutex;
 
-/// A longer sync counts as this long, so that a disk that hung once does not switch the limits off.
+/// A sync that takes longer than this counts as only this long, so that a disk that hung once does not in
+/// effect disable the time limits.
 const SYNC_MS_MAX: u64 = 5000;
 /// A measured sync time is forgotten after this long.
 const REMEMBERED_MS: u64 = 30_000;
-/// Syncs that take this long count as slow: the group then avoids syncs and queues.
+/// A sync that takes this long counts as slow. The metadata group then avoids unnecessary syncs and long
+/// queues.
 const SLOW_MS: u64 = 100;
 
 #[derive(Default)]
@@ -20,7 +22,8 @@ struct Times {
     /// How long the last durable write of the group's log took.
     last_took_ms: u64,
     last_ended_ms: u64,
-    /// How long syncs of the shard's log take, if they are slow. The group's log is seldom written.
+    /// How long syncs of the shard's log take, if they are slow. This is needed because the metadata group's
+    /// own log is written too rarely to measure the disk.
     of_shard_ms: u64,
 }
 

@@ -43,7 +43,8 @@ const CANDIDATE_MS: u64 = 300;
 const CANDIDATE_MS_MAX: u64 = 3000;
 /// A candidate gets extra time for this many syncs: the voter's vote, its own first entry, and one to spare.
 const CANDIDATE_SYNCS: u64 = 3;
-/// A member asks for the lead when it has wanted it for this long. A new master's own changes come first.
+/// A member asks to become leader only after it has wanted to for this long, so that a new master's own
+/// changes are committed first.
 const TAKE_OVER_AFTER_MS: u64 = 500;
 /// Pause after an attempt to take over.
 const TAKE_OVER_AGAIN_MS: u64 = 3000;
@@ -55,7 +56,7 @@ pub struct LeaderWatch {
     /// Most voters do not answer this node.
     is_cut_off: Arc<AtomicBool>,
     wants_lead: Arc<AtomicBool>,
-    /// This leader expects another member to take over until then.
+    /// Until this time, this leader expects another member to take over.
     gives_way_until_ms: Arc<AtomicU64>,
     disk: DiskTime,
 }
@@ -67,14 +68,15 @@ struct LastLeader {
     has_ended: bool,
     /// When `has_ended` was set.
     ended_ms: u64,
-    /// This node has voted for another member, which gets time to win until then.
+    /// This node has voted for another member, and gives that member until this time to win.
     voted_until_ms: u64,
     /// The highest term in which this node has refused its vote.
     refused_term: u64,
 }
 
 impl LeaderWatch {
-    /// The state after a start: the silence counts from now, so that a leader has time to be heard.
+    /// The state after a start. The leader's silence is counted from now, so that a leader has time to make
+    /// itself heard.
     pub fn now(disk: DiskTime) -> Self {
         let leader_watch = Self { disk, ..Self::default() };
         leader_watch.last.lock().heard_ms = platform::now_ms();
@@ -192,15 +194,15 @@ pub async fn follow(
         }
         let leads = now.current_leader == Some(now.id);
         let may_lead = leader_watch.may_lead();
-        // Without heartbeats the others elect another leader.
+        // If this node sends no heartbeats, the other members elect another leader.
         raft.runtime_config().heartbeat(may_lead);
-        // Raft's own elections are off while this node does not lead: they repeat at once, so on slow disks a
-        // candidate would stand again before it has the votes. On slow disks they are off for a leader, too.
-        // It would stand as soon as it has stored its successor's vote, the successor would do the same, and
-        // so on.
+        // Raft's own elections are disabled while this node is not the leader, because they repeat at once:
+        // on slow disks a candidate would stand again before it has collected the votes. On slow disks they
+        // are also disabled for a leader. The leader would stand for election as soon as it has stored its
+        // vote for its successor, the successor would do the same, and so on.
         raft.runtime_config().elect(leads && may_lead && !leader_watch.disk.is_slow());
         let may_have_leader = leader_watch.may_have_leader(&now, settings);
-        // After a start a leader is only assumed.
+        // After a start, this node only assumes that there is a leader, until it hears from one.
         clients.forks.set_has_leader(may_have_leader && (leads || leader_watch.last.lock().id.is_some()));
         if may_have_leader {
             candidate_ms = CANDIDATE_MS;
@@ -239,7 +241,7 @@ pub async fn follow(
     }
 }
 
-/// Takes over the lead whenever this node wants it, and the leader agrees.
+/// Makes this node the Raft leader whenever it wants to lead and the current leader agrees.
 pub async fn take_over(
     raft: Raft<TypeConfig>,
     store: LogStore,
@@ -272,8 +274,8 @@ pub async fn take_over(
         if !matches!(answer, Ok(Answer::MayStand(true))) || !is_unchanged || !is_wanted() {
             continue;
         }
-        // The old leader votes at once, which is enough among three. The other voters refuse until its lease
-        // has ended, and have to be asked again.
+        // The old leader votes at once, which gives a majority among three voters. The other voters refuse
+        // until the old leader's lease has ended, and have to be asked again.
         for _ in 0..2 {
             if raft.trigger().elect().await.is_err() {
                 return;
@@ -309,11 +311,13 @@ fn until_turn_ms(leader_watch: &LeaderWatch, metrics: &Metrics, settings: Settin
     earlier * if ended_leader.is_some() { TURN_MS } else { settings.turn_ms() }
 }
 
-/// Whether a majority of voters, with this node, has heard from no leader lately. Asks each voter until it
-/// agrees, for as long as this node is due to stand: a voter that cannot be reached delays nothing.
+/// Whether a majority of the voters, including this node, has not heard from a leader recently. Asks each
+/// voter until it agrees, for as long as this node is due to stand for election. So a voter that cannot be
+/// reached causes no delay.
 ///
-/// A voter that changes its mind does so for all candidates at once, for example after the nodes have started
-/// one by one. They would stand together and unseat each other, so each waits `until_turn_ms` from then.
+/// A voter that changes its answer does so for all candidates at once, for example after the nodes have
+/// started one by one. The candidates would then stand together and depose each other, so each one waits
+/// `until_turn_ms` from that moment.
 async fn majority_agrees(
     metrics: &Metrics,
     last: Option<LogId<u64>>,

@@ -12,7 +12,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::publisher::Publisher;
 use crate::messages::Side;
 
-/// Compares this node's side with that of others.
+/// Compares this node's side of a fork (two diverged histories of the metadata group) with the side of other
+/// nodes.
 #[derive(Clone)]
 pub struct Forks {
     publisher: Publisher,
@@ -22,7 +23,7 @@ pub struct Forks {
 }
 
 impl Forks {
-    /// For the run of Raft that `publisher` publishes.
+    /// Creates the state for the Raft instance whose decisions `publisher` publishes.
     pub fn new(publisher: Publisher) -> Self {
         Self { publisher, has_leader: Arc::default(), is_split: Arc::default() }
     }
@@ -45,7 +46,7 @@ impl Forks {
         registry.lineage.has_forked(registry.version, &other.lineage, other.version)
     }
 
-    /// Draws the consequence of a fork between this node and `other`.
+    /// Handles a fork between this node and `other`, by deciding whether this node's side has lost.
     pub fn on_fork(&self, other: &Side) {
         match (other.has_leader, self.has_leader.load(Ordering::Relaxed)) {
             (true, false) => self.publisher.set_lost_fork(),

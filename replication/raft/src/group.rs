@@ -122,8 +122,8 @@ impl MetadataGroup {
         self.start(store.clone(), group.cluster, identity).await
     }
 
-    /// The cluster whose group this is. `None` in a fresh directory, and when founding was interrupted: then
-    /// call [`Self::found_cluster`].
+    /// The cluster that this metadata group belongs to. Returns `None` in a fresh directory, and when
+    /// founding was interrupted. In these cases, call [`Self::found_cluster`].
     pub fn cluster(&self) -> Option<ClusterId> {
         let run = self.run()?;
         current_group(&run.store).map(|group| group.cluster)
@@ -167,8 +167,9 @@ impl MetadataGroup {
         }
     }
 
-    /// Leaves the present group durably and joins that of `cluster`, without any data. The new group's leader
-    /// sends everything, or, in a large cluster, one of the `seeds`: members whose addresses are known.
+    /// Durably leaves the current metadata group and joins the group of `cluster`, without any data. The new
+    /// group's leader sends all data. In a large cluster, the data comes from one of the `seeds` instead,
+    /// which are members whose addresses are known.
     ///
     /// # Errors
     /// When the log cannot be written.
@@ -204,8 +205,8 @@ impl MetadataGroup {
         }
     }
 
-    /// Whether this node leads or has heard from a leader lately. Raft's own report is not used: it dates
-    /// from the last vote.
+    /// Whether this node is the leader or has heard from a leader recently. Raft's own report is not used,
+    /// because it only reflects the last vote.
     pub fn has_leader(&self) -> bool {
         self.run().is_some_and(|run| run.has_leader())
     }
@@ -223,8 +224,8 @@ impl MetadataGroup {
         }
     }
 
-    /// Notes the registry version of a gossip message's sender. If this node stays behind, it asks for what
-    /// it lacks.
+    /// Notes the registry version of a gossip message's sender. If this node's registry stays older than
+    /// that, the node asks for the changes that it lacks.
     pub fn on_gossip(&self, header: &Header) {
         if let Some(run) = self.run().filter(|run| run.cluster == header.cluster) {
             run.note_heard(header.sender);
@@ -248,8 +249,9 @@ impl MetadataGroup {
         }
     }
 
-    /// Notes whether most voters do not answer this node's gossip. Then this node neither leads the group nor
-    /// stands for election: its messages may still reach the others while it receives nothing.
+    /// Notes whether most voters do not answer this node's gossip. In that case this node neither leads the
+    /// group nor stands for election, because its messages may still reach the other nodes while it receives
+    /// nothing.
     pub fn set_cut_off(&self, is_cut_off: bool) {
         if let Some(run) = self.run() {
             run.leader_watch.set_cut_off(is_cut_off);

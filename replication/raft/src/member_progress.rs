@@ -11,11 +11,11 @@ use openraft::{LogId, Vote};
 
 /// What one member has reported.
 struct ReportedProgress {
-    /// The leader to which it reported. Raft also resets its progress with each leader.
+    /// The leader to which the member reported. Raft also resets its record of progress with each new leader.
     leader: Vote<u64>,
-    /// The newest entry it has.
+    /// The newest entry that the member has.
     upto: LogId<u64>,
-    /// The newest entry it knows to be committed.
+    /// The newest entry that the member knows to be committed.
     committed: Option<LogId<u64>>,
 }
 

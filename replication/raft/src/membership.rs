@@ -30,9 +30,10 @@ enum Step {
     Remove(BTreeSet<u64>),
 }
 
-/// Raft members that must leave the group, each with the time at which that was noticed and the last applied
-/// entry then. They should first learn that they were forgotten, or that they must use registry sync. So each
-/// member is removed only when it knows that this entry is committed, or after [`LEAVING_MS`].
+/// The Raft members that must leave the group, each with the time at which this was noticed and the last
+/// entry that was applied at that time. These members should first learn that they were forgotten, or that
+/// they must use registry sync. So each member is removed only when it knows that its entry is committed, or
+/// after [`LEAVING_MS`].
 type LeavingMembers = BTreeMap<u64, (u64, u64)>;
 
 /// The next step that brings Raft's membership closer to the registry, if one is needed.
@@ -101,10 +102,10 @@ fn next_step(
     (!gone.is_empty()).then_some(Step::Remove(gone))
 }
 
-/// Before Raft starts: drops the entry by which this node, as leader, gave up its own vote, unless that is
-/// known to be committed. If no other member has it, this node would neither stand for election nor vote for
-/// a shorter log, while the others may still need its vote. Nothing is lost: from that entry on, this node
-/// was not part of any commit quorum.
+/// Called before Raft starts. Drops the entry by which this node, as leader, removed itself from the voters,
+/// unless that entry is known to be committed. If no other member has the entry, this node would neither
+/// stand for election nor vote for a shorter log, while the others may still need its vote. Nothing is lost,
+/// because from that entry on, this node was not part of any commit quorum.
 ///
 /// # Errors
 /// When the log cannot be written.
@@ -113,7 +114,7 @@ pub async fn undo_own_removal(store: &mut LogStore, me: u64) -> Result<(), Stora
     let committed = store.read_committed().await?.max(in_snapshot);
     let entries = store.entries();
     let own = entries.iter().rev().take_while(|entry| entry.log_id.leader_id.node_id == me);
-    // One change of the membership is under way at a time, so all before the last one are committed.
+    // Only one membership change is in progress at a time, so all changes before the last one are committed.
     let last_change =
         own.filter(|entry| Some(entry.log_id) > committed).find_map(|entry| match &entry.payload {
             EntryPayload::Membership(new) => Some((entry.log_id, new.voter_ids().any(|voter| voter == me))),

@@ -89,8 +89,8 @@ impl MemberClient {
     /// # Errors
     /// When no answer arrived in time, or the request failed.
     pub async fn ask(&mut self, question: Question, within: Duration) -> Result<Answer, RequestError> {
-        // Taken out, so that a connection that fails, or whose request is dropped because time is up, is not
-        // used again.
+        // The connection is taken out of `self`, so that it is not reused if it fails or if the request is
+        // dropped on a timeout.
         let mut connection = self.take_connection().await?;
         let side = self.common.forks.own_side();
         let request = body::encode(&Request { cluster: self.common.cluster, question, side })?;
@@ -148,7 +148,7 @@ impl RaftNetwork<TypeConfig> for MemberClient {
                 Ok(response)
             }
             Ok(other) => Err(unreachable(&wrong_answer(&other)).into()),
-            // Raft tries again without a pause: enough time has passed.
+            // Raft retries without a pause, because the timeout has already taken long enough.
             Err(error @ RequestError::Slow) => Err(NetworkError::new(&error).into()),
             Err(error) => Err(unreachable(&error).into()),
         }

@@ -31,9 +31,9 @@ use crate::messages::{PackedRegistry, RaftMember, raft_id};
 pub struct KnownMetadata {
     /// The group whose log this is.
     pub group: Option<Group>,
-    /// The registry after every entry in the log, including entries that this node does not know to be
-    /// committed: a committed change must not be left out. If the synced registry is newer, this is the
-    /// synced one.
+    /// The registry after applying every entry in the log. This includes entries that this node does not know
+    /// to be committed, because a committed change must not be left out. If the registry from registry sync
+    /// is newer, that registry is used instead.
     pub registry: Registry,
     /// Term and index of the last entry that is in the registry.
     pub last: Option<(u64, u64)>,

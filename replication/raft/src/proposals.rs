@@ -13,8 +13,9 @@ use crate::messages::{Answer, LoggedChange, LoggedOutcome, Question, RaftMember}
 
 /// Pause between two attempts.
 const PAUSE_MS: u64 = 20;
-/// A node is forgotten with this many times the usual patience. It may be the leader, so an election is part
-/// of the normal course, and `redis-cli --cluster del-node` stops at the first node that gives up.
+/// A proposal to forget a node is tried for this many times the usual time limit. The forgotten node may be
+/// the leader, so an election is to be expected, and `redis-cli --cluster del-node` stops at the first node
+/// that returns an error.
 const FORGET_PATIENCE: u64 = 3;
 
 /// The result of one attempt.
@@ -23,7 +24,8 @@ enum Attempt {
     Done(LoggedOutcome, u64),
     /// The attempt has no effect, now or later. Try again.
     Again,
-    /// As [`Self::Again`], because the asked member cannot be reached. Others may reach it.
+    /// Like [`Self::Again`], but because the asked member cannot be reached. Other nodes may be able to reach
+    /// it.
     Unreached,
     /// Raft has stopped on this node, and there is no other voter.
     Stopped(String),
@@ -61,7 +63,8 @@ pub async fn propose(run: &Run, change: Change) -> Result<Outcome, ProposalError
             }
             Attempt::Unknown(why) => return Err(ProposalError::OutcomeUnknown(why)),
             Attempt::Again | Attempt::Unreached if platform::now_ms() >= deadline_ms => return Err(failure),
-            // Each attempt connects to every voter, and on slow disks an election takes many seconds.
+            // Pause before retrying, because each attempt connects to every voter, and on slow disks an
+            // election takes many seconds.
             Attempt::Again | Attempt::Unreached => {
                 platform::sleep_ms(PAUSE_MS + run.store.disk().sync_ms() / 4).await;
             }
@@ -138,7 +141,7 @@ async fn ask_voters(run: &Run, change: &LoggedChange, unreached: Option<NodeId>)
 async fn ask(run: &Run, member: NodeId, change: &LoggedChange) -> Attempt {
     // Use a new connection each time: an old one may be dead without this node knowing it.
     let mut client = run.clients.client_for(&RaftMember::new(member));
-    // The host of a paused process accepts connections, but no hello follows.
+    // The host of a paused process accepts connections, but the handshake never completes.
     let falls_silent = async {
         platform::sleep_ms(run.settings.timeout_ms()).await;
         while !run.has_fallen_silent(member) {
@@ -146,8 +149,8 @@ async fn ask(run: &Run, member: NodeId, change: &LoggedChange) -> Attempt {
         }
         platform::sleep_ms(run.settings.lease_ms()).await;
     };
-    // Any failure, even an ended process, leads to asking the voters: the next leader may not know this
-    // node's new address, so this node may never hear of it.
+    // After any failure, even if the process has ended, the voters are asked. The next leader may not know
+    // this node's new address, so this node might never hear from that leader.
     tokio::select! {
         connected = client.connect() => if connected.is_err() { return Attempt::Unreached },
         () = falls_silent => return Attempt::Unreached,

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 /// What the group has decided, as far as this node knows.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct GroupState {
-    /// The newest registry. It is not founded while this node has none.
+    /// The newest registry. While this node has no registry, this is one that is not founded.
     pub registry: Arc<Registry>,
     /// The node that leads the group.
     pub leader: Option<NodeId>,
@@ -24,7 +24,8 @@ pub struct GroupState {
     pub voting: Arc<BTreeSet<NodeId>>,
     /// This node's Raft has stopped by itself, for example because its log cannot be written.
     pub has_stopped: bool,
-    /// The group has gone on without decisions that this node has applied. The node has to join it anew.
+    /// This node is on the losing side of a fork: the group has continued without decisions that this node
+    /// has applied. The node has to join the group again.
     pub has_lost_fork: bool,
 }
 
@@ -63,7 +64,7 @@ impl Sources {
     }
 }
 
-/// Publishes for one run of Raft, until that run is over.
+/// Publishes the decisions of one Raft instance (a "run"), until that instance stops.
 #[derive(Clone)]
 pub struct Publisher {
     me: NodeId,
@@ -79,13 +80,13 @@ impl Publisher {
         Self { me, group_state, sources: Arc::default(), book, is_over: Arc::default() }
     }
 
-    /// Ends the run, and resets the published state.
+    /// Marks the Raft instance as ended, and resets the published state.
     pub fn end(&self) {
         self.is_over.store(true, Ordering::Release);
         self.group_state.send_replace(GroupState::default());
     }
 
-    /// Whether the run was ended on purpose.
+    /// Whether the Raft instance was stopped on purpose.
     pub fn has_ended(&self) -> bool {
         self.is_over.load(Ordering::Acquire)
     }

@@ -32,7 +32,8 @@ use super::state_machine::StateMachine;
 use super::write_queue::WriteQueue;
 use crate::messages::{LoggedChange, LoggedOutcome, TypeConfig, raft_id};
 
-/// An election for a shard takes this many syncs: two for each of its two entries, and one of the winner.
+/// An election for a shard takes this many syncs: two for each of its two Raft entries, and one for the
+/// winner's own log.
 const ELECTION_SYNCS: u64 = 5;
 
 /// The outcome of a change that was given to this node's Raft.
@@ -42,7 +43,8 @@ pub enum WriteOutcome {
     Done(LoggedOutcome, u64),
     /// This node does not lead. The change was not added to any log.
     NotLeader,
-    /// This node has lost the lead meanwhile. The change is not committed, and never will be.
+    /// This node has stopped being the leader in the meantime. The change is not committed, and never will
+    /// be.
     Void,
     /// The change may be committed, now or later.
     Unknown(String),
@@ -52,7 +54,7 @@ pub enum WriteOutcome {
 pub struct Run {
     /// The cluster whose group this is.
     pub cluster: ClusterId,
-    /// This node's identity for hellos.
+    /// The identity that this node presents in handshakes.
     pub identity: Identity,
     /// The handle of openraft.
     pub raft: Raft<TypeConfig>,
@@ -67,7 +69,8 @@ pub struct Run {
     /// Registry sync: serves nodes outside the group, and syncs this node while it is outside.
     pub sync_client: SyncClient,
     publisher: Publisher,
-    /// The random number with which this run stamps changes while it leads.
+    /// The random number with which this Raft instance stamps changes while it is the leader, so that forks
+    /// can be detected.
     stamp: u64,
     queue: WriteQueue,
     /// When gossip last came from each node.
@@ -148,8 +151,8 @@ impl Run {
         })
     }
 
-    /// Whether the disk hangs. Raft waits for it and does nothing else, so its report of itself is outdated.
-    /// The other members hear nothing from it and soon elect another leader.
+    /// Whether the disk hangs. Raft then waits for the disk and does nothing else, so Raft's report of its
+    /// own state is outdated. The other members hear nothing from this node, and soon elect another leader.
     pub fn has_hanging_disk(&self) -> bool {
         self.is_disk_late_by(self.settings.timeout_ms())
     }
@@ -165,9 +168,9 @@ impl Run {
         self.settings.commit_ms(self.store.disk())
     }
 
-    /// Notes a leader's commit index. If this node lacks so many entries that they may take several requests,
-    /// the intermediate registries are not published: their outdated addresses and starts would make this
-    /// node refuse the leader that it is catching up from.
+    /// Notes a leader's commit index. If this node lacks so many entries that catching up may take several
+    /// requests, the intermediate registries are not published. Their outdated addresses and incarnations
+    /// would make this node reject the leader from which it is catching up.
     pub fn note_committed(&self, committed: Option<LogId<u64>>) {
         let own = self.raft.metrics().borrow().last_log_index.unwrap_or(0);
         if let Some(committed) = committed.filter(|committed| committed.index > own + ENTRIES_AT_ONCE / 2) {
@@ -229,8 +232,8 @@ impl Run {
         platform::within_ms(within.as_millis() as u64, state.wait_for(has_entry)).await;
     }
 
-    /// Whether a member whose last entry is `last` may take over the lead. If so, this leader takes no
-    /// changes for a moment: a longer log would make it refuse its vote.
+    /// Whether a member whose last entry is `last` may take over as leader. If so, this leader accepts no
+    /// changes for a moment, because with a longer log it would refuse to vote for that member.
     pub fn give_way(&self, last: Option<LogId<u64>>) -> bool {
         let now = self.raft.metrics().borrow().clone();
         let is_idle = !self.queue.has(|_| true) && now.last_applied == self.store.last_log_id();
@@ -250,8 +253,8 @@ impl Run {
             && *node != self.identity.node
             && self.leader() == Some(self.identity.node)
         {
-            // The change may come from a copy of the node, forwarded by a member that cannot reach the
-            // original.
+            // The change may come from a process that runs on a copy of the node's directory, and may have
+            // been forwarded by a member that cannot reach the original node.
             let claim = StartClaim { incarnation: *incarnation, follows: follows.clone() };
             let place = Target { ip: address.ip.clone(), bus_port: address.bus_port };
             if matches!(
@@ -308,8 +311,9 @@ impl Run {
         }
     }
 
-    /// On a slow disk, briefly delays a change of voters while an election runs. A dead master is often a
-    /// voter; passing its vote on takes five entries, and the shard's clients would wait for them.
+    /// On a slow disk, briefly delays a change of voters while a shard's election is in progress. A dead
+    /// master is often a voter. Replacing it as a voter takes five Raft entries, and the shard's clients
+    /// would have to wait for them.
     async fn let_elections_go_first(&self) {
         let disk = self.store.disk();
         let until_ms = platform::now_ms() + ELECTION_SYNCS * disk.sync_ms();
@@ -323,13 +327,14 @@ impl Run {
         }
     }
 
-    /// What has become of a change for which Raft has named another leader. `before` is Raft's state before
-    /// it got the change. `None` if it may be committed.
+    /// Finds the outcome of a change that Raft rejected by naming another leader. `before` is Raft's state
+    /// before it received the change. Returns `None` if the change may still be committed.
     ///
-    /// Raft also gives that answer when a newer leader has overwritten the change in this node's log. Another
-    /// member may still have it, and commit it when it leads (Ongaro and Ousterhout, "In Search of an
-    /// Understandable Consensus Algorithm", figure 8). That is over once an entry of a newer leader is
-    /// committed: no older leader's entry can follow it.
+    /// Raft also names another leader when a newer leader has overwritten the change in this node's log.
+    /// Another member may still have the change, and commit it when that member becomes leader (Ongaro and
+    /// Ousterhout, "In Search of an Understandable Consensus Algorithm", figure 8). This is no longer
+    /// possible once an entry of a newer leader is committed, because no entry of an older leader can follow
+    /// it.
     async fn outcome_of_rejected(&self, stamped: &Change, before: &Metrics) -> Option<WriteOutcome> {
         let disk = self.store.disk();
         let asking = self.raft.with_raft_state(|state| *state.vote_ref());
@@ -346,7 +351,7 @@ impl Run {
         self.store.lacks(stamped, before.last_applied, last).then_some(WriteOutcome::Void)
     }
 
-    /// Waits until `is_so` holds, for at most `within`. Returns whether it does.
+    /// Waits until `is_so` returns true, for at most `within`. Returns whether the condition was met.
     pub async fn wait(&self, within: Duration, mut is_so: impl FnMut(&Metrics) -> bool) -> bool {
         let mut metrics = self.raft.metrics();
         let waiting = metrics.wait_for(|metrics| is_so(metrics) || metrics.running_state.is_err());

@@ -6,9 +6,9 @@ use holdfast_net::platform::spawn;
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 use tokio::task::JoinHandle;
 
-/// openraft 0.9 gives each request about one heartbeat, and has no setting for that. The other member has to
-/// sync its disk in that time. So openraft's timeouts are raised to at least this value, and the requests
-/// have limits of their own (`raft/src/network.rs`).
+/// openraft 0.9 allows each request about one heartbeat interval, and has no setting to change that. The
+/// other member would have to sync its disk within that time. So openraft's timeouts are raised to at least
+/// this value, and the requests have their own time limits (`raft/src/network.rs`).
 const TIMEOUT_MIN: Duration = Duration::from_secs(30);
 
 /// openraft's runtime.

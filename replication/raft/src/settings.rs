@@ -13,8 +13,8 @@ pub const LONG_REQUEST_MS: u64 = 20_000;
 /// On a slow disk the leader gives Raft this many changes at a time: the leader syncs one change while the
 /// other members sync the previous one.
 pub const CHANGES_AT_ONCE: usize = 2;
-/// The leader may send nothing for this many syncs: `CHANGES_AT_ONCE` changes, one change of membership, and
-/// one sync that the member makes before it answers.
+/// The leader may be silent for the duration of this many syncs: `CHANGES_AT_ONCE` changes, one change of
+/// membership, and one sync that the member makes before it answers.
 const SILENT_SYNCS: u64 = CHANGES_AT_ONCE as u64 + 2;
 /// A change may wait for this many syncs: its own two, and those of the changes before it.
 const COMMIT_SYNCS: u64 = 8;
@@ -28,7 +28,7 @@ pub const ENTRIES_AT_ONCE: u64 = 64;
 pub struct Settings {
     /// The cluster's node timeout. A new leader should be elected well before it has passed.
     pub node_timeout_ms: u64,
-    /// Entries after which a new snapshot is made.
+    /// The number of entries after which a new snapshot is made.
     pub snapshot_after: u64,
     /// Number of entries that are kept although a snapshot contains them, for members that are a little
     /// behind.
@@ -73,12 +73,13 @@ impl Settings {
         self.heartbeat_ms() + RAFT_LEASE_MORE_MS
     }
 
-    /// A sync source answers a node at least this often, ms. So the node hears of a leader often enough.
+    /// A member that serves registry sync answers a waiting node at least this often, in ms, so that the node
+    /// hears often enough that there is a leader.
     pub fn sync_pause_ms(&self) -> u64 {
         self.lease_ms()
     }
 
-    /// A node gives up a sync request after this time, ms.
+    /// A node abandons a request for registry sync after this time, in ms.
     pub fn sync_timeout_ms(&self) -> u64 {
         2 * self.sync_pause_ms()
     }

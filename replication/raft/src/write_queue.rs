@@ -9,7 +9,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use super::disk_time::DiskTime;
 use super::settings::CHANGES_AT_ONCE;
 
-/// The changes that wait for this node's Raft, or are in it.
+/// The changes that are waiting for this node's Raft, or that Raft is processing.
 pub struct WriteQueue {
     /// Each change with the index of its entry, once that is committed.
     under_way: Mutex<Vec<(Change, watch::Receiver<Option<u64>>)>>,
@@ -33,8 +33,8 @@ impl Default for WriteQueue {
 }
 
 impl WriteQueue {
-    /// Adds a change, and waits until an equal earlier one has finished. Returns that one's index if it was
-    /// committed meanwhile.
+    /// Adds a change to the queue, and waits until an equal change that was queued earlier has finished.
+    /// Returns the index of the earlier change if it was committed in the meantime.
     pub async fn enter(&self, change: &Change) -> (Place, Option<u64>) {
         let (place, committed) = watch::channel(None);
         let earlier = {

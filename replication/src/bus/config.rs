@@ -41,8 +41,8 @@ pub struct BusConfig {
 /// Takes an incoming connection from another node's server: for commands, stats or forwarded clients.
 pub type AcceptServer = Arc<dyn Fn(BusConnection) + Send + Sync>;
 
-/// Called with each registry before this node publishes it. Its users and write blocks are in force on
-/// return.
+/// Called with each registry before this node publishes it. When the callback returns, the registry's ACL
+/// users and write blocks are in effect.
 pub type ApplyRegistry = Arc<dyn Fn(&Registry) + Send + Sync>;
 
 /// The bus's callbacks into this node's server. The calls come from threads of the bus, so they must return
@@ -83,7 +83,8 @@ pub enum StartError {
          cluster-enabled and replica-set, start new members with empty directories, and copy the keys: holdfast import --from HOST:PORT --to HOST:PORT"
     )]
     DetachedDirectory,
-    /// A lone node founded a cluster, but could not record its epoch or its slots in the registry.
+    /// A formerly standalone node founded a cluster, but could not record its epoch or its slots in the
+    /// registry.
     #[error("this lone node could not become a member ({0}); its data are unchanged. Start it again")]
     NotGrown(ProposalError),
     /// The configured `replica-set` differs from the one that this data directory was used with.
@@ -161,7 +162,7 @@ pub fn check_secret(secrets: &Secrets, registry: &Registry) -> Result<(), StartE
 /// and never serve.
 ///
 /// # Errors
-/// When the registry would refuse them.
+/// When the registry would reject these settings.
 pub fn check_own_part(registry: &Registry, me: NodeId, address: &NodeAddress) -> Result<(), StartError> {
     registry.check_own_part(me, address).map_err(|refusal| match refusal {
         Refusal::OtherReplicaSet { of_node, of_members } => {

@@ -35,7 +35,7 @@ pub fn start(config: BusConfig, store: Arc<Store>, callbacks: ServerCallbacks) -
             match Driver::open(config, store, callbacks).await {
                 Ok((driver, handle)) => {
                     if started.send(Ok(handle)).is_ok() {
-                        // If this thread stands still, the node loses its lease and is marked as failed.
+                        // If this thread stalls, the node loses its lease and is marked as failed.
                         holdfast_storage::platform::locks::forbid_disk_waits();
                         driver.run().await;
                     }

@@ -19,7 +19,7 @@ const FILE: &str = "remembered-logs";
 /// Temporary file. The metadata group's log removes leftovers with such a name when it opens.
 const NEW_FILE: &str = "remembered-logs.new";
 
-/// The last known durable log position of each such master.
+/// The last known durable log position of each master that is the only member of its in-sync set.
 pub type RememberedLogs = BTreeMap<NodeId, SyncedLog>;
 
 /// Reads the file in the metadata group's directory. Every value sent to the returned sender is written to

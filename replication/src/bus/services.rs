@@ -67,8 +67,8 @@ impl Services {
             .enter(|| platform::spawn(migration::target::serve(self.migration_context.clone(), connection)));
     }
 
-    /// Moves slots to another master. If this node is their master, it is the source; else their master is
-    /// asked. `answer` gets the result when they have moved.
+    /// Moves slots to another master. If this node is the slots' master, it runs the migration as the source.
+    /// Otherwise it asks the slots' master to do so. `answer` gets the result when the slots have moved.
     pub fn move_slots(&self, request: MigrationRequest, answer: Option<Answer>) {
         if request.slots.first().is_some_and(|range| self.is_master_of(range.first)) {
             self.answer_with(answer, self.migrations.add(request));
@@ -116,9 +116,10 @@ impl Services {
         self.thread.enter(|| platform::spawn(answering));
     }
 
-    /// Gives up all slot migrations, except one whose change of owner is being decided.
+    /// Cancels all slot migrations, except one whose change of owner is already being decided.
     pub fn cancel_migrations(&self) {
-        // In this order, a migration that begins meanwhile is either refused or sees the new count.
+        // Because of this order, a migration that begins in the meantime is either refused or sees the new
+        // count of cancellations.
         self.migration_context.status.migrations.cancel_waiting_arrivals();
         self.migration_context.cancellations.send_modify(|count| *count += 1);
     }

@@ -19,9 +19,9 @@ use crate::status::migrations::{Migration, MigrationName, MigrationRequest, Migr
 /// How long this node waits for its own registry to show a migration that the owner reported as done.
 const DECISION_DELAY_MS_MAX: u64 = 2000;
 
-/// Moves slots to `to`, whichever master has them. The returned future ends when they have moved and this
-/// node knows it. A migration to this node is listed before this returns, so that the client that requested
-/// it can inspect and cancel it.
+/// Moves slots to `to`, whichever master has them. The returned future completes when the slots have moved
+/// and this node knows that. A migration to this node is listed before this function returns, so that the
+/// client that requested the migration can inspect and cancel it.
 ///
 /// # Errors
 /// The future fails when the slots have not moved.

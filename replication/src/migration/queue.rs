@@ -127,8 +127,8 @@ impl QueueKeeper {
         self.queue.add(MigrationRequest { name: new_migration_name(), slots, to: request.to }).await
     }
 
-    /// Deletes the queued migrations of `slots`, and returns when that is committed. A migration that has
-    /// begun goes on.
+    /// Deletes the queued migrations of `slots`, and returns when the deletion is committed. A migration that
+    /// has already begun continues.
     ///
     /// # Errors
     /// When this node is not master of its shard.
@@ -196,7 +196,7 @@ impl QueueKeeper {
         drop(locked);
         match moved.await {
             Ok(()) => self.queue().send_modify(|queue| queue.note_migration(None)),
-            // A client may have cancelled it at the target.
+            // A client may have cancelled the migration at the target.
             Err(RequestFailure::Cancelled) => {
                 let all = self.queue().borrow().all().keys().copied().collect();
                 self.withdraw(all).await?;
@@ -265,7 +265,8 @@ impl QueueKeeper {
 
     async fn wait_until_committed(&self, locked: &Locked<'_>, lsn: Lsn) -> Result<(), RequestFailure> {
         let is_committed = self.context.wait_until_committed(lsn, locked.mastership).await;
-        // Under another master the log may have other records up to this LSN.
+        // If another node has been master in the meantime, the log up to this LSN may contain different
+        // records.
         let is_master = *self.context.mastership.borrow() == Some(locked.mastership);
         if is_committed && is_master { Ok(()) } else { Err(no_longer_master()) }
     }

@@ -21,7 +21,8 @@ pub enum AnswerError {
     /// This node's log belongs to another shard.
     #[error("this node's log belongs to shard {0}")]
     OtherShard(ShardId),
-    /// From `same` on this node's log holds other records than the asking node's log, or none yet.
+    /// From the LSN `same` on, this node's log has different records than the asking node's log, or has no
+    /// records yet.
     #[error(
         "this node's log matches the requester's log only up to LSN {same}, but LSN {from} was requested"
     )]
@@ -42,11 +43,11 @@ pub enum AnswerError {
     SlotSnapshot(#[from] ReplaceSlotSnapshotError),
 }
 
-/// Answers a question from this node's log. `master_epoch` is the epoch at which this node is master of the
-/// shard, if it does and has a lease. May wait for the disk.
+/// Answers a request from this node's log. `master_epoch` is the epoch at which this node is master of the
+/// shard, if it is master and has a lease. May wait for the disk.
 ///
 /// # Errors
-/// Why this node does not have the bytes.
+/// The reason why this node cannot supply the bytes.
 pub fn answer(
     store: &Store,
     master_epoch: Option<Epoch>,
@@ -85,9 +86,9 @@ pub fn answer(
     }
     let mut bytes = Vec::new();
     if let Err(error) = log.read_records(from, ANSWER_BYTES, &mut bytes) {
-        // A master that has deleted these records still has their effect. It also has everything else that
-        // the asking node acknowledged, if it is master in a later epoch or its log goes at least as far. So
-        // the asking node need not wait for the records.
+        // A master that has deleted these records from its log still has their effect in its data. It also
+        // has everything else that the asking node acknowledged, if it is master in a later epoch or if its
+        // log reaches at least as far. So the asking node need not wait for the records.
         let has_everything =
             |epoch: &Epoch| *epoch > description.span.end.epoch.number() || same >= description.span.end.lsn;
         return match master_epoch.filter(has_everything) {

@@ -31,10 +31,11 @@ use crate::log_span::LogSpan;
 /// Pause between two rounds of requests, when no member had the bytes or none was reachable.
 const AGAIN_MS: u64 = 1000;
 
-/// After this long without the bytes, the node logs an error that asks an operator to act.
+/// If no member has supplied the bytes after this long, the node logs an error that asks an operator to act.
 const TIMEOUT_MS: u64 = 15_000;
 
-/// With more damaged slot snapshots than this, a full copy is made.
+/// If more slot snapshots than this are damaged, the node takes a full copy instead of replacing them one by
+/// one.
 const REPLACED_SNAPSHOTS_MAX: usize = 64;
 
 /// Called with a status text while the start waits, for the program that supervises this node.
@@ -81,9 +82,10 @@ pub fn open_without_repair(root: &Path, config: &StoreConfig) -> Result<(Arc<Sto
     }
 }
 
-/// Opens the store as [`open_without_repair`] does. If the data are damaged and the shard has other members,
-/// they help first: a damaged log is repaired in place, and a few damaged slot snapshots are replaced. If
-/// snapshots remain damaged, the store is opened so that all data are copied from a master.
+/// Opens the store as [`open_without_repair`] does. If the data is damaged and the shard has other members,
+/// the damage is first repaired with their help: a damaged log is repaired in place, and a few damaged slot
+/// snapshots are replaced. If snapshots remain damaged, the store is opened in a state in which all data is
+/// copied from a master.
 ///
 /// # Errors
 /// As [`Store::open`]. Damage is an error only when the shard has no other member, or when the repair failed.
@@ -201,8 +203,8 @@ fn known_shard(
     Ok(Some(KnownShard { me, epoch: shard_config.epoch, others: others.collect() }))
 }
 
-/// Replaces each damaged slot snapshot by another member's. Waits for no member: a full copy works in every
-/// case.
+/// Replaces each damaged slot snapshot with another member's snapshot. It does not wait for members that are
+/// unavailable, because a full copy always works as a fallback.
 fn replace_snapshots(store: &Store, shard: &KnownShard) -> Result<(), String> {
     let damaged = store.damaged_snapshots(REPLACED_SNAPSHOTS_MAX + 1);
     if damaged.len() > REPLACED_SNAPSHOTS_MAX {

@@ -21,15 +21,15 @@ pub enum LogByteError {
     /// The member is unreachable, lacks the bytes, or breaks the protocol.
     #[error(transparent)]
     Peer(PeerError),
-    /// The member is master of the shard and has different records there, because this node's were never
-    /// acknowledged; or it has deleted them.
+    /// The member is master of the shard, and cannot supply the records. Either it has different records at
+    /// that position, because this node's records were never acknowledged, or it has deleted them.
     #[error(
         "the member is the shard's master at epoch {epoch}, and its log does not contain these records from LSN {same} on"
     )]
     OtherHistory {
-        /// The epoch at which it is master.
+        /// The epoch at which the member is master.
         epoch: Epoch,
-        /// Up to here the two logs are the same.
+        /// The LSN up to which the two logs are the same.
         same: Lsn,
     },
 }
@@ -45,16 +45,16 @@ impl LogByteConnection {
     /// Connects to a member.
     ///
     /// # Errors
-    /// When it cannot be reached.
+    /// When the member cannot be reached.
     pub async fn dial(me: &Identity, node: NodeId, bus: SocketAddr) -> Result<Self, PeerError> {
         let (connection, _) = connect(me, bus, FrameKind::LogStream, Some(node)).await?;
         Ok(Self { connection })
     }
 
-    /// The records from `from` on: at least one.
+    /// Fetches the records from `from` on. At least one record is returned.
     ///
     /// # Errors
-    /// When the member does not have them or does not answer.
+    /// When the member does not have the records or does not answer.
     pub async fn records(
         &mut self,
         description: &LogDescription,
@@ -72,7 +72,8 @@ impl LogByteConnection {
         }
     }
 
-    /// The chunks of a snapshot of a slot that the described log reaches.
+    /// Fetches the chunks of a slot's snapshot. The snapshot contains no record beyond what the described log
+    /// shares with the member's log.
     ///
     /// # Errors
     /// As [`Self::records`].

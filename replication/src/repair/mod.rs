@@ -9,7 +9,7 @@ pub(crate) mod question;
 pub(crate) mod answer;
 /// Asks one member.
 pub(crate) mod connection;
-/// While the node runs: asks one member after the other.
+/// Asks one member after the other for damaged bytes while the node is running.
 pub(crate) mod source;
-/// At a start: repairs the log before the data are opened.
+/// Repairs the log at startup, before the data is opened.
 pub mod at_start;

@@ -19,7 +19,7 @@ pub enum Wanted {
 /// What a node knows of its own damaged log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogDescription {
-    /// The shard that it belongs to.
+    /// The shard that the log belongs to.
     pub shard: ShardId,
     /// The log's epochs, first LSN and end.
     pub span: LogSpan,

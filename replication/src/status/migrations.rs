@@ -60,7 +60,7 @@ pub fn new_migration_name() -> MigrationName {
 pub struct Migration {
     /// The name, which is the same on both nodes.
     pub name: MigrationName,
-    /// Whether this node is the source.
+    /// Whether this node is the source of the migration.
     pub is_source: bool,
     /// The slots.
     pub slots: Vec<SlotRange>,
@@ -74,7 +74,7 @@ pub struct Migration {
     pub updated_at_ms: u64,
     /// How far the migration has come.
     pub stage: MigrationStage,
-    /// Why it failed; empty if it did not.
+    /// Why the migration failed. This is empty if it did not fail.
     pub last_error: String,
 }
 
@@ -148,9 +148,9 @@ impl MigrationList {
         migrations.push(begun);
     }
 
-    /// Notes that a migration has reached a stage. A finished migration keeps its final stage and error: the
-    /// task that notices the end first knows the reason, and others only see that the migration does not go
-    /// on.
+    /// Notes that a migration has reached a stage. A finished migration keeps its final stage and error,
+    /// because the task that notices the end first knows the reason, while other tasks only see that the
+    /// migration has stopped.
     pub fn set_stage(&self, name: MigrationName, stage: MigrationStage, last_error: &str) {
         let mut migrations = self.0.lock();
         if let Some(known) = migrations.iter_mut().rev().find(|known| known.name == name)

@@ -55,7 +55,8 @@ pub struct Status {
     pub(crate) stream_received_bytes: AtomicU64,
     /// When this node last heard from its master (`platform::now_ms`).
     pub(crate) master_heard_ms: AtomicU64,
-    /// This replica has stopped following, because a later version has written its master's log.
+    /// This replica has stopped replicating, because its master's log was written by a newer version of
+    /// holdfast.
     pub(crate) needs_newer: AtomicBool,
     master_link: Mutex<Option<MasterLink>>,
     links: Mutex<Vec<Link>>,
@@ -185,7 +186,8 @@ impl Status {
         self.hangs.store(hangs, Ordering::Relaxed);
     }
 
-    /// Whether a node's disk takes its log, as the node last reported. True if it has never reported.
+    /// Whether a node can write its log to its disk, as the node last reported. Returns true if the node has
+    /// never reported.
     pub fn has_good_disk(&self, node: NodeId) -> bool {
         let view = self.view.load();
         let reported = view.node(node).and_then(|node| node.liveness.positions);

@@ -10,12 +10,12 @@ use holdfast_ids::{Lsn, NodeId};
 pub struct ReplicaInfo {
     /// The replica.
     pub node: NodeId,
-    /// The address of its clients' port.
+    /// The address of the replica's port for clients.
     pub address: SocketAddr,
     /// Whether the replica receives the log: it is connected and not getting a full copy.
     pub online: bool,
-    /// It owes an acknowledgement, and has made no progress for more than `replica-lag-max`. It may still be
-    /// in the in-sync set.
+    /// The replica owes an acknowledgement, and has made no progress for more than `replica-lag-max`. It may
+    /// still be in the in-sync set.
     pub is_late: bool,
     /// The LSN up to which the replica has written its log to the kernel.
     pub written_lsn: Lsn,
@@ -23,7 +23,7 @@ pub struct ReplicaInfo {
     pub durable_lsn: Lsn,
     /// The LSN up to which the replica has applied its log.
     pub applied_lsn: Lsn,
-    /// Milliseconds since its last message.
+    /// Milliseconds since the replica's last message.
     pub lag_ms: u64,
 }
 
@@ -33,7 +33,7 @@ pub struct SyncState {
     /// What a write waits for at this node. `None` if no write is acknowledged, because this node is not
     /// master now.
     pub own: Option<OwnPart>,
-    /// For how long writes have stood still for this node's own log since its start, ms.
+    /// The total time, in ms, for which writes have waited for this node's own log since the node started.
     pub waited_for_disk_ms: u64,
     /// The replicas of the shard, connected or not.
     pub replicas: Vec<ReplicaSync>,
@@ -53,19 +53,20 @@ pub enum OwnPart {
 pub struct ReplicaSync {
     /// The replica.
     pub node: NodeId,
-    /// Whether it is in the in-sync set.
+    /// Whether the replica is in the in-sync set.
     pub in_sync: bool,
-    /// Whether writes wait for it: it is in the set, or about to be added.
+    /// Whether writes wait for the replica, because it is in the in-sync set or is about to be added.
     pub waited_for: bool,
-    /// The state of its connection.
+    /// The state of the replica's connection.
     pub link: LinkState,
-    /// Bytes of the log that it has not acknowledged.
+    /// The number of bytes of the log that the replica has not acknowledged.
     pub owes_bytes: u64,
     /// Approximate age of the oldest unacknowledged byte, in ms.
     pub owes_ms: u64,
-    /// For how long writes have stood still for it since this node's start, ms.
+    /// The total time, in ms, for which writes have waited for this replica since this node started.
     pub waited_ms: u64,
-    /// Why it is out of the set, and since when (wall clock, ms); `None` while it is in the set.
+    /// Why the replica is out of the in-sync set, and since when (wall clock, ms). This is `None` while it is
+    /// in the set.
     pub absent: Option<(OutOfSyncReason, u64)>,
 }
 
@@ -104,7 +105,7 @@ impl LinkState {
 /// A replica's connection to its master.
 #[derive(Clone, Debug)]
 pub struct MasterLink {
-    /// The address of the master's clients' port.
+    /// The address of the master's port for clients.
     pub address: SocketAddr,
     /// The state of the connection.
     pub state: LinkState,

@@ -6,7 +6,8 @@
 //! acknowledged    shard id, 20 bytes | epoch u64 | LSN u64      little-endian
 //! ```
 //!
-//! The file is not synced. An older position only lets a fork pass, and a garbled epoch is in no log.
+//! The file is not synced, because neither an outdated nor a garbled file does harm. An outdated position
+//! only lets a fork go undetected, and a garbled epoch matches no log.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,19 +21,20 @@ use holdfast_storage::platform::files;
 use holdfast_storage::platform::locks::Mutex;
 use holdfast_storage::store::Store;
 
-/// The shard tells logs apart in epoch 0, which has no random identity.
+/// A log position with its shard. The shard id distinguishes logs in epoch 0, which has no random identity.
 type Position = (ShardId, LogPoint);
 
 /// The end of the writes that this node has acknowledged together with its in-sync set.
 pub struct Acknowledged {
     path: PathBuf,
     newest: Mutex<Option<Position>>,
-    /// What the file has, and whether writing it fails. Held while it is written.
+    /// The position that is stored in the file, and whether writing the file is failing. The lock is held
+    /// while the file is written.
     saved: Arc<tokio::sync::Mutex<(Option<Position>, bool)>>,
 }
 
 impl Acknowledged {
-    /// For the node with this directory.
+    /// Creates the state for the node whose data directory is `root`.
     pub fn new(root: &Path) -> Self {
         let this = Self { path: root.join("acknowledged"), newest: Mutex::default(), saved: Arc::default() };
         let saved = this.read().unwrap_or_else(|error| {
@@ -87,7 +89,7 @@ impl Acknowledged {
         let Some((_, point)) = newest.filter(|it| it.0 == store.shard_id()) else { return Ok(false) };
         let own = Vec::from_iter(store.log().epoch_history().iter().map(|(epoch, start)| (epoch.0, start.0)));
         let span_in = |history: &[(u64, u64)]| {
-            // No record begins epoch 0.
+            // Add epoch 0 to the history, because no record marks its start.
             let history = [&[(0, 0)], history].concat();
             let at = history.iter().rposition(|(epoch, _)| *epoch == point.epoch.0)?;
             Some(history[at].1..history.get(at + 1).map_or(u64::MAX, |next| next.1))
@@ -95,7 +97,7 @@ impl Acknowledged {
         let Some(own) = span_in(&own).filter(|_| loss_epoch <= point.epoch.number()) else {
             return Ok(false);
         };
-        // The master may have forgotten older epochs.
+        // The master's history may no longer include older epochs.
         let is_remembered =
             span_in(history).is_some() || history.first().is_some_and(|first| first.1 <= own.start);
         let theirs = span_in(history).map_or(own.start, |span| span.end);

@@ -47,7 +47,8 @@ pub struct CopyIn {
 }
 
 impl CopyIn {
-    /// Throws away all data here and begins a log that has only the master's epochs. May wait for the disk.
+    /// Discards all of this node's data, and begins a log that contains only the master's epochs. May wait
+    /// for the disk.
     ///
     /// # Errors
     /// When the data directory cannot be changed.
@@ -74,8 +75,8 @@ impl CopyIn {
         })
     }
 
-    /// Where the copy can be continued after an interruption. `None` when all slot snapshots are here: then
-    /// only the log has to follow, as usual.
+    /// The point from which the copy can continue after an interruption. Returns `None` once all slot
+    /// snapshots have arrived, because then only the log has to be streamed, as usual.
     pub fn progress(&self) -> Option<CopyProgress> {
         (!self.has_all_snapshots).then_some(CopyProgress {
             epoch: self.epoch.0,
@@ -133,7 +134,7 @@ impl CopyIn {
     /// Notes that all slot snapshots have arrived, and makes them durable. May wait for the disk.
     ///
     /// # Errors
-    /// When they cannot be made durable.
+    /// When the slot snapshots cannot be made durable.
     pub fn end_snapshots(&mut self, store: &Store) -> Result<(), CopyInError> {
         store.finish_snapshots(&mut self.receiver)?;
         self.next_slot = SLOT_COUNT;
@@ -149,7 +150,7 @@ impl CopyIn {
     /// Syncs the log, and then durably marks the data as complete. May wait for the disk.
     ///
     /// # Errors
-    /// When that cannot be made durable.
+    /// When the log or the mark cannot be made durable.
     pub fn complete(self, store: &Store) -> Result<(), CopyInError> {
         debug_assert!(self.is_complete_at(store.log().end().lsn), "the log has reached every slot snapshot");
         store.log().sync()?;

@@ -37,8 +37,8 @@ pub struct ShardMember {
     pub store: Arc<Store>,
     /// How far this node has acknowledged writes as a master.
     pub(crate) acknowledged: Acknowledged,
-    /// Held during work for a master, which may take seconds, for example to copy or truncate the log.
-    /// Raising the fence waits for it.
+    /// Held while this node carries out a request of its master, such as copying or truncating the log, which
+    /// may take seconds. Raising the fence waits for this lock.
     working: LongMutex<()>,
     /// The shard and its oldest accepted epoch; each shard counts its own epochs. Held only for a moment, so
     /// that the bus's thread never waits for a disk here.
@@ -75,8 +75,9 @@ impl ShardMember {
         })
     }
 
-    /// From now on accepts nothing of an epoch of `shard` below `epoch`, and nothing of another shard. Work
-    /// for an older epoch that is under way is finished when this returns. May wait for the disk.
+    /// Raises the fence: from now on, this node accepts nothing from an epoch of `shard` below `epoch`, and
+    /// nothing from another shard. Any work in progress for an older epoch has finished when this returns.
+    /// May wait for the disk.
     pub fn raise_fence(&self, shard: ShardId, epoch: Epoch) {
         let _working = self.working.lock();
         let mut fence = self.fence.lock();
@@ -108,15 +109,16 @@ impl ShardMember {
         Ok(work(&self.store))
     }
 
-    /// Notes a fork if this log has an epoch whose number has another identity in the master's `history`, or
-    /// acknowledged writes that the master lacks. `loss_epoch` is that of the last accepted loss. Call it
-    /// before the log is cut to fit the master's. Waits for the disk.
+    /// Records a fork (two diverged histories) in two cases: if an epoch of this log has a different identity
+    /// in the master's `history`, or if this log has acknowledged writes that the master lacks. `loss_epoch`
+    /// is the epoch of the last accepted data loss. Call this before the log is truncated to match the
+    /// master's. Waits for the disk.
     ///
     /// # Errors
-    /// When the note cannot be written.
+    /// When the note about the fork cannot be written.
     pub fn look_for_fork(&self, history: &[(u64, u64)], loss_epoch: Epoch) -> Result<(), StoreError> {
         let is_lost = |(own, start): &(Epoch, Lsn)| {
-            // The master may have forgotten older epochs.
+            // The master's history may no longer include older epochs.
             history.first().is_some_and(|first| first.1 <= start.0)
                 && history.iter().all(|theirs| theirs.0 != own.0)
                 && history.iter().any(|theirs| Epoch(theirs.0).number() == own.number())
@@ -188,14 +190,15 @@ impl ShardMember {
         let mut applied_lsn = self.store.applied_lsn();
         let durable_lsn = log.positions().durable_lsn();
         if self.store.directory().acks_wait_for_sync() {
-            // In a handover this position acknowledges the held writes.
+            // In a handover, this position serves as the acknowledgement of the writes that the old master is
+            // holding.
             applied_lsn = applied_lsn.min(durable_lsn);
         }
         let disk_fails = log.health() != LogHealth::Good || self.has_hanging_disk();
         LogReport {
             shard: self.store.shard_id(),
             fence,
-            // After the log was thrown away, the LSN at which the new one begins does not show how much data
+            // After the log was discarded, the LSN at which the new log begins does not show how much data
             // this node has.
             written: if self.store.has_abandoned_log() {
                 LogPoint::default()

@@ -25,7 +25,8 @@ pub enum Rejoin {
 /// A master whose end (epoch, LSN) is below the replica's is never followed. A node that was rightly promoted
 /// has begun a newer epoch in its log, so its end is ahead, however long the replica's log is.
 pub fn rejoin(master: &LogSpan, replica: &LogSpan) -> Rejoin {
-    // Two epochs with one number come from a fork. The master's side has won, however short its log is.
+    // Two different epochs with the same number come from a fork. The master's side has won, however short
+    // its log is.
     let is_fork =
         replica.end.epoch != master.end.epoch && replica.end.epoch.number() == master.end.epoch.number();
     if replica.end > master.end && !is_fork {

@@ -17,8 +17,8 @@ use super::receiver::{FollowTarget, LogReceiver, ReceiverContext};
 use super::replicas::{Replicas, ReplicationRole};
 use super::sender::Mastership;
 
-/// A [`holdfast_cluster::Action`] that concerns this node's role, as the driver passes it on. See there for
-/// each variant.
+/// A [`holdfast_cluster::Action`] that concerns this node's role, as the driver passes it on. That type
+/// documents each variant.
 #[derive(Debug)]
 pub enum RoleAction {
     /// An election is under way: accept nothing of older epochs.
@@ -28,7 +28,8 @@ pub enum RoleAction {
         /// The election's epoch.
         epoch: Epoch,
     },
-    /// Be neither master nor replica until the next role: the cluster does not know this start yet.
+    /// Be neither master nor replica until the next role is assigned, because the cluster has not recorded
+    /// this process's incarnation yet.
     StepDown,
     /// Take this role.
     Role {
@@ -46,7 +47,7 @@ pub enum RoleAction {
         /// The handover's epoch.
         epoch: Epoch,
     },
-    /// The handover is over: let writes go on.
+    /// The handover is over, so resume writes.
     Resume,
     /// Keep the slots closed until [`Self::Reset`] or [`Self::Reopen`], whatever actions come in between:
     /// this node is about to give up its data.
@@ -83,7 +84,7 @@ pub enum RoleDone {
         /// The log's end.
         end: LogPoint,
     },
-    /// A role or fence was carried out. This node's positions show it.
+    /// A role change or a fence was carried out, and this node's log positions now reflect it.
     Settled,
 }
 
@@ -115,7 +116,7 @@ pub enum RoleError {
 /// A node that could not take its role, because its log cannot be written, tries again after this time.
 pub(crate) const ROLE_AGAIN_MS: u64 = 500;
 
-/// Holds clients' writes (true), or lets them go on (false).
+/// A callback that pauses clients' writes (`true`) or resumes them (`false`).
 pub type HoldWrites = Arc<dyn Fn(bool) + Send + Sync>;
 
 /// Carries out the core's actions.
@@ -167,7 +168,7 @@ impl RoleKeeper {
             let what = format!("{action:?}");
             if let RoleAction::Stop { done } = action {
                 self.leave_role().await;
-                // The task that asked may have given up waiting.
+                // The task that made the request may have stopped waiting.
                 done.send(()).ok();
                 return;
             }
@@ -280,7 +281,8 @@ impl RoleKeeper {
         self.mastership.send_replace(None);
         self.replicas.set_role(ReplicationRole::Undecided);
         if let Some(receiver) = self.receiver.take() {
-            // A replica's slots are closed. Closing them again would wait for a long record.
+            // A replica's slots are already closed to commands. Closing them again would have to wait until a
+            // long record has been applied.
             return receiver.stop().await;
         }
         let member = self.context.member.clone();
@@ -345,7 +347,7 @@ impl RoleKeeper {
         self.leave_role().await;
         let me = self.context.me.identity().node;
         let begun = epoch.begin(0, random_identity()?);
-        // The log has this number already if a full disk has interrupted an earlier attempt.
+        // The log already has this epoch number if a full disk interrupted an earlier attempt.
         let in_log = move |last: Epoch| if last.number() < epoch { begun } else { last };
         self.run_blocking(move |member| become_master(member, me, shard, in_log, tokens)).await?;
         debug_assert!(
@@ -368,8 +370,8 @@ impl RoleKeeper {
         let log = self.context.member.store.log().clone();
         let is_handed_over = self.last_handover.take() == Some((target.epoch, log.end()));
         if !is_handed_over || !self.replicas.is_successor_enough_for(log.end().lsn) {
-            // The new master's log may lack records of this one, or too few other logs may have them. Replies
-            // that wait for these records are never sent.
+            // The new master's log may lack records of this node's log, or too few other logs may have them.
+            // Replies that wait for these records are never sent.
             if !sabotage::is_on(Switch::RepliesSentAfterDemotion) {
                 log.positions().drop_waiting_replies();
             }
@@ -439,8 +441,8 @@ pub(crate) fn random_identity() -> std::io::Result<u32> {
     Ok(u32::from_le_bytes(bytes))
 }
 
-/// Makes data and log ready for this node to become master of `shard`. `epoch_after` gets the log's epoch,
-/// and returns the one in which to go on. The slots must be closed. May wait for the disk.
+/// Prepares the data and the log for this node to become master of `shard`. `epoch_after` receives the log's
+/// epoch, and returns the epoch in which to continue. The slots must be closed. May wait for the disk.
 pub(crate) fn become_master(
     member: &ShardMember,
     me: NodeId,

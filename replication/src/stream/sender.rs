@@ -36,14 +36,14 @@ use crate::repair::source::LogByteSource;
 
 /// Approximate size limit of the log bytes in one message.
 const CHUNK_BYTES: usize = 256 << 10;
-/// At most this many chunks of a slot's snapshot, of about a megabyte each, wait for the replica to take
-/// them.
+/// At most this many chunks of a slot's snapshot, of about a megabyte each, may be waiting to be sent to the
+/// replica.
 const PIECES_AHEAD_MAX: usize = 2;
 /// If a replica is further behind than this, the log may have to be read from the disk. That is done on
 /// another thread.
 const NEAR_BYTES: u64 = 1 << 20;
-/// A worker sends at most this much of the log itself. More takes longer than waking another thread, and
-/// shows that the worker has enough to do.
+/// A worker sends at most this much of the log itself. Sending more would take longer than waking another
+/// thread, and such an amount shows that the worker is busy enough.
 const WORKER_BYTES_MAX: u64 = 16 << 10;
 
 type Reader = BusReader<SharedReadHalf>;
@@ -160,7 +160,7 @@ impl Sender {
             SendError::Peer(PeerError::Ended | PeerError::Frame(_)) => {
                 tracing::info!(replica = %peer, %error, "a replica left")
             }
-            // Normal during every change of roles. If it lasts, the replica logs a warning.
+            // This error is normal during every change of roles. If it persists, the replica logs a warning.
             SendError::NotMaster => {
                 tracing::debug!(replica = %peer, %error, "the log stream to a replica ends")
             }
@@ -200,7 +200,7 @@ impl Sender {
         };
         let mastership = (*self.mastership.borrow())
             .filter(|mastership| mastership.shard.0 == *shard)
-            // The node may not have stepped down yet.
+            // A node with an outdated directory may not have stepped down as master yet.
             .filter(|_| !self.member.store.directory().identity().outdated)
             .ok_or(SendError::NotMaster)?;
         if mastership.epoch < Epoch(fence) {
@@ -249,8 +249,8 @@ impl Sender {
     ) -> Result<std::convert::Infallible, SendError> {
         loop {
             let store = self.member.store.clone();
-            // Without a lease another node may have been master of the shard since: perhaps the asking one,
-            // whose metadata can be older than its log.
+            // Without a lease, another node may have been master of the shard in the meantime. That may even
+            // be the asking node, whose metadata can be older than its log.
             let mastership = (*self.mastership.borrow())
                 .filter(|own| own.shard == store.shard_id() && self.replicas.has_lease());
             let master_epoch = mastership.map(|own| own.epoch);
@@ -331,7 +331,7 @@ impl Drop for StreamingGuard<'_> {
     }
 }
 
-/// What the replica gets next: the log from an LSN on, or slot snapshots.
+/// What the replica gets next: either the log from a given LSN on, or slot snapshots.
 #[derive(Clone, Copy)]
 enum StartPoint {
     Log(Lsn),
@@ -473,20 +473,23 @@ impl Stream {
                 self.send(writer, &Message::Sync { epoch: self.mastership.epoch.0 }).await?;
                 continue;
             }
-            // Registered before the position is read, so that nothing written in between goes unnoticed.
+            // Register for the notification before reading the position, so that no write in between is
+            // missed.
             let more = self.sender.written.notified();
             tokio::pin!(more);
             more.as_mut().enable();
             let at = cursor.lsn();
             let written = self.log().positions().written_lsn();
             if at < written {
-                // A worker sends one chunk: the other workers could keep it here for ever.
+                // A worker sends only one chunk, because the other workers' writes could keep it in this loop
+                // forever.
                 if !std::mem::take(&mut is_first_chunk) || written.since(at) > WORKER_BYTES_MAX {
                     platform::on_own_thread().await;
                 }
                 let was_in_group = cursor.is_in_group();
                 match self.read(&mut cursor, written).await {
-                    // Repaired only once: if it still cannot be read after that, there is another problem.
+                    // The log is repaired only once at this position. If it still cannot be read after that,
+                    // there is another problem.
                     Err(SendError::Read(fault @ ReadError::File { .. })) if repaired != Some(at) => {
                         self.sender.repair(at, fault).await?;
                         repaired = Some(at);
@@ -502,7 +505,8 @@ impl Stream {
                 let epoch = self.mastership.epoch.0;
                 let bytes = Cow::Borrowed(cursor.records().bytes);
                 self.send(writer, &Message::Chunk { epoch, at: at.0, committed_lsn, bytes }).await?;
-                // The replica may have another `appendfsync`, and let each write wait for its next sync.
+                // The replica may have a different `appendfsync`, in which case each write would wait for the
+                // replica's next periodic sync.
                 if self.sender.replicas.commit_waits_for_disks() {
                     sync_at.get_or_insert(cursor.lsn());
                 }

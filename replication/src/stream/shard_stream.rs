@@ -19,13 +19,13 @@ use crate::status::Status;
 
 /// What the log stream needs to know of its node.
 pub struct StreamConfig {
-    /// The node's identity for hellos.
+    /// The identity that the node presents in handshakes.
     pub me: SharedIdentity,
     /// The addresses of the other nodes.
     pub book: AddressBook,
     /// Where the server sees the state of the connections.
     pub status: Arc<Status>,
-    /// A connection is given up when the other node has been silent for this long.
+    /// A connection is closed when the other node has been silent for this long.
     pub timeout_ms: u64,
     /// If one write or sync takes longer than this, the node reports that its log cannot be written.
     pub disk_timeout_ms: u64,

@@ -25,7 +25,7 @@ pub struct SyncMark {
 }
 
 impl SyncMark {
-    /// Leaves the mark as the last start left it.
+    /// Creates the state. The mark stays as the previous process left it.
     pub fn new(store: Arc<Store>, replicas: Arc<Replicas>) -> Self {
         Self { store, replicas, changing: None }
     }
@@ -33,7 +33,8 @@ impl SyncMark {
     /// Begins to change the mark if it does not fit `appendfsync`. Does not wait for the disk.
     pub fn follow_policy(&mut self, view: &View) {
         let directory = self.store.directory();
-        // A replica's mark would make the writes of a master with another setting wait for this disk.
+        // If the master has a different `appendfsync`, a mark on this replica would make the master's writes
+        // wait for this replica's disk.
         let master_agrees = || {
             view.myself().and_then(|me| me.replica_of).is_none_or(|master| {
                 let reported = view.node(master).and_then(|master| master.liveness.positions);

@@ -22,16 +22,18 @@ const ROUND_TRIPS: u64 = 14;
 const LOST_AFTER_MS: u64 = 1200;
 /// The least time between the beginnings of two echoes while replicas are slow.
 const INTERVAL_MS: u64 = 300;
-/// The same while this node only watches whether its link has recovered.
+/// The least time between the beginnings of two echoes (tests of the link) while this node only watches
+/// whether its link has recovered.
 const WATCH_INTERVAL_MS: u64 = 5000;
 /// The result of an echo describes the link for this long. After a longer break a new series begins.
 const VALID_MS: u64 = 1000;
 /// A link that was faulty is distrusted until its echoes have passed for this long.
 const DISTRUST_MS: u64 = 300_000;
-/// The same after a single outage in which nothing passed at all. If the whole network was down, all masters
-/// distrust their links, and none of them could hand over meanwhile.
+/// How long echoes must pass before a link is trusted again after a single outage in which nothing got
+/// through. This time is short, because after an outage of the whole network all masters distrust their
+/// links, and none of them can hand over meanwhile.
 const DISTRUST_AFTER_OUTAGE_MS: u64 = 2 * WATCH_INTERVAL_MS;
-/// An outage explains lost echoes and slow writes for this long after its end.
+/// For this long after a network outage has ended, lost echoes and slow writes are attributed to that outage.
 const OUTAGE_EXPLAINS_MS: u64 = 2 * WINDOW_MS;
 /// A link is unreliable if this many echoes have failed within [`WINDOW_MS`].
 const FAILURES_MIN: usize = 3;
@@ -62,12 +64,12 @@ pub enum EchoPurpose {
     Reconnect,
 }
 
-/// What has become of an echo.
+/// The result of an echo, which is a test of this node's network link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EchoOutcome {
-    /// The other node has confirmed it.
+    /// The other node has confirmed that the echo's data arrived.
     Answered,
-    /// It had no answer in time, or its connection broke.
+    /// The echo was not answered in time, or its connection broke.
     Lost,
     /// The other node's process does not run, so the echo says nothing about the link.
     Refused,
@@ -89,12 +91,12 @@ pub struct Echoes {
     has_last_failed: bool,
     /// When the last echo ended, unless it was lost.
     got_through_ms: Option<u64>,
-    /// When an echo last failed because of this node's own traffic.
+    /// When an echo last failed because this node's own traffic saturated the link.
     crowded_out_ms: Option<u64>,
     distrusted_until_ms: u64,
     /// When this node last heard no voter at all.
     outage_ms: Option<u64>,
-    /// Until this time, an outage explains what the echoes show.
+    /// Until this time, failed echoes are attributed to a recent network outage.
     explained_until_ms: u64,
 }
 
@@ -107,7 +109,8 @@ impl Echoes {
             && now_ms >= self.began_ms + interval_ms
     }
 
-    /// Whether a master without a replica in sync sends an echo now: seldom, and at once after a loss.
+    /// Whether a master that has no in-sync replica should send an echo now. Such a master sends echoes
+    /// rarely, but sends the next one at once after an echo was lost.
     pub fn is_due_while_alone(&self, now_ms: u64) -> bool {
         self.is_due(now_ms, true) && (self.losses_in_a_row > 0 || now_ms >= self.began_ms + WATCH_INTERVAL_MS)
     }
@@ -157,8 +160,9 @@ impl Echoes {
         self.has_last_failed = true;
     }
 
-    /// Like [`Self::end`], while this node's own traffic fills its link. A failure then proves nothing, nor
-    /// do the failures that came before the traffic was noticed.
+    /// Like [`Self::end`], but for use while this node's own traffic saturates its link. A failed echo then
+    /// does not show that the link is faulty, and neither do the echoes that failed before the traffic was
+    /// noticed.
     pub fn end_under_load(&mut self, now_ms: u64, outcome: EchoOutcome) {
         let distrusted_until_ms = self.distrusted_until_ms;
         self.end(now_ms, outcome);
@@ -229,8 +233,8 @@ impl Echoes {
         self.distrusted_until_ms = self.distrusted_until_ms.max(now_ms + for_ms);
     }
 
-    /// Notes that not even pings pass now. A second outage soon after the first explains nothing: the link
-    /// flaps.
+    /// Records a network outage, in which not even pings get through. A second outage soon after the first
+    /// does not excuse failed echoes, because it shows that the link is flapping.
     pub fn note_outage(&mut self, now_ms: u64) {
         let since_ms = self.outage_ms.replace(now_ms).map(|last_ms| now_ms - last_ms);
         let is_first = since_ms.is_none_or(|ms| ms > DISTRUST_MS);
@@ -238,7 +242,7 @@ impl Echoes {
         self.explained_until_ms = if is_first || first_goes_on { now_ms + OUTAGE_EXPLAINS_MS } else { 0 };
     }
 
-    /// Whether this node's link has held up writes, and has not been well for long enough since.
+    /// Whether this node's link has delayed writes, and has not been healthy for long enough since then.
     pub fn is_distrusted(&self, now_ms: u64) -> bool {
         now_ms < self.distrusted_until_ms
     }

@@ -26,7 +26,8 @@ const REPEAT_READY_MS: u64 = 100;
 pub struct ReplicaSide {
     /// The shard that this node tries to become master of, and since when.
     asked: Option<(ShardId, u64)>,
-    /// When this node last gave up. If its handover is committed after that, it aborts the handover.
+    /// When this node last abandoned a handover. If its request for the handover is committed after this
+    /// time, the node aborts the handover.
     abandoned_ms: Option<u64>,
     /// This node has seen its handover in the shard config. If the handover disappears from there, it was
     /// aborted.
@@ -41,7 +42,8 @@ pub enum ReplicaStep {
     Wait,
     /// Propose this change.
     Propose(Change),
-    /// The failover of this shard was given up: the time is up, or this node is no replica of it any more.
+    /// The failover of this shard was abandoned, because it timed out or because this node is no longer a
+    /// replica of the shard.
     GaveUp(ShardId),
 }
 
@@ -120,7 +122,8 @@ impl ReplicaSide {
         *self = Self { asked: Some((shard, now_ms)), ..Self::default() };
     }
 
-    /// The master holds writes for the handover at `epoch`, and its log ends at `end`.
+    /// Records the master's report that it has paused writes for the handover at `epoch`, and that its log
+    /// ends at `end`.
     pub fn on_ready(&mut self, epoch: Epoch, end: LogPoint) {
         self.ready = Some((epoch, end));
     }
@@ -153,7 +156,8 @@ impl ReplicaSide {
         };
         let had_begun = core::mem::replace(&mut self.has_begun, mine.is_some());
         if had_begun && shard_config.pending.is_none() && in_time(self.asked) {
-            // An operator aborted the handover. No late proposal can follow, so the next may begin at once.
+            // An operator aborted the handover. No delayed proposal for it can arrive any more, so the next
+            // handover may begin at once.
             self.asked = None;
             return ReplicaStep::GaveUp(shard);
         }
@@ -277,7 +281,7 @@ pub enum MasterStep {
     Send(NodeId, Body),
     /// Propose this change.
     Propose(Change),
-    /// Let the held writes go on.
+    /// Resume the paused writes.
     Resume(ShardId),
 }
 

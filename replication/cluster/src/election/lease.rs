@@ -32,7 +32,8 @@ use crate::registry::Registry;
 use crate::registry::change::Change;
 use crate::registry::shard_config::Pending;
 
-/// Until when a majority of the voters lets this node serve as master; 0: not at all.
+/// The time until which this node holds a lease from a majority of the voters, and so may serve as master. 0
+/// means that it has no lease.
 fn until_ms(detector: &Detector<'_>, table: &NodeTable) -> u64 {
     let registry = detector.registry;
     if !registry.nodes.contains_key(&detector.me) || registry.voters.is_empty() {
@@ -98,7 +99,7 @@ impl WithheldLeases {
         let expires_at_ms = |voters: &BTreeSet<NodeId>| {
             let mut granted: Vec<u64> = voters.iter().filter_map(|id| withholding.get(id).copied()).collect();
             granted.sort_unstable();
-            // A majority of the voters has granted nothing since then.
+            // The result is based on the time since which a majority of the voters has granted no lease.
             granted.get(voters.len() / 2).map(|granted_ms| granted_ms + detector.lease_expired_after_ms() + 1)
         };
         let Registry { voters, former_voters, .. } = detector.registry;
@@ -172,7 +173,8 @@ pub struct Lease {
     carried_until_ms: u64,
     /// Since when this node has been the master of slots, which needs a lease.
     needed_since_ms: Option<u64>,
-    /// When this node was last found serving; `None` after a start, and once it refuses requests.
+    /// When this node was last found to be serving. This is `None` after a start, and once the node rejects
+    /// requests.
     served_ms: Option<u64>,
 }
 
@@ -188,7 +190,8 @@ impl Lease {
         self.carried_until_ms = self.until_ms(detector, table);
     }
 
-    /// Whether this node's registry has been as new as the voters' since a majority of them answers.
+    /// Whether this node's registry has caught up with the voters' registries since the node started or was
+    /// last in a minority.
     pub fn is_caught_up(&self) -> bool {
         self.caught_up
     }
@@ -239,9 +242,9 @@ impl Lease {
         failed.then_some(DownReason::SlotFailed)
     }
 
-    /// Whether this node holds requests instead of refusing them for the reason `down`. It serves none either
-    /// way. When this node or the voters stand still for less than the node timeout, no node has failed, and
-    /// the next pongs end the wait. Call this after each [`Self::down_reason`].
+    /// Whether this node delays requests instead of rejecting them for the reason `down`. It serves no
+    /// request in either case. If this node or the voters stall for less than the node timeout, no node has
+    /// failed, and the next pongs end the delay. Call this after each [`Self::down_reason`].
     pub fn holds_requests(
         &mut self,
         detector: &Detector<'_>,
@@ -267,9 +270,9 @@ impl Lease {
         self.served_ms.is_some()
     }
 
-    /// Whether this node has been the master of slots without a lease for as long as a lease lasts. Until
-    /// then only reads wait, because the lease usually comes back after a moment in which this machine or the
-    /// voters were busy.
+    /// Whether this node has been the master of slots without a lease for a whole lease period. Until then,
+    /// reads are merely delayed, because the lease usually returns if this machine or the voters were only
+    /// briefly busy.
     fn has_lapsed_for_long(&mut self, detector: &Detector<'_>, table: &NodeTable) -> bool {
         if !detector.registry.serves_slots(detector.me) {
             self.needed_since_ms = None;

@@ -17,7 +17,8 @@ const BYTES_PER_SECOND_MIN: u64 = 400 << 10;
 const PRESENT_MS: u64 = 3000;
 /// The usual traffic is an average over about this much time in which writes were fast.
 const USUAL_MS: u64 = 60_000;
-/// A write that was fast shows for this long that the link is not full. Without writes, nothing shows that.
+/// For this long, a fast write counts as evidence that the link is not saturated. Without writes, there is no
+/// such evidence.
 const WRITE_COUNTS_MS: u64 = 5000;
 /// A link stays full for this long after the traffic has ended, because sockets still hold data.
 const DRAINS_MS: u64 = 3000;
@@ -35,7 +36,7 @@ pub struct LinkLoad {
     log_end: Lsn,
     log_grew_ms: u64,
     heavy_until_ms: u64,
-    /// The times in which this node's traffic has delayed its pings, and so its writes.
+    /// The periods during which this node's own traffic has delayed its pings, and therefore also its writes.
     congestion: Pauses,
 }
 

@@ -10,7 +10,7 @@ pub mod promotion;
 pub mod handover;
 /// `cluster-rebalance-masters`: spreads masters evenly over the machines again.
 pub(crate) mod rebalance;
-/// Whether this node stands still too often to be master.
+/// Decides whether this node stalls too often to be master.
 pub mod stalls;
 /// Tests of this node's own link.
 pub mod echoes;

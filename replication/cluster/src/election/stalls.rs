@@ -6,13 +6,14 @@ use crate::in_sync::pauses::{FREQUENT_MS, MOSTLY_MS, Pauses, WINDOW_MS};
 
 /// A handover is proposed for this long.
 const PROPOSE_MS: u64 = 10_000;
-/// The time from one attempt to the next. One that fails holds writes for seconds.
+/// The time between two attempts to hand over. It is long because a failed attempt pauses writes for seconds.
 const RETRY_MS: u64 = 30_000;
-/// A node hands over at most once in this time, in case the trouble follows the master.
+/// A node hands over at most once in this time, in case the cause of the stalls moves to whichever node is
+/// master.
 const REST_MS: u64 = 300_000;
-/// Recent pauses that take longer than this are a reason to hand over: at once if the disk has caused them,
-/// and otherwise if they persist. Two pauses never take that long. It is clearly more than a successor may
-/// have, so that a shard does not move between machines that are about equally slow.
+/// If the recent pauses add up to more than this, the master hands over: at once if the disk caused them, and
+/// otherwise if they persist. Two pauses alone never reach this limit. The limit is clearly higher than the
+/// one for a successor, so that a shard does not move between machines that are about equally slow.
 const SICK_MS: u64 = FREQUENT_MS * 3 / 2;
 
 /// The recent pauses of this node.
@@ -46,7 +47,7 @@ impl Stalls {
         }
     }
 
-    /// For how long the process or the disk has stood still lately.
+    /// For how long the process or the disk has stalled recently, in total.
     pub fn total_ms(&self, now_ms: u64) -> u64 {
         self.all.total_ms(now_ms)
     }
@@ -56,25 +57,26 @@ impl Stalls {
         2 * self.of_disk.total_ms(now_ms) > self.total_ms(now_ms)
     }
 
-    /// Whether the pauses take most of the time, or take a large part of it and persist. A short episode,
-    /// such as three pauses while a virtual machine is moved, is no sickness.
+    /// Whether the pauses are bad enough for a handover: they take up most of the time, or they take up a
+    /// large part of it and persist. A short episode, such as three pauses while a virtual machine is
+    /// migrated, does not count.
     pub fn are_sickness(&self, now_ms: u64) -> bool {
         let do_persist = self.frequent_since_ms.is_some_and(|since_ms| since_ms + WINDOW_MS <= now_ms);
         self.total_ms(now_ms) > if do_persist { SICK_MS } else { MOSTLY_MS }
     }
 
-    /// Whether the disk stands still so often that a master should hand over.
+    /// Whether the disk stalls so often that a master should hand over.
     pub fn is_disk_sick(&self, now_ms: u64) -> bool {
         self.of_disk.total_ms(now_ms) > SICK_MS
     }
 
-    /// Whether the node would be a poor successor.
+    /// Whether the pauses are so frequent that this node would be a poor choice as the next master.
     pub fn are_frequent(&self, now_ms: u64) -> bool {
         self.total_ms(now_ms) > FREQUENT_MS
     }
 }
 
-/// How far a sick master has come with handing over.
+/// How far an unhealthy master has got with its attempt to hand over.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
     Proposed,
@@ -86,18 +88,19 @@ enum Stage {
     Escalated,
 }
 
-/// What a sick master does now.
+/// What an unhealthy master should do now about giving up its role.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Retreat {
-    /// It stays, or waits for a handover or an election that is under way.
+    /// The node stays master, or waits for a handover or an election that is in progress.
     Wait,
     /// It proposes a handover.
     HandOver,
-    /// Its handover has failed. It may propose an election instead, which needs nothing more of this node.
+    /// The handover has failed. The master may propose an election instead, which needs no further action
+    /// from this node.
     StepDown,
 }
 
-/// The attempts of a sick master to hand over.
+/// The attempts of an unhealthy master to hand over to a replica.
 #[derive(Clone, Default, Debug)]
 pub struct RetreatAttempts {
     /// When the latest attempt began, and its stage.
@@ -106,8 +109,8 @@ pub struct RetreatAttempts {
 }
 
 impl RetreatAttempts {
-    /// What this node does now if it is sick. Call it at each tick, also while it is well. `is_pending`: the
-    /// shard config shows a handover or an election.
+    /// Decides what this node should do now if it is unhealthy. Call this at each tick, also while the node
+    /// is healthy. `is_pending` says whether the shard config shows a handover or an election.
     pub fn step(&mut self, now_ms: u64, is_master: bool, is_pending: bool) -> Retreat {
         self.attempt.take_if(|(since_ms, _)| now_ms >= *since_ms + RETRY_MS);
         if self.attempt.take_if(|_| !is_master).is_some() {

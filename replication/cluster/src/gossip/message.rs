@@ -10,8 +10,8 @@ use holdfast_ids::{ClusterId, Epoch, Incarnation, LogPoint, Lsn, NodeId, ShardId
 use crate::registry::change::{NodeAddress, NodeRecord};
 use crate::registry::obstacle::Obstacle;
 
-/// Where a node's log of its shard stands. The driver reports this node's positions; other nodes' positions
-/// come with every message.
+/// The positions of a node's log for its shard. The driver reports this node's positions, and the positions
+/// of other nodes arrive with every message.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct LogReport {
     /// The shard whose log this is. Positions are ignored when the registry has the node in another shard.
@@ -31,8 +31,8 @@ pub struct LogReport {
     /// `whole` is false only because the directory is an older copy. So `written` still shows how new the
     /// data are.
     pub outdated: bool,
-    /// Its slot snapshots are damaged or outdated, and not in memory. Only the node itself knows this:
-    /// messages do not carry it.
+    /// The node's slot snapshots are damaged or outdated, and their data is not in memory. Only the node
+    /// itself knows this, because messages do not carry this field.
     pub damaged: bool,
     /// The log is sure to have everything that this node ever acknowledged: it lost no tail in a restart, and
     /// was not thrown away to be copied anew. Otherwise it may lack acknowledged writes.
@@ -44,13 +44,14 @@ pub struct LogReport {
     /// The node could become master: its log accepts records, no thread that serves clients hangs, and most
     /// voters answer it. Otherwise it wins no election.
     pub can_write: bool,
-    /// Every acknowledgement of this node has waited for its disk. So its log has them all, even if a power
-    /// cut has ended `trusted`.
+    /// The node has synced its log before every acknowledgement. So its log contains all acknowledged
+    /// records, even if `trusted` is false after a power cut.
     pub synced: bool,
-    /// The node would be a poor master: its process or its disk has often stood still lately, or its link has
-    /// held up writes.
+    /// The node would be a poor master, because its process or its disk has often stalled recently, or its
+    /// network link has delayed writes.
     pub stalls: bool,
-    /// Its disk is full, has failed or hangs. That is one of several reasons for `can_write` to be false.
+    /// The node's disk is full, has failed or hangs. This is one of several reasons for `can_write` to be
+    /// false.
     pub disk_fails: bool,
 }
 
@@ -72,7 +73,8 @@ pub struct SyncedLog {
 }
 
 impl LogReport {
-    /// How far this log is on its disk; `None` when the data are not whole.
+    /// The position up to which this log is synced to disk. Returns `None` if the node does not have the
+    /// shard's complete data.
     pub fn synced(&self) -> Option<SyncedLog> {
         let end = LogPoint { lsn: self.durable_lsn.min(self.written.lsn), ..self.written };
         self.whole.then_some(SyncedLog { shard: self.shard, end })
@@ -99,7 +101,8 @@ impl LogReport {
 pub struct NodeLocation {
     /// The member.
     pub node: NodeId,
-    /// Its IP address. The sender of a message may also give a name, or nothing, for itself.
+    /// The member's IP address. When the sender of a message describes itself, this may also be a host name,
+    /// or empty.
     pub ip: String,
     /// The port of its bus.
     pub bus_port: u16,
@@ -179,7 +182,8 @@ pub struct JoinRequest {
     pub may_join: bool,
     /// Identifies this meeting. The answer carries it back.
     pub token: u64,
-    /// No person has asked for it: the sender has `cluster-auto-join`, and was told of a vacancy.
+    /// The join is automatic and was not requested by an operator: the sender has `cluster-auto-join`, and
+    /// was told that the cluster has a vacancy.
     pub is_automatic: bool,
 }
 
@@ -190,7 +194,7 @@ pub struct Enquiry {
     pub address: NodeAddress,
     /// Its [`crate::Settings::is_open`].
     pub is_open: bool,
-    /// For how long it has run.
+    /// For how long the enquiring node has been running.
     pub ran_ms: u64,
 }
 
@@ -214,7 +218,7 @@ pub enum Body {
     Ping(Vec<NodeReport>),
     /// Answers a ping, and reports on other nodes.
     Pong(Vec<NodeReport>),
-    /// A majority of the voters suspects this node (FAIL).
+    /// A majority of the voters suspects the node that this message names (FAIL).
     Fail {
         /// The node.
         node: NodeId,
@@ -257,16 +261,16 @@ pub enum Body {
     /// The sender's address, and the addresses of members that it found somewhere other than the registry
     /// says.
     Addresses(Vec<NodeLocation>),
-    /// During an election a voter passes on the newest header of a member that the metadata leader does not
-    /// hear.
+    /// During an election, a voter forwards the newest header of a member whose messages do not reach the
+    /// metadata leader.
     PassedOn(Header),
-    /// An empty node asks a seed whether it could join. Nothing changes by it.
+    /// An empty node asks a seed node whether it could join the cluster. The question changes no state.
     Enquiry(Enquiry),
     /// Answers an enquiry.
     Vacancy {
         /// Where to send the Meet.
         seed: NodeLocation,
-        /// Why that would be refused.
+        /// The reason why a request to join would be refused, if there is one.
         obstacle: Option<Obstacle>,
     },
 }

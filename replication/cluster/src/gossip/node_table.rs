@@ -21,7 +21,7 @@ pub struct Peer {
     pub ping_sent_ms: Option<u64>,
     /// When the latest ping was sent, answered or not.
     pub last_ping_ms: u64,
-    /// When the driver was last told to replace the connection to it.
+    /// When the driver was last told to replace the connection to the member.
     pub reconnect_ms: u64,
     /// When the last answered ping was sent. The member received that ping, so it was alive at this time or
     /// later.
@@ -33,34 +33,38 @@ pub struct Peer {
     pub users_confirmed_ms: Option<u64>,
     /// When this node last granted the member a lease.
     pub grant_given_ms: Option<u64>,
-    /// How long its answers take. Not known of version 1.0, whose pongs do not name their ping.
+    /// The usual round-trip time to the member. It is unknown for a member that runs version 1.0, whose pongs
+    /// do not say which ping they answer.
     pub round_trip: UsualRoundTrip,
-    /// When it last answered a ping.
+    /// When the member last answered a ping.
     pub pong_ms: Option<u64>,
-    /// When a message of any kind last came from it.
+    /// When a message of any kind last arrived from the member.
     pub heard_ms: Option<u64>,
-    /// When a voter last passed on one of its headers. Only the metadata leader gets these.
+    /// When a voter last forwarded one of the member's headers. Only the metadata leader receives forwarded
+    /// headers.
     pub passed_on_ms: Option<u64>,
-    /// The latest sign of life, from the member itself or reported by others. It postpones the next ping and
-    /// proves nothing.
+    /// The latest sign of life, from the member itself or reported by other nodes. It only postpones the next
+    /// ping, and does not count as proof that the member is alive.
     pub sign_of_life_ms: u64,
-    /// Since when this node suspects it (PFAIL).
+    /// Since when this node has suspected the member (PFAIL).
     pub suspected_ms: Option<u64>,
-    /// When its host last refused a connection to its bus port; `None` once the member has answered again.
+    /// When the member's host last refused a connection to the bus port. This is `None` once the member has
+    /// answered again.
     pub refused_ms: Option<u64>,
-    /// Since when it counts as failed (FAIL).
+    /// Since when the member has counted as failed (FAIL).
     pub failed_ms: Option<u64>,
-    /// Voters that suspect it, with the time of their latest report. Some may have expired: the detector
-    /// counts those that are valid.
+    /// The voters that suspect the member, each with the time of its latest report. Some reports may have
+    /// expired, and the failure detector counts only the valid ones.
     pub reports: BTreeMap<NodeId, u64>,
     /// The member votes in the metadata group.
     pub votes: bool,
-    /// The driver has a connection to it.
+    /// The driver has a connection to the member.
     pub connected: bool,
-    /// The header of its last message; `None` before the first one.
+    /// The header of the member's last message, or `None` before its first message.
     pub header: Option<Header>,
-    /// The highest fence that its present process has reported in its present shard. The last header may have
-    /// a lower one: a header that a voter passes on can overtake the member's own messages.
+    /// The highest fence that the member's current process has reported for its current shard. The last
+    /// header may contain a lower fence, because a header that a voter forwards can overtake the member's own
+    /// messages.
     pub fence: Option<(ShardId, Epoch)>,
     /// The end of the member's log before its restart; cleared when the log reaches that point again. If set,
     /// the member's directory is outdated, or it lost the log's tail in a power cut.
@@ -133,13 +137,13 @@ impl Peer {
         }
     }
 
-    /// Whether it is suspected or failed.
+    /// Whether the member is suspected (PFAIL) or failed (FAIL).
     pub fn is_unhealthy(&self) -> bool {
         self.suspected_ms.or(self.failed_ms).is_some()
     }
 
-    /// Whether it has failed and has answered nothing for the node timeout. A member that failed only a
-    /// moment ago, because its process ended, may be back or replaced soon.
+    /// Whether the member has failed and has not answered for the node timeout. A member that failed only a
+    /// moment ago, because its process ended, may soon be back or be replaced.
     pub fn is_lost(&self, now_ms: u64, timeout_ms: u64) -> bool {
         self.health() == Health::Failed && !self.answered_within(now_ms, timeout_ms)
     }
@@ -162,23 +166,23 @@ impl Peer {
         says_so && is_there && !has_ended && !self.is_lost(now_ms, timeout_ms)
     }
 
-    /// Whether it answered a ping sent within the last `within_ms`.
+    /// Whether the member answered a ping that was sent within the last `within_ms`.
     pub fn answered_within(&self, now_ms: u64, within_ms: u64) -> bool {
         self.answered_ms.is_some_and(|sent| now_ms.saturating_sub(sent) <= within_ms)
     }
 
-    /// Whether anything came from it within the last `within_ms`.
+    /// Whether any message arrived from the member within the last `within_ms`.
     pub fn heard_within(&self, now_ms: u64, within_ms: u64) -> bool {
         self.heard_ms.is_some_and(|heard| now_ms.saturating_sub(heard) <= within_ms)
     }
 
-    /// Whether it was heard within the last `within_ms`, and its host has refused no connection since it last
-    /// answered.
+    /// Whether a message arrived from the member within the last `within_ms`, and its host has refused no
+    /// connection since the member last answered.
     pub fn runs(&self, now_ms: u64, within_ms: u64) -> bool {
         self.heard_within(now_ms, within_ms) && self.refused_ms.is_none()
     }
 
-    /// Whether a voter has passed on one of its headers within the last `within_ms`.
+    /// Whether a voter has forwarded one of the member's headers within the last `within_ms`.
     pub fn was_passed_on_within(&self, now_ms: u64, within_ms: u64) -> bool {
         self.passed_on_ms.is_some_and(|passed_on| now_ms.saturating_sub(passed_on) <= within_ms)
     }

@@ -23,9 +23,9 @@ pub enum Health {
     /// The node answers, or has not had the time to answer yet.
     #[default]
     Fine,
-    /// It has not answered for the node timeout (`fail?`, PFAIL).
+    /// The node has not answered for the node timeout (`fail?`, PFAIL).
     Suspected,
-    /// A majority of the voters suspects it (`fail`, FAIL).
+    /// A majority of the voters suspects the node (`fail`, FAIL).
     Failed,
 }
 
@@ -36,17 +36,18 @@ pub struct Liveness {
     pub health: Health,
     /// When the oldest unanswered ping was sent; 0 when there is none.
     pub ping_sent_ms: u64,
-    /// When it last answered a ping; 0 when it never did.
+    /// When the node last answered a ping, or 0 if it never did.
     pub pong_received_ms: u64,
-    /// The driver has a connection to it.
+    /// The driver has a connection to the node.
     pub connected: bool,
-    /// Voters that report it as failing (CLUSTER COUNT-FAILURE-REPORTS).
+    /// The number of voters that report the node as failing (CLUSTER COUNT-FAILURE-REPORTS).
     pub failure_reports: usize,
     /// The node reports that it cannot vote in the metadata group.
     pub cannot_vote: bool,
-    /// Where its log stands, as it last reported.
+    /// The positions of the node's log, as the node last reported them.
     pub positions: Option<LogReport>,
-    /// Why an empty node does not take its place. For this node itself: why it joins no cluster.
+    /// Why an empty node cannot replace this member. In the entry for the local node, this is the reason why
+    /// the local node does not join a cluster.
     pub obstacle: Option<Obstacle>,
 }
 
@@ -54,7 +55,7 @@ pub struct Liveness {
 const OVERDUE_MS: u64 = 200;
 
 impl Liveness {
-    /// Whether it may be standing still, although it is not suspected yet.
+    /// Whether the node may be stalled, although it is not suspected yet.
     pub fn is_overdue(&self, now_ms: u64) -> bool {
         self.ping_sent_ms > 0 && now_ms > self.ping_sent_ms + OVERDUE_MS
     }
@@ -72,7 +73,7 @@ pub enum DownReason {
     CatchingUp,
     /// The voters grant this node no lease: it is being replaced, or was replaced and does not know it yet.
     NoLease,
-    /// This node's directory is a copy, and the node itself runs elsewhere.
+    /// This process was started on a copy of a node's directory, and the original node is running elsewhere.
     Copy,
     /// A slot has no owner (`cluster-require-full-coverage yes`).
     SlotUnassigned,
@@ -111,21 +112,21 @@ impl DownReason {
 /// One node, for CLUSTER NODES and SHARDS.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeView {
-    /// What the registry knows about it.
+    /// What the registry knows about the node.
     pub record: NodeRecord,
     /// It is this node.
     pub myself: bool,
-    /// Its master; `None` when it is a master itself.
+    /// The node's master, or `None` if the node is a master itself.
     pub replica_of: Option<NodeId>,
-    /// It is in its shard's in-sync set.
+    /// The node is in its shard's in-sync set.
     pub in_sync: bool,
-    /// It votes in the metadata group.
+    /// The node votes in the metadata group.
     pub votes: bool,
     /// Its shard's epoch.
     pub config_epoch: Epoch,
     /// The slots it serves as master.
     pub slots: Vec<SlotRange>,
-    /// Whether and when it was heard.
+    /// Whether and when the node was last heard from.
     pub liveness: Liveness,
 }
 
@@ -151,7 +152,7 @@ pub struct ShardRoute {
     pub master: NodeId,
     /// The master's address.
     pub address: NodeAddress,
-    /// This node is a member of it.
+    /// This node is a member of the shard.
     pub mine: bool,
     /// An election is under way: the master acknowledges nothing until it is over.
     pub electing: bool,
@@ -181,7 +182,8 @@ pub struct Routes {
     pub me: NodeId,
     /// Why this node refuses requests; `None` means `cluster_state:ok`.
     pub down: Option<DownReason>,
-    /// Why this node holds requests. It does so until the voters answer, or until `down` is set.
+    /// Why this node delays requests instead of serving them. It delays them until the voters answer, or
+    /// until `down` is set.
     pub held_for: Option<DownReason>,
     /// The shards.
     pub shards: Vec<ShardRoute>,
@@ -238,7 +240,7 @@ impl Routes {
         Self { me, down, held_for: None, shards, taking_over, served, slot_owner }
     }
 
-    /// These routes for a node that holds requests: it serves no slot.
+    /// Returns these routes, changed for a node that delays all requests and therefore serves no slot.
     #[must_use]
     pub fn holding_requests(self, why: DownReason) -> Self {
         Self { held_for: Some(why), served: None, ..self }

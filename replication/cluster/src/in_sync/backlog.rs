@@ -7,8 +7,8 @@
 
 use holdfast_ids::Lsn;
 
-/// The lowest limit. A smaller backlog says nothing about the replicas' speed, because its time is mostly the
-/// round trip.
+/// The lowest possible limit on the backlog. A smaller backlog says nothing about the replicas' speed,
+/// because the time to commit it is mostly the round trip.
 pub const LIMIT_BYTES_MIN: u64 = 64 << 10;
 /// The limit while nothing has been measured.
 const INITIAL_LIMIT_BYTES: u64 = 1 << 20;

@@ -14,8 +14,8 @@ use super::backlog::LIMIT_BYTES_MIN;
 /// An acknowledgement is slow if it takes this much longer than two usual round trips. This is more than one
 /// retransmission by TCP (200 ms), so that a single lost packet does not count.
 const SLOW_MS: u64 = 250;
-/// This much backlog gives a replica no extra time. Back-pressure reduces the backlog to less than this when
-/// acknowledgements are slow.
+/// A backlog up to this size does not extend the time that a replica has to acknowledge it. Back-pressure
+/// reduces the backlog to less than this when acknowledgements are slow.
 const SMALL_BACKLOG_BYTES: u64 = 4 * LIMIT_BYTES_MIN;
 /// A larger backlog gives a replica as much extra time as a link of 1 MB/s needs for it.
 const SLOWEST_BYTES_PER_MS: u64 = 1000;
@@ -31,12 +31,13 @@ pub fn slow_after_ms(usual_round_trip_ms: u64, owed_bytes: u64, tolerated_ms: u6
 pub struct ReplicaDelay {
     /// The replica.
     pub node: NodeId,
-    /// For how long it has owed an acknowledgement without making any progress; 0 unless that is slow.
+    /// For how long the replica has owed an acknowledgement without making any progress. This is 0 until the
+    /// delay is long enough to count as slow.
     pub stalled_ms: u64,
-    /// The total time of its slow acknowledgements within [`super::pauses::WINDOW_MS`].
+    /// The total time of the replica's slow acknowledgements within [`super::pauses::WINDOW_MS`].
     pub waited_ms: u64,
-    /// The same total, including the acknowledgements that were slow only because of a large backlog. Those
-    /// are not the replica's fault, but writes have waited for them.
+    /// Like `waited_ms`, but including the acknowledgements that were slow only because of a large backlog.
+    /// Those are not the replica's fault, but writes have waited for them.
     pub waited_with_backlog_ms: u64,
     /// Its present connection was fast at first, and now makes no progress for longer than its backlog
     /// explains. A new connection may help.
@@ -77,8 +78,8 @@ pub enum Blame {
     Unproven,
     /// The fault is on the replica's side. The replica may be dropped when its time has run out.
     Proven,
-    /// The fault is on the replica's side, and has held writes up again and again. The replica is dropped at
-    /// once, and stays out of the in-sync set until it is well.
+    /// The fault is on the replica's side, and has delayed writes repeatedly. The replica is dropped at once,
+    /// and stays out of the in-sync set until it is healthy.
     Chronic,
     /// The replica has lost its disk, and an empty node waits to take its place. It is dropped even if
     /// `min-replicas-to-write` needs it, because only then can it be replaced.

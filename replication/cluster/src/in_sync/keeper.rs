@@ -16,18 +16,21 @@ pub struct CommitTerms {
     pub me: NodeId,
     /// The shard has replicas, in the in-sync set or not.
     pub has_replicas: bool,
-    /// `appendfsync always`: a member has a write only when it is on its disk.
+    /// With `appendfsync always`, a member counts as holding a write only once the write is on the member's
+    /// disk.
     pub durable: bool,
     /// How many replicas the in-sync set must have before a write is acknowledged.
     pub replicas_min: usize,
-    /// The log up to here stays committed while the set has too few replicas, so that it can still be read.
+    /// The log up to this position stays committed while the in-sync set has too few replicas, so that its
+    /// data can still be read.
     pub released_lsn: Lsn,
 }
 
 /// A change of the in-sync set to propose to the metadata group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InSyncChange {
-    /// The `write-ack` that the shard config is to have. `None`: the change is about the set.
+    /// The new `write-ack` for the shard config, or `None` if this change concerns the members of the in-sync
+    /// set.
     pub write_ack: Option<WriteAck>,
     /// The in-sync set as this node knows it.
     pub from: BTreeSet<NodeId>,
@@ -48,7 +51,8 @@ pub struct InSyncKeeper {
     pub generation: u64,
     /// Replicas that this node has asked to have added to the set. They may be members of the set already.
     pub joining: BTreeSet<NodeId>,
-    /// This node has planned to be the only member. The proposal may have taken effect already.
+    /// This node has planned a proposal that makes it the only member of the in-sync set. The proposal may
+    /// have taken effect already.
     pub may_be_alone: bool,
     /// The shard config's `write_ack`, as this node last saw it.
     pub write_ack: WriteAck,
@@ -89,7 +93,7 @@ impl InSyncKeeper {
         self.write_ack == WriteAck::InSync && !self.may_be_local
     }
 
-    /// Whether writes wait for this member: it is in the set, or may be at any moment.
+    /// Whether writes wait for this member, because it is in the in-sync set or may be added at any moment.
     pub fn waits_for(&self, node: NodeId) -> bool {
         self.in_sync.contains(&node) || self.joining.contains(&node)
     }
@@ -107,8 +111,8 @@ impl InSyncKeeper {
         self.in_sync.iter().filter(|node| **node != me).count()
     }
 
-    /// Up to where `write-ack in-sync` lets writes be acknowledged. `acked` returns what a member has
-    /// acknowledged in the master's present epoch.
+    /// The position up to which `write-ack in-sync` allows writes to be acknowledged. `acked` returns what a
+    /// member has acknowledged in the master's current epoch.
     pub fn commit_limit(&self, terms: &CommitTerms, acked: impl Fn(NodeId) -> Ack) -> CommitLimit {
         if !self.binds_elections() {
             return CommitLimit::Written { others: Lsn::ZERO };
@@ -135,8 +139,8 @@ impl InSyncKeeper {
         is_news.then_some(SetChange::WriteAck(WriteAck::Local))
     }
 
-    /// The change of the set to ask for now, if any. From here on [`Self::commit_limit`] takes it into
-    /// account. The caller must put the new commit limit in force before it calls [`Self::may_ask`].
+    /// The change of the in-sync set to propose now, if any. From this call on, [`Self::commit_limit`] takes
+    /// the change into account. The caller must apply the new commit limit before it calls [`Self::may_ask`].
     pub fn plan(&mut self, replicas: &[ReplicaState], limits: &LagLimits) -> Option<SetChange> {
         if !self.binds_elections() {
             return Some(SetChange::WriteAck(WriteAck::InSync));

@@ -6,11 +6,11 @@
 pub mod keeper;
 /// Whether a replica lags, and whether it is steady enough to join the in-sync set.
 pub mod steadiness;
-/// Whether a replica is slow beside the other replicas.
+/// Decides whether a replica is slow compared with the other replicas.
 pub mod pace;
 /// Back-pressure: how much of the log may be uncommitted.
 pub mod backlog;
-/// How much of the recent past something has stood still.
+/// Measures for how much of the recent past a process, a disk or a replica has stalled.
 pub mod pauses;
 /// What the log stream and the core tell each other about late replicas.
 pub mod evidence;
@@ -21,22 +21,23 @@ use holdfast_ids::{Cause, Lsn, NodeId};
 
 use evidence::Blame;
 
-/// For how long a write that has run waits for `min-replicas-to-write`, and a late replica that is needed for
-/// that number stays in the in-sync set. Without a limit, one uncommitted record would hold up the reads of
-/// its slot, and every checkpoint and backup, for as long as the replica is away.
+/// How long an executed write waits for `min-replicas-to-write` to be satisfied. A late replica that is
+/// needed to reach that minimum stays in the in-sync set for the same time. Without a limit, one uncommitted
+/// record would block the reads of its slot, and every checkpoint and backup, for as long as the replica is
+/// away.
 pub const MINIMUM_WAIT_MS: u64 = 30_000;
 
 /// When a write is acknowledged (`write-ack`).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub enum WriteAck {
-    /// When the master has it, as in Redis.
+    /// A write is acknowledged when the master has it, as in Redis.
     #[default]
     Local,
-    /// When every member of the in-sync set has it.
+    /// A write is acknowledged when every member of the in-sync set has it.
     InSync,
 }
 
-/// The ends of a member's log.
+/// How far a member has written its log, and how far it has synced the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Ack {
     /// The end of what was handed to the kernel.
@@ -55,11 +56,12 @@ impl Ack {
 /// How long a master waits for replicas.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct LagLimits {
-    /// `replica-lag-max`: a replica lags if it owes an acknowledgement for longer.
+    /// `replica-lag-max`: a replica counts as lagging if it owes an acknowledgement for longer than this.
     pub lag_max_ms: u64,
-    /// A replica that is disconnected for longer lags, even if it owes nothing.
+    /// A replica that is disconnected for longer than this counts as lagging, even if it owes no
+    /// acknowledgement.
     pub away_max_ms: u64,
-    /// `slow-replica-wait`: a replica is slow if it stays behind another one for longer.
+    /// `slow-replica-wait`: a replica counts as slow if it stays behind another replica for longer than this.
     pub slow_wait_ms: u64,
     /// `last-replica-wait`: how long writes wait for a second copy in a shard with several replicas.
     pub last_wait_ms: u64,
@@ -72,31 +74,32 @@ pub struct LagLimits {
 pub struct ReplicaState {
     /// The replica.
     pub node: NodeId,
-    /// For how long it has owed an acknowledgement of records that the master has written, or has been away
-    /// if that is too long; `u64::MAX` when it leaves.
+    /// For how long the replica has owed an acknowledgement of records that the master has written. If the
+    /// replica has been disconnected for too long, this is the time since it disconnected. It is `u64::MAX`
+    /// if the replica is leaving.
     pub lag_ms: u64,
     /// Like `lag_ms`, but counted from the replica's last progress. A replica that works through a backlog
     /// lags without being stalled.
     pub stalled_ms: u64,
     /// Whose fault it is if the replica is late.
     pub blame: Blame,
-    /// It lacks log that no client waits for any more, but that reads would wait for. For example, its master
-    /// has started again and has not heard from it since.
+    /// The replica lacks records that no client is waiting for any more, but that reads would have to wait
+    /// for. For example, the master has restarted and has not heard from the replica since.
     pub blocks_reads: bool,
-    /// It stays behind another replica ([`pace`]).
+    /// The replica stays behind another replica ([`pace`]).
     pub is_slow: bool,
     /// The replica could be promoted, is streaming, is not slow, and cleared its last backlog in time.
     pub is_fit: bool,
-    /// It has been fit for a while.
+    /// The replica has satisfied `is_fit` for a while.
     pub is_steady: bool,
     /// `cluster-replica-no-failover yes`.
     pub no_failover: bool,
-    /// Up to where it has acknowledged the log in the master's present epoch.
+    /// The position up to which the replica has acknowledged the log in the master's current epoch.
     pub acked_lsn: Lsn,
 }
 
 impl ReplicaState {
-    /// Whether it has announced that it leaves.
+    /// Whether the replica has announced that it is leaving.
     pub fn is_leaving(&self) -> bool {
         self.lag_ms == u64::MAX
     }
@@ -120,18 +123,19 @@ impl ReplicaState {
 pub enum OutOfSyncReason {
     /// The replica left on its own, because it stopped.
     Left,
-    /// It has no connection to the master.
+    /// The replica has no connection to the master.
     LinkDown,
-    /// It receives a full copy.
+    /// The replica is receiving a full copy.
     Copying,
-    /// Its disk accepts nothing more, or syncs too slowly (`appendfsync always`).
+    /// The replica's disk accepts no more writes, or syncs too slowly (`appendfsync always`).
     Disk,
     /// The replica is connected, but has sent nothing since its unacknowledged records went out. It is
     /// paused, or its disk or the network hangs.
     Silent,
-    /// It sends acknowledgements, but falls behind.
+    /// The replica sends acknowledgements, but falls behind.
     Lag,
-    /// Nothing is wrong with it any more, but it has to be steady for a moment first.
+    /// Nothing is wrong with the replica any more, but it must keep up for a moment before it rejoins the
+    /// set.
     CatchingUp,
 }
 
@@ -154,17 +158,18 @@ impl OutOfSyncReason {
 /// The condition of a replica, as its master sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Condition {
-    /// It has a connection to the master.
+    /// The replica has a connection to the master.
     pub is_connected: bool,
     /// A full copy is being sent over this connection.
     pub is_copying: bool,
-    /// It reported that its log accepts records.
+    /// The replica has reported that its log accepts records.
     pub can_write: bool,
-    /// For how long it has owed an acknowledgement; `None`: it owes none.
+    /// For how long the replica has owed an acknowledgement, or `None` if it owes none.
     pub owes_ms: Option<u64>,
-    /// It has the records in its log but not on its disk, and the master waits for the disk.
+    /// The replica has written the records to its log but has not synced them, and the master is waiting for
+    /// that sync.
     pub owes_sync_only: bool,
-    /// Milliseconds since its last message.
+    /// Milliseconds since the replica's last message.
     pub silent_ms: u64,
 }
 
@@ -190,7 +195,7 @@ pub enum SetChange {
     /// A set with the replicas that have caught up. Writes wait for them even before the master asks for this
     /// change.
     Grow(BTreeSet<NodeId>),
-    /// The same set again, which voids earlier proposals that may still be on their way.
+    /// Proposes the unchanged set, which invalidates earlier proposals that may still be in transit.
     Confirm,
     /// Record in the shard config which `write-ack` this master uses.
     WriteAck(WriteAck),
@@ -211,7 +216,8 @@ pub enum SetChange {
 /// | has none, and the shard has other replicas | when all replicas are to blame, after `last_wait_ms` without progress |
 /// | has none, and it is the shard's only replica | when it is to blame, after `lag_max_ms` without progress; at once if that is chronic |
 ///
-/// If all in the set are late, or too few for `replicas_min`, any fit replica is added first.
+/// If all replicas in the set are late, or if there are too few of them for `replicas_min`, any fit replica
+/// is added first.
 pub fn next_set(
     current: &BTreeSet<NodeId>,
     joining: &BTreeSet<NodeId>,
@@ -249,7 +255,8 @@ pub fn next_set(
         } else if others().count() < limits.replicas_min && !replica.is_out_of_reach(lag_max_ms) {
             false
         } else if others().any(keeps_up) {
-            // A hiccup must neither cause NOREPLICAS nor cost the only replica that could take over.
+            // A brief delay must neither cause NOREPLICAS errors nor remove the only replica that could take
+            // over.
             let fast = || others().filter(|other| keeps_up(other));
             let is_spare = fast().count() >= limits.replicas_min
                 && fast().any(|other| !other.no_failover || replica.no_failover);

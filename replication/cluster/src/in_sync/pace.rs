@@ -5,12 +5,13 @@
 
 use holdfast_ids::Lsn;
 
-/// The time between two comparisons. Comparisons are counted, not time: while the master itself stands still,
-/// acknowledgements wait in its sockets.
+/// The time between two comparisons of a replica with the fastest one. The code counts comparisons instead of
+/// measuring time, because acknowledgements wait unread in the master's sockets while the master itself is
+/// stalled.
 pub const STEP_MS: u64 = 10;
-/// Assumed until a round trip is measured: to another continent.
+/// The round trip that is assumed until one has been measured. It is about that to another continent.
 const UNKNOWN_TRIP_MS: u64 = 250;
-/// A replica may be this slow to store a long group of records: 10 MB a second.
+/// The lowest speed that is tolerated while a replica stores a long group of records: 10 MB per second.
 const SLOWEST_BYTES_PER_MS: u64 = 10_000;
 
 /// The pace of a replica on one connection.
@@ -18,17 +19,20 @@ const SLOWEST_BYTES_PER_MS: u64 = 10_000;
 pub struct Pace {
     /// The end of the chunk whose round trip is being measured, and when it was sent.
     probe: Option<(Lsn, u64)>,
-    /// Not an average, which a sick replica would raise until it seems well.
+    /// The shortest round trip that was measured. An average would not work, because a faulty replica would
+    /// raise its own average until it looks healthy.
     shortest_trip_ms: Option<u64>,
     /// See [`Self::note_usual_trip`].
     usual_trip_ms: Option<u64>,
     /// The latest round trip.
     pub last_trip_ms: u64,
-    /// A position that another replica has reached first, and the ms that this one has left to reach it.
+    /// A position that another replica has reached first, and the milliseconds that this replica has left to
+    /// reach it.
     behind: Option<(Lsn, u64)>,
-    /// How far a long group has been sent, and the time until which the replica need not acknowledge it.
+    /// The position up to which a long group of records has been sent, and the time until which the replica
+    /// need not acknowledge the group.
     grace: Option<(Lsn, u64)>,
-    /// When it was last slow.
+    /// When the replica was last slow.
     pub slow_at_ms: u64,
 }
 
@@ -38,14 +42,16 @@ impl Pace {
         self.probe.get_or_insert((end, now_ms));
     }
 
-    /// Notes that a piece of a long group is sent now. A replica can acknowledge only the whole group, so
-    /// each piece gives it time. One that has stopped gets no more pieces than its socket holds.
+    /// Notes that a piece of a long group of records is being sent. A replica can acknowledge only the whole
+    /// group, so each piece extends its deadline. A replica that has stopped receives only as many pieces as
+    /// fit into its socket buffer.
     pub fn on_send_piece(&mut self, piece: core::ops::Range<Lsn>, now_ms: u64) {
         let more_ms = piece.end.since(piece.start) / SLOWEST_BYTES_PER_MS;
         self.grace = Some((piece.end, self.grace_until_ms().max(now_ms) + more_ms));
     }
 
-    /// Until this time the replica is not late, because of a long group; 0 without one.
+    /// The time until which the replica does not count as late, because it is receiving a long group of
+    /// records. This is 0 if there is no such group.
     pub fn grace_until_ms(&self) -> u64 {
         self.grace.map_or(0, |(_, until_ms)| until_ms)
     }
@@ -85,12 +91,12 @@ impl Pace {
         };
     }
 
-    /// Whether it is behind, and still has time.
+    /// Whether the replica is behind the fastest one, but still has time to catch up.
     pub fn is_undecided(&self) -> bool {
         self.behind.is_some() && !self.is_slow()
     }
 
-    /// Whether it is behind, and its time is up.
+    /// Whether the replica is behind the fastest one, and its time to catch up has run out.
     pub fn is_slow(&self) -> bool {
         matches!(self.behind, Some((_, 0)))
     }

@@ -8,7 +8,8 @@ pub const WINDOW_MS: u64 = 20_000;
 pub const FREQUENT_MS: u64 = WINDOW_MS / 5;
 /// Pauses take most of the time if together they take more than this part of the window.
 pub const MOSTLY_MS: u64 = WINDOW_MS / 2;
-/// A longer pause counts as this much. So one pause is never frequent, and three never take most of the time.
+/// A pause that is longer than this counts as only this long. So a single pause never reaches the threshold
+/// for "frequent", and three pauses never reach the threshold for "most of the time".
 pub const PAUSE_MS_MAX: u64 = 3000;
 
 #[derive(Clone, Copy, Debug)]

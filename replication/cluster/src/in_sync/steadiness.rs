@@ -12,8 +12,9 @@ use crate::in_sync::{LagLimits, ReplicaState};
 const STEADY_MS: u64 = 300;
 /// For a flapping replica `STEADY_MS` doubles at most this many times. Each drop makes writes wait.
 const STEADY_DOUBLED_MAX: u32 = 4;
-/// A replica that was dropped for being slow again and again may return when none of its acknowledgements has
-/// been slow for this long. Its relapses double the time, at most `PROBATION_DOUBLED_MAX` times.
+/// A replica that was dropped for being slow repeatedly may rejoin the in-sync set when none of its
+/// acknowledgements has been slow for this long. Each time it is dropped again, the time doubles, at most
+/// `PROBATION_DOUBLED_MAX` times.
 const PROBATION_MS: u64 = 10_000;
 const PROBATION_DOUBLED_MAX: u32 = 2;
 /// A drop is forgotten when the replica was not dropped again for this long.
@@ -28,37 +29,38 @@ const ACK_SHARE_OF_LAG_MAX: (u64, u64) = (3, 4);
 pub struct ReplicaFacts {
     /// The replica.
     pub node: NodeId,
-    /// It has announced that it leaves.
+    /// The replica has announced that it is leaving.
     pub is_leaving: bool,
-    /// For how long it has had no connection; `None` while it has one.
+    /// For how long the replica has had no connection, or `None` while it has one.
     pub away_ms: Option<u64>,
-    /// For how long it has been streaming with complete data and without being slow; `None` while it does not
-    /// stream.
+    /// For how long the replica has been streaming with complete data and without being slow, or `None` while
+    /// it is not streaming.
     pub streaming_ms: Option<u64>,
-    /// It stays behind another replica.
+    /// The replica stays behind another replica.
     pub is_slow: bool,
-    /// For how long it has owed an acknowledgement; 0 if it owes none.
+    /// For how long the replica has owed an acknowledgement, or 0 if it owes none.
     pub owes_ms: u64,
-    /// For how much of `owes_ms` it has made no progress.
+    /// For how much of `owes_ms` the replica has made no progress.
     pub stalled_ms: u64,
     /// Whose fault it is if the replica is late.
     pub blame: Blame,
     /// See [`ReplicaState::blocks_reads`].
     pub blocks_reads: bool,
-    /// If it was dropped for being slow again and again: the time since its last slow acknowledgement.
+    /// The time since the replica's last slow acknowledgement. This is only set if the replica was dropped
+    /// for being slow repeatedly.
     pub probation_ms: Option<u64>,
-    /// How long its last outstanding acknowledgement took; `None` before the first on this connection.
+    /// How long the replica's last acknowledgement took, or `None` before the first one on this connection.
     pub last_ack_took_ms: Option<u64>,
     /// The replica could win an election. If not, adding it to the set would not make the data safer.
     pub may_be_promoted: bool,
     /// `cluster-replica-no-failover yes`.
     pub no_failover: bool,
-    /// Up to where it has acknowledged the log in the master's present epoch.
+    /// The position up to which the replica has acknowledged the log in the master's current epoch.
     pub acked_lsn: Lsn,
 }
 
 impl ReplicaFacts {
-    /// For how long it has owed an acknowledgement, or has had no connection.
+    /// For how long the replica has owed an acknowledgement, or has had no connection.
     pub fn missed_ms(&self) -> u64 {
         self.owes_ms.max(self.away_ms.unwrap_or(0))
     }

@@ -17,9 +17,9 @@ use crate::registry::slot_table::range_len;
 /// This node's role in its shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// It is the shard's master.
+    /// This node is the shard's master.
     Master,
-    /// It follows the shard's master.
+    /// This node replicates the shard's master.
     Replica {
         /// The master.
         master: NodeId,
@@ -29,7 +29,7 @@ pub enum Role {
 /// One action for the driver. Displays as a line for the node's log file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
-    /// This node has another shard, epoch, role or master than before (also sent once after the start).
+    /// This node's shard, epoch, role or master has changed. The action is also sent once after the start.
     ///
     /// A master takes no frame of an older epoch, appends an EpochStart when the log's epoch is older,
     /// applies what is logged, and serves. A replica replicates from `master`; when it rejoins, it
@@ -134,7 +134,7 @@ pub enum Done {
     Decided(Result<Outcome, ProposalError>),
     /// The incarnation of the node that answered; `None` if it did not answer.
     Probed(Option<Incarnation>),
-    /// What has become of the echo.
+    /// The result of the echo, which tests this node's network link.
     Echoed(EchoOutcome),
     /// The slots are closed.
     SlotsClosed(SlotContents),

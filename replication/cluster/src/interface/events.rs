@@ -17,9 +17,9 @@ use crate::registry::obstacle::Obstacle;
 /// What holds up a master's writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Culprit {
-    /// The master's process stands still.
+    /// The master's process stalls.
     OwnProcess,
-    /// The master's disk stands still.
+    /// The master's disk stalls.
     OwnDisk,
     /// The master's link loses or delays large messages.
     OwnLink,
@@ -34,7 +34,7 @@ pub enum Culprit {
     /// The connection that carries the log to a replica, although new connections between the two
     /// machines are fast. The fault may be on either side.
     Connection,
-    /// This replica, or the link to it.
+    /// This replica, or the network link to it, delays the writes.
     Replica(NodeId),
 }
 
@@ -69,7 +69,7 @@ impl Culprit {
 pub struct SlowWrites {
     /// What holds them up.
     pub culprit: Culprit,
-    /// For how much of the last 20 s they have waited.
+    /// The percentage of the last 20 s during which writes have waited.
     pub percent: u64,
 }
 
@@ -80,7 +80,8 @@ pub enum Event {
     Removed,
     /// This node has found out that its cluster has forgotten it.
     ForgottenWhileAway,
-    /// This node is master by the shard config, and asks for an election instead of acting as master.
+    /// The shard config names this node as master, but the node asks for an election before it acts as
+    /// master.
     ElectionFirst {
         /// The shard.
         shard: ShardId,
@@ -112,7 +113,7 @@ pub enum Event {
     NotJoining(Obstacle),
     /// A node has joined by itself in place of a silent member.
     Replacing {
-        /// The silent member. It is removed when the new one is in sync.
+        /// The member that does not respond. It is removed when the new node is in sync.
         old: NodeId,
         /// The new member.
         new: NodeId,
@@ -155,7 +156,7 @@ pub enum Event {
         /// The replica that is to take over.
         to: NodeId,
     },
-    /// This node is a replica that its master can spare. It is to follow another master, which has no
+    /// This node is a replica that its master does not need. It will move to another master, which has no
     /// replica.
     MigrateReplica {
         /// The new master.
@@ -198,7 +199,7 @@ pub enum Event {
     ElectionBegan {
         /// The shard.
         shard: ShardId,
-        /// The epoch its winner will have.
+        /// The epoch that the winner of the election will have.
         epoch: Epoch,
     },
     /// A shard has a new master.
@@ -235,11 +236,13 @@ pub enum Event {
 }
 
 impl Event {
-    /// Whether it is logged as a warning: something is wrong. A healthy cluster starts and stops without one.
+    /// Whether the event is logged as a warning, which means that something is wrong. A healthy cluster
+    /// starts and stops without any warning.
     pub fn is_warning(&self) -> bool {
         match self {
             Self::ReplicaLeavesSet { why, .. } => *why != OutOfSyncReason::Left,
-            // These pass by themselves, in a new cluster or in a failover.
+            // Some obstacles to joining resolve themselves, in a new cluster or during a failover, and need
+            // no warning.
             Self::NotJoining(obstacle) => {
                 !matches!(obstacle, Obstacle::NoAnswer | Obstacle::NotFailed | Obstacle::NoMaster)
             }

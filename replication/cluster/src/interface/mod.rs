@@ -64,8 +64,8 @@ pub struct Settings {
     pub unclean_failover: bool,
     /// `cluster-auto-join`.
     pub auto_join: bool,
-    /// By this node's files, clients need no password. The value at the start counts: a stranger could set
-    /// one later.
+    /// According to this node's configuration files, clients need no password. The value at the start is
+    /// used, because an unauthorized client could set a password later.
     pub is_open: bool,
     /// Whether a log that shrank across a restart counts as possibly lacking acknowledged writes. Only
     /// simulations turn this off, to show that another rule against such logs is needed.
@@ -107,7 +107,8 @@ impl Default for Settings {
 /// (`Change::UpdateNode`).
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct OwnRecord {
-    /// Its addresses and ports. While `ip` is empty the registry keeps the one it has.
+    /// The node's addresses and ports. While `ip` is empty, the registry keeps the IP address that it already
+    /// has.
     pub address: NodeAddress,
     /// `cluster-zone`; when it is empty, the address is the zone.
     pub zone: Zone,
@@ -171,7 +172,7 @@ pub enum Input {
     JoinFailed(String),
     /// This node has founded a cluster of its own.
     Founded {
-        /// Its id from now on.
+        /// This node's id from now on.
         node: NodeId,
         /// The new cluster's registry.
         registry: Arc<Registry>,
@@ -180,8 +181,8 @@ pub enum Input {
     NotFounded(String),
     /// This node's part in the metadata group. Passed in before each tick.
     Group(GroupPart),
-    /// This process was started on a copy of the directory of a node that runs. It takes part in nothing from
-    /// now on.
+    /// This process was started on a copy of the directory of a running node. From now on, the process takes
+    /// no part in the cluster.
     IsCopy,
     /// The registry after the newest change applied. Versions may be skipped; an older one is ignored.
     Registry(Arc<Registry>),
@@ -192,8 +193,8 @@ pub enum Input {
     /// Whether this node can vote in the metadata group. It cannot when its Raft has stopped, or its disk
     /// hangs.
     CanVote(bool),
-    /// Where this node's own log stands. Passed in after a fence or role was carried out, before each
-    /// registry, and every 100 ms or so.
+    /// The positions of this node's own log. Passed in after a fence or a role change was carried out, before
+    /// each registry, and about every 100 ms.
     Log(LogReport),
     /// What has held up this node's writes. Passed in before each tick.
     Delays(CommitDelays),
@@ -242,9 +243,9 @@ pub struct Send {
 #[derive(Clone, Default, Debug)]
 pub struct Outputs {
     /// How far the cluster's time is ahead of [`OwnClocks::uptime_ms`](crate::OwnClocks::uptime_ms). `None`
-    /// means that the machine's own clock counts.
+    /// means that the machine's own clock is used.
     pub time_offset_ms: Option<i64>,
-    /// A new snapshot to publish; `None` while the previous one still holds.
+    /// A new snapshot of the cluster's state to publish, or `None` if the previous one is still valid.
     pub view: Option<Arc<View>>,
     /// Events for the log file.
     pub events: Vec<Event>,

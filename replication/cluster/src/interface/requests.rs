@@ -34,7 +34,7 @@ pub enum AdminRequest {
     },
     /// This replica is about to stop: have it dropped from the in-sync set, so that no write waits for it.
     LeaveInSyncSet,
-    /// This node is about to stop: have another one vote in its place, if one can.
+    /// This node is about to stop, so another node should become a voter in its place, if one can.
     PassVoteOn,
     /// Wait until no node uses ACL users older than `version` any more.
     AwaitUsers {
@@ -107,7 +107,7 @@ pub enum AdminError {
     ResetWithKeys,
     /// CLUSTER RESET while slots move to or from this node.
     ResetWhileSlotsMove,
-    /// This node, which is to leave, is the last living member in sync of a shard with slots.
+    /// The node that is to leave is the last living in-sync member of a shard that has slots.
     LastCopy(NodeId),
     /// CLUSTER REPLICATE of a replica whose master does not answer.
     MasterDoesNotAnswer,
@@ -120,7 +120,7 @@ pub enum AdminError {
         /// The other voters that do not answer.
         silent: Vec<NodeId>,
     },
-    /// This node cannot tell whether all others have the new users.
+    /// This node cannot confirm that all other nodes have the new ACL users.
     UsersNotConfirmed,
     /// The driver could not carry out an action, for this reason.
     Failed(String),

@@ -12,7 +12,7 @@ use super::Cluster;
 use crate::gossip::message::{Body, NodeLocation};
 use crate::interface::{Destination, Outputs};
 
-/// How many members are told of moved addresses each second.
+/// How many members are told about changed addresses each second.
 const TOLD_AT_ONCE: usize = 5;
 /// A message has at most this many addresses.
 const ADDRESSES_MAX: usize = 100;
@@ -33,7 +33,8 @@ impl Cluster {
         }
     }
 
-    /// Tells a node where this one is, and where others are that have moved.
+    /// Sends the node `to` this node's address, and the addresses of other members whose addresses have
+    /// changed.
     pub(super) fn tell_addresses(&mut self, now_ms: u64, to: NodeId, out: &mut Outputs) {
         let address = &self.myself.address;
         let me = NodeLocation { node: self.me, ip: address.ip.clone(), bus_port: address.bus_port };

@@ -19,11 +19,13 @@ use crate::membership::join::Target;
 use crate::registry::change::{Change, NodeAddress};
 use crate::registry::obstacle::Obstacle;
 
-/// An obstacle is shown for this long. Seeds are asked several times meanwhile.
+/// For how long the reason why a node cannot join is shown. The seeds are asked several times within this
+/// period.
 const SHOWN_MS: u64 = 10_000;
-/// A namesake may answer for this long after this node's start: the old process may still be stopping. If it
-/// answers later, this node is one too many and gives up. Otherwise it would take the member's place at that
-/// one's next restart.
+/// A namesake (a member with the same host and port) may still answer for this long after this node's start,
+/// because the old process may still be stopping. If the namesake answers later than that, this node is a
+/// duplicate and stops trying to join. Otherwise this node would replace the member when the member next
+/// restarts.
 const OVERLAP_MS: u64 = 60_000;
 
 impl Cluster {
@@ -46,11 +48,12 @@ impl Cluster {
         self.is_empty_and_alone().then(|| self.auto_join.stopped_by.or(latest).unwrap_or(Obstacle::NoAnswer))
     }
 
-    /// Notes that this process has been a member, and logs why it is none.
+    /// Records that this process has been a member of a cluster. If it is not a member now, logs the reason.
     pub(super) fn watch_auto_join(&mut self, now_ms: u64, out: &mut Outputs) {
         let nodes = &self.registry.nodes;
         if nodes.len() > 1 && nodes.contains_key(&self.me) && self.start_is_recorded() {
-            // One of two namesakes is removed without a person, and may be needed again.
+            // Of two members with the same host and port, one is removed automatically, and that node may be
+            // needed again later.
             let is_paired =
                 self.registry.replacements.iter().any(|(old, new)| [old, new].contains(&&self.me));
             self.auto_join.stopped_by = (!is_paired).then_some(Obstacle::WasRemoved);
@@ -81,8 +84,8 @@ impl Cluster {
         from_ip: Option<String>,
         out: &mut Outputs,
     ) {
-        // Nodes that are being formed into a cluster get their slots last. A fenced cluster leaves new nodes
-        // to its successor.
+        // Nodes that are being formed into a cluster get their slots last. A superseded cluster leaves new
+        // nodes to the cluster that replaced it.
         if self.registry.slots.assigned() == 0 || self.registry.superseded_by().is_some() {
             return;
         }
@@ -91,12 +94,13 @@ impl Cluster {
             address.ip = from_ip.unwrap_or_default();
         }
         let is_protected = !self.registry.users.is_default_open().unwrap_or(self.settings.is_open);
-        // What was heard before the sender's start may have come from the process that it replaces.
+        // Messages that arrived before the sender started may have come from the process that the sender
+        // replaces.
         let recently_ms = ran_ms.min(self.node_timeout_ms()) / 2;
         let runs = |node: &NodeId| self.table.get(*node).is_none_or(|peer| peer.runs(now_ms, recently_ms));
         let namesakes = self.registry.namesakes(&address);
         let obstacle = if self.registry.nodes.contains_key(&sender) {
-            // It has not learnt of its admission, and must meet this node again.
+            // The sender has not learned that it was admitted, and must meet this node again.
             None
         } else if is_open && is_protected {
             Some(Obstacle::NoPassword)
@@ -126,7 +130,7 @@ impl Cluster {
         if self.view.routes.why_not_serving() == Some(DownReason::Minority) {
             return Err(Obstacle::NoMajority);
         }
-        // A routine failover must not be reported as a danger of loss.
+        // A routine failover must not be reported as a risk of data loss.
         let is_transient = vacancy == Err(Obstacle::OnlyCopy)
             && namesakes.iter().all(|node| self.has_other_copy(now_ms, *node));
         if is_transient || namesakes.iter().any(|node| self.table.health(*node) != Health::Failed) {
@@ -146,7 +150,7 @@ impl Cluster {
         self.registry.shards.get(&shard).is_some_and(|its| self.answers_with_all_data(now_ms, its.master))
     }
 
-    /// Whether another member of this one's shard is in sync, and answers.
+    /// Whether another member of `node`'s shard is in sync and answers.
     fn has_other_copy(&self, now_ms: u64, node: NodeId) -> bool {
         self.registry.shard_of(node).is_some_and(|(_, shard_config)| {
             let others = shard_config.members().filter(|other| *other != node);
@@ -183,12 +187,14 @@ impl Cluster {
         }
     }
 
-    /// A voter that is removed before its vote has moved leaves two voters of three, and both are needed.
+    /// If one of three voters is removed before its vote has moved to another node, two voters remain, and a
+    /// majority needs both of them.
     fn have_votes_moved(&self, now_ms: u64) -> bool {
         self.registry.former_voters.is_empty() && self.desired_voters(now_ms) == self.registry.voters
     }
 
-    /// On the metadata leader: removes a lost member whose namesake is in sync.
+    /// On the metadata leader, removes a lost member once its replacement (the member with the same host and
+    /// port) is in sync.
     pub(super) fn remove_replaced(&mut self, now_ms: u64, out: &mut Outputs) {
         if self.registry.replacements.is_empty() || !self.have_votes_moved(now_ms) {
             return;

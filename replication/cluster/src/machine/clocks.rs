@@ -7,8 +7,8 @@ use crate::interface::Outputs;
 use crate::interface::events::Event;
 
 impl Cluster {
-    /// Takes the readings of the machine's clocks that belong to the next [`Self::step`]. A core that never
-    /// gets any takes no part in the cluster's time.
+    /// Sets the readings of the machine's clocks for the next [`Self::step`]. A core that never gets such
+    /// readings does not take part in computing the cluster's time.
     pub fn set_own_clocks(&mut self, own: OwnClocks) {
         self.time.set_own_clocks(own);
     }

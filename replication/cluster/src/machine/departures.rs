@@ -96,7 +96,8 @@ impl Cluster {
         }
     }
 
-    /// Lets each departure go on as far as it can. `finished` is work that the driver has done.
+    /// Advances each departure (a node leaving its cluster, shard, in-sync set or the voters) as far as
+    /// possible. `finished` is work that the driver has completed.
     pub(super) fn step_departures(
         &mut self,
         now_ms: u64,
@@ -192,7 +193,7 @@ impl Cluster {
         }
     }
 
-    /// Begins at the first stage.
+    /// Starts or restarts the departure at its first stage.
     fn attempt(&mut self, now_ms: u64, departure: &mut Departure, out: &mut Outputs) -> Progress {
         let registry = self.registry.clone();
         match departure.goal {
@@ -261,8 +262,8 @@ impl Cluster {
         }
     }
 
-    /// Goes on when another living member has the data of the node that leaves, or when the data are not
-    /// needed.
+    /// Continues the departure if another living member has the data of the leaving node, or if the data is
+    /// not needed.
     fn check_copy(&mut self, now_ms: u64, departure: &mut Departure, out: &mut Outputs) -> Progress {
         let registry = self.registry.clone();
         let leaving = departure.leaving(self.me);
@@ -349,7 +350,7 @@ impl Cluster {
         let answers = |node: NodeId| {
             lives(node) && (node == self.me || self.table.get(node).is_some_and(|peer| peer.connected))
         };
-        // Raft follows the registry a moment later.
+        // Raft's own set of voters is updated a moment after the registry, so check both.
         let is_needed = [&registry.voters, &*self.voting]
             .into_iter()
             .any(|voters| is_vote_needed(&registry, voters, leaving, answers));
@@ -390,7 +391,7 @@ impl Cluster {
             return failed(AdminError::StillInSync);
         }
         departure.stage = Stage::LeavingInSyncSet;
-        // Repeated, because the log stream may be down for a moment.
+        // The request is repeated, because the log stream may be down for a moment.
         out.actions.push(Action::AskToLeaveInSyncSet);
         Continue(())
     }

@@ -41,21 +41,23 @@ use crate::interface::events::{Culprit, SlowWrites};
 use crate::registry::obstacle::Obstacle;
 use crate::registry::shard_config::ShardConfig;
 
-/// This many echoes must pass while a replica makes no progress at all.
+/// The number of echoes (tests of this node's link) that must pass before a replica that makes no progress at
+/// all is blamed.
 const ECHOES_FOR_STALL: u32 = 3;
-/// This many echoes must pass while a replica is slow again and again. It is more, because a link that loses
-/// some packets lets most echoes pass.
+/// The number of echoes that must pass before a replica that is repeatedly slow is blamed. More echoes are
+/// needed than for a stall, because most echoes still pass on a link that loses some packets.
 const ECHOES_FOR_RELAPSES: u32 = 8;
 /// This many echoes to the replica must pass before it is asked to reconnect. On a link that loses packets,
 /// a new connection would only add to the wait.
 const ECHOES_FOR_RECONNECT: u32 = 2;
 /// Echoes are sent while writes have waited at least this long for all replicas lately.
 const ECHO_FROM_WAITED_MS: u64 = FREQUENT_MS / 4;
-/// A master that has heard no voter on a third machine for this long is cut off. This is less than two lost
-/// echoes take, so the outage is known before they are.
+/// A master that has heard no voter on a third machine for this long counts as cut off. This is less than the
+/// time that two lost echoes take, so the outage is detected before the echoes count as lost.
 const OUTAGE_MS: u64 = 2000;
-/// On a link that is merely full, the log still advances within this time. After a longer stall, this node's
-/// traffic no longer excuses its echoes: the clients may use another link than the log does.
+/// On a link that is merely saturated, the log still advances within this time. After a longer stall, failed
+/// echoes are no longer attributed to this node's own traffic, because the clients may use a different link
+/// than the log does.
 const FULL_LINK_STALL_MS_MAX: u64 = 5000;
 
 impl Cluster {
@@ -133,9 +135,10 @@ impl Cluster {
         })
     }
 
-    /// Whether this master may drop the last replica of its in-sync set now, as far as its own link is
-    /// concerned. If that is not known, an echo finds out. Small writes pass a link that loses large packets,
-    /// so the master may not have noticed its fault. But a replica that it drops could never catch up again.
+    /// Whether this master's own link is healthy enough for the master to drop the last replica of its
+    /// in-sync set now. If that is unknown, an echo is sent to test the link. Small writes get through a link
+    /// that loses large packets, so the master may not have noticed such a fault. But over such a link, a
+    /// dropped replica could never catch up again.
     pub(super) fn is_link_fit_to_go_alone(&mut self, now_ms: u64, out: &mut Outputs) -> bool {
         let is_waived = !self.settings.needs_evidence || self.settings.last_replica_wait_ms == 0;
         let mut partners = self.healthy_echo_voters();
@@ -143,8 +146,8 @@ impl Cluster {
             return true;
         }
         if self.diagnosis.echoes.is_due(now_ms, true) {
-            // A replica that stops in order can show that the link works, too. So a sick third machine does
-            // not hold up a restart.
+            // A replica that is shutting down cleanly can also confirm that the link works. So an unhealthy
+            // third machine does not delay a restart.
             partners.extend(
                 self.healthy_replicas().filter(|replica| self.zone_of(*replica) != self.zone_of(self.me)),
             );
@@ -218,7 +221,7 @@ impl Cluster {
         shard_config.replicas.iter().map(|replica| (*replica, verdict(*replica))).collect()
     }
 
-    /// Decides by the table at the head of this file.
+    /// Decides whose fault it is if a replica is late, according to the table at the top of this file.
     pub(super) fn blame(
         &self,
         now_ms: u64,
@@ -259,8 +262,8 @@ impl Cluster {
         Blame::Unproven
     }
 
-    /// Whether waits of `waited_ms` in all are frequent, and this node's own pauses do not explain them.
-    /// Equally slow disks must not cost a shard its second copy.
+    /// Whether waits that add up to `waited_ms` count as frequent, and are not explained by this node's own
+    /// pauses. A shard must not lose its second copy merely because both disks are equally slow.
     fn are_waits_caused_outside(&self, now_ms: u64, waited_ms: u64) -> bool {
         waited_ms > FREQUENT_MS && 2 * self.stalls.total_ms(now_ms) < waited_ms
     }
@@ -275,12 +278,12 @@ impl Cluster {
                 && echoes.is_link_unreliable(now_ms)
     }
 
-    /// Whether this node would be a poor master: it stands still often, or its link has been faulty.
+    /// Whether this node would be a poor master, because it stalls often or its link has been faulty.
     pub(super) fn is_poor_master(&self, now_ms: u64) -> bool {
         self.stalls.are_frequent(now_ms) || self.diagnosis.echoes.is_distrusted(now_ms)
     }
 
-    /// The part of this node that is so slow that it should not be master.
+    /// The part of this node, if any, that is so slow that the node should not be master.
     pub(super) fn own_fault(&self, now_ms: u64) -> Option<Culprit> {
         if self.stalls.are_sickness(now_ms) {
             return Some(if self.stalls.are_of_disk(now_ms) {
@@ -289,14 +292,16 @@ impl Cluster {
                 Culprit::OwnProcess
             });
         }
-        // Without a replica, only the echoes point to the link, and they may fail at their other end.
+        // Without a replica, failed echoes are the only evidence against this node's link, and echoes may
+        // also fail because of the other node.
         let culprit =
             if self.healthy_replicas().next().is_some() { Culprit::OwnLink } else { Culprit::PathToVoters };
         self.is_own_link_at_fault(now_ms).then_some(culprit)
     }
 
-    /// Why writes are slow, on a master that is sick or whose writes have waited most of the time lately. A
-    /// sick replica of the in-sync set reports that, too, because a master of version 1.0 does not.
+    /// The reason why writes are slow, on a master that is unhealthy or whose writes have recently waited
+    /// most of the time. An unhealthy replica in the in-sync set also reports a reason, because a master of
+    /// version 1.0 reports none.
     pub fn slow_writes(&self, now_ms: u64) -> Option<SlowWrites> {
         let (_, own) = self.registry.shard_of(self.me)?;
         let is_awaited = own.write_ack == WriteAck::InSync && own.in_sync.contains(&self.me);

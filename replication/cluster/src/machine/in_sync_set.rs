@@ -14,7 +14,7 @@ use crate::registry::change::Change;
 /// `replica-lag-max` if that is shorter. A master that was cut off and got one lease in a brief reconnection
 /// must not qualify.
 const STEADY_LEASE_MS: u64 = 2000;
-/// Only a replica that leaves has a higher lag.
+/// A time limit that in effect never expires. Only a replica that is leaving has a higher lag than this.
 const ENDLESS_MS: u64 = u64::MAX - 1;
 
 impl Cluster {
@@ -30,7 +30,8 @@ impl Cluster {
         } else {
             state.outage_ms = wait_ms.min(state.outage_ms).saturating_sub(passed_ms);
         }
-        // No write has waited during an outage. The replica that ends it must get its time to catch up.
+        // During an outage no write has been waiting for a replica. The replica whose return ends the outage
+        // must be given time to catch up.
         let last_wait_ms = if state.outage_ms > 0 { ENDLESS_MS } else { wait_ms };
         if self.in_sync_set.proposal.is_none()
             && shard_config.master == self.me

@@ -146,8 +146,8 @@ impl Cluster {
         })
     }
 
-    /// When the old master's last lease expires; `None` while that is unknown. This node's own grants count
-    /// as well when it is a voter.
+    /// When the old master's last lease expires, or `None` while that is unknown. If this node is a voter,
+    /// the leases that it has granted itself count too.
     fn lease_expires_at_ms(
         &mut self,
         now_ms: u64,
@@ -155,8 +155,8 @@ impl Cluster {
         shard_config: &ShardConfig,
         epoch: Epoch,
     ) -> Option<u64> {
-        // A voter that is itself the old master withholds nothing. It reports with its positions that it has
-        // stopped serving.
+        // A voter that is itself the old master does not report a withheld lease. Instead, its reported log
+        // positions show that it has stopped serving.
         if self.registry.voters.contains(&self.me) && shard_config.master != self.me {
             let idle_ms = self.since_last_grant_ms(now_ms, shard_config.master);
             self.withheld.note(shard, epoch, self.me, idle_ms, now_ms);
@@ -216,8 +216,8 @@ impl Cluster {
     fn needs_election(&self, shard: ShardId, shard_config: &ShardConfig) -> bool {
         // The master's fence reaches the present epoch once it is master, or has won an election.
         let lacks_writes = self.table.get(shard_config.master).is_some_and(|peer| {
-            // A master that is alone in sync may stay master after a power cut, but not with an outdated
-            // directory.
+            // A master that is the only in-sync member may stay master after a power cut, but not if its data
+            // directory is an outdated copy.
             let lacks = if shard_config.in_sync.len() > 1 {
                 peer.lacks.is_some()
             } else {
@@ -286,7 +286,8 @@ impl Cluster {
         }
         let peer = self.table.get(node);
         let timeout_ms = self.node_timeout_ms();
-        // Ignore reports of a start before the recorded one: a power cut may have shortened the log since.
+        // Ignore reports from a process that ran before the node's recorded start, because a power cut may
+        // have shortened the log since then.
         let recorded = self.registry.nodes.get(&node).map(|record| record.incarnation);
         let header = peer.and_then(|peer| peer.header.as_ref());
         let header = header.filter(|header| Some(header.incarnation) >= recorded);
@@ -325,7 +326,8 @@ impl Cluster {
         let lately_ms = VOTERS_EVERY_MS + 8 * self.registry.nodes.len() as u64;
         let is_heard = |id| self.table.get(id).is_none_or(|peer| peer.heard_within(now_ms, lately_ms));
         let may_spread = self.registry.voters.iter().all(|id| is_heard(*id) && self.can_vote(now_ms, *id));
-        // When votes move only for a better spread, skip nodes not heard lately: they may have just died.
+        // If voters are replaced only to spread them better over the machines, skip nodes that were not heard
+        // recently, because they may have just died.
         let can_vote = |id| self.can_vote(now_ms, id) && (!may_spread || is_heard(id));
         desired_voters(&self.registry, can_vote, may_spread)
     }
@@ -338,7 +340,7 @@ impl Cluster {
         }
     }
 
-    /// Passes votes on: at once when a voter cannot vote any more, and otherwise from time to time.
+    /// Replaces voters: at once if a voter cannot vote any more, and otherwise only from time to time.
     fn spread_voters(&mut self, now_ms: u64, out: &mut Outputs) {
         let is_due = now_ms.saturating_sub(self.voters_checked_ms) >= VOTERS_EVERY_MS
             || self.registry.voters.iter().any(|voter| !self.can_vote(now_ms, *voter));
@@ -353,7 +355,8 @@ impl Cluster {
         }
     }
 
-    /// Keeps the learners of a large cluster complete, so that all other nodes have a sync source.
+    /// Keeps enough learners (non-voting Raft members) in a large cluster, so that every other node has a
+    /// source from which to fetch the registry.
     fn choose_learners(&mut self, now_ms: u64, out: &mut Outputs) {
         if now_ms.saturating_sub(self.learners_checked_ms) < VOTERS_EVERY_MS {
             return;
@@ -361,8 +364,8 @@ impl Cluster {
         self.learners_checked_ms = now_ms;
         let from = self.registry.learners.clone();
         let timeout_ms = self.node_timeout_ms();
-        // A new learner must have answered. A present one stays until it is lost, also while this node has
-        // just started.
+        // A node must have answered before it becomes a learner. An existing learner stays one until it
+        // counts as lost, even if this node has only just started.
         let is_present = |id: NodeId| from.as_ref().is_some_and(|learners| learners.contains(&id));
         let is_alive = |id: NodeId| {
             let is_usable =

@@ -34,7 +34,8 @@ impl Cluster {
         let is_free = !self.is_copy && !self.is_resetting();
         let timeout_ms = self.settings.node_timeout_ms;
         let has_no_group = self.has_no_group();
-        // The node was killed, or its CLUSTER RESET failed, while its cluster forgot it.
+        // The cluster has forgotten this node, but the node was killed or its CLUSTER RESET failed before it
+        // could found a cluster of its own.
         let is_forgotten = self.registry.is_founded() && !self.registry.nodes.contains_key(&self.me);
         let is_outside = is_free && (is_forgotten || has_no_group);
         if lasts(is_outside, &mut self.membership.outside_since_ms, now_ms, timeout_ms) {
@@ -62,7 +63,7 @@ impl Cluster {
 
     /// This node is out of its cluster: it quarantines its data and founds another one.
     pub(super) fn start_again(&mut self, out: &mut Outputs) {
-        // A node that joins by itself is a new member, with a new id.
+        // A node that joins automatically (`cluster-auto-join`) does so as a new member, with a new id.
         let hard = self.note_reset_has_left() || self.settings.auto_join && !self.is_resetting();
         if !core::mem::replace(&mut self.membership.is_founding, true) {
             out.actions.push(Action::StartAgain { hard });

@@ -59,7 +59,7 @@ mod on_message;
 const TICK_MS: u64 = 100;
 /// A change that is still needed is proposed again after this time.
 const REPROPOSE_MS: u64 = 1000;
-/// A snapshot is renewed after this time at the latest, because it shows ping and pong times.
+/// The view of the cluster is rebuilt after this time at the latest, because it shows ping and pong times.
 const VIEW_MS_MAX: u64 = 1000;
 
 /// One node's view of its cluster, and its part in it.
@@ -72,7 +72,7 @@ pub struct Cluster {
     /// The voters of the metadata group's Raft.
     voting: Arc<BTreeSet<NodeId>>,
     can_vote: bool,
-    /// This node is about to stop, and takes no vote any more.
+    /// This node is about to stop, and must not be made a voter any more.
     is_stopping: bool,
     /// When this core started. It does not know which leases an earlier start of this node granted, so it
     /// assumes that the last one was granted at this time.
@@ -94,7 +94,7 @@ pub struct Cluster {
     rng: Random,
     gossip: Gossip,
     time: ClusterTime,
-    /// The last event about the machine's clock said that it is off.
+    /// The last event that was reported about the machine's clock said that the clock is wrong.
     is_clock_off: bool,
     lease: Lease,
     users_lease: UsersLease,
@@ -108,7 +108,8 @@ pub struct Cluster {
     membership: Membership,
     closed_slots: ClosedSlots,
     in_sync_set: InSyncSet,
-    /// Starts at a random number, so that jobs of an earlier core in this process match none of this one.
+    /// The id of the latest job. The ids start at a random number, so that they do not collide with those of
+    /// an earlier core in this process.
     last_job: Job,
     /// The request that waits for the outcome of each proposal.
     proposed_for: BTreeMap<Job, Ticket>,
@@ -120,13 +121,13 @@ pub struct Cluster {
     /// Durable log positions of other nodes, saved before this node's restart. An entry is removed when that
     /// node is heard.
     remembered: BTreeMap<NodeId, SyncedLog>,
-    /// The furthest durable position that voters remember of this node's log.
+    /// The furthest position up to which the voters remember this node's log to have been durable.
     had_synced: Option<SyncedLog>,
     /// The cluster's epoch when this node was about to become master with a salvaged log.
     salvaged_at: Option<Epoch>,
     holds_keys: bool,
-    /// The registry has had this node in the shard whose data it holds. If the node is missing from the
-    /// registry later, it was removed.
+    /// The registry has listed this node in the shard whose data the node holds. If the node is missing from
+    /// the registry later, it was removed.
     was_member: bool,
     proposed: Vec<(Change, u64)>,
     /// Members that were found at other addresses than those in the registry.
@@ -264,7 +265,7 @@ impl Cluster {
             Input::Unreached { target, why, is_final } => {
                 if let Some(refusal) = self.joining.on_unreached(&target, why, is_final) {
                     out.events.push(Event::MeetFailed { target, refusal: Some(refusal) });
-                    // The next meeting may have waited for this one to end.
+                    // The next MEET may have been waiting for this MEET to end.
                     self.send_meets(now_ms, &mut out);
                 }
             }
@@ -313,8 +314,8 @@ impl Cluster {
             Input::Settings(settings) => {
                 self.settings = Settings { is_open: self.settings.is_open, ..settings };
                 self.update_unclean_failover(now_ms, &mut out);
-                // After a change to `write-ack in-sync` nothing is acknowledged before the shard config says
-                // so.
+                // After a change to `write-ack in-sync`, no write is acknowledged until the shard config has
+                // recorded the new setting.
                 self.keep_in_sync_set(now_ms, &mut out);
             }
         }
@@ -376,7 +377,7 @@ impl Cluster {
         &self.myself
     }
 
-    /// The registry on which the last outputs rest.
+    /// The registry on which the last outputs were based.
     pub fn registry(&self) -> &Registry {
         &self.registry
     }
@@ -624,7 +625,8 @@ impl Cluster {
         let down = {
             let down = self.lease.down_reason(&detector, &self.table, self.settings.require_full_coverage);
             if is_behind {
-                // After a start of all nodes the voters grant nothing before their own starts are recorded.
+                // After all nodes have restarted, the voters grant no leases until the registry has recorded
+                // their own starts.
                 self.lease.wait_anew();
             }
             if self.is_copy {

@@ -80,7 +80,8 @@ impl Cluster {
         if !(is_master && mine.outdated) {
             let is_in_doubt = !detector(&registry, self, now_ms).has_majority(&self.table)
                 || self.had_synced.is_some() && !self.lease.is_caught_up();
-            // No voter's answer reaches a new address, so a replica that has moved would always wait in vain.
+            // The voters' answers do not reach a node at a new address, so a replica whose address has
+            // changed would always wait in vain.
             return is_in_doubt && waited_ms < COMPARE_LOGS_MS && (is_master || !has_moved);
         }
         if shard_config.is_electing() && shard_config.fence() > first_fence {
@@ -94,11 +95,13 @@ impl Cluster {
         waited_ms < COMPARE_LOGS_MS + self.node_timeout_ms()
     }
 
-    /// Whether this node can take its role in its shard's epoch. If not, this proposes a later one.
+    /// Whether this node can take its role in its shard's current epoch. If it cannot, this function proposes
+    /// a later epoch.
     ///
-    /// A node that comes from the losing side of a fork may know later epochs than the registry. And a master
-    /// must begin an epoch at each start, because its directory may be one of several copies. For a master
-    /// with replicas the record of its start has usually done that.
+    /// A node that comes from the losing side of a fork (two diverged histories) may know later epochs than
+    /// the registry. A master must also begin a new epoch at each start, because its directory may be one of
+    /// several copies. For a master with replicas, recording its start in the registry has usually raised the
+    /// epoch already.
     pub(super) fn has_unused_epoch(&mut self, now_ms: u64, out: &mut Outputs) -> bool {
         let Some(((shard, shard_config), mine)) = self.registry.shard_of(self.me).zip(self.positions) else {
             return true;
@@ -117,9 +120,9 @@ impl Cluster {
         false
     }
 
-    /// Whether the registry shows the loss of this master's salvage, if it had one. If not, this proposes
-    /// that. Standbys and fencing tokens rely on it. With other members in sync, an election decides what is
-    /// lost.
+    /// Whether the registry records the data loss of this master's `holdfast salvage`, if there was one. If
+    /// it does not, this function proposes to record the loss. Standbys and fencing tokens rely on that
+    /// record. If other members are in sync, an election decides what is lost.
     pub(super) fn is_salvage_noted(&mut self, now_ms: u64, out: &mut Outputs) -> bool {
         let is_alone = self.registry.shard_of(self.me).is_some_and(|(_, own)| own.in_sync.len() == 1);
         if !is_alone || !self.positions.is_some_and(|mine| mine.is_salvaged()) {

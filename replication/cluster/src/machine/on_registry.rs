@@ -24,7 +24,8 @@ impl Cluster {
         // be wrong.
         let is_known = registry.version == self.registry.version
             && (Arc::ptr_eq(&registry, &self.registry) || registry == self.registry);
-        // After a fork the group's registry replaces this node's, even if fewer changes have made it.
+        // After a fork (two diverged histories), the metadata group's registry replaces this node's registry,
+        // even if the group's registry has a lower version.
         let is_old =
             registry.version < self.registry.version && !registry.has_forked_from(&self.registry) || is_known;
         if same_cluster && is_old && self.registry.is_founded() {

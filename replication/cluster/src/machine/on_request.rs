@@ -67,7 +67,7 @@ impl Cluster {
         if let (Some(ticket), Done::Decided(decided)) = (self.proposed_for.remove(&job), &done) {
             out.answer(Some(ticket), decided.clone().map_err(AdminError::NotMade));
         } else if self.in_sync_set.proposal.take_if(is_this).is_some() {
-            // The registry shows the outcome.
+            // The outcome needs no handling here, because the registry shows it.
         } else if self.diagnosis.echo_job.take_if(is_this).is_some() {
             self.on_echo_done(now_ms, &done);
             // A replica that stops may be waiting for this echo.

@@ -21,8 +21,9 @@ use crate::registry::change::{Change, Refusal};
 use crate::registry::shard_config::Pending;
 
 impl Cluster {
-    /// Whether the view still says rightly which members are overdue. FAILOVER chooses among the replicas by
-    /// that, and a replica set confirms no job by time while one is.
+    /// Whether the view is still correct about which members are overdue with a pong. FAILOVER uses this to
+    /// choose among the replicas. And while a member is overdue, a replica set does not confirm queue jobs on
+    /// the basis of elapsed time.
     pub(super) fn view_shows_overdue_members(&self, now_ms: u64) -> bool {
         let registry = &self.registry;
         let view = &self.view;
@@ -107,8 +108,8 @@ impl Cluster {
         }
     }
 
-    /// Lets this node become master although it lacks acknowledged writes, unless another member may have
-    /// them, or has more of them.
+    /// Lets this node become master although it lacks acknowledged writes. The request is refused if another
+    /// member may have those writes, or has more of them than this node.
     fn accept_loss(&mut self, now_ms: u64, only_asks: bool) -> Result<(), Refusal> {
         let registry = self.registry.clone();
         let (shard, shard_config) = registry.shard_of(self.me).ok_or(Refusal::UnknownNode(self.me))?;
@@ -170,8 +171,9 @@ impl Cluster {
         peer.header.as_ref().filter(|_| is_healthy)?.positions
     }
 
-    /// The positions of a member that may have everything this node acknowledged. Under `write-ack local` the
-    /// in-sync set is not kept up to date, so the member must have everything that is written here.
+    /// The log positions of a member, if that member may have everything that this node has acknowledged.
+    /// Under `write-ack local` the in-sync set is not kept up to date, so the member must have everything
+    /// that this node has written.
     pub(super) fn positions_of_successor(&self, now_ms: u64, node: NodeId) -> Option<LogReport> {
         let written = self.positions.map(|at| at.written);
         let is_kept = self.settings.write_ack == WriteAck::InSync;

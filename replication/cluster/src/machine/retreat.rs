@@ -19,8 +19,8 @@ use crate::registry::shard_config::ShardConfig;
 const SUCCESSOR_HEARD_MS: u64 = 1000;
 
 impl Cluster {
-    /// A master that is slow for reasons of its own hands over to an in-sync replica that is not. A master
-    /// whose log reaches no replica at all steps down.
+    /// A master that is slow through its own fault hands over to a healthy in-sync replica. A master whose
+    /// log reaches no replica at all steps down.
     pub(super) fn retreat_if_sick(&mut self, now_ms: u64, out: &mut Outputs) {
         let registry = self.registry.clone();
         let Some((shard, shard_config)) = registry.shard_of(self.me) else { return };
@@ -41,9 +41,9 @@ impl Cluster {
         }
     }
 
-    /// Whether no replica of the in-sync set has made progress for so long that this master gives up. With
-    /// several replicas it needs no echo for that: one fault on this side is likelier than one at each
-    /// replica.
+    /// Whether the replicas of the in-sync set have all made no progress for so long that this master should
+    /// step down. With several replicas the master needs no echo to test its link, because one fault on its
+    /// own side is more likely than a fault at every replica.
     fn is_unable_to_replicate(&self, now_ms: u64, shard_config: &ShardConfig) -> bool {
         let stalled_ms = self.diagnosis.delays.all_stalled_ms();
         let have_all_failed =
@@ -76,7 +76,7 @@ impl Cluster {
                 && !detector(&self.registry, self, now_ms).liveness(&self.table, node).is_overdue(now_ms);
             let is_blameless =
                 self.blame(now_ms, shard, shard_config, node) == Blame::Unproven || !is_stalled;
-            // While nothing is committed, even a poor master is better than this one.
+            // While this master can commit nothing, even a poor successor is better than this master.
             self.positions_of_successor(now_ms, node).filter(|_| {
                 is_heard && is_blameless && (is_stalled || !self.is_on_sick_machine(now_ms, node))
             })
@@ -89,8 +89,8 @@ impl Cluster {
         self.propose(now_ms, begin, out);
     }
 
-    /// Whether this node should take the lead of the metadata group. Dropping a slow replica and replacing a
-    /// slow master need a decision of the group, which must not wait for that same machine.
+    /// Whether this node should become the leader of the metadata group. Dropping a slow replica or replacing
+    /// a slow master needs a decision of the group, and that decision must not depend on the slow machine.
     pub(crate) fn wants_lead(&self, now_ms: u64) -> bool {
         let Some(leader) = self.leader.filter(|leader| *leader != self.me) else { return false };
         let may_want =
@@ -112,8 +112,9 @@ impl Cluster {
         })
     }
 
-    /// Notes whether the metadata leader is on a sick machine, and this node is the one to relieve it. That
-    /// is the first voter on a healthy machine: several candidates would unseat each other.
+    /// Notes whether the metadata leader is on an unhealthy machine and this node should take over from it.
+    /// Only the first voter on a healthy machine does so, because several candidates would keep displacing
+    /// each other.
     pub(super) fn watch_leader(&mut self, now_ms: u64) {
         let is_well = |voter: &&NodeId| {
             self.table.health(**voter) == Health::Fine && !self.is_on_sick_machine(now_ms, **voter)

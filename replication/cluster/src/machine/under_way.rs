@@ -39,11 +39,11 @@ pub enum Stage {
     ClosingSlots { is_master: bool },
     /// Waits for the answer of `asked`. `others` may have the data, too.
     Probing { asked: NodeId, others: Vec<NodeId> },
-    /// Waits until the metadata group can do without the vote.
+    /// Waits until the metadata group no longer needs the vote of the leaving node.
     MovingVote,
     /// Waits until the master has dropped this replica from the in-sync set.
     LeavingInSyncSet,
-    /// Waits until another node has this node's vote.
+    /// Waits until another node has replaced this node as a voter.
     PassingVote,
     /// Waits for the outcome of the removal.
     Removing,
@@ -118,7 +118,8 @@ pub struct InSyncSet {
     pub proposal: Option<Job>,
     /// When this node last was the master of slots without a lease.
     pub without_lease_ms: u64,
-    /// Time without a lease, up to `last-replica-wait`, less the time with one since.
+    /// The time that this master has spent without a lease, capped at `last-replica-wait`, minus the time for
+    /// which it has had a lease again.
     pub outage_ms: u64,
     /// When `outage_ms` was updated.
     pub checked_ms: u64,
@@ -137,16 +138,17 @@ pub struct Diagnosis {
     pub replica_echoes: Echoes,
     /// The driver's job for the running echo to a replica.
     pub replica_echo_job: Option<Job>,
-    /// The metadata leader, if it is on a sick machine and this node is the one to take over from it.
+    /// The metadata leader, if the leader is on an unhealthy machine and this node should take over from it.
     pub relieves_leader: Option<NodeId>,
 }
 
 /// What a node remembers about automatic joins, its own and those of others.
 #[derive(Clone, Debug, Default)]
 pub struct AutoJoin {
-    /// Why this process asks no more.
+    /// The reason why this process has stopped asking to join a cluster.
     pub stopped_by: Option<Obstacle>,
-    /// The latest obstacles with their times: this node's own, and those of members' namesakes.
+    /// The latest reasons why a node could not join, each with its time. They concern this node itself, and
+    /// empty nodes that have the same host and port as a member.
     pub obstacles: BTreeMap<NodeId, (Obstacle, u64)>,
     /// The obstacles that this node has logged. Seeds may differ in their answers, so each is logged once.
     pub logged: BTreeSet<Obstacle>,

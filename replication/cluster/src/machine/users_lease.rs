@@ -37,7 +37,7 @@ const FIRST_PAUSE_MS: u64 = 4;
 #[derive(Clone, Debug, Default)]
 pub struct UsersLease {
     until_ms: u64,
-    /// Another node has shown that the cluster has users, which this node's registry may lack.
+    /// Another node has shown that the cluster has ACL users, which this node's registry may lack.
     has_heard_of_users: bool,
     /// A node gets a confirmation only if its registry has at least this version.
     needed_version: u64,
@@ -74,7 +74,7 @@ impl UsersLease {
         }
     }
 
-    /// Whether this node, as a voter, confirms the users of the node that has sent `asking`.
+    /// Whether this node, as a voter, confirms that the ACL users of the sender of `asking` are up to date.
     pub fn may_confirm(&self, asking: &Header) -> bool {
         asking.registry_version >= self.needed_version
     }
@@ -123,16 +123,17 @@ fn sorted_of_voters(registry: &Registry, of_voter: impl Fn(NodeId) -> Option<u64
     times
 }
 
-/// Waits until no node uses an older version of the users than `version`.
+/// Waits until no node uses a version of the ACL users that is older than `version`.
 #[derive(Clone, Debug)]
 pub struct UsersWait {
     /// The waiting request.
     pub ticket: Ticket,
     version: u64,
     began_ms: u64,
-    /// When each node was first seen with the version.
+    /// When each node was first seen with the awaited version of the ACL users.
     shown_ms: BTreeMap<NodeId, u64>,
-    /// By (reporter, suspect): when the reporter, which had the version, last heard the suspect.
+    /// For each pair of (reporter, suspected node): when the reporter, which had the awaited version, last
+    /// heard from the suspected node.
     heard_ms: BTreeMap<(NodeId, NodeId), u64>,
     /// When to ping again the nodes that have not reported `version` yet.
     pub ask_at_ms: u64,

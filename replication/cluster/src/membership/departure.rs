@@ -31,7 +31,8 @@ pub fn is_replica_in_sync(registry: &Registry, node: NodeId) -> bool {
         .is_some_and(|(_, shard_config)| shard_config.master != node && shard_config.in_sync.contains(&node))
 }
 
-/// The change with which a node leaves its cluster now. It is void once the shard config has changed.
+/// The change that removes a node from its cluster now. The change has no effect if the shard config changes
+/// first.
 pub fn removal(registry: &Registry, node: NodeId) -> Change {
     match registry.shard_of(node) {
         Some((shard, shard_config)) => {

@@ -11,7 +11,7 @@ use crate::gossip::message::JoinRequest;
 use crate::registry::Registry;
 use crate::registry::change::{NodeRecord, Refusal};
 
-/// A node that cannot be reached is tried for the node timeout, but at least for this long.
+/// A MEET with a node that cannot be reached is retried for the node timeout, but at least for this long.
 const UNREACHED_MS_MIN: u64 = 5000;
 /// While no connection attempt has failed, a MEET gets at least this long. The peer may be slow, and a join
 /// takes a dozen fsyncs.
@@ -36,11 +36,12 @@ pub struct Target {
 struct Meeting {
     target: Target,
     token: u64,
-    /// When its first and its latest Meet were sent; `None` while the meeting waits for its turn.
+    /// When the first and the latest Meet message of this meeting were sent, or `None` while the meeting
+    /// waits for its turn.
     sent_ms: Option<(u64, u64)>,
     /// Why the last attempt to connect failed.
     last_error: Option<String>,
-    /// `cluster-auto-join` has begun it, and begins another one if it fails.
+    /// `cluster-auto-join` has begun this meeting, and begins another one if this one fails.
     is_automatic: bool,
 }
 
@@ -68,8 +69,8 @@ struct Admission {
 pub struct Joining {
     meetings: Vec<Meeting>,
     admission: Option<Admission>,
-    /// The cluster that this node has decided to join. Until it is a member there, it joins and admits no
-    /// other.
+    /// The cluster that this node has decided to join. Until the node is a member of that cluster, it joins
+    /// no other cluster and admits no node.
     joining: Option<NewCluster>,
 }
 

@@ -28,7 +28,7 @@ impl ReplicaMigration {
             _ => now_ms,
         };
         self.wanted = to.map(|to| (to, since_ms));
-        // If the move fails, the node waits for the whole time again.
+        // If the move fails, the node waits for the full `WITHOUT_REPLICA_MS` before it tries again.
         self.wanted.take_if(|_| now_ms.saturating_sub(since_ms) >= WITHOUT_REPLICA_MS).map(|(to, _)| to)
     }
 }

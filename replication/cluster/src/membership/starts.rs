@@ -25,9 +25,11 @@ const ENDED_AFTER_MS: u64 = 2000;
 pub enum Verdict {
     /// The process is that node.
     Welcome,
-    /// Another start of the node was heard lately. It is not known yet whether that one has ended.
+    /// Another process of the node was heard recently, and it is not yet known whether that process has
+    /// ended.
     Unclear,
-    /// Another start of the node runs: this one is a copy.
+    /// Another process of the node is running, so the connecting process runs on a copy of the node's
+    /// directory.
     Copy {
         /// The address of the running start.
         at: String,
@@ -39,18 +41,19 @@ pub enum Verdict {
     },
 }
 
-/// What a member knows of the start of another node.
+/// What a member knows about the current start (process run) of another node.
 #[derive(Clone, Debug)]
 pub struct KnownStart {
     /// The node as the registry has it.
     record: NodeRecord,
-    /// The start that this member accepts as the node.
+    /// The start (process run) that this member accepts as being the node.
     present: Incarnation,
-    /// Where that start was seen. With NAT this differs from the registry address.
+    /// The address at which the accepted start was seen. With NAT, this differs from the address in the
+    /// registry.
     seen_at: Option<Target>,
-    /// That start runs at another address than the registry has.
+    /// The accepted start runs at a different address than the one in the registry.
     has_moved: bool,
-    /// When it was last heard, or when this member began to listen.
+    /// When the accepted start was last heard from, or when this member began to listen.
     heard_ms: u64,
     refused_ms: Option<u64>,
     /// Another start that claims the same node id, and since when.
@@ -58,7 +61,7 @@ pub struct KnownStart {
 }
 
 impl KnownStart {
-    /// A node as the registry has it, not heard yet.
+    /// Creates the entry for a node from its record in the registry, before the node has been heard from.
     pub fn new(record: &NodeRecord, now_ms: u64) -> Self {
         let (record, present) = (record.clone(), record.incarnation);
         Self {

@@ -26,7 +26,7 @@ pub struct NodeAddress {
     pub port: u16,
     /// The bus port, by default the port for clients + 10000.
     pub bus_port: u16,
-    /// Its part in a replica set; `None` in a cluster with several shards.
+    /// The node's role in a replica set, or `None` in a cluster with several shards.
     pub replica_set: Option<SetMember>,
 }
 
@@ -35,9 +35,10 @@ pub struct NodeAddress {
 pub struct SetMember {
     /// The name of the replica set (`replica-set`).
     pub name: String,
-    /// The port whose clients are forwarded to the master (`service-port`); 0 for none.
+    /// The port whose clients are forwarded to the master (`service-port`). 0 means that there is no such
+    /// port.
     pub service_port: u16,
-    /// The port that answers as a Sentinel; 0 for none.
+    /// The port that answers like a Redis Sentinel. 0 means that there is no such port.
     pub sentinel_port: u16,
     /// The member votes and holds no data (`witness yes`).
     pub is_witness: bool,
@@ -73,7 +74,7 @@ pub struct NodeRecord {
     pub address: NodeAddress,
     /// Nodes in the same zone can fail together: usually those of one machine.
     pub zone: Zone,
-    /// The shard it belongs to.
+    /// The shard that the node belongs to.
     pub shard: ShardId,
     /// Identifies the node's current process start.
     pub incarnation: Incarnation,
@@ -81,7 +82,8 @@ pub struct NodeRecord {
     pub no_failover: bool,
 }
 
-/// What a proposer has seen of a shard config. A compare-and-set applies only while all of it still holds.
+/// The state of a shard config as a proposer has seen it. A compare-and-set change takes effect only if all
+/// of these values are still current.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Expected {
     /// The shard's epoch.
@@ -110,10 +112,10 @@ pub enum Change {
     AddNode {
         /// The node.
         node: NodeRecord,
-        /// Its shard's epoch from `CLUSTER SET-CONFIG-EPOCH`; replaced by a new one when another shard has
-        /// it.
+        /// The epoch of the joining node's shard, from `CLUSTER SET-CONFIG-EPOCH`. If another shard has the
+        /// same epoch, a new one is assigned instead.
         epoch: Epoch,
-        /// Slots that were assigned to it while it was alone.
+        /// The slots that were assigned to the joining node while it was alone.
         claims: Vec<SlotRange>,
     },
     /// CLUSTER FORGET: removes a node from the cluster.
@@ -149,7 +151,7 @@ pub enum Change {
         address: NodeAddress,
         /// Its present zone.
         zone: Zone,
-        /// Its present incarnation. It must be the recorded one or follow it.
+        /// The node's current incarnation. It must be the recorded incarnation or descend from it.
         incarnation: Incarnation,
         /// Its present `cluster-replica-no-failover`.
         no_failover: bool,
@@ -158,7 +160,7 @@ pub enum Change {
     },
     /// CLUSTER ADDSLOTS, ADDSLOTSRANGE: assigns all of the slots or none.
     AssignSlots {
-        /// The master whose shard gets them.
+        /// The master whose shard gets the slots.
         node: NodeId,
         /// Slots without an owner.
         slots: Vec<SlotRange>,
@@ -175,7 +177,7 @@ pub enum Change {
     MoveSlots {
         /// The slots; all of them move or none.
         slots: Vec<SlotRange>,
-        /// The source shard, which owns them.
+        /// The source shard, which owns the slots.
         from: ShardId,
         /// The source shard's config when its master had closed the slots.
         source: Expected,
@@ -260,8 +262,9 @@ pub enum Change {
         /// The new learners; `None`: every node of the cluster becomes a member of the group.
         to: Option<BTreeSet<NodeId>>,
     },
-    /// Records that enough members know the newest voters, so that a master that does not know them gets no
-    /// lease from the former voters. From then on Raft's membership follows.
+    /// Records that enough members know the newest voters, so that a master that does not know these voters
+    /// gets no lease from the former voters. From then on, Raft's own membership is changed to match the
+    /// registry.
     ConfirmVoters {
         /// The change of voters that is being confirmed
         /// ([`Registry::voters_version`](crate::Registry::voters_version)).
@@ -324,7 +327,7 @@ pub enum Change {
     SetConfigEpoch {
         /// The node.
         node: NodeId,
-        /// Its shard's epoch from now on.
+        /// The new epoch of the node's shard.
         epoch: Epoch,
     },
     /// Gives a shard an epoch above one that a member has used already.
@@ -334,7 +337,7 @@ pub enum Change {
         /// The member's epoch.
         above: Epoch,
     },
-    /// A shard goes on with a log that was salvaged. Raises
+    /// Records that a shard continues with a salvaged log, and so may have lost writes. Raises
     /// [`Registry::token_base`](crate::Registry::token_base).
     NoteLoss {
         /// Nothing changes if a loss has been noted after this epoch.
@@ -342,10 +345,10 @@ pub enum Change {
     },
     /// Sets some of [`Registry::settings`](crate::Registry::settings).
     SetSettings {
-        /// Their new values, by name; `None` removes one.
+        /// The new values of the settings, by name. `None` removes a setting.
         settings: BTreeMap<String, Option<String>>,
     },
-    /// A member says which passwords its files have ([`super::passwords`]).
+    /// A member reports which passwords its configuration files contain ([`super::passwords`]).
     ReportLogins {
         /// The member.
         node: NodeId,
@@ -356,17 +359,19 @@ pub enum Change {
     InheritPasswords(alloc::sync::Arc<super::passwords::Passwords>),
     /// Marks the cluster as superseded because it was recovered elsewhere, or removes that mark.
     SetSuccessor {
-        /// Nothing changes unless the registry has this.
+        /// The successor that the proposer saw. The change has no effect unless the registry still has this
+        /// value.
         from: Option<super::relatives::Successor>,
-        /// What it is to have.
+        /// The successor that the registry should have from now on.
         to: Option<super::relatives::Successor>,
     },
     /// A master reports its role in a pair of clusters.
     SetPairRole {
-        /// Nothing changes if the registry has a later one.
+        /// The reported role. The change has no effect if the registry already has a later role.
         role: super::relatives::PairRole,
     },
-    /// The leader wraps each proposed change in this before it writes the change to the group's log.
+    /// A wrapper that the metadata leader puts around each proposed change before it writes the change to the
+    /// group's log.
     Stamped {
         /// The leader's random number ([`super::lineage`]).
         leader: u64,
@@ -380,25 +385,27 @@ pub enum Change {
         /// The node.
         node: NodeId,
     },
-    /// The new change of the later version that tests play. It does nothing but count as a change.
+    /// A change that exists only in the later version that tests simulate. It has no effect, except that it
+    /// counts as a change.
     Played {
         /// [`FormatLevel::PLAYED`].
         level: FormatLevel,
     },
     /// Finishes an upgrade. Proposed once every member has said that it knows the level.
     RaiseFormatLevel {
-        /// The new level. A lower one changes nothing.
+        /// The new format level. A level below the current one changes nothing.
         level: FormatLevel,
     },
     /// ACL SETUSER, DELUSER and LOAD.
     SetUsers(UsersChange),
-    /// `cluster-auto-join`: an empty node joins where
-    /// [`Registry::vacancy_for`](crate::Registry::vacancy_for) says.
+    /// `cluster-auto-join`: an empty node joins in the place that
+    /// [`Registry::vacancy_for`](crate::Registry::vacancy_for) returns.
     AdmitNode {
         /// The node.
         node: NodeRecord,
     },
-    /// Removes a silent member, if it is still [superfluous](crate::Registry::superfluous).
+    /// Removes a member that does not respond and has been replaced, if it is still
+    /// [superfluous](crate::Registry::superfluous).
     RemoveReplaced {
         /// The member.
         node: NodeId,
@@ -470,7 +477,7 @@ pub enum Refusal {
     ReplicateReplica,
     /// CLUSTER REPLICATE given to a master that has keys or slots.
     ReplicatorNotEmpty,
-    /// A node reported a start that does not follow the recorded one.
+    /// A node reported an incarnation that does not descend from the recorded one.
     StaleIncarnation {
         /// The recorded incarnation.
         recorded: Incarnation,
@@ -557,7 +564,7 @@ pub enum Refusal {
     WitnessWithData,
     /// CLUSTER REPLICATE in a replica set named a member other than the set's master.
     ReplicateOtherMember,
-    /// An empty node may not join by itself.
+    /// An empty node may not join automatically, for this reason.
     NoVacancy(Obstacle),
 }
 
@@ -671,7 +678,7 @@ impl fmt::Display for Refusal {
 
 impl core::error::Error for Refusal {}
 
-/// A node's `replica-set`, as messages name it.
+/// Formats a node's `replica-set` setting for use in messages.
 pub fn directive(set_name: Option<&str>) -> String {
     set_name.map_or_else(|| "no `replica-set`".into(), |name| format!("`replica-set {name}`"))
 }

@@ -51,8 +51,8 @@ impl RegistryDelta {
         history.since(before.version)
     }
 
-    /// The newest registry, made from the one that this node has. `None` when it does not fit: `known`
-    /// belongs to another cluster, or is not of version `since`.
+    /// Applies this delta to `known`, and returns the newest registry. Returns `None` if the delta does not
+    /// fit, because `known` belongs to another cluster or does not have version `since`.
     pub fn apply_to(self, known: &Registry) -> Option<Registry> {
         let Self { since, changed, removed_nodes, removed_shards, freed_slots } = self;
         if since == 0 {
@@ -97,7 +97,8 @@ struct Step {
 #[derive(Clone, Default, Debug)]
 pub struct RegistryHistory {
     newest: Arc<Registry>,
-    /// Without gaps: each step begins with the version at which the one before it ended.
+    /// The remembered steps. They have no gaps: each step begins with the version at which the previous step
+    /// ended.
     steps: VecDeque<Step>,
 }
 

@@ -8,7 +8,7 @@ use holdfast_ids::{Epoch, ShardId};
 use super::Registry;
 use super::change::Expected;
 
-/// The numbers of a registry that never go back.
+/// The counters of a registry that must never decrease.
 pub(super) struct Counters {
     current_epoch: Epoch,
     /// With each shard's fence.
@@ -21,7 +21,7 @@ impl Registry {
         Counters { current_epoch: self.current_epoch, shards: shards.collect() }
     }
 
-    /// Panics unless one change may lead from `before` to this registry.
+    /// Panics unless a single change could have led from `before` to this registry.
     pub(super) fn check_step_from(&self, before: &Counters) {
         self.check_invariants();
         assert!(self.current_epoch >= before.current_epoch, "the current epoch never goes back");

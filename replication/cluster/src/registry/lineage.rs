@@ -8,15 +8,18 @@
 
 use alloc::vec::Vec;
 
-/// Leaders that are remembered. Each request between members of the group carries them all.
+/// The number of leaders that are remembered. Each request between members of the metadata group carries all
+/// of them.
 const LEADERS_MAX: usize = 24;
 
-/// For each of the last leaders, oldest first: the version that its first change made, and its random number.
+/// For each of the most recent metadata leaders, oldest first: the registry version that the leader's first
+/// change produced, and the leader's random number.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Lineage(pub Vec<(u64, u64)>);
 
 impl Lineage {
-    /// Notes that `leader` has made `version`.
+    /// Notes that the metadata leader with the random number `leader` has produced the registry version
+    /// `version`.
     pub(super) fn note(&mut self, version: u64, leader: u64) {
         if self.0.last().is_none_or(|last| last.1 != leader) {
             self.0.push((version, leader));
@@ -24,8 +27,8 @@ impl Lineage {
         }
     }
 
-    /// Whether neither of two registries of one cluster, with these versions, is an earlier state of the
-    /// other. `false` also if they are too far apart to tell.
+    /// Whether two registries of one cluster, with these versions, have diverged, so that neither is an
+    /// earlier state of the other. Also returns `false` if they are too far apart to tell.
     pub fn has_forked(&self, version: u64, other: &Self, other_version: u64) -> bool {
         let common = version.min(other_version);
         let maker = |of: &Self| of.0.iter().rfind(|(first, _)| *first <= common).copied();

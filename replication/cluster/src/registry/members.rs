@@ -187,7 +187,7 @@ impl Registry {
         if shard_config.begin_epoch_after_restart(node, epoch) {
             self.current_epoch = epoch;
         } else {
-            // Proposals that rely on what the node's previous start reported are void.
+            // Invalidate the proposals that rely on what the node reported before its restart.
             shard_config.begin_generation();
         }
     }

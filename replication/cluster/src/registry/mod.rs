@@ -12,15 +12,15 @@ pub mod passwords;
 pub mod relatives;
 /// The cluster's users, as the registry holds them.
 pub mod stored_users;
-/// Which leaders have made a registry.
+/// Which metadata leaders have produced a registry.
 pub mod lineage;
-/// Why an empty node does not join by itself.
+/// The reasons why an empty node does not join automatically.
 pub mod obstacle;
 /// The changes that can be proposed to the metadata group, their outcomes and refusals.
 pub mod change;
 /// A shard's epoch, master, replicas and in-sync set, changed by compare-and-set.
 pub mod shard_config;
-/// What holds after every change.
+/// The invariants that hold after every change.
 mod invariants;
 /// Changes of the members.
 mod members;
@@ -60,7 +60,8 @@ use slot_table::SlotTable;
 use stored_users::StoredUsers;
 
 impl Change {
-    /// The first format level that has this change. It must not be proposed below it.
+    /// The first format level that supports this change. The change must not be proposed while the cluster is
+    /// at a lower level.
     pub fn format_level(&self) -> FormatLevel {
         match self {
             Self::Played { level } => *level,
@@ -109,19 +110,19 @@ pub struct Registry {
     pub learners: Option<BTreeSet<NodeId>>,
     /// The users and their permissions.
     pub users: StoredUsers,
-    /// The leaders that have made this registry.
+    /// The metadata leaders that have produced this registry.
     pub lineage: Lineage,
     /// The base of the fencing tokens of a node that becomes master now.
     pub token_base: TokenBase,
     /// Settings that hold on all nodes, by name. Only the server understands them.
     pub settings: Arc<BTreeMap<String, String>>,
-    /// The members whose places nodes have taken by `cluster-auto-join`, each with the new node.
+    /// The members that were replaced through `cluster-auto-join`, each with the node that replaced it.
     pub replacements: BTreeMap<NodeId, NodeId>,
     /// The clusters from which this one was recovered, oldest first.
     pub ancestors: Vec<Ancestor>,
     /// The cluster that has taken the place of this one.
     pub successor: Option<Successor>,
-    /// Its role in a pair of clusters.
+    /// This cluster's role in a pair of a source cluster and its standby.
     pub pair_role: PairRole,
 }
 
@@ -137,7 +138,7 @@ impl Registry {
         self.cluster != ClusterId::default()
     }
 
-    /// The successor because of which this cluster takes no writes.
+    /// The cluster that has superseded this one, if this cluster rejects writes for that reason.
     pub fn superseded_by(&self) -> Option<&Successor> {
         self.successor.as_ref().filter(|successor| !successor.is_overruled)
     }
@@ -165,7 +166,7 @@ impl Registry {
         self.learners.as_ref().is_none_or(|learners| learners.contains(&node) || self.voters.contains(&node))
     }
 
-    /// Whether Raft's voters may follow the registry's now.
+    /// Whether Raft's own set of voters may now be changed to match the registry's voters.
     pub fn group_may_follow(&self) -> bool {
         self.former_voters.is_empty() || self.voters_confirmed
     }
@@ -213,9 +214,9 @@ impl Registry {
         outcome
     }
 
-    /// Whether a master may lack fencing tokens that were given before this change; `None`: only if the
-    /// change begins an epoch. Epochs that lose nothing must not count, or after a fork the side with fewer
-    /// of them would give lower tokens.
+    /// Whether, after this change, a master may lack fencing tokens that were issued before it. `None` means
+    /// that this is so only if the change begins an epoch. Epochs that lose no writes must not count.
+    /// Otherwise, after a fork, the side with fewer such epochs would issue lower tokens.
     fn may_lose_writes(&self, change: &Change) -> Option<bool> {
         match change {
             Change::PromoteUnclean { .. } => Some(true),
@@ -234,7 +235,7 @@ impl Registry {
         }
     }
 
-    /// Whether neither of two registries of one cluster is an earlier state of the other.
+    /// Whether two registries of one cluster have diverged, so that neither is an earlier state of the other.
     pub fn has_forked_from(&self, other: &Self) -> bool {
         self.lineage.has_forked(self.version, &other.lineage, other.version)
     }

@@ -5,26 +5,28 @@ use core::fmt;
 /// Why an empty node with `cluster-auto-join` does not join.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Obstacle {
-    /// No seed answers that is in a cluster with slots.
+    /// None of the seeds that answer is in a cluster with slots.
     NoAnswer,
-    /// This process has been a member. A removal must not undo itself.
+    /// This process has been a member and was removed. Joining again automatically would undo the removal.
     WasRemoved,
     /// The cluster has another `replica-set`.
     OtherName,
-    /// The node was started without a password, and the cluster has one. Any client may have changed the
-    /// node's settings, or could read its copy.
+    /// The node was started without a password, but the cluster has one. Any client may have changed the
+    /// node's settings, or could read the node's copy of the data.
     NoPassword,
-    /// The seed hears no majority of the voters.
+    /// The seed cannot reach a majority of the voters.
     NoMajority,
-    /// A namesake runs at the same time.
+    /// A member with the same host and port is still running.
     NameInUse,
-    /// A namesake is silent, but does not count as failed, or its shard is about to go on without it.
+    /// A member with the same host and port does not respond, but it does not count as failed yet, or its
+    /// shard is about to continue without it.
     NotFailed,
-    /// Either the node or its namesake is a witness.
+    /// The node would replace a member with the same host and port, but only one of the two is a witness.
     OtherKind,
-    /// A namesake is a master of slots, or is in the in-sync set.
+    /// A member with the same host and port is a master of slots, or is in the in-sync set.
     OnlyCopy,
-    /// A sharded cluster has no namesake, so only a person knows the node's part.
+    /// The cluster is sharded and has no member with the same host and port, so only an operator knows which
+    /// role the node should have.
     NoNamesake,
     /// The shard has no master that has all data and answers, or the metadata group has no leader.
     NoMaster,
@@ -46,7 +48,7 @@ impl Obstacle {
         (Self::NoMaster, "no_master"),
     ];
 
-    /// Its name in CLUSTER INFO.
+    /// The obstacle's name in CLUSTER INFO.
     pub fn name(self) -> &'static str {
         Self::NAMES.iter().find(|(obstacle, _)| *obstacle == self).map_or("", |(_, name)| name)
     }
@@ -56,7 +58,7 @@ impl Obstacle {
         Self::NAMES.iter().find(|(_, its)| *its == name).map(|(obstacle, _)| *obstacle)
     }
 
-    /// What a person can do about it.
+    /// What an operator can do about the obstacle.
     pub const fn remedy(self) -> &'static str {
         match self {
             Self::NoAnswer => {

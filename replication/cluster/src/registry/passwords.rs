@@ -15,10 +15,11 @@ use holdfast_ids::NodeId;
 pub(super) const DEFAULT: &str = "default";
 /// The rule of a user who needs no password.
 pub const NOPASS: &str = "nopass";
-/// Retired in place of a password when a user without one is deleted. No rule is equal to it.
+/// A marker that is recorded as a retired password when a user without a password is deleted. No ACL rule is
+/// equal to this marker.
 const DELETED: &str = "deleted";
-/// Retired passwords that are remembered. Half of them are the first ones, which old files may have for
-/// years.
+/// The maximum number of retired passwords that are remembered. Half of the places are kept for the earliest
+/// passwords, because old configuration files may contain those for years.
 pub(super) const RETIRED_MAX: usize = 512;
 
 /// One user's passwords as ACL rules: `#` and a hash for each, or `nopass`.
@@ -40,10 +41,10 @@ pub fn logins_of(users: &BTreeMap<String, String>) -> Logins {
     users.iter().map(|(name, rules)| (name.clone(), passwords_in(rules))).collect()
 }
 
-/// One user's rules, with other passwords.
+/// Returns one user's ACL rules with the passwords replaced by `passwords`.
 pub fn with_passwords(rules: &str, passwords: &PasswordSet) -> String {
     let mut words = Vec::from_iter(rules.split(' ').filter(|rule| !is_password(rule)));
-    // ACL LIST shows them after the two flags.
+    // ACL LIST shows the passwords after the first two flags.
     let at = words.len().min(2);
     words.splice(at..at, passwords.iter().map(String::as_str));
     words.join(" ")
@@ -52,13 +53,14 @@ pub fn with_passwords(rules: &str, passwords: &PasswordSet) -> String {
 /// The cluster's record of its passwords.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Passwords {
-    /// Those of the stored users, and for other users those of most members' files.
+    /// The valid passwords. For a stored user these are the stored passwords, and for any other user they are
+    /// the passwords in the files of most members.
     pub valid: Logins,
     /// Users and the passwords that they had, oldest first.
     pub retired: Vec<(String, String)>,
-    /// What most members' files had when they last agreed.
+    /// The passwords that the files of most members contained when they last agreed.
     pub configured: Logins,
-    /// The members whose files differ from that.
+    /// The members whose files differ from `configured`, each with the passwords that it reported.
     pub reports: BTreeMap<NodeId, Logins>,
 }
 
@@ -75,13 +77,14 @@ impl Passwords {
         self.retired.iter().any(|retired| retired.0 == user && retired.1 == password)
     }
 
-    /// What the files of `node` are taken to have.
+    /// The passwords that the files of `node` are assumed to contain.
     pub fn of_member(&self, node: NodeId) -> &Logins {
         self.reports.get(&node).unwrap_or(&self.configured)
     }
 
-    /// The passwords that `user` has on a node whose files give it `own`. If all of these are retired, or it
-    /// needs none there, it has the valid ones. So no single file opens a node.
+    /// The passwords that `user` has on a node whose files give the user the passwords `own`. If all of these
+    /// are retired, or if the files require no password, the user has the cluster's valid passwords instead.
+    /// So a single file cannot open a node to everybody.
     pub fn in_effect(&self, user: &str, own: &PasswordSet) -> PasswordSet {
         match self.unretired(user, own) {
             kept if kept.is_empty() && !own.is_empty() || self.would_open(user, own) => {
@@ -91,7 +94,8 @@ impl Passwords {
         }
     }
 
-    /// Whether `own` lets everybody in as a user who needs a password.
+    /// Whether the passwords `own` would let everybody log in as `user`, although that user needs a password
+    /// in the cluster.
     pub fn would_open(&self, user: &str, own: &PasswordSet) -> bool {
         own.contains(NOPASS) && self.valid.get(user).is_some_and(|it| !it.is_empty() && !it.contains(NOPASS))
     }
@@ -101,7 +105,8 @@ impl Passwords {
         !self.unretired(user, own).is_empty() && self.valid.get(user).is_none_or(|it| it.is_disjoint(own))
     }
 
-    /// Whether a node on which `user` has `own` accepts the logins that work on the others, and is as open.
+    /// Whether a node on which `user` has the passwords `own` accepts the logins that work on the other
+    /// nodes, and requires a password exactly if they do.
     pub fn agrees_with(&self, user: &str, own: &PasswordSet) -> bool {
         self.valid.get(user).map_or(own.is_empty(), |valid| {
             own == valid || !own.is_disjoint(valid) && own.contains(NOPASS) == valid.contains(NOPASS)
@@ -113,7 +118,8 @@ impl Passwords {
     }
 
     pub(super) fn make_valid(&mut self, mut valid: Logins) {
-        // A user without a password accepts its old one, too. That is retired when the user gets another.
+        // A user without a password also accepts its old password. The old password is retired only when the
+        // user gets a new one.
         for (user, own) in valid.iter_mut().filter(|(_, own)| own.contains(NOPASS)) {
             own.extend(self.valid.get(user).into_iter().flatten().cloned());
         }

@@ -73,8 +73,8 @@ pub struct Recovered {
     pub shards: Vec<RecoveredShard>,
 }
 
-/// Makes a registry of the nodes in `kept` from the registry `known`, with `cluster` as the new id. `me` is
-/// the survivor that begins the new metadata group.
+/// Builds a registry from the registry `known` that contains only the nodes in `kept`, with `cluster` as the
+/// new id. `me` is the survivor that begins the new metadata group.
 ///
 /// # Panics
 /// When `kept` lacks `me`, or has a node that `known` does not have.

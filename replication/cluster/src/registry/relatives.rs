@@ -13,9 +13,9 @@ use holdfast_ids::{ClusterId, NodeId};
 pub struct Ancestor {
     /// Its id.
     pub cluster: ClusterId,
-    /// Its members that were kept.
+    /// The members of the ancestor that were kept in the recovery.
     pub survivors: BTreeSet<NodeId>,
-    /// The hosts and bus ports of its voters that were lost.
+    /// The hosts and bus ports of the ancestor's voters that were lost.
     pub lost: Vec<(String, u16)>,
 }
 
@@ -24,11 +24,11 @@ pub struct Ancestor {
 pub struct Successor {
     /// Its id.
     pub cluster: ClusterId,
-    /// The members of this cluster that have gone over to it.
+    /// The members of this cluster that have moved to the successor.
     pub survivors: BTreeSet<NodeId>,
-    /// Where clients reach one of its nodes.
+    /// The address at which clients reach one of the successor's nodes.
     pub address: String,
-    /// An operator has let this cluster take writes all the same.
+    /// An operator has allowed this cluster to accept writes although it has a successor.
     pub is_overruled: bool,
 }
 
@@ -46,8 +46,8 @@ pub struct PairRole {
 }
 
 impl PairRole {
-    /// Whether this role replaces `other`. A cluster opens only in a new term, so masters may report their
-    /// roles in any order, and however late.
+    /// Whether this role replaces `other`. A cluster starts to accept writes only in a new term, so masters
+    /// may report their roles in any order and with any delay.
     pub fn is_after(&self, other: &Self) -> bool {
         (self.term, self.is_closed) > (other.term, other.is_closed)
     }

@@ -28,7 +28,7 @@ impl Registry {
     /// hide its other databases.
     ///
     /// # Errors
-    /// `OtherReplicaSet` or `WitnessWithData` when it may not.
+    /// `OtherReplicaSet` or `WitnessWithData` if the member may not continue with these settings.
     pub fn check_own_part(&self, node: NodeId, address: &NodeAddress) -> Result<(), Refusal> {
         let Some((shard, shard_config)) = self.shard_of(node) else { return Ok(()) };
         let slots_fit = match self.slots.assigned() {

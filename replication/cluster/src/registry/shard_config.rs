@@ -33,7 +33,7 @@ pub enum Pending {
 }
 
 impl Pending {
-    /// The epoch reserved for it.
+    /// The epoch that is reserved for the election or handover.
     pub fn epoch(&self) -> Epoch {
         match self {
             Self::Election { epoch, .. } | Self::Handover { epoch, .. } => *epoch,
@@ -52,8 +52,9 @@ pub struct ShardConfig {
     pub replicas: BTreeSet<NodeId>,
     /// Members that have every acknowledged write; always contains the master.
     pub in_sync: BTreeSet<NodeId>,
-    /// The recorded start of each member of the in-sync set when the last election began, or the first of
-    /// several in a row ([`Self::last_acknowledging_start`]).
+    /// The recorded incarnation of each member of the in-sync set at the time when the last election began.
+    /// If several elections followed each other, this is the time of the first one
+    /// ([`Self::last_acknowledging_start`]).
     pub incarnations: BTreeMap<NodeId, Incarnation>,
     /// The election or handover under way, if any.
     pub pending: Option<Pending>,
@@ -117,9 +118,9 @@ impl ShardConfig {
         self.master == node || self.replicas.contains(&node)
     }
 
-    /// Whether the shard loses no acknowledged write with this member. A master lets a replica out of the
-    /// in-sync set only when the rest of the set makes up for it. `write-ack local` keeps no such set, and
-    /// promises nothing beyond the master's log.
+    /// Whether the shard can lose this member without losing an acknowledged write. A master drops a replica
+    /// from the in-sync set only when the rest of the set holds all such writes. `write-ack local` keeps no
+    /// such set, and promises nothing beyond the master's log.
     pub fn can_spare(&self, node: NodeId) -> bool {
         let is_counted_on = self.write_ack == WriteAck::InSync && self.in_sync.contains(&node);
         self.master != node && self.pending.is_none() && !is_counted_on
@@ -190,9 +191,10 @@ impl ShardConfig {
         matches!(self.pending, Some(Pending::Election { accepts_loss: true, .. }))
     }
 
-    /// Records that `node` has started again. Returns whether it is the master and goes on at `epoch`; this
-    /// cancels a handover under way. Otherwise the epoch stays: the winner of an election gets a new epoch
-    /// anyway, and a shard's only member asks for one if it needs it (`Change::SkipEpochs`).
+    /// Records that `node` has restarted. Returns whether the node is the master and continues at `epoch`,
+    /// which cancels a handover in progress. Otherwise the epoch stays the same: the winner of an election
+    /// gets a new epoch anyway, and a shard's only member asks for one if it needs one
+    /// (`Change::SkipEpochs`).
     pub fn begin_epoch_after_restart(&mut self, node: NodeId, epoch: Epoch) -> bool {
         debug_assert!(epoch > self.epoch);
         if self.master != node || self.replicas.is_empty() || self.is_electing() {
@@ -204,8 +206,8 @@ impl ShardConfig {
         true
     }
 
-    /// Goes on at `epoch`, with the same master or the same election, unless the shard is past `above`
-    /// already or a handover is under way. Returns whether it does.
+    /// Moves the shard to `epoch`, with the same master or the same election, unless the shard's epoch is
+    /// already past `above` or a handover is in progress. Returns whether the epoch was changed.
     pub fn skip_epochs(&mut self, above: Epoch, epoch: Epoch) -> bool {
         match &mut self.pending {
             None if self.epoch <= above => self.epoch = epoch,

@@ -35,9 +35,9 @@ impl Registry {
         has_moved && self.slots.owner(slot).is_some_and(|owner| owner != shard)
     }
 
-    /// Changes the owner of `slots` without migrating their keys. Also removes them from every shard's
+    /// Changes the owner of `slots` without migrating their keys. Also removes the slots from every shard's
     /// `moved` list, because keys that a shard still has in them may now be the only copy. Taking a slot from
-    /// its owner uses up an epoch, so that [`Registry::token_base`] shows that writes may be lost.
+    /// its owner consumes an epoch, so that [`Registry::token_base`] shows that writes may have been lost.
     pub(super) fn set_by_hand(&mut self, slots: &[SlotRange], owner: Option<ShardId>) {
         if slots.iter().flat_map(|range| range.slots()).any(|slot| self.slots.owner(slot).is_some()) {
             self.current_epoch = self.current_epoch.next();

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use holdfast_ids::Incarnation;
 
-/// What a process says about its start.
+/// What a process claims about its incarnation and the earlier incarnations of its data directory.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct StartClaim {
     /// The number of this start.

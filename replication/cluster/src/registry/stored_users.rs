@@ -34,7 +34,7 @@ pub struct UsersChange {
 }
 
 impl StoredUsers {
-    /// Differs whenever anything here has changed.
+    /// A value that changes whenever the users or their passwords change.
     pub(super) fn versions(&self) -> (u64, u64) {
         (self.version, self.passwords_version)
     }

@@ -27,7 +27,8 @@ impl Registry {
         passwords.reports.insert(node, logins.clone());
         passwords.reports.retain(|node, own| self.nodes.contains_key(node) && *own != passwords.configured);
         let agreeing = passwords.reports.values().filter(|own| *own == logins).count();
-        // Most members may come from a template without a password.
+        // The files of most members may come from a template without a password. So a report that would let
+        // everybody in needs the agreement of all members.
         let opens = logins.iter().any(|(user, own)| passwords.would_open(user, own));
         if agreeing * 2 <= self.nodes.len() || opens && agreeing < self.nodes.len() {
             return Ok(Outcome::Done);
@@ -35,7 +36,7 @@ impl Registry {
         let inherited = passwords.retired.clone();
         self.users.adopt_files(logins);
         if self.slots.assigned() == 0 && self.users.version == 0 {
-            // The node is still being set up.
+            // The node is still being set up, so its earlier passwords are not retired.
             self.users.change_passwords().retired = inherited;
         }
         Ok(Outcome::Done)
@@ -56,8 +57,8 @@ impl StoredUsers {
         self.change_passwords().make_valid(valid);
     }
 
-    /// Makes these passwords of the files the valid ones, unless they are retired or stored users override
-    /// them. That may change the stored user `default`.
+    /// Makes these passwords from the members' files the valid ones, unless they are retired or stored users
+    /// override them. This may change the stored user `default`.
     pub fn adopt_files(&mut self, logins: &Logins) {
         let has_stored = self.version > 0;
         let stored_default = self.rules.get(DEFAULT).cloned();
@@ -71,8 +72,8 @@ impl StoredUsers {
             let counts = match &stored_default {
                 _ if user != DEFAULT => !has_stored,
                 None => true,
-                // The files may have a password only to protect nodes that have not joined yet. They mean the
-                // stored user if they name one of its passwords.
+                // The files may contain a password only to protect nodes that have not joined yet. The files
+                // are taken to refer to the stored user if they contain one of that user's passwords.
                 Some(rules) => {
                     let stored = passwords_in(rules);
                     let was_in_files = |it: &&alloc::string::String| {

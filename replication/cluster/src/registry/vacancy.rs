@@ -29,11 +29,11 @@ impl Registry {
         self.nodes.values().filter(|node| node.address.is_namesake_of(address)).map(|node| node.id).collect()
     }
 
-    /// The shard in which an empty node with this address becomes a replica. `None`: it holds no data, as a
-    /// witness or a master without slots.
+    /// The shard in which an empty node with this address becomes a replica. `None` means that the node will
+    /// hold no data, because it joins as a witness or as a master without slots.
     ///
     /// # Errors
-    /// Why it may not join now.
+    /// The reason why the node may not join now.
     pub fn vacancy_for(&self, address: &NodeAddress) -> Result<Option<ShardId>, Obstacle> {
         if address.set_name() != self.set_name() {
             return Err(Obstacle::OtherName);
@@ -59,7 +59,7 @@ impl Registry {
         if has_master { Ok(Some(shard)) } else { Err(Obstacle::NoMaster) }
     }
 
-    /// Whether the cluster loses no acknowledged write with this member's disk.
+    /// Whether the cluster can lose this member's disk without losing an acknowledged write.
     fn can_spare(&self, node: NodeId) -> bool {
         self.shard_of(node).is_some_and(|(shard, shard_config)| {
             shard_config.can_spare(node) || shard_config.replicas.is_empty() && !self.slots.owns_any(shard)
@@ -80,8 +80,8 @@ impl Registry {
         Ok(joined)
     }
 
-    /// The members that may be removed if they are silent, each with the namesake that stays. That can be the
-    /// older one, if its disk has come back.
+    /// The members that may be removed if they do not respond, each with its namesake (the member with the
+    /// same host and port) that stays. The one that stays can be the older member, if its disk has come back.
     pub fn superfluous(&self) -> impl Iterator<Item = (NodeId, NodeId)> + '_ {
         let pairs = self.replacements.iter().flat_map(|(&old, &new)| [(old, new), (new, old)]);
         pairs.filter(|&(goes, stays)| {
@@ -102,8 +102,9 @@ impl Registry {
         Ok(Outcome::Done)
     }
 
-    /// Drops the replacements that `node` has a part in, because it leaves or has another name. If it was to
-    /// replace several members, those are still each other's namesakes.
+    /// Drops the replacements that involve `node`, because the node is leaving or now has another host or
+    /// port. If the node was to replace several members, those members still share their host and port with
+    /// each other.
     pub(super) fn end_replacements_of(&mut self, node: NodeId) {
         self.replacements.remove(&node);
         let ended = self.replacements.extract_if(.., |_, new| *new == node);

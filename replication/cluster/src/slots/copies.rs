@@ -15,7 +15,7 @@ pub struct Copies {
 }
 
 impl Copies {
-    /// Counts copies. `machines` has the machine of each node that has one.
+    /// Counts the copies of a shard's keys. `machines` contains the machine of each node that has a copy.
     pub fn on<'m>(machines: impl IntoIterator<Item = &'m str>) -> Self {
         let mut nodes = 0;
         let mut different = BTreeSet::new();

@@ -9,7 +9,7 @@ use core::cmp::Reverse;
 pub struct PlannedMigration {
     /// The master that has the slots.
     pub from: usize,
-    /// The master that gets them.
+    /// The master that gets the slots.
     pub to: usize,
     /// The slots' numbers, ascending.
     pub slots: Vec<u16>,

@@ -18,9 +18,9 @@ const PLACES_MAX: usize = 8;
 /// The addresses of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NodeAddresses {
-    /// The address of its bus.
+    /// The address of the node's cluster bus.
     pub bus: SocketAddr,
-    /// The address of its clients' port.
+    /// The address of the node's port for clients.
     pub data: SocketAddr,
 }
 
@@ -37,7 +37,7 @@ struct Entry {
     places: Vec<SocketAddr>,
     /// The member has proved its id at the first address, and the connection has not failed since.
     answers: bool,
-    /// Where it last proved its id to this node.
+    /// The address at which the member last proved its id to this node.
     proved_at: Option<SocketAddr>,
     /// The address is only the source of the node's last incoming connection, so a later connection may
     /// replace it.
@@ -68,9 +68,9 @@ impl Entry {
         }
     }
 
-    /// Adds a reported address. It is dialed first unless the member answers elsewhere, so a copy of the
-    /// member's directory cannot displace the running member. Returns whether to reconnect, to see whether
-    /// the member still answers.
+    /// Adds a reported address. The address is dialed first unless the member answers at another one, so a
+    /// process on a copy of the member's directory cannot displace the running member. Returns whether the
+    /// caller should reconnect, to check that the member still answers.
     fn hear(&mut self, place: SocketAddr) -> bool {
         if self.places.contains(&place) {
             return false; // It is tried in its turn.

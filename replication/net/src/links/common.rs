@@ -17,7 +17,7 @@ use crate::wire::refusals::Refusals;
 
 /// State that all connections share.
 pub struct Common {
-    /// This node's identity for hellos.
+    /// The identity that this node presents in handshakes.
     pub me: SharedIdentity,
     /// Tells the driver what happened.
     pub events: mpsc::Sender<ConnectionEvent>,
@@ -25,7 +25,7 @@ pub struct Common {
     pub members: AddressBook,
     /// The connections that are up.
     pub connection_list: ConnectionList,
-    /// Refused hellos that were logged already.
+    /// The rejected handshakes that have already been logged.
     pub refusals: Mutex<Refusals>,
     /// Limits the number of connections that have not proved the secret yet.
     pub pending_hellos: PendingHellos,

@@ -13,14 +13,14 @@ use crate::wire::frame_io::{FrameReader, FrameWriter};
 use crate::wire::hello::{self, Connection, HelloError, Identity};
 use crate::wire::tls::{TlsReader, TlsWriter};
 
-/// A connection of the bus, after its hello.
+/// A connection between two nodes that has completed its handshake (hello).
 pub type BusConnection = Connection<OwnedReadHalf, OwnedWriteHalf>;
 /// The receiving half of a [`BusConnection`].
 pub type BusReader<R = OwnedReadHalf> = FrameReader<TlsReader<R>>;
 /// The sending half of a [`BusConnection`].
 pub type BusWriter<W = OwnedWriteHalf> = FrameWriter<TlsWriter<W>>;
 
-/// Dialing is given up after this time.
+/// A connection attempt is abandoned after this time.
 const CONNECT_TIME_MS: u64 = 2000;
 /// A peer that vanished silently is noticed after about twice this time, even when nothing is sent.
 const KEEPALIVE_S: u64 = 15;
@@ -93,7 +93,7 @@ pub async fn connect(
 /// Moves a connection that another runtime accepted to the current runtime.
 ///
 /// # Errors
-/// When the operating system cannot do it; the connection is closed then.
+/// When the operating system cannot move the connection. The connection is then closed.
 pub fn adopt(connection: BusConnection) -> io::Result<BusConnection> {
     replace_socket(connection, platform::adopt)
 }

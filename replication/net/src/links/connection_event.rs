@@ -13,7 +13,7 @@ use crate::wire::frame::FrameKind;
 pub enum ConnectionEvent {
     /// A gossip message arrived.
     Received {
-        /// The message. Its sender is the node that the hello proved.
+        /// The message. Its sender is the node that was authenticated in the handshake.
         message: Box<Message>,
         /// Where it came from.
         from: SocketAddr,
@@ -22,7 +22,7 @@ pub enum ConnectionEvent {
     Link {
         /// The node.
         node: NodeId,
-        /// Whether it is up now.
+        /// Whether the connection is up now.
         connected: bool,
         /// This node's own address on the connection.
         local: Option<SocketAddr>,
@@ -39,8 +39,8 @@ pub enum ConnectionEvent {
         /// The node.
         node: NodeId,
     },
-    /// A node dialed this one and hung up without a message. It may have rejected this process as a copy or
-    /// as outdated; only dialing it back shows that.
+    /// A node connected to this node and closed the connection without a message. That node may have rejected
+    /// this process as a copy or as outdated. The only way to find out is to connect to that node.
     LeftSilently {
         /// The address of that node's bus.
         address: SocketAddr,
@@ -50,7 +50,7 @@ pub enum ConnectionEvent {
     NotTaken {
         /// Why.
         verdict: Verdict,
-        /// The start that was judged.
+        /// The incarnation of this process that the member rejected.
         start: Incarnation,
     },
     /// A message to an address without a known member could not be sent, because the connection failed.

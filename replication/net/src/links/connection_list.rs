@@ -12,11 +12,11 @@ use crate::platform;
 /// A connection of the bus (CLUSTER LINKS).
 #[derive(Clone, Debug)]
 pub struct Link {
-    /// Whether this node opened it.
+    /// Whether this node opened the connection.
     pub outgoing: bool,
     /// The node at the other end.
     pub node: NodeId,
-    /// When it was opened (wall clock, ms).
+    /// When the connection was opened, in milliseconds by the wall clock.
     pub created_at_ms: u64,
     /// Bytes that wait to be sent.
     pub send_buffer_bytes: usize,

@@ -13,7 +13,7 @@ use crate::platform;
 use crate::wire::frame::FrameKind;
 use crate::wire::hello::Identity;
 
-/// What is fetched in an echo.
+/// The data that the other node fetches in an echo, which is a test of this node's link.
 static BODY: [u8; FrameKind::Echo.body_max()] = [0; FrameKind::Echo.body_max()];
 /// The first byte of a two-way echo.
 const TWO_WAY: u8 = 1;

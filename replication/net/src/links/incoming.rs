@@ -57,7 +57,7 @@ pub(super) async fn listen(common: Arc<Common>, listener: TcpListener) {
             let kind = connection.kind();
             if kind != FrameKind::Gossip {
                 let connection = Box::new(connection);
-                // Sending fails only when the driver has ended.
+                // Sending the event fails only if the driver has ended.
                 drop(common.events.send(ConnectionEvent::Connected { kind, connection, from }).await);
                 return;
             }
@@ -101,7 +101,7 @@ async fn accept_hello(common: &Common, stream: TcpStream, from: SocketAddr) -> O
 }
 
 async fn read_gossip(common: &Common, connection: BusConnection, from: SocketAddr) {
-    // Kept, because dropping the writer would close the connection.
+    // The writer is kept, because dropping it would close the connection.
     let BusConnection { peer, start, bus_port, mut reader, writer: _writer, .. } = connection;
     let starts = common.me.identity().starts;
     let _listed = common.connection_list.enter(false, peer, Arc::new(AtomicUsize::new(0)));
@@ -112,7 +112,7 @@ async fn read_gossip(common: &Common, connection: BusConnection, from: SocketAdd
             Ok(None) if has_spoken => return,
             Ok(None) => {
                 let address = SocketAddr::new(from.ip().to_canonical(), bus_port);
-                // Sending fails only when the driver has ended.
+                // Sending the event fails only if the driver has ended.
                 return drop(common.events.send(ConnectionEvent::LeftSilently { address }).await);
             }
             Err(error) => {

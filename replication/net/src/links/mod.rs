@@ -132,7 +132,7 @@ impl Links {
 /// Connects to a member, for a connection between the two nodes' servers.
 ///
 /// # Errors
-/// When the member does not answer, or is of a version that does not know such connections.
+/// When the member does not answer, or runs a version that does not support such connections.
 pub async fn dial_server(
     me: SharedIdentity,
     members: AddressBook,

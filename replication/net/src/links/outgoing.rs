@@ -16,7 +16,7 @@ use crate::platform;
 use crate::wire::frame::FrameKind;
 use crate::wire::hello::HelloError;
 
-/// At most this many messages wait; further ones are dropped.
+/// At most this many messages wait to be sent. Further messages are dropped.
 const QUEUE_LENGTH: usize = 64;
 /// First pause after a failed dial; it doubles up to `BACKOFF_MAX_MS`. A node that comes back receives
 /// answers only when the others have dialed it again, and it serves nothing until a majority has answered.
@@ -36,8 +36,8 @@ pub struct Outgoing {
 }
 
 impl Outgoing {
-    /// Dials, and dials again when the connection breaks. Without a `node` it ends when there was nothing to
-    /// send for a while.
+    /// Connects, and reconnects when the connection breaks. If `node` is `None`, the task ends when it has
+    /// had nothing to send for a while.
     pub(super) fn dial(common: Arc<Common>, address: SocketAddr, node: Option<NodeId>) -> Self {
         let (queue, queued) = mpsc::channel(QUEUE_LENGTH);
         let waiting_bytes = Arc::new(AtomicUsize::new(0));
@@ -47,12 +47,12 @@ impl Outgoing {
         Self { address, queue, waiting_bytes, task }
     }
 
-    /// The address that it dials.
+    /// The address that this connection dials.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Whether it is still connected or dialing.
+    /// Whether the task is still connected or trying to connect.
     pub fn is_running(&self) -> bool {
         !self.task.is_finished()
     }

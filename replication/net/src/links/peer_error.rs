@@ -63,12 +63,13 @@ macro_rules! from_peer_errors {
 /// [`SilenceLimit::next_body`] is cancelled and called again.
 pub struct SilenceLimit {
     timeout_ms: u64,
-    /// Since when this node waits for a message; `None` while it works on the last one.
+    /// Since when this node has been waiting for a message, or `None` while it processes the previous
+    /// message.
     since_ms: Option<u64>,
 }
 
 impl SilenceLimit {
-    /// The peer may be silent for this time.
+    /// Creates a limit that lets the peer be silent for `timeout_ms`.
     pub fn new(timeout_ms: u64) -> Self {
         Self { timeout_ms, since_ms: None }
     }

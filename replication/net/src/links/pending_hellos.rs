@@ -11,10 +11,10 @@ use tokio::sync::oneshot;
 
 use super::address_book::AddressBook;
 
-/// At most this many connections are in their hello at once.
+/// At most this many connections may be in their handshake (hello) at once.
 const HELLOS_MAX: usize = 256;
 
-/// A connection in its hello.
+/// A connection whose handshake (hello) is in progress.
 struct PendingHello {
     from: IpAddr,
     /// Dropping this tells the connection that it was evicted.
@@ -30,7 +30,7 @@ struct Inner {
     proved: BTreeSet<IpAddr>,
 }
 
-/// The connections that are in their hello, shared by all listeners of a node.
+/// The connections whose handshake (hello) is in progress, shared by all listeners of a node.
 #[derive(Clone)]
 pub struct PendingHellos {
     inner: Arc<Mutex<Inner>>,

@@ -4,7 +4,7 @@
 /// Sockets and tasks of the operating system.
 #[cfg(not(feature = "simulation"))]
 mod real;
-/// A task that the thread which wakes it may run.
+/// A task that may be run by the thread that wakes it.
 mod shared_task;
 /// A connection that is read by a thread that waits for its input.
 #[cfg(not(feature = "simulation"))]
@@ -41,7 +41,7 @@ pub fn now_ms() -> u64 {
     ms_of(monotonic_ns())
 }
 
-/// What [`now_ms`] returned when the monotonic clock showed this time.
+/// Converts a reading of the monotonic clock into the value that [`now_ms`] returned at that time.
 pub fn ms_of(monotonic_ns: u64) -> u64 {
     MONOTONIC_START_MS + monotonic_ns / 1_000_000
 }

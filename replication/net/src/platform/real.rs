@@ -25,7 +25,8 @@ pub fn listen(bound: Bound) -> io::Result<TcpListener> {
     TcpListener::from_std(bound)
 }
 
-/// This machine's address that connections to other nodes come from. `None`: the system chooses it.
+/// The local address from which this machine connects to other nodes. `None` lets the operating system
+/// choose.
 static SOURCE_ADDRESS: RwLock<Option<IpAddr>> = RwLock::new(None);
 
 /// From now on, connections to other nodes come from this address, or from one that the system chooses.
@@ -112,13 +113,14 @@ impl OwnThread {
 /// Moves a connection that another runtime accepted to the current runtime.
 ///
 /// # Errors
-/// When the operating system cannot do it; the connection is closed then.
+/// When the operating system cannot move the connection. The connection is then closed.
 pub fn adopt(reader: OwnedReadHalf, writer: OwnedWriteHalf) -> io::Result<(OwnedReadHalf, OwnedWriteHalf)> {
     let stream = reader.reunite(writer).map_err(io::Error::other)?.into_std()?;
     Ok(TcpStream::from_std(stream)?.into_split())
 }
 
-/// Runs work that may take long or wait for a disk on another thread, so that the tasks of this one go on.
+/// Runs work on another thread if it may take long or wait for a disk, so that the tasks of the current
+/// thread keep running.
 pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     tokio::task::spawn_blocking(work)
 }

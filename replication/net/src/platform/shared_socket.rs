@@ -28,7 +28,7 @@ const CHECK_PERIOD_MS: u64 = 50;
 struct Socket {
     stream: Arc<TcpStream>,
     reader: Mutex<Option<Waker>>,
-    /// The number of other threads that watch it.
+    /// The number of other threads that watch this socket.
     guests: AtomicUsize,
     last_guest_left: Notify,
 }
@@ -49,7 +49,7 @@ impl Socket {
         reader.into_iter().for_each(Waker::wake);
     }
 
-    /// The part of the socket's own thread. Never returns.
+    /// Watches the socket on its own thread. Never returns.
     async fn watch(self: Arc<Self>) {
         let is_alone = || self.guests.load(Ordering::Acquire) == 0;
         loop {
@@ -73,7 +73,7 @@ impl Socket {
     }
 }
 
-/// Ends the connection when both halves are gone, although a watcher may still have the socket.
+/// Shuts the connection down when both halves have been dropped, even if a watcher still holds the socket.
 #[derive(Debug)]
 struct Open {
     socket: Arc<Socket>,
@@ -83,7 +83,7 @@ struct Open {
 impl Drop for Open {
     fn drop(&mut self) {
         self.watch.abort();
-        // It fails only if the connection has ended already.
+        // The shutdown fails only if the connection has already ended.
         self.socket.stream.shutdown(Shutdown::Both).ok();
     }
 }
@@ -102,10 +102,10 @@ pub struct SharedWriteHalf {
 /// Moves a connection that another runtime accepted to the current runtime, as a shared one.
 ///
 /// # Errors
-/// When the operating system cannot do it; the connection is closed then.
+/// When the operating system cannot move the connection. The connection is then closed.
 pub fn share(reader: OwnedReadHalf, writer: OwnedWriteHalf) -> io::Result<(SharedReadHalf, SharedWriteHalf)> {
     let stream = reader.reunite(writer).map_err(io::Error::other)?.into_std()?;
-    // A runtime takes each descriptor only once.
+    // A runtime can register each file descriptor only once, so register a duplicate.
     let output = register(&Arc::new(stream.try_clone()?), Interest::WRITABLE)?;
     let (reader, guests, last_guest_left) = Default::default();
     let socket = Arc::new(Socket { stream: Arc::new(stream), reader, guests, last_guest_left });
@@ -117,7 +117,7 @@ impl AsyncRead for SharedReadHalf {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let socket = &self.0.socket;
         let budget = ready!(coop::poll_proceed(cx));
-        // Before the read, so that input which arrives after it wakes this task.
+        // Store the waker before the read, so that input that arrives after the read wakes this task.
         *socket.reader.lock() = Some(cx.waker().clone());
         match (&*socket.stream).read(out.initialize_unfilled()) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => Poll::Pending,
@@ -155,7 +155,7 @@ impl AsyncWrite for SharedWriteHalf {
 #[derive(Clone, Default)]
 pub struct SharedSockets(Arc<RwLock<Vec<Arc<Socket>>>>);
 
-/// While this exists, its socket is one of the [`SharedSockets`].
+/// A guard that keeps its socket in the [`SharedSockets`] until the guard is dropped.
 pub struct Offered(SharedSockets, Arc<Socket>);
 
 impl Drop for Offered {
@@ -177,8 +177,8 @@ impl SharedSockets {
     }
 }
 
-/// The sockets that one thread watches. It goes on watching a socket until input comes that it has not
-/// expected, so that one write after the other costs no system call for that.
+/// The sockets that one thread watches. The thread keeps watching a socket until input arrives that it did
+/// not expect. So a series of writes needs no system calls to start and stop watching.
 pub struct SocketWatcher {
     offered: SharedSockets,
     watched: Vec<Watched>,
@@ -199,20 +199,21 @@ impl Drop for Watched {
 }
 
 impl SocketWatcher {
-    /// This thread waits for the next input of every socket.
+    /// Declares that this thread is waiting for the next input on every socket.
     pub fn expect_input(&mut self) {
         for socket in self.offered.0.read().iter() {
             if let Some(known) = self.watched.iter_mut().find(|it| Arc::ptr_eq(&it.socket, socket)) {
                 known.is_expected = true;
             } else if let Ok(events) = register(&socket.stream, Interest::READABLE) {
-                // If the system refuses, the socket's own thread reads it.
+                // If the operating system refuses to let this thread watch the socket, the socket's own
+                // thread reads it.
                 socket.guests.fetch_add(1, Ordering::AcqRel);
                 self.watched.push(Watched { socket: socket.clone(), events, is_expected: true });
             }
         }
     }
 
-    /// Runs the readers of the watched sockets that have input. `cx` is woken when there is more.
+    /// Runs the readers of the watched sockets that have input. `cx` is woken when more input arrives.
     pub fn take_input(&mut self, cx: &mut Context<'_>) {
         self.watched.retain_mut(|Watched { socket, events, is_expected }| {
             while let Poll::Ready(input) = events.poll_read_ready(cx) {

@@ -21,7 +21,7 @@ thread_local! {
 }
 
 struct Task {
-    /// `None` once it has ended or was dropped.
+    /// The task's future, or `None` once it has finished or was dropped.
     future: Mutex<Option<Pin<Box<dyn Future<Output = ()> + Send>>>>,
     /// Wakes the caller of [`shared`].
     owner: Mutex<Waker>,
@@ -41,7 +41,8 @@ impl Task {
     fn run_as_guest(self: Arc<Self>) {
         let Some(mut future) = self.future.try_lock() else { return self.wake_owner() };
         // The task's timers and subtasks must not depend on this thread, which may run a long command next.
-        // Nor may its next wake-up, which tokio would defer if this thread's own task has used up its budget.
+        // The task's next wake-up must not depend on this thread either: tokio would defer the wake-up if
+        // this thread's own task has used up its budget.
         let waker = Waker::from(self.clone());
         let _runtime = self.runtime.enter();
         IS_GUEST.set(true);
@@ -102,7 +103,7 @@ pub fn run_woken_here<R>(wake: impl FnOnce() -> R) -> R {
     result
 }
 
-/// Within a [`shared`] task: what follows runs on the task's own thread.
+/// When awaited within a [`shared`] task, makes the code that follows run on the task's own thread.
 pub async fn on_own_thread() {
     poll_fn(|context| {
         if !IS_GUEST.get() {
@@ -140,7 +141,7 @@ mod tests {
         };
         let task = thread.enter(|| spawn(shared(work)));
         let runs_here = |name, is_offered| {
-            // The task waits for its next step once its thread has got to another task.
+            // The shared task is known to be waiting for its next step once its thread has run another task.
             let (idle, is_idle) = mpsc::channel();
             thread.enter(|| spawn(async move { idle.send(()) }));
             is_idle.recv().unwrap();

@@ -110,7 +110,8 @@ pub fn adopt(reader: OwnedReadHalf, writer: OwnedWriteHalf) -> io::Result<(Owned
 
 pub use self::{OwnedReadHalf as SharedReadHalf, OwnedWriteHalf as SharedWriteHalf, adopt as share};
 
-/// Stands for the sockets that other threads may watch, and for their watcher. There are no other threads.
+/// A placeholder for the sockets that other threads may watch, and for their watcher. A simulation has no
+/// other threads.
 #[derive(Clone, Default)]
 pub struct SharedSockets {}
 
@@ -151,7 +152,7 @@ pub async fn wait_for_simulated_disk(log: &Log) {
 /// Waits until `what` is done. For work inside [`spawn_blocking`] that must wait for tasks of the bus.
 ///
 /// # Errors
-/// When called from anywhere else: all tasks share a thread.
+/// When called from outside such blocking work, because all tasks share one thread.
 pub fn block_on<T>(what: impl Future<Output = T>) -> io::Result<T> {
     let unsupported = || io::Error::new(io::ErrorKind::Unsupported, "a simulated task cannot wait");
     jobs::wait_for(what).ok_or_else(unsupported)

@@ -33,7 +33,7 @@ use crate::wire::self_signed::self_signed;
 /// The name of the bus in ALPN.
 const PROTOCOL: &[u8] = b"holdfast-bus";
 
-/// The setup of nodes without a certificate of the operator.
+/// The TLS setup of nodes for which the operator has configured no certificate.
 static SELF_SIGNED: LazyLock<Result<Arc<TlsSetup>, Error>> = LazyLock::new(|| {
     let (certificate, key) = self_signed()?;
     TlsSetup::new(vec![certificate], key, None).map(Arc::new)
@@ -54,8 +54,9 @@ pub fn provider() -> CryptoProvider {
 
 static HAS_ONLY_X25519: AtomicBool = AtomicBool::new(cfg!(feature = "simulation"));
 
-/// For tests, before the first connection; a release ignores it. rustls prefers P-384, which took a quarter
-/// of a simulated run's time, and a ninth of the tests with real nodes.
+/// Offers only X25519 for the key exchange. Tests call this before the first connection, and a release build
+/// ignores it. rustls prefers P-384, which took a quarter of the time of a simulated run, and a ninth of the
+/// time of the tests with real nodes.
 pub fn offer_only_x25519() {
     HAS_ONLY_X25519.store(true, Ordering::Relaxed);
 }
@@ -123,10 +124,10 @@ impl TlsSetup {
         Ok(Self { dialer: Arc::new(dialer), listener: Arc::new(listener), check })
     }
 
-    /// Checks the certificates that a node has shown, its own first.
+    /// Checks the certificate chain that a node has presented. The node's own certificate comes first.
     ///
     /// # Errors
-    /// Why they are not accepted at this time.
+    /// The reason why the certificates are not accepted at `time`.
     pub fn check(&self, chain: &[CertificateDer<'_>], time: UnixTime) -> Result<(), Error> {
         match chain.split_first() {
             Some((own, intermediates)) => self.check.check(own, intermediates, time),
@@ -136,7 +137,8 @@ impl TlsSetup {
     }
 }
 
-/// A node's [`TlsSetup`], shared by all its connections. The default has no certificate of the operator.
+/// A node's [`TlsSetup`], shared by all its connections. The default value has no certificate from the
+/// operator.
 #[derive(Clone, Debug, Default)]
 pub struct Certificates(Arc<ArcSwapOption<TlsSetup>>);
 
@@ -151,7 +153,7 @@ impl Certificates {
         self.0.load_full().map_or_else(|| SELF_SIGNED.clone(), Ok)
     }
 
-    /// The operator's setup that has replaced `known`, if one has.
+    /// The operator's TLS setup that has replaced `known`, or `None` if `known` has not been replaced.
     pub(super) fn newer_than(&self, known: &Arc<TlsSetup>) -> Option<Arc<TlsSetup>> {
         self.0.load().as_ref().filter(|current| !Arc::ptr_eq(current, known)).cloned()
     }

@@ -25,7 +25,7 @@ pub const FRAME_HEADER_SIZE: usize = KIND + 1;
 const LENGTH: std::ops::Range<usize> = 0..4;
 const VERSION: usize = LENGTH.end;
 const KIND: usize = VERSION + 1;
-/// At most this many bytes are reserved ahead of the data that fills them.
+/// At most this many bytes of buffer are reserved before the data for them has arrived.
 const GROWTH_MAX: usize = 256 << 10;
 
 /// The purpose of a frame and, after the hello, of a whole connection.
@@ -46,15 +46,17 @@ pub enum FrameKind {
     /// Commands that one node's server asks another's to run, and their replies: each frame has requests in
     /// the Redis protocol, or the replies to all requests of one frame.
     Commands,
-    /// A node's stats, for another node's dashboard, or for a member whose link to it is silent. Each frame
-    /// from the dialer is a request, and is answered with the text of INFO and CLUSTER INFO.
+    /// A node's statistics, requested for another node's dashboard, or by a member whose own link to the node
+    /// is silent. Each frame from the dialer is a request, and is answered with the text of INFO and CLUSTER
+    /// INFO.
     NodeStats,
     /// The connections of clients that a member of a replica set forwards to the master.
     Clients,
-    /// One introduction in each direction, between nodes whose clusters may be related.
+    /// An exchange of one introduction in each direction, between nodes whose clusters may hold the same data
+    /// (for example, after a recovery).
     Relatives,
-    /// A test of the dialer's link: one large frame is answered by an empty one. If its first byte is 1, it
-    /// is sent back instead. From format level 2 on.
+    /// A test of the dialer's link: one large frame is answered by an empty frame. If the first byte of the
+    /// large frame is 1, the whole frame is sent back instead. Available from format level 2.
     Echo,
 }
 
@@ -73,7 +75,7 @@ impl FrameKind {
         Self::Echo,
     ];
 
-    /// Its number on the wire.
+    /// The number of this kind of frame on the wire.
     pub const fn number(self) -> u8 {
         match self {
             Self::Hello => 1,
@@ -95,7 +97,8 @@ impl FrameKind {
         Self::ALL.into_iter().find(|kind| kind.number() == number)
     }
 
-    /// The longest body it may have, in bytes. A log record can be as long as the longest command.
+    /// The maximum length in bytes of a body in this kind of frame. A log record can be as long as the
+    /// longest command.
     pub const fn body_max(self) -> usize {
         match self {
             Self::Hello => 1 << 10,
@@ -149,7 +152,7 @@ pub enum FrameError {
     TooLongToSend {
         /// Its length.
         length: usize,
-        /// The kind of frame it was meant for.
+        /// The kind of frame that the body was meant for.
         kind: FrameKind,
     },
 }
@@ -161,7 +164,7 @@ pub struct FrameCodec {
 }
 
 impl FrameCodec {
-    /// For frames of this kind.
+    /// Creates a codec for frames of this kind.
     pub fn new(kind: FrameKind) -> Self {
         Self { kind }
     }

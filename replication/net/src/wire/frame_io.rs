@@ -39,8 +39,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         self.codec.kind()
     }
 
-    /// Takes the stream out. Returns it with a function that makes a reader again from it or from its
-    /// replacement.
+    /// Takes the stream out of the reader. Returns the stream, and a function that rebuilds the reader from
+    /// that stream or from a replacement.
     pub fn into_parts<S>(self) -> (R, impl FnOnce(S) -> FrameReader<S>) {
         let Self { stream, codec, unread, received_bytes } = self;
         (stream, move |stream| FrameReader { stream, codec, unread, received_bytes })
@@ -101,8 +101,8 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         Self { codec: FrameCodec::new(kind), ..self }
     }
 
-    /// Takes the stream out. Returns it with a function that makes a writer again from it or from its
-    /// replacement.
+    /// Takes the stream out of the writer. Returns the stream, and a function that rebuilds the writer from
+    /// that stream or from a replacement.
     pub fn into_parts<S>(self) -> (W, impl FnOnce(S) -> FrameWriter<S>) {
         let Self { stream, codec, framed } = self;
         (stream, move |stream| FrameWriter { stream, codec, framed })

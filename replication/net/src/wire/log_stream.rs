@@ -28,13 +28,13 @@ pub enum Message<'a> {
         /// The shard (20 bytes).
         #[serde(with = "serde_bytes")]
         shard: Vec<u8>,
-        /// Epochs of its log: (epoch, LSN of the first record), ascending.
+        /// The epochs of the replica's log in ascending order, as (epoch, LSN of the first record).
         history: Vec<(u64, u64)>,
-        /// LSN at which its log begins.
+        /// The LSN at which the replica's log begins.
         first_lsn: u64,
-        /// Epoch of its last record.
+        /// The epoch of the replica's last record.
         end_epoch: u64,
-        /// LSN at which its log ends.
+        /// The LSN at which the replica's log ends.
         end_lsn: u64,
         /// The shard's newest epoch that the replica knows. It does not follow a master of an older one.
         fence: u64,
@@ -49,7 +49,8 @@ pub enum Message<'a> {
         epoch: u64,
         /// LSN of the first byte.
         at: u64,
-        /// End of everything that was acknowledged to clients: a log that has it is complete.
+        /// The end of everything that was acknowledged to clients. A log that reaches this position is
+        /// complete.
         committed_lsn: u64,
         /// The log's bytes, unchanged.
         #[serde(borrow, with = "serde_bytes")]
@@ -88,17 +89,18 @@ pub enum Message<'a> {
         /// The master's epoch.
         epoch: u64,
     },
-    /// How far the replica's log has come.
+    /// The replica's report of how far it has written, synced and applied its log.
     Ack {
         /// The epoch in which the replica follows.
         epoch: u64,
-        /// End of what was handed to its kernel.
+        /// The end of the records that the replica has passed to its kernel.
         written: u64,
-        /// End of what is on its disk.
+        /// The end of the records that the replica has synced to its disk.
         durable: u64,
-        /// End of what is applied to its slots.
+        /// The end of the records that the replica has applied to its slots.
         applied: u64,
-        /// The master must not count on more than `durable`, whatever its own `appendfsync` is.
+        /// The master must not treat records beyond `durable` as acknowledged, whatever the master's own
+        /// `appendfsync` is.
         waits_for_sync: bool,
     },
     /// The sender is alive.
@@ -126,7 +128,7 @@ pub enum Message<'a> {
         first_lsn: u64,
         /// Epoch of its last record.
         end_epoch: u64,
-        /// LSN at which it ends.
+        /// The LSN at which the damaged log ends.
         end_lsn: u64,
         /// LSN of the first record that is wanted.
         from: u64,
@@ -145,7 +147,7 @@ pub enum Message<'a> {
     OtherHistory {
         /// The epoch at which the sender is master.
         epoch: u64,
-        /// Up to here the two logs are the same.
+        /// The LSN up to which the two logs are the same.
         same: u64,
     },
     /// The replica is about to stop or to join another shard. The master should drop it from the in-sync set.
@@ -165,7 +167,7 @@ pub enum Message<'a> {
         first_lsn: u64,
         /// Epoch of its last record.
         end_epoch: u64,
-        /// LSN at which it ends.
+        /// The LSN at which the asking node's log ends.
         end_lsn: u64,
         /// The slot.
         slot: u16,
@@ -180,7 +182,7 @@ pub enum Message<'a> {
 /// How far a full copy has come.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CopyProgress {
-    /// The master's epoch when it began.
+    /// The master's epoch when the copy began.
     pub epoch: u64,
     /// After the slot snapshots the log is to be sent from this LSN on.
     pub start_lsn: u64,

@@ -12,7 +12,7 @@ pub mod frame;
 pub mod frame_io;
 /// FORMAT: the key of a cluster without `cluster-secret`.
 pub mod member_key;
-/// The secrets that nodes prove to know.
+/// The secrets with which nodes authenticate each other.
 pub mod secrets;
 /// What this node knows of the other members' incarnations.
 pub mod start_book;

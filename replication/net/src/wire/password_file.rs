@@ -23,7 +23,8 @@ struct Contents {
     record: Arc<Passwords>,
 }
 
-/// The record in the node's directory `root`; that of a node without passwords if there is none.
+/// Loads the record of passwords from the node's directory `root`. If the directory has none, returns the
+/// record of a node without passwords.
 ///
 /// # Errors
 /// Why the file cannot be read, and what to do.
@@ -45,7 +46,7 @@ pub fn load(root: &Path) -> Result<Arc<Passwords>, String> {
 /// Saves the record, durably.
 ///
 /// # Errors
-/// When it cannot be written. The earlier one stays then.
+/// When the file cannot be written. The previous file then stays in place.
 pub fn save(root: &Path, record: Arc<Passwords>) -> io::Result<()> {
     let mut bytes = body::encode(&Contents { record }).map_err(io::Error::other)?;
     bytes.extend(crc32fast::hash(&bytes).to_le_bytes());

@@ -43,7 +43,8 @@ impl Refusals {
         self.with_other_secret.iter().copied()
     }
 
-    /// Forgets a peer because it was let in. If it is refused again, that is logged again.
+    /// Forgets a peer because it has been accepted. If the peer is refused again, the refusal is logged
+    /// again.
     pub fn forget(&mut self, address: IpAddr, node: NodeId) {
         self.with_other_secret.remove(&node);
         if let Some(names) = self.logged.get_mut(&address) {

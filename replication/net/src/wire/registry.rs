@@ -380,7 +380,8 @@ impl Pack for FormatLevel {
         self.0.serialize(to)
     }
 
-    /// Refuses a level that this program does not know. It would apply changes differently from the others.
+    /// Rejects a format level that this program does not know, because the program would apply changes
+    /// differently from the other nodes.
     fn unpack<'de, D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         match (Self(u16::deserialize(from)?), Self::newest()) {
             (level, newest) if level <= newest => Ok(level),
@@ -563,16 +564,16 @@ pub struct Introduction {
     pub cluster: ClusterId,
     /// Where clients reach the sender.
     pub address: String,
-    /// The version of its registry.
+    /// The version of the sender's registry.
     pub version: u64,
-    /// The leaders that have made its registry.
+    /// The metadata leaders that have produced the sender's registry.
     #[serde(with = "super::pack")]
     pub lineage: Lineage,
-    /// The clusters from which its own was recovered.
+    /// The clusters from which the sender's cluster was recovered.
     #[serde(with = "super::pack")]
     pub ancestors: Vec<Ancestor>,
-    /// It is the only member that its registry has.
+    /// The sender is the only member in its registry.
     pub is_alone: bool,
-    /// It takes no writes, because its cluster has a successor.
+    /// The sender rejects writes, because another cluster has superseded its cluster.
     pub is_superseded: bool,
 }

@@ -68,7 +68,7 @@ pub struct SharedSecrets(Arc<Shared>);
 struct Shared {
     configured: Secrets,
     membership: Mutex<Membership>,
-    /// Until this time this node's users are known to be current, so the password is accepted.
+    /// Until this time, this node's ACL users are known to be current, so the join password is accepted.
     users_known_until_ms: AtomicU64,
     /// Nodes that have shown that they know `cluster-secret`.
     informed: Mutex<BTreeSet<NodeId>>,
@@ -117,7 +117,7 @@ impl SharedSecrets {
         *self.0.membership.lock() = membership;
     }
 
-    /// Sets until when this node's users are known to be current.
+    /// Sets the time until which this node's ACL users are known to be current.
     pub fn rely_on_users_until(&self, until_ms: u64) {
         self.0.users_known_until_ms.store(until_ms, Ordering::Release);
     }

@@ -32,7 +32,7 @@ pub struct Record<'a> {
     pub slot: u16,
     /// The record's slot sequence number.
     pub sequence: u64,
-    /// Its mutations, as the log holds them.
+    /// The record's mutations, encoded as in the log.
     #[serde(borrow, with = "serde_bytes")]
     pub body: Cow<'a, [u8]>,
 }
@@ -45,13 +45,13 @@ pub enum Message<'a> {
         /// The migration's name, by which nodes show it.
         #[serde(with = "serde_bytes")]
         name: Vec<u8>,
-        /// The shard whose master the target is.
+        /// The shard that is to get the slots. The target node is its master.
         #[serde(with = "super::pack")]
         to: ShardId,
         /// The slots that are to move.
         #[serde(with = "super::pack")]
         slots: Vec<SlotRange>,
-        /// Bytes of memory that their keys take at the source.
+        /// The number of bytes of memory that the slots' keys take at the source.
         bytes: u64,
     },
     /// The target is ready to receive the slots.
@@ -68,13 +68,13 @@ pub enum Message<'a> {
         #[serde(borrow)]
         records: Vec<Record<'a>>,
     },
-    /// Asks the target to answer when everything sent so far is committed there.
+    /// Asks the target to answer once it has committed everything that was sent so far.
     Barrier {
         /// Number of the barrier.
         number: u64,
     },
-    /// As `Barrier`, but everything sent so far must also be on the target's disk. Sent just before the slots
-    /// close.
+    /// Like `Barrier`, but everything sent so far must also be on the target's disk. Sent just before the
+    /// source closes the slots to commands.
     Near {
         /// Number of the barrier.
         number: u64,
@@ -93,7 +93,8 @@ pub enum Message<'a> {
         /// For each slot, a number above all fencing tokens given out for it.
         tokens: Vec<(u16, i64)>,
     },
-    /// The target has committed all data of the slots. From now on it holds back commands for them.
+    /// The target has committed all data of the slots. From now on, the target delays commands for these
+    /// slots.
     Ready {
         /// Number of the [`Message::Last`] that this answers.
         number: u64,
@@ -114,7 +115,7 @@ pub enum Message<'a> {
         /// The slots that are to move.
         #[serde(with = "super::pack")]
         slots: Vec<SlotRange>,
-        /// The target: the master that is to get them.
+        /// The target, which is the master that is to get the slots.
         #[serde(with = "super::pack")]
         to: NodeId,
     },
@@ -122,7 +123,7 @@ pub enum Message<'a> {
     Waiting,
     /// The target has the slots.
     Moved,
-    /// In place of Refused: a client cancelled the migration at the sender.
+    /// Sent instead of `Refused` if a client cancelled the migration at the sender.
     Cancelled,
     /// Asks the receiver to move one of its slots, now or together with others.
     Enqueue {

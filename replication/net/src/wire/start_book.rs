@@ -69,7 +69,7 @@ impl StartBook {
         is_present
     }
 
-    /// The nodes whose id another start claims, and that should be probed now.
+    /// The nodes whose id is claimed by another process, and that should therefore be probed now.
     pub fn in_doubt(&self) -> Vec<NodeId> {
         let (inner, now_ms) = (self.0.lock(), platform::now_ms());
         let is_in_doubt = |known: &KnownStart| known.is_in_doubt(now_ms, inner.timeout_ms);

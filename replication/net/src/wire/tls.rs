@@ -134,14 +134,15 @@ impl Session {
 pub struct TlsReader<R> {
     socket: R,
     session: Arc<Mutex<Session>>,
-    /// Read from the socket, and not given to rustls yet.
+    /// Bytes that were read from the socket, and have not been passed to rustls yet.
     encrypted: BytesMut,
     /// Bytes that the next read of the socket has room for.
     room: usize,
 }
 
 impl<R: AsyncRead + Unpin> TlsReader<R> {
-    /// The connection's `tls-exporter` (RFC 9266): a value that both ends have, and no other connection.
+    /// The connection's `tls-exporter` (RFC 9266), which is a value that both ends of this connection know
+    /// and that no other connection has.
     ///
     /// # Errors
     /// When the session has failed.
@@ -246,7 +247,7 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for TlsWriter<W> {
         self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
     }
 
-    /// Takes from the first two parts: a frame's header and its body.
+    /// Writes only from the first two buffers, which are a frame's header and its body.
     fn poll_write_vectored(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,

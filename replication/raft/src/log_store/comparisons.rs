@@ -19,8 +19,8 @@ impl LogStore {
             && (first..=last.index).all(|index| entries.get(&index).is_some_and(is_other))
     }
 
-    /// Whether a leader has another entry where this log has a committed one. In Raft only a deposed leader
-    /// can.
+    /// Whether a leader has a different entry at an index where this log has a committed entry. In Raft, this
+    /// is only possible for a deposed leader.
     pub fn is_contradicted_by(&self, append: &AppendEntriesRequest<TypeConfig>) -> bool {
         let state = self.inner.state.lock();
         let Some(committed) = state.committed.max(state.purged) else { return false };

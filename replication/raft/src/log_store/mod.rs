@@ -45,10 +45,11 @@ const OWNER: ShardId = ShardId(*b"holdfast metadata...");
 const SEGMENT_BYTES: u64 = 1 << 20;
 /// Pause between two attempts to write on a full disk, ms.
 const NO_SPACE_PAUSE_MS: u64 = 200;
-/// After this many deltas a synced registry is written whole again, and the log before it is released.
+/// After this many deltas, a registry that was received by registry sync is written in full again, and the
+/// log before it is released.
 const SYNCED_STEPS_MAX: usize = 1000;
 
-/// The registry after an entry, as Raft sends it.
+/// A Raft snapshot, which is the registry as of one log entry.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StoredSnapshot {
     /// The entry, and Raft's membership at that entry.
@@ -140,7 +141,7 @@ struct State {
     entries: BTreeMap<u64, Entry>,
     /// The registry from registry sync; `None` once Raft has caught up with it.
     synced: Option<SyncedRegistry>,
-    /// Whether the founding of the registry is among the entries, or in the snapshot.
+    /// Whether the change that founded the cluster is among the entries, or in the snapshot.
     is_founded: bool,
 }
 
@@ -185,8 +186,8 @@ impl State {
         }
     }
 
-    /// Called when Raft has delivered everything up to `upto`. Drops the synced registry unless it is newer
-    /// than that.
+    /// Called when Raft has delivered all entries up to `upto`. Drops the registry that came from registry
+    /// sync, unless it is newer than `upto`.
     fn drop_synced(&mut self, upto: Option<LogId<u64>>) {
         if upto.is_some() && self.synced.as_ref().is_some_and(|synced| synced.entry <= upto) {
             self.synced = None;
@@ -201,7 +202,7 @@ impl State {
         self.entries.last_key_value().map(|(_, entry)| entry.log_id).or(self.purged)
     }
 
-    /// Whether others vote, too, as far as this log says.
+    /// Whether the group has voters besides this node, according to this log.
     fn has_other_voters(&self) -> bool {
         let in_entry = |entry: &Entry| match &entry.payload {
             EntryPayload::Membership(membership) => Some(membership.voter_ids().count()),
@@ -231,8 +232,9 @@ impl State {
     }
 }
 
-/// Whether `record` is an entry that a later record makes void. A later version leaves such an entry when the
-/// end of its upgrade is not committed, and then this version must still start.
+/// Whether `record` is an entry that a later record truncates. A newer version of holdfast leaves such an
+/// entry behind if the change that finishes its upgrade is not committed, and this version must still be able
+/// to start then.
 fn is_truncated_later(directory: &Path, record: &RecordView<'_>) -> Result<bool, OpenError> {
     #[derive(Deserialize)]
     struct EntryHead {
@@ -297,10 +299,11 @@ struct Inner {
     writing: tokio::sync::Mutex<u64>,
     /// Notified when a snapshot is durable or will never be.
     snapshots: tokio::sync::Notify,
-    /// Set when a write failed, or when a snapshot that tasks wait for will never come.
+    /// Set when a write has failed, or when a snapshot that tasks are waiting for will never be written.
     failed: AtomicBool,
     disk: DiskTime,
-    /// When the newest entry or snapshot that the log held at its opening was written, ms since 1970.
+    /// When the newest entry or snapshot that existed when the log was opened was written, in milliseconds
+    /// since 1970.
     newest_entry_ms: u64,
 }
 
@@ -386,13 +389,13 @@ impl LogStore {
         self.inner.state.lock().snapshot.clone()
     }
 
-    /// The synced registry, if it is newer than what Raft has delivered.
+    /// The registry that was received by registry sync, if it is newer than what Raft has delivered.
     pub fn synced(&self) -> Option<SyncedRegistry> {
         self.inner.state.lock().synced.clone()
     }
 
-    /// Begins the log of another group, durably. Everything before is void. Clones of this store made earlier
-    /// cannot write any more.
+    /// Durably begins the log of another group, which invalidates all earlier records. Clones of this store
+    /// that were made earlier cannot write any more.
     ///
     /// # Errors
     /// When the log cannot be written.
@@ -400,9 +403,9 @@ impl LogStore {
         self.begin_knowing(group, &[]).await
     }
 
-    /// As `begin`, and stores `seeds`: members that can be asked for the registry. They are kept even if the
-    /// cluster is small: it may grow while this node is away, and then its leader does not send the registry
-    /// to every node.
+    /// Like `begin`, but also stores `seeds`, which are members that can be asked for the registry. The seeds
+    /// are kept even if the cluster is small. The cluster may grow while this node is away, and the leader of
+    /// a large cluster does not send the registry to every node.
     ///
     /// # Errors
     /// When the log cannot be written.
@@ -430,8 +433,8 @@ impl LogStore {
         self.inner.state.lock().last_log_id()
     }
 
-    /// When the newest entry or snapshot that the log held at its opening was written, ms since 1970; 0 if
-    /// there was none.
+    /// When the newest entry or snapshot that existed when the log was opened was written, in milliseconds
+    /// since 1970. Returns 0 if there was none.
     pub fn newest_entry_ms(&self) -> u64 {
         self.inner.newest_entry_ms
     }
@@ -441,8 +444,8 @@ impl LogStore {
         self.inner.state.lock().vote
     }
 
-    /// Begins the log of another group with a snapshot and a vote, durably: all of it or nothing. Everything
-    /// before is void.
+    /// Durably and atomically begins the log of another group with a snapshot and a vote. This invalidates
+    /// all earlier records.
     ///
     /// # Errors
     /// When the log cannot be written.
@@ -482,8 +485,8 @@ impl LogStore {
         Ok(())
     }
 
-    /// Stores the synced registry as a delta to the one before. It survives the end of the process; a power
-    /// cut may lose the newest deltas.
+    /// Stores the registry that was received by registry sync, as a delta to the previous one. The delta
+    /// survives the end of the process, but a power cut may lose the newest deltas.
     ///
     /// # Errors
     /// When the log cannot be written.
@@ -496,7 +499,8 @@ impl LogStore {
         if steps >= SYNCED_STEPS_MAX { self.rewrite().await } else { Ok(()) }
     }
 
-    /// Stores no commit index below `index`, so that a restart does not begin with a historical registry.
+    /// Prevents a commit index below `index` from being stored, so that a restart does not begin with an
+    /// outdated registry.
     pub fn skip_until(&self, index: u64) {
         self.inner.state.lock().skips_until = index;
     }

@@ -77,7 +77,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             return Ok(());
         }
         if self.inner.disk.is_slow() {
-            // Store the hint with the next entry. Written now, it would be synced and delay that entry.
+            // Store the commit index, which is only a hint, together with the next entry. If it were written
+            // now, it would be synced and would delay that entry.
             self.inner.state.lock().apply(Record::Committed(committed));
             return Ok(());
         }
@@ -86,7 +87,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn read_committed(&mut self) -> Result<Option<LogId<u64>>, StorageError<u64>> {
         let state = self.inner.state.lock();
-        // After a truncation the hint may point beyond the entries. It is ignored then.
+        // After a truncation, the stored commit index may point beyond the entries. It is ignored in that
+        // case.
         Ok(state.committed.filter(|committed| state.last_log_id().is_some_and(|last| *committed <= last)))
     }
 

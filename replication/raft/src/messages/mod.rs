@@ -68,7 +68,7 @@ impl RaftMember {
 pub struct LoggedChange(#[serde(with = "holdfast_net::wire::pack")] pub Change);
 
 impl LoggedChange {
-    /// The change without its stamp.
+    /// The change without the stamp (the leader's random number and clock) that the leader wrapped around it.
     pub fn unstamped(&self) -> &Change {
         match &self.0 {
             Change::Stamped { change, .. } => change,
@@ -141,21 +141,22 @@ pub enum Question {
     Snapshot(InstallSnapshotRequest<TypeConfig>),
     /// A change that the asked member is to propose if it leads.
     Propose(LoggedChange),
-    /// Whether the asker may stand for election, because the asked member has not heard from a leader lately
-    /// either, and has no newer entry than this one, the asker's last.
+    /// Asks whether the sender may stand for election. The answer is yes if the asked member has not heard
+    /// from a leader recently either, and has no entry newer than the given one, which is the sender's last
+    /// entry.
     MayStand(Option<openraft::LogId<u64>>),
     /// Whether the cluster has forgotten `node` since registry version `version`.
     WasForgotten {
         /// The node that asks.
         #[serde(with = "holdfast_net::wire::pack")]
         node: NodeId,
-        /// Version of the newest registry that it has.
+        /// The version of the newest registry that the asking node has.
         version: u64,
     },
-    /// What has changed since the asker's registry. The answer comes when something has changed, or after a
-    /// while.
+    /// Asks what has changed since the sender's version of the registry. The answer comes when something has
+    /// changed, or after a timeout.
     News(Having),
-    /// To the leader: whether the asker, whose last entry this is, may take over the lead now.
+    /// Asks the leader whether the sender may take over as leader now. The value is the sender's last entry.
     MayTakeOver(Option<openraft::LogId<u64>>),
 }
 
@@ -171,15 +172,15 @@ pub struct Request {
     pub side: Side,
 }
 
-/// What tells on which side of a fork a node is, and which side wins.
+/// The information that shows which side of a fork a node is on, and which side wins.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 pub struct Side {
-    /// The version of its registry.
+    /// The version of the node's registry.
     pub version: u64,
-    /// The lineage of its registry.
+    /// The metadata leaders that have produced the node's registry.
     #[serde(with = "holdfast_net::wire::pack")]
     pub lineage: Lineage,
-    /// It leads with a majority, or has heard from a leader lately.
+    /// The node is the leader and has a majority, or it has heard from a leader recently.
     pub has_leader: bool,
 }
 
@@ -196,7 +197,7 @@ pub enum Answer {
     Proposed {
         /// The change's outcome.
         outcome: LoggedOutcome,
-        /// Index of its log entry.
+        /// The index of the change's log entry.
         index: u64,
     },
     /// To [`Question::MayStand`] and [`Question::MayTakeOver`].
@@ -211,10 +212,12 @@ pub enum Answer {
     WasForgotten(bool),
     /// To [`Question::News`].
     News(Box<News>),
-    /// To [`Question::News`]: every node of this cluster is a member of the metadata group and gets the
-    /// registry from its leader. A node that is behind still gets news.
+    /// The answer to [`Question::News`] if every node of this cluster is a member of the metadata group, and
+    /// so gets the registry from the leader. A node whose registry is behind still gets the changes instead
+    /// of this answer.
     NoSync,
-    /// The asked node is on this other side of a fork. It did not process the request.
+    /// The asked node is on the other side of a fork, which the value describes. It did not process the
+    /// request.
     Forked(Side),
 }
 

@@ -19,9 +19,9 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The asking node's current state.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct Having {
-    /// The version of its registry; 0: it needs the whole registry.
+    /// The version of the asking node's registry. 0 means that the node needs the whole registry.
     pub version: u64,
-    /// The digest of its registry.
+    /// The digest of the asking node's registry.
     pub digest: u64,
     /// The leader of the metadata group, according to the last answer.
     #[serde(with = "holdfast_net::wire::pack")]

@@ -45,7 +45,8 @@ impl SyncClient {
                 let state = GroupState { registry: synced.registry, ..GroupState::default() };
                 publisher.set_synced(Decided { state, entry: synced.entry });
             } else {
-                // The node joined, but stopped before it had the registry. The stored nodes are its seeds.
+                // The node joined, but stopped before it had received the registry. The stored nodes are its
+                // seeds, which it can ask for the registry.
                 clients.book.learn(synced.registry.nodes.values());
             }
         }
@@ -64,8 +65,8 @@ impl SyncClient {
         }
     }
 
-    /// The answer to a node whose state is `having`; `None` while that node is up to date. `leader` is the
-    /// leader of which this node has heard lately.
+    /// The answer to a node whose state is `having`, or `None` while that node is up to date. `leader` is the
+    /// leader that this node has heard from recently.
     pub fn news_for(&self, having: &Having, leader: Option<NodeId>) -> Option<News> {
         self.sync_source.lock().news_for(having, &self.newest(leader))
     }
@@ -82,7 +83,7 @@ impl SyncClient {
     }
 }
 
-/// Asks for news whenever this node needs them.
+/// Asks a member of the group for changes of the registry whenever this node needs them.
 pub async fn follow(
     sync_client: SyncClient,
     clients: MemberClients,

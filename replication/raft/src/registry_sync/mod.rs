@@ -3,7 +3,7 @@
 
 /// A sync source's answers.
 pub mod source;
-/// Decides which member a node outside the group asks for news.
+/// Decides which member a node outside the group asks for changes of the registry.
 pub mod schedule;
 /// Syncs this node's registry while the node is outside the group.
 pub mod client;

@@ -27,18 +27,18 @@ const IDLE_MS: u64 = 60_000;
 
 /// What this node knows when it decides.
 pub struct Situation<'a> {
-    /// The newest decisions it has.
+    /// The newest decisions of the metadata group that this node has.
     pub newest: &'a Decided,
     /// The version of the registry that Raft has delivered.
     pub version_of_raft: u64,
-    /// Nodes whose addresses are known, for as long as there is no registry.
+    /// The nodes whose addresses are known. They are used for as long as this node has no registry.
     pub seeds: &'a [NodeId],
 }
 
 /// What to do next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Next {
-    /// Ask the given node for news, and abandon any pending question.
+    /// Ask the given node for changes of the registry, and abandon any pending request.
     Ask(NodeId),
     /// Wait for the answer to the present question, for at most this time.
     Await {
@@ -92,7 +92,7 @@ pub struct SyncSchedule {
 }
 
 impl SyncSchedule {
-    /// For the node `me`. `seed` is for random numbers.
+    /// Creates the schedule for the node `me`. `seed` initializes the random number generator.
     pub fn new(me: NodeId, settings: Settings, seed: u64) -> Self {
         Self {
             me,
@@ -111,7 +111,7 @@ impl SyncSchedule {
         }
     }
 
-    /// How often an answer did not lead to the registry that the sync source has.
+    /// How often applying an answer did not reproduce the registry of the member that sent it.
     pub fn times_wrong(&self) -> u64 {
         self.times_wrong
     }

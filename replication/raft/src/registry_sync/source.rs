@@ -20,7 +20,7 @@ pub struct SyncSource {
 }
 
 impl SyncSource {
-    /// The news for a node whose state is `having`; `None` while that node is up to date.
+    /// The changes for a node whose state is `having`, or `None` while that node is up to date.
     pub fn news_for(&mut self, having: &Having, newest: &Decided) -> Option<News> {
         let GroupState { registry, leader, voting, .. } = &newest.state;
         self.follow(registry);

@@ -53,7 +53,8 @@ impl Driver {
                 self.services.move_slots(MigrationRequest { name: new_migration_name(), slots, to }, None)
             }
             Action::Do(job, work) => self.begin(job, work),
-            // These block the driver on the disk. That is acceptable while the node is between two clusters.
+            // These actions block the driver while it waits for the disk. That is acceptable while the node
+            // is moving from one cluster to another.
             Action::Join { cluster, seeds } => return self.join(cluster, &seeds).await,
             Action::StartAgain { hard } => return Some(self.start_again(hard).await),
             Action::Found => return Some(self.found_own_cluster().await),
@@ -94,7 +95,8 @@ impl Driver {
                     let Some(bus) = bus else { return Done::Echoed(EchoOutcome::Refused) };
                     Done::Echoed(echo::send(&me, bus, wanted).await)
                 };
-                // If the thread that sends the log is stuck, the echo must fail, too.
+                // Run the echo on the thread that sends the log, because if that thread is stuck, the echo
+                // must fail too.
                 self.services.thread.enter(|| self.report(job, sending));
             }
             Work::CloseSlots => {

@@ -22,14 +22,16 @@ const ASKED_MAX: usize = 16;
 const PORTS_MAX: usize = 4;
 
 impl Driver {
-    /// Notes a reported or proven address of a member. Drops its link if the address book switches to it.
+    /// Notes a reported or proven address of a member. If the address book switches to that address, the
+    /// existing connection to the member is dropped.
     pub(super) fn hear(&mut self, node: NodeId, place: SocketAddr) {
         if self.book.hear(node, place) {
             self.links.drop_link(node);
         }
     }
 
-    /// Tells others of members that have moved, and looks for those that do not answer.
+    /// Tells other nodes about members whose addresses have changed, and searches for members that do not
+    /// answer.
     pub(super) async fn find_members(&mut self, now_ms: u64) {
         self.feed(Input::Moved(self.book.moved())).await;
         if now_ms < self.look_ups.next_ms {

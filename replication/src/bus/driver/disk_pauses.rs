@@ -11,7 +11,7 @@ pub(super) struct DiskPauses {
 }
 
 impl DiskPauses {
-    /// The time of the slow operations that have ended since the last call, in ms.
+    /// The total duration, in ms, of the slow disk operations that have ended since the last call.
     pub fn take_ms(&mut self, log: &Log) -> u64 {
         self.sample(log.running_write_ms(), log.awaited_slow_syncs_ms())
     }

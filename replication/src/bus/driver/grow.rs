@@ -13,7 +13,8 @@ use holdfast_storage::store::Store;
 use super::membership::{found_cluster, random};
 use crate::bus::config::StartError;
 
-/// Whether the directory was never a member's, and has an epoch or data that a new cluster must continue.
+/// Whether the directory has never belonged to a cluster member, and has an epoch or data that a new cluster
+/// must continue.
 pub(super) fn is_of_lone_node(store: &Store, myself: &OwnRecord) -> bool {
     !store.directory().identity().in_group
         && (store.log().epoch() > Epoch::ZERO || takes_slots(store, myself))
@@ -40,7 +41,8 @@ pub(super) async fn found_with_data(
     // A lone node's archive uses the shard id as its cluster id. Reusing that id continues the archive.
     let cluster = ClusterId(if takes_slots { store.shard_id().0 } else { random()? });
     found_cluster(group, me, store, myself, cluster).await?;
-    // Begin a new epoch: a power cut may have lost records of the last one that a client has seen.
+    // Begin a new epoch, because a power cut may have lost records of the previous epoch that a client has
+    // already seen.
     let epoch = store.log().epoch().number().next();
     group.propose(Change::SetConfigEpoch { node, epoch }).await.map_err(StartError::NotGrown)?;
     let level = store.directory().identity().format_level;

@@ -64,7 +64,7 @@ impl Driver {
             let ip: IpAddr = seed.address.ip.parse().unwrap_or(Ipv4Addr::LOCALHOST.into());
             let address = SocketAddr::new(ip, seed.address.bus_port);
             match connect(&identity, address, FrameKind::Metadata, Some(seed.id)).await {
-                // A seed may be joining, too.
+                // The seed may itself still be joining this cluster.
                 Ok((connection, _)) => match connection.membership.filter(|its| its.cluster == cluster) {
                     Some(membership) => return keep(&self.me, &self.store, membership).await,
                     None => why = format!("{address} is in another cluster"),

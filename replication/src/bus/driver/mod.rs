@@ -110,16 +110,19 @@ pub struct Driver {
     apply_registry: ApplyRegistry,
     task_results: mpsc::UnboundedReceiver<TaskResult>,
     result_sender: mpsc::UnboundedSender<TaskResult>,
-    /// Values sent here are stored on disk for the next start.
+    /// The remembered log positions of other nodes. Values that are sent here are stored on disk for the next
+    /// start.
     remembered_logs: watch::Sender<RememberedLogs>,
-    /// The registry has recorded this start, and the data directory says so or is about to.
+    /// The registry has recorded this process's incarnation, and a note of that is in the data directory or
+    /// is about to be written.
     is_start_noted: bool,
     /// Set when the data directory turns out to be outdated: the incarnations that wrote its data.
     starts_of_data: Vec<Incarnation>,
     look_ups: LookUps,
     disk_pauses: disk_pauses::DiskPauses,
     last_slow_tick_ms: u64,
-    /// At most `TICK_MS` after the last tick; earlier when the core asks for it.
+    /// The time of the next tick. It is at most `TICK_MS` after the last tick, and earlier if the core asks
+    /// for that.
     next_tick_ms: u64,
 }
 
@@ -207,7 +210,7 @@ impl Driver {
             self.status.set_links(self.links.list(), refused_members);
             self.remember_logs();
             if self.group_state.borrow().has_lost_fork {
-                // The last attempt has failed.
+                // The last attempt to rejoin the metadata group after a lost fork has failed, so try again.
                 self.on_lost_fork().await;
             }
             self.stream.replicas.refresh();
@@ -337,7 +340,7 @@ impl Driver {
         if registry.is_founded() {
             let cluster = registry.cluster;
             self.follow_registry(&registry);
-            // Positions first: whether this node may become master depends on them.
+            // Pass in the log positions first, because they determine whether this node may become master.
             self.feed_positions().await;
             self.feed(Input::Registry(as_the_core_sees(registry))).await;
             if self.group.cluster() != Some(cluster) {
@@ -363,7 +366,8 @@ impl Driver {
             if shard_config.master != me {
                 self.stream.replicas.lose_mastership();
             } else if shard_config.pending.is_none() {
-                // All masters keep the same time, so a slot that moves brings no difference of clocks along.
+                // All masters advance the clock for fencing tokens to the same time, so that migrating a slot
+                // does not carry over a difference between clocks.
                 self.store.log().advance_token_clock(registry.token_base.clock_ms);
             }
             let others = shard_config.members().filter(|member| *member != me).collect();
@@ -387,7 +391,8 @@ impl Driver {
                 let is_committed = matches!(done, Done::Decided(Ok(Outcome::Done)));
                 self.feed(Input::Done(job, done)).await;
                 if is_committed {
-                    // Writes wait for the second change when two replicas change places.
+                    // When one replica replaces another in the in-sync set, two changes are needed, and
+                    // writes wait for the second one.
                     self.feed_positions().await;
                 }
             }
@@ -436,7 +441,7 @@ impl Driver {
         if let Some(view) = view {
             self.publish(view);
         }
-        // Stored after the view, because the deadline applies to that view's users.
+        // The deadline is stored after the view, because it applies to the ACL users of that view.
         self.status.users_known_until_ms.store(users_known_until_ms, Ordering::Release);
         // Until its start is recorded, this node may lack a change of the users made while it was down. It
         // could then give the member key to a peer whose password was revoked.

@@ -74,7 +74,8 @@ impl Driver {
         check_secret(&config.secrets, &registry)?;
         let Membership { cluster, key } = me.identity().secrets.membership();
         if config.secrets.current.is_none() && key.is_none() {
-            // Without a key only a password would authenticate members, and revoking it would split them.
+            // Without a member key, only a password would authenticate members, and revoking that password
+            // would disconnect them from each other.
             if registry.nodes.len() > 1 {
                 return Err(StartError::SecretRemoved);
             }
@@ -191,12 +192,14 @@ async fn open_group(
     let group = MetadataGroup::open(&path, directory.boot(), me.identity(), book.clone(), timeout_ms).await?;
     match group.cluster() {
         Some(cluster) if directory.identity().in_group => secrets.set_membership(Membership { cluster, key }),
-        // Also repeats an interrupted first start: the node has served nothing since. The count of nodes
-        // keeps a restored older header from replacing a group that has other members.
+        // This also repeats a first start that was interrupted, because the node has served nothing since.
+        // The check of the number of nodes prevents a restored older directory header from replacing a group
+        // that has other members.
         _ if grow::is_of_lone_node(store, myself) && group.watch().borrow().registry.nodes.len() <= 1 => {
             grow::found_with_data(&group, me, store, myself).await?;
         }
-        // The first start ended just after the founding.
+        // The first start was interrupted just after the cluster was founded, before the member key was
+        // created.
         Some(cluster) => make_key(me, store, cluster).await?,
         None if directory.identity().in_group && !group.is_half_founded().await => {
             return Err(StartError::MetadataLost { path });

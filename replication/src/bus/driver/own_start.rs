@@ -38,9 +38,10 @@ impl Driver {
         });
     }
 
-    /// Uses this directory's data again if the later starts of its node have acknowledged nothing. That
+    /// Uses this directory's data again if the node's later incarnations have acknowledged no writes. That
     /// happens when an operator starts the node on an older directory, and then restores the newer one.
-    /// `registry` must have recorded this start, so that no other start can acknowledge a write any more.
+    /// `registry` must have recorded this incarnation, so that no other incarnation can acknowledge a write
+    /// any more.
     fn use_data_if_newest(&mut self, registry: &Registry) {
         let me = self.me.identity().node;
         let starts = std::mem::take(&mut self.starts_of_data);
@@ -65,8 +66,9 @@ impl Driver {
         platform::spawn(async move { drop(platform::spawn_blocking(work).await) });
     }
 
-    /// Checks whether this node's original still runs at its registry address. A cluster's only voter must do
-    /// this itself: it can become master without any other node, so no node would tell it that it is a copy.
+    /// Checks whether this process runs on a copy, by looking for the original node at its registry address.
+    /// A cluster's only voter must check this itself: it can become master without any other node, so no node
+    /// would tell it that it is a copy.
     pub(super) async fn look_for_original(&mut self, registry: &Registry) {
         let identity = self.me.identity();
         let recorded = self.book.of(identity.node);
@@ -80,7 +82,8 @@ impl Driver {
         }
     }
 
-    /// Probes each node whose id is claimed by another start, to learn whether the original still runs.
+    /// Probes each node whose id is claimed by another process, to learn whether the original process still
+    /// runs.
     pub(super) fn ask_nodes_in_doubt(&self) {
         let identity = self.me.identity();
         for node in identity.starts.in_doubt() {
@@ -111,7 +114,8 @@ impl Driver {
                 self.links.keep_only(|_| false);
                 self.feed(Input::IsCopy).await;
             }
-            // A majority has recorded this start, so that member is on the losing side of a fork.
+            // A majority has recorded this incarnation, so the member that rejects it is on the losing side
+            // of a fork.
             Verdict::Outdated { .. } if self.is_backed_by_others() => {}
             Verdict::Outdated { recorded } => {
                 tracing::warn!(
@@ -142,8 +146,9 @@ impl Driver {
         self.join_as_new_start(move |store| store.follow_later_start(recorded)).await
     }
 
-    /// Gives up the decisions that the metadata group has lost. The data stay: whether they fit the shard's
-    /// shows when this node has its role again, and what does not fit is quarantined then.
+    /// Discards this node's metadata decisions after its side has lost a fork. The shard's data is kept. When
+    /// this node gets its role again, the data is compared with the shard's history, and whatever does not
+    /// match is quarantined.
     pub(super) async fn on_lost_fork(&mut self) {
         let begin =
             |store: &Store| store.directory().note_fork().and_then(|()| store.directory().begin_start());
@@ -152,14 +157,15 @@ impl Driver {
         }
     }
 
-    /// Ends this node's role, lets `begin_start` store a new incarnation, and joins the metadata group
-    /// without any state of it.
+    /// Ends this node's role, lets `begin_start` store a new incarnation, and rejoins the metadata group with
+    /// empty state.
     async fn join_as_new_start(
         &mut self,
         begin_start: impl FnOnce(&Store) -> Result<(), DataDirError> + Send + 'static,
     ) -> Result<(), StartError> {
         let Some(cluster) = self.group.cluster() else { return Ok(()) };
-        // If this process has been master until now, replicas must not cut their logs to fit its own.
+        // If this process has been master until now, replicas must not truncate their logs to match this
+        // process's log.
         self.stream.actions.send(RoleAction::StepDown).map_err(|_| ended())?;
         let shard = self.store.shard_id();
         let epoch = self.stream.member.fence();

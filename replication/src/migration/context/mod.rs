@@ -35,7 +35,7 @@ const IDLE_MS: u64 = 60_000;
 /// Pause after old keys could not be quarantined, because each attempt writes all of the keys again.
 const QUARANTINE_RETRY_MS: u64 = 10_000;
 
-/// After a decision, the metadata group is assumed to be available for this long.
+/// After the metadata group has decided a proposal, the group is assumed to be available for this long.
 const JUST_DECIDED_MS: u64 = 1000;
 
 /// A proposal of this node that the metadata group has decided.
@@ -48,14 +48,14 @@ pub struct Decision {
 
 /// What slot migrations need from this node.
 pub struct MigrationContext {
-    /// This node's identity for hellos.
+    /// The identity that this node presents in handshakes.
     pub me: SharedIdentity,
     /// This node's data.
     pub member: Arc<ShardMember>,
     /// This node's replicas. They determine how far the log is committed. They also keep the log that a
     /// migration needs.
     pub replicas: Arc<Replicas>,
-    /// Where the server sees the migrations.
+    /// The status through which the server sees the migrations.
     pub status: Arc<Status>,
     /// The addresses of the other nodes.
     pub book: AddressBook,
@@ -67,7 +67,8 @@ pub struct MigrationContext {
     pub requests: WeakRequests,
     /// `cluster-node-timeout`
     pub node_timeout_ms: u64,
-    /// Slots that this node is moving away now. Their migration state is not left over from an interruption.
+    /// The slots that this node is moving away now. Their migration state must not be treated as left over
+    /// from an interrupted migration.
     pub leaving_slots: Mutex<BTreeSet<SlotId>>,
     /// Notified when a migration has ended, with or without success.
     pub migration_ended: Notify,
@@ -77,7 +78,7 @@ pub struct MigrationContext {
     pub last_decision: Mutex<Option<Decision>>,
 }
 
-/// The master with this address takes part in no migration now.
+/// The master with this address has too few replicas to take part in a migration now.
 #[derive(Debug, thiserror::Error)]
 #[error("{0} has fewer replicas than min-replicas-to-write: bring its replicas back, or lower that setting")]
 pub struct TooFewReplicas(String);
@@ -86,7 +87,8 @@ impl MigrationContext {
     /// Checks that the records of a migration could be committed now.
     ///
     /// # Errors
-    /// When too few replicas follow this master. The slots' reads would wait for these records.
+    /// When too few replicas follow this master. Reads of the slots would then have to wait for the
+    /// migration's records.
     pub fn check_replicas(&self) -> Result<(), TooFewReplicas> {
         if self.member.store.log().positions().lacks_replicas() {
             return Err(TooFewReplicas(self.name_of(self.me.identity().node)));
@@ -142,7 +144,8 @@ impl MigrationContext {
     /// Tests with a no-op proposal whether the metadata group decides within `within_ms`. It does not while
     /// it has no leader, or when this node cannot reach the leader.
     pub async fn group_decides(&self, within_ms: u64) -> bool {
-        // The cluster has this level already, so this changes nothing, however late it is decided.
+        // The cluster already has this format level, so the proposal changes nothing, however late it is
+        // decided.
         let change = Change::RaiseFormatLevel { level: self.registry().format_level };
         matches!(platform::within_ms(within_ms, self.propose(change)).await, Some(Ok(_)))
     }

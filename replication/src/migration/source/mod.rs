@@ -29,10 +29,10 @@ use crate::stream::sender::Mastership;
 const PART_BYTES: usize = 1 << 30;
 /// Bytes of log that are read at once.
 const CHUNK_BYTES: usize = 256 << 10;
-/// At most this many chunks of a slot's snapshot wait for the target to take them.
+/// At most this many chunks of a slot's snapshot may be waiting to be sent to the target.
 const PIECES_AHEAD_MAX: usize = 2;
-/// The slots are closed when the target answers a barrier within `NEAR_MS` (or its usual time) and at most
-/// `NEAR_BYTES` are left to send.
+/// The source closes the slots to commands when the target answers a barrier message within `NEAR_MS` (or
+/// within its usual time), and at most `NEAR_BYTES` are left to send.
 const NEAR_MS: u64 = 10;
 const NEAR_BYTES: u64 = 256 << 10;
 /// On a high-latency link more than `NEAR_BYTES` are always in flight. So the slots are also closed after
@@ -44,11 +44,11 @@ const FAR_BYTES: u64 = 8 << 20;
 /// Clients wait for the target's last answer at most this long, plus twice its fastest answer time. Then the
 /// slots reopen, and the source tries again. Each attempt waits this much longer than the one before.
 const CLOSED_MS: u64 = 50;
-/// Clients wait at most this long until the last records are sent. Then the slots are served again, and the
-/// migration is given up.
+/// Clients wait at most this long for the last records to be sent. After that, the slots are served again and
+/// the migration is abandoned.
 const SENDING_MS_MAX: u64 = 500;
-/// The slots are closed only if the metadata group has just decided a proposal within this time. Each attempt
-/// allows this much more than the one before.
+/// The slots are closed only if the metadata group has just decided a proposal, and needed at most this long
+/// for it. Each attempt allows this much more time than the previous one.
 const DECISION_MS: u64 = 200;
 /// Extra time allowed for a decision, as a multiple of the target's answer time. A decision needs a new
 /// connection to the leader, and two syncs.
@@ -95,7 +95,7 @@ impl MigrationRunner {
         ));
         let (answer, answered) = oneshot::channel();
         let cancelled_before = *self.context.cancellations.borrow();
-        // If the task has ended, this fails, and `answered` ends with an error.
+        // If the task has ended, sending fails, and `answered` ends with an error.
         self.sender.send(PendingMigration { request, cancelled_before, answer }).ok();
         let stopping = |_| Err(RequestFailure::OutcomeUnknown("ERR the node is stopping".into()));
         async move { answered.await.unwrap_or_else(stopping) }
@@ -126,7 +126,7 @@ pub enum SourceError {
     /// This node's log cannot be read.
     #[error(transparent)]
     Read(#[from] ReadError),
-    /// The target did not take the last records in time.
+    /// The target did not accept the last records in time.
     #[error("the other master did not confirm the last records within {} ms", SENDING_MS_MAX)]
     Stuck,
     /// The target does not keep up with the writes to the slots.
@@ -190,7 +190,7 @@ impl MigrationSource {
                 }
             }
             self.context.status.migrations.set_stage(name, stage, &text);
-            // The client that asked may have hung up.
+            // The client that requested the migration may have disconnected.
             let failure = |error| match error {
                 SourceError::Cancelled => RequestFailure::Cancelled,
                 error => RequestFailure::Refused(format!("ERR {error}")),
@@ -304,7 +304,7 @@ impl MigrationSource {
 }
 
 impl OutgoingMigration<'_> {
-    /// Marks the slots as moving, copies them, hands them over, and drops them here.
+    /// Marks the slots as moving, copies them, hands them over, and deletes them from this node.
     async fn run(
         &mut self,
         name: MigrationName,
@@ -317,8 +317,8 @@ impl OutgoingMigration<'_> {
         result
     }
 
-    /// Notes in the slots that they are moving. If they have only just arrived here, waits a little for that
-    /// migration to end.
+    /// Records in the slots that they are moving. If the slots have only just been migrated to this node,
+    /// waits briefly for that migration to end.
     async fn begin(&self) -> Result<(OutgoingSlots, Lsn), SourceError> {
         let began_ms = platform::now_ms();
         loop {
@@ -343,8 +343,8 @@ impl OutgoingMigration<'_> {
         noted_lsn: Lsn,
         cancellations: watch::Receiver<u64>,
     ) -> Result<(), SourceError> {
-        // The next master must know that the slots were moving, after a power cut too. Otherwise their keys
-        // would stay here for ever.
+        // The next master must know that the slots were moving, even after a power cut. Otherwise their keys
+        // would stay in this shard forever.
         if !self.context.wait_until_committed(noted_lsn, self.mastership).await {
             return Err(SourceError::NotMaster);
         }
@@ -510,7 +510,8 @@ impl OutgoingMigration<'_> {
         loop {
             match Message::decode(&self.receive().await?)? {
                 Message::Ready { number, target } if number == closing => return Ok(target),
-                // An answer to an earlier, abandoned attempt, or a sign that the target is busy.
+                // Ignore an answer to an earlier attempt that was abandoned, and a message that only says
+                // that the target is busy.
                 Message::Ready { .. } | Message::Waiting => {}
                 _ => {
                     return Err(
@@ -598,8 +599,8 @@ impl OutgoingMigration<'_> {
 
     /// The target's next message. A refusal is an error.
     async fn receive(&mut self) -> Result<bytes::Bytes, SourceError> {
-        // The target may have to wait for a sync that is under way, and then for its own. At the end of a
-        // segment each of them covers two files and their directory.
+        // The target may have to wait for a sync that is in progress, and then for its own sync. At the end
+        // of a log segment, each of these syncs covers two files and their directory.
         let slow_ms = 6 * self.context.member.store.log().slow_sync_ms();
         let body = next_body(&mut self.reader, self.context.node_timeout_ms + slow_ms).await?;
         match Message::decode(&body)? {

@@ -30,8 +30,8 @@ const UNCOMMITTED_BYTES_MAX: u64 = 1 << 20;
 /// committed. Then they are redirected to the source.
 const UNCOMMITTED_MS_MAX: u64 = 50;
 /// Once everything is committed, clients wait at most this long for this node to learn who owns the slots.
-/// Redirecting them gains nothing: the source has closed the slots, or knows the decision already and would
-/// redirect them back until they give up.
+/// Redirecting the clients would gain nothing: the source has either closed the slots, or already knows the
+/// decision and would redirect the clients back until they fail.
 const UNDECIDED_MS_MAX: u64 = 500;
 /// The source may be silent for this many node timeouts, since it may spend one node timeout waiting for the
 /// metadata group.
@@ -69,7 +69,7 @@ enum AfterWrite {
         number: u64,
         durable: bool,
     },
-    /// Everything has arrived. The log has to be committed up to this LSN.
+    /// All data has arrived. The log has to be committed up to this LSN.
     Complete(u64, Lsn),
 }
 
@@ -79,12 +79,12 @@ struct IncomingMigration<'a> {
     mastership: Mastership,
     source: NodeId,
     slots: &'a [SlotRange],
-    /// `None` while another thread works with it.
+    /// The slots that are being received. This is `None` while another thread works with them.
     arrival: Option<IncomingSlots>,
-    /// Set when this node has told the source that it has everything: its shard, with the shard config at
-    /// that moment.
+    /// This node's shard and its shard config at the moment when this node told the source that it has all
+    /// data. `None` before that moment.
     agreed: Option<(ShardId, Expected)>,
-    /// Until when commands for the slots are held at this node; `None` while they are redirected to the
+    /// The time until which this node delays commands for the slots, or `None` while it redirects them to the
     /// source.
     held_until_ms: Option<u64>,
     /// Changes when a client cancels the migrations to this node.
@@ -247,9 +247,9 @@ async fn wait_for_mastership(context: &MigrationContext, shard: ShardId) -> Opti
     }
 }
 
-/// Hides the slots from clients. If an earlier migration of them is still running, waits briefly for it to
-/// end. That migration may be outgoing. It may also be an incoming one whose connection broke, in which case
-/// this shard may end up owning the slots.
+/// Hides the slots from clients. If an earlier migration of these slots is still running, waits briefly for
+/// it to end. That migration may be outgoing. It may also be an incoming one whose connection broke, in which
+/// case this shard may end up owning the slots.
 async fn begin(
     context: &MigrationContext,
     from: ShardId,
@@ -317,7 +317,8 @@ impl IncomingMigration<'_> {
                 AfterWrite::Nothing if platform::now_ms() < said_ms + self.context.node_timeout_ms / 4 => {
                     continue;
                 }
-                // Keepalive: the source may be waiting for a barrier behind thousands of slot snapshots.
+                // Send a keepalive, because the source may be waiting for the answer to a barrier that is
+                // queued behind thousands of slot snapshots.
                 AfterWrite::Nothing => writer.send(&Message::Waiting.encode()?).await?,
                 AfterWrite::Barrier { number, durable } => {
                     let end = self.end_of_log();

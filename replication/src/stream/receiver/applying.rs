@@ -10,11 +10,11 @@ use holdfast_storage::slots::ReplayError;
 use super::{FollowError, FollowTask};
 use crate::status::replication::LinkState;
 
-/// Pause between two looks at a full backlog.
+/// The pause between two checks while the backlog of records to apply is full.
 const BACKLOG_PAUSE_MS: u64 = 2;
 
 impl FollowTask {
-    /// If received records wait, applies them on another thread.
+    /// If received records are waiting to be applied, applies them on another thread.
     pub(super) fn apply_waiting(&mut self) {
         let store = &self.context.member.store;
         if self.applying.is_none() && store.has_waiting_records() {
@@ -43,7 +43,8 @@ impl FollowTask {
         }
     }
 
-    /// Does not follow this master again. A full copy would replace the data by others that cannot be read.
+    /// Stops following this master, whose log needs a newer version of holdfast. A full copy would only
+    /// replace the data with data that this version cannot read.
     pub(super) async fn wait_for_upgrade(mut self, what: String) {
         tracing::error!(
             what,
@@ -56,7 +57,8 @@ impl FollowTask {
         self.context.status.needs_newer.store(false, Ordering::Relaxed);
     }
 
-    /// Waits until the backlog has room. The store itself would wait until all of it is applied.
+    /// Waits until the backlog of records to apply has room. The store's own wait would last until the whole
+    /// backlog is applied.
     pub(super) async fn wait_for_backlog(&mut self) -> Result<(), FollowError> {
         while self.applying.as_ref().is_some_and(|work| !work.is_finished()) && self.store().is_backlog_full()
         {

@@ -34,13 +34,15 @@ const PAUSE_MAX_MS: u64 = 1000;
 const COPY_PAUSE_MAX_MS: u64 = 60_000;
 /// Pause between two attempts to write on a full disk.
 const NO_SPACE_PAUSE_MS: u64 = 200;
-/// How long a chunk of the log waits while a checkpoint needs the rest of the disk. It does not wait for the
-/// checkpoint's end: the checkpoint may itself wait until the master's next message says what is committed.
+/// How long a chunk of the log waits while a checkpoint needs the remaining disk space. The chunk does not
+/// wait for the checkpoint to end, because the checkpoint may itself be waiting for the master's next
+/// message, which says what is committed.
 const CHECKPOINT_PAUSE_MS: u64 = 50;
 /// A chunk up to this size is written on the thread that runs this task. A larger one is written on another
 /// thread, so that other tasks do not wait.
 const SMALL_BYTES: usize = 32 << 10;
-/// The same limit for a chunk of one record. Copying a large value takes less than waking a thread twice.
+/// Like `SMALL_BYTES`, but for a chunk that consists of one record. It is higher, because copying a large
+/// value takes less time than waking a thread twice.
 const SMALL_RECORD_BYTES: usize = 256 << 10;
 
 /// The master to follow, and in which epoch.
@@ -151,7 +153,8 @@ impl LogReceiver {
         Self { stop, task: platform::spawn(task.run()) }
     }
 
-    /// Stops following. After this returns nothing from the master is logged any more. Applying may go on.
+    /// Stops following the master. After this returns, nothing from the master is written to the log any
+    /// more, but records may still be applied.
     pub async fn stop(self) {
         self.stop.send_replace(true);
         if let Err(error) = self.task.await {
@@ -161,7 +164,8 @@ impl LogReceiver {
 }
 
 /// The backoff after `failed_copies` full copies in a row have failed. A disk that is too small for the data
-/// stays so until an operator acts, and each copy costs the master and the network as much as a good one.
+/// stays too small until an operator acts, and each failed copy costs the master and the network as much as a
+/// successful one.
 fn pause_before_copy_ms(failed_copies: u32) -> u64 {
     match failed_copies {
         0 => 0,
@@ -234,7 +238,7 @@ impl FollowTask {
         }
         self.context.member.set_stream(false, platform::now_ms());
         self.context.member.set_awaits_master(false);
-        // Not awaited: the next master's writes would wait for it.
+        // Do not wait until the records are applied, because the next master's writes would have to wait too.
         self.apply_waiting();
     }
 
@@ -291,7 +295,7 @@ impl FollowTask {
         self.receive_all(&mut reader, &mut writer).await
     }
 
-    /// Throws away what an interrupted copy left, if it cannot be continued under this master.
+    /// Discards the data of an interrupted full copy, if the copy cannot be continued under this master.
     async fn drop_useless_copy(&mut self) -> Result<(), FollowError> {
         if self.copy.as_ref().is_some_and(|copy| !copy.is_of(self.target.epoch)) {
             self.copy = None;
@@ -328,7 +332,8 @@ impl FollowTask {
         Ok(replaced)
     }
 
-    /// Whether the data here belong to another shard, so that they are of no use for this one.
+    /// Whether this node's data belongs to another shard, and so is of no use for the shard that it now
+    /// follows.
     fn has_other_data(&self) -> bool {
         self.context.member.store.shard_id() != self.target.shard
     }
@@ -348,8 +353,8 @@ impl FollowTask {
                 data_port: self.context.data_port,
             };
         }
-        // For outdated data, report an empty log. They will be quarantined as a whole, so the master must not
-        // be judged to be behind them.
+        // If the data is outdated, report an empty log. The data will be quarantined as a whole, so the
+        // master must not be judged to be behind it.
         let is_outdated = store.directory().identity().outdated;
         let end = if is_outdated { LogPoint::default() } else { self.context.member.written() };
         // With damaged slot snapshots only a full copy helps, and this `first_lsn` makes the master send one.
@@ -410,8 +415,9 @@ impl FollowTask {
             if let Some(body) = body {
                 self.context.status.stream_received_bytes.fetch_add(body.len() as u64, Ordering::Relaxed);
                 if !is_agreed {
-                    // The master measures the round trip, which must not include this node's preparations.
-                    // A broken connection fails the next write, too, and this message may say why it broke.
+                    // Answer at once, because the master measures the round trip, which must not include this
+                    // node's preparations. An error is ignored here: a broken connection also fails the next
+                    // write, and the received message may say why it broke.
                     writer.send(&sign_of_life).await.ok();
                 }
                 writer.send_until(self.on_message(&body), &sign_of_life, heartbeat_ms).await??;
@@ -419,7 +425,8 @@ impl FollowTask {
                 // The time that this node needed for the message does not count as the master's silence.
                 heard_ms = platform::now_ms();
             } else if reader.received_bytes() > received_bytes {
-                // Bytes arrive: the next message is long, or the network is slow.
+                // Bytes are still arriving, so the master is alive. The next message is long, or the network
+                // is slow.
                 heard_ms = platform::now_ms();
             }
             self.context.status.master_heard_ms.store(heard_ms, Ordering::Relaxed);
@@ -451,8 +458,8 @@ impl FollowTask {
         }
     }
 
-    /// The positions to acknowledge. They are zero while slot snapshots arrive or another shard's data are
-    /// here, because this log says nothing about the master's data then.
+    /// The positions to acknowledge. They are zero while slot snapshots are arriving or while this node holds
+    /// another shard's data, because this log then says nothing about the master's data.
     fn ack(&self) -> [u64; 3] {
         if self.has_other_data() || self.copy.as_ref().is_some_and(|copy| copy.progress().is_some()) {
             return [0; 3];
@@ -687,7 +694,7 @@ impl FollowTask {
                 self.copy = Some(copy);
                 Ok(())
             }
-            // The copy is given up, since its data may be incomplete. It begins again.
+            // The copy is abandoned, because its data may be incomplete. A new copy begins from the start.
             Err(error) => {
                 self.failed_copies += 1;
                 let pause_ms = pause_before_copy_ms(self.failed_copies);

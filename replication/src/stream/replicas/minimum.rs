@@ -18,7 +18,8 @@ impl State {
         self.earlier_minimum.unwrap_or(self.replicas_min)
     }
 
-    /// Forgets the earlier minimum as soon as writes may be admitted under the present one.
+    /// Forgets the previous value of `min-replicas-to-write` as soon as writes may be admitted under the
+    /// current value.
     pub(super) fn end_earlier_minimum_if_due(&mut self) {
         let ReplicationRole::Master(me) = self.role else { return };
         let awaited = self.members.iter().filter(|node| **node != me && self.keeper.waits_for(**node));
@@ -66,9 +67,10 @@ impl Replicas {
         self.update(&mut state);
     }
 
-    /// Gives up on writes that have waited [`MINIMUM_WAIT_MS`] for `min-replicas-to-write`. Their connections
-    /// are closed: the writes have run, so an error would be a wrong answer. Since no client can get a reply
-    /// to them any more, they may then be committed like any write whose client has gone.
+    /// Abandons writes that have waited [`MINIMUM_WAIT_MS`] for `min-replicas-to-write`. Their connections
+    /// are closed, because the writes have been executed and an error reply would be wrong. No client can get
+    /// a reply to these writes any more, so they may then be committed like any write whose client has
+    /// disconnected.
     pub(super) fn end_overdue_wait(&self, state: &mut State, now_ms: u64) {
         let log = self.store.log();
         let committed = log.positions().committed_lsn();
@@ -86,7 +88,7 @@ impl Replicas {
             waited_ms = MINIMUM_WAIT_MS,
             "closing clients without a reply: too few replicas have received their writes (min-replicas-to-write). These writes have run, but were never acknowledged"
         );
-        // In this order, so that no waiting reply sees the new position.
+        // Drop the waiting replies first, so that none of them is released by the new position.
         log.positions().drop_waiting_replies_only();
         state.release_up_to(end);
     }
@@ -99,8 +101,8 @@ impl Replicas {
         self.update(&mut state);
     }
 
-    /// Whether the writes up to `end` may be acknowledged once a successor has them, at the end of a
-    /// handover. That gives them only one copy besides this node's.
+    /// Whether, at the end of a handover, the writes up to `end` may be acknowledged as soon as the new
+    /// master has them. These writes then have only one copy besides this node's.
     pub fn is_successor_enough_for(&self, end: Lsn) -> bool {
         let state = self.state.lock();
         state.admitted_minimum() <= 1 || state.write_ack == WriteAck::Local || state.released_lsn >= Some(end)

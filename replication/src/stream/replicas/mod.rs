@@ -31,7 +31,7 @@ mod backlog;
 mod delays;
 /// How many replicas must have a write before it is acknowledged.
 mod minimum;
-/// Finds out, while writes wait, whom they wait for.
+/// Determines which replica the writes are waiting for.
 mod waits;
 /// Status of the replicas and the in-sync set, for clients.
 mod status;
@@ -57,8 +57,8 @@ struct State {
     role: ReplicationRole,
     /// The `write-ack` in force.
     write_ack: WriteAck,
-    /// Set when `write-ack local` was configured. It takes effect once the log is committed up to this LSN
-    /// under the stricter rule.
+    /// Set when `write-ack local` has been configured but is not in effect yet. It takes effect once the log
+    /// is committed up to this LSN under the stricter rule.
     relax_at: Option<Lsn>,
     replicas: BTreeMap<NodeId, Replica>,
     /// The other members of this node's shard in the registry.
@@ -71,19 +71,22 @@ struct State {
     absent: BTreeMap<NodeId, (OutOfSyncReason, u64)>,
     drops: Drops,
     backlog_limit: BacklogLimit,
-    /// `slow-replica-wait` at the last plan.
+    /// The value of `slow-replica-wait` when the last change of the in-sync set was planned.
     slow_wait_ms: u64,
     /// `min-replicas-to-write`.
     replicas_min: usize,
-    /// The value before `replicas_min` was raised, until the in-sync set is large enough for the new one.
+    /// The previous value of `replicas_min`, after it was raised. It is kept until the in-sync set is large
+    /// enough for the new value.
     earlier_minimum: Option<usize>,
-    /// See [`CommitTerms::released_lsn`]. `None` until this node is master, and again once it follows
-    /// another.
+    /// See [`CommitTerms::released_lsn`]. This is `None` until this node is master, and again once it
+    /// replicates another node.
     released_lsn: Option<Lsn>,
-    /// The position at which the commit waits for `min-replicas-to-write`, and since when it has.
+    /// The position at which commits are waiting for `min-replicas-to-write`, and since when they have been
+    /// waiting there.
     stuck_at: Option<(Lsn, u64)>,
-    /// Writes wait until the in-sync set has a replica, whatever `replicas_min` is: the shard has several,
-    /// and `last-replica-wait` has not run out since one was in sync, or since this node became master.
+    /// Writes wait until the in-sync set has a replica, whatever `replicas_min` is. This is set if the shard
+    /// has several replicas, and `last-replica-wait` has not run out since a replica was last in sync or
+    /// since this node became master.
     keeps_two_copies: bool,
     /// For how long writes have waited for each replica, and for this node's own log.
     waited_ms: BTreeMap<NodeId, u64>,
@@ -95,7 +98,7 @@ struct State {
     migrations_need: BTreeMap<u64, Lsn>,
 }
 
-/// While this exists, the log is kept for a slot migration.
+/// A guard that keeps the log from being deleted while a slot migration needs it.
 pub struct KeptLog(Arc<Replicas>, u64);
 
 impl Drop for KeptLog {
@@ -108,7 +111,7 @@ impl Drop for KeptLog {
 
 /// The replicas of this node.
 pub struct Replicas {
-    /// The sockets on which their acknowledgements arrive.
+    /// The sockets on which the replicas' acknowledgements arrive.
     pub sockets: platform::SharedSockets,
     store: Arc<Store>,
     status: Arc<Status>,
@@ -161,9 +164,9 @@ impl Replicas {
         Arc::new(this)
     }
 
-    /// Sets `write-ack`. The stricter rule holds when this returns. The weaker rule holds when every write
-    /// that began under the stricter one is committed under it, so that no write becomes weaker while its
-    /// client waits.
+    /// Sets `write-ack`. A stricter rule is in effect when this returns. A weaker rule takes effect only when
+    /// every write that began under the stricter rule is committed under that rule, so that no write loses
+    /// its guarantee while its client waits.
     pub fn set_write_ack(&self, write_ack: WriteAck) {
         let mut state = self.state.lock();
         let relaxes = state.write_ack == WriteAck::InSync && write_ack == WriteAck::Local;
@@ -210,7 +213,8 @@ impl Replicas {
         self.update(&mut state);
     }
 
-    /// Whether `node` is in the in-sync set. The flag is cleared before anything is committed without it.
+    /// A flag that says whether `node` is in the in-sync set. The flag is cleared before anything is
+    /// committed without that node.
     pub fn in_sync_flag(&self, node: NodeId) -> Arc<AtomicBool> {
         let mut state = self.state.lock();
         let is_in_sync = state.keeper.in_sync.contains(&node);
@@ -254,7 +258,7 @@ impl Replicas {
         self.update(&mut state);
     }
 
-    /// Another node is the master. This node acknowledges nothing until it has taken its new role.
+    /// Notes that another node is the master. This node acknowledges nothing until it has taken its new role.
     pub fn lose_mastership(&self) {
         let mut state = self.state.lock();
         if matches!(state.role, ReplicationRole::Master(_)) {
@@ -381,8 +385,9 @@ impl Replicas {
         let now_ms = platform::now_ms();
         let stage_ms = now_ms.saturating_sub(replica.since_ms);
         let is_streaming = replica.stage == Stage::Streaming && replica.completes_copy_at.is_none();
-        // Two checks keep out a replica that has lagged since before this epoch: the time of its last
-        // acknowledgement, and the acknowledged LSN of earlier epochs. The sabotage must disable both.
+        // Two checks keep a replica out of the in-sync set if it has lagged since before this epoch: the time
+        // of its last acknowledgement, and the acknowledged LSN of earlier epochs. The test's sabotage switch
+        // must disable both.
         let is_forgotten = sabotage::is_on(Switch::EarlierEpochsForgotten);
         ReplicaFacts {
             node,
@@ -450,7 +455,8 @@ impl Replicas {
         let unacked = before.and_then(|replica| replica.unacked);
         let completes_copy_at =
             before.and_then(|replica| replica.completes_copy_at).filter(|_| stage == Stage::Streaming);
-        // Only its first acknowledgement says whether more of its log counts.
+        // Only the replica's first acknowledgement on this connection says whether more of its log counts as
+        // a copy.
         let counted = before.map_or(Lsn::ZERO, |replica| replica.counted.min(progress.written));
         let mut replica = Replica {
             stage,
@@ -537,8 +543,8 @@ impl Replicas {
         }
     }
 
-    /// Milliseconds since the replica's last message on this connection. `None` if it is no replica any more
-    /// or has a newer connection.
+    /// Milliseconds since the replica's last message on this connection. Returns `None` if the node is no
+    /// longer a replica, or has a newer connection.
     pub fn silent_ms(&self, node: NodeId, connection: u64) -> Option<u64> {
         let state = self.state.lock();
         let replica = state.replicas.get(&node).filter(|replica| replica.connection == connection)?;
@@ -585,7 +591,7 @@ impl Replicas {
         // For a replica that has reported no position, keep as much log as the limit allows.
         let position =
             |node: &NodeId| state.replicas.get(node).map_or(Lsn::ZERO, |replica| replica.progress.written);
-        // A new replica may follow before this node's registry has it.
+        // A new replica may connect before it appears in this node's registry.
         let for_lagging_replicas = state.members.iter().chain(state.replicas.keys()).map(position).min();
         self.store.set_needed_by_replicas(NeededByReplicas { for_full_copy, for_lagging_replicas });
         let now_ms = platform::now_ms();
@@ -623,9 +629,9 @@ impl Replicas {
             if let Some((_, since_ms)) = replica.unacked.filter(|(target, _)| acked >= *target) {
                 let took_ms = now_ms.saturating_sub(since_ms);
                 replica.last_ack_took_ms = Some(took_ms);
-                // A lossy link of the master makes several replicas change places in the set all the time.
-                // Their slow acknowledgements must count meanwhile, or the master would never notice its
-                // fault.
+                // If the master's link loses packets, several replicas keep replacing each other in the
+                // in-sync set. Their slow acknowledgements must count even while they are out of the set, or
+                // the master would never notice its own fault.
                 let does_count = state.members.len() > 1 || state.keeper.waits_for(*node);
                 replica.note_ack_time(now_ms, took_ms, state.slow_wait_ms, does_count);
             }

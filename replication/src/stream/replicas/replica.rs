@@ -15,31 +15,33 @@ pub struct ReplicaProgress {
     pub durable: Lsn,
     /// The LSN up to which the replica has applied its log.
     pub applied: Lsn,
-    /// Writes must not count on more than `durable`.
+    /// The master must not treat records beyond `durable` as acknowledged by this replica.
     pub waits_for_sync: bool,
 }
 
-/// What a master remembers of a replica's speed. It outlasts the replica's connections: a replica must not
-/// seem well again because it has connected again.
+/// What a master remembers about a replica's speed. This is kept across the replica's connections, because a
+/// replica must not appear healthy merely because it has reconnected.
 #[derive(Clone, Default)]
 pub(super) struct Delays {
     /// The core's latest verdict.
     pub blame: Blame,
     /// The bytes that the replica owed when its present wait began.
     pub owed_bytes: u64,
-    /// The extra time for an acknowledgement that waits for the replica's disk. A replica is not sick if its
-    /// disk is as slow as its master's.
+    /// The extra time that is allowed for an acknowledgement that waits for the replica's disk. A replica
+    /// does not count as unhealthy if its disk is only as slow as its master's.
     pub sync_allowance_ms: u64,
-    /// The furthest position that it has acknowledged, and when it did so.
+    /// The furthest position that the replica has acknowledged, and when it did so.
     furthest_lsn: Lsn,
     advanced_ms: u64,
-    /// Its slow acknowledgements. Those of a shard's only replica count only if writes have waited for them.
+    /// The replica's slow acknowledgements. For a shard's only replica, they count only if writes have waited
+    /// for them.
     pub waits: Pauses,
-    /// Like `waits`, but a backlog excuses no acknowledgement.
+    /// Like `waits`, but also including acknowledgements that were slow because of a large backlog.
     pub waits_with_backlog: Pauses,
-    /// When its last slow acknowledgement or pong came, whether writes waited for it or not.
+    /// When the replica's last slow acknowledgement or slow pong arrived, whether or not writes waited for
+    /// it.
     pub slow_at_ms: u64,
-    /// It was dropped for being slow again and again, and has not returned to the in-sync set since.
+    /// The replica was dropped for being slow repeatedly, and has not returned to the in-sync set since.
     pub is_on_probation: bool,
 }
 
@@ -54,7 +56,8 @@ pub(super) enum Stage {
 pub(super) struct Replica {
     pub stage: Stage,
     pub progress: ReplicaProgress,
-    /// How much of the written log counts as a copy ([`ReplicaProgress::waits_for_sync`]).
+    /// The position up to which the replica's written log counts as a copy of the data
+    /// ([`ReplicaProgress::waits_for_sync`]).
     pub counted: Lsn,
     pub pace: Pace,
     pub delays: Delays,
@@ -65,7 +68,7 @@ pub(super) struct Replica {
     pub since_ms: u64,
     /// The LSN that the replica has yet to acknowledge, and since when it has been outstanding.
     pub unacked: Option<(Lsn, u64)>,
-    /// How long its last outstanding acknowledgement took; `None` before the first on this connection.
+    /// How long the replica's last acknowledgement took, or `None` before the first one on this connection.
     pub last_ack_took_ms: Option<u64>,
     /// The replica has all slot snapshots of a full copy, but not yet the log up to this LSN, which was
     /// written meanwhile.
@@ -77,7 +80,8 @@ pub(super) struct Replica {
     pub connection: u64,
     /// The replica announced its departure, and counts as leaving until this time.
     pub leaves_until_ms: u64,
-    /// At the last plan it had made no progress for more than `replica-lag-max`.
+    /// When the last change of the in-sync set was planned, the replica had made no progress for more than
+    /// `replica-lag-max`.
     pub is_late: bool,
     /// On its current connection it has made progress without a slow wait at least once.
     pub was_connection_fast: bool,
@@ -170,13 +174,15 @@ impl Replica {
         }
     }
 
-    /// Takes the core's verdict. `tolerated_ms` is `slow-replica-wait`.
+    /// Applies the cluster core's verdict on whether this replica is to blame for delays. `tolerated_ms` is
+    /// `slow-replica-wait`.
     pub fn on_verdict(&mut self, now_ms: u64, verdict: Verdict, tolerated_ms: u64) {
         self.delays.blame = verdict.blame;
         let Some(usual_ms) = verdict.usual_round_trip_ms else { return };
         self.pace.note_usual_trip(usual_ms);
-        // During a bulk load, the backlog excuses the slow acknowledgements of a replica on probation. Its
-        // pings still show that its link is slow, and the breaks in its progress that its disk is.
+        // During a bulk load, slow acknowledgements are attributed to the backlog, even for a replica that
+        // was dropped for being slow. But slow pings still show that the replica's link is slow, and gaps in
+        // its progress show that its disk is slow.
         if verdict.latest_round_trip_ms > slow_after_ms(usual_ms, 0, tolerated_ms)
             || self.stage == Stage::Streaming && self.is_stalled(now_ms, tolerated_ms)
         {
@@ -184,9 +190,9 @@ impl Replica {
         }
     }
 
-    /// Notes that the replica, which is its shard's only one, has left the in-sync set. If it has held writes
-    /// up again and again, its probation begins. One that has left because its connection has ended may have
-    /// been restarted, and returns as soon as it can.
+    /// Notes that the shard's only replica has left the in-sync set. If the replica has delayed writes
+    /// repeatedly, its probation begins, during which it may not rejoin the set. A replica that has left
+    /// because its connection ended may have been restarted, and rejoins as soon as it can.
     pub fn on_only_replica_dropped(&mut self, now_ms: u64) {
         if self.stage != Stage::Streaming || self.is_leaving(now_ms) {
             return;

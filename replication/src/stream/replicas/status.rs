@@ -17,8 +17,8 @@ use crate::status::replication::{LinkState, OwnPart, ReplicaSync, SyncState};
 const CONNECT_MS_MAX: u64 = 3000;
 
 impl State {
-    /// The registry has a new in-sync set. Remembers why each missing replica was dropped, for as long as it
-    /// is missing.
+    /// Handles a new in-sync set in the registry. Remembers why each missing replica was dropped, for as long
+    /// as the replica is missing.
     pub(super) fn note_set_change(
         &mut self,
         dropped: &[NodeId],
@@ -60,7 +60,7 @@ impl Replicas {
             owes_sync_only: is_durable && target.is_some_and(|target| replica.progress.written >= target),
             silent_ms: now_ms.saturating_sub(replica.heard_ms),
         });
-        // A replica that is slow again and again may owe nothing just now.
+        // A replica that is repeatedly slow may owe no acknowledgement at this moment.
         let is_often_slow = replica.delays.blame == Blame::Chronic || replica.delays.is_on_probation;
         if reason == OutOfSyncReason::CatchingUp && is_often_slow { OutOfSyncReason::Lag } else { reason }
     }

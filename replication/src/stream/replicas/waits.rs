@@ -13,7 +13,7 @@ impl State {
     /// The freshest replica outside the in-sync set, if writes wait until the set has more replicas.
     fn awaited_replica(&self, is_durable: bool) -> Option<NodeId> {
         let outside = self.replicas.iter().filter(|(node, _)| !self.keeper.in_sync.contains(node));
-        // A log without complete data is no copy.
+        // A replica's log does not count as a copy until the replica's data is complete.
         let copied = |it: &Replica| it.completes_copy_at.map_or(acked_lsn(it, is_durable), |_| Lsn::ZERO);
         let (node, _) = outside.max_by_key(|(_, replica)| copied(replica))?;
         self.lacks_copies().then_some(*node)
@@ -42,7 +42,7 @@ impl Replicas {
                     break;
                 }
                 if let Some(committed) = now.filter(|_| now == before) {
-                    // A much longer step was this node's own pause.
+                    // Cap the time, because a much longer step means that this node itself was paused.
                     self.count_wait(&mut state, committed, (platform::now_ms() - began_ms).min(2 * STEP_MS));
                 }
                 self.measure_backlog(&mut state);
@@ -56,7 +56,7 @@ impl Replicas {
         }
     }
 
-    /// Counts `ms` for all that keep the commit at `committed`.
+    /// Adds `ms` to the waiting time of everything that keeps the committed position at `committed`.
     fn count_wait(&self, state: &mut State, committed: Lsn, ms: u64) {
         let positions = self.store.log().positions();
         let is_durable = self.is_durable();
@@ -71,11 +71,11 @@ impl Replicas {
         late.into_iter().for_each(|node| *state.waited_ms.entry(node).or_default() += ms);
     }
 
-    /// Compares each replica with the fastest one. Returns whether writes wait for a slow one.
+    /// Compares each replica with the fastest one. Returns whether writes are waiting for a slow replica.
     fn compare(&self, state: &mut State) -> bool {
         let is_durable = self.is_durable();
         let streaming = state.replicas.iter().filter(|(_, replica)| replica.stage == Stage::Streaming);
-        // The time of a replica outside the set may be its own pause.
+        // For a replica outside the in-sync set, the measured time may be due to that replica's own pause.
         let took_ms =
             |node, pace: &Pace| if state.keeper.in_sync.contains(node) { pace.last_trip_ms } else { 0 };
         let fastest = streaming
@@ -83,7 +83,7 @@ impl Replicas {
             .max();
         let (mut fastest_lsn, took_ms) = fastest.unwrap_or_default();
         if is_durable {
-            // A replica holds nothing up while this node's own disk is behind, too.
+            // A replica does not delay any write while this node's own disk is behind too.
             fastest_lsn = fastest_lsn.min(self.store.log().positions().durable_lsn());
         }
         let wait_ms = state.slow_wait_ms.saturating_add(took_ms);

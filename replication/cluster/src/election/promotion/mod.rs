@@ -13,7 +13,8 @@ use crate::gossip::view::Health;
 use crate::in_sync::WriteAck;
 use crate::registry::shard_config::ShardConfig;
 
-/// How long the metadata leader waits for answers at most; half the node timeout if that is less.
+/// The longest time that the metadata leader waits for the members' answers. If half the node timeout is
+/// shorter, that limit applies instead.
 const COLLECT_MS_MAX: u64 = 500;
 /// How long a forced election waits for its candidate. After that any member may win.
 const CANDIDATE_WAIT_MS_MAX: u64 = 5000;
@@ -30,7 +31,8 @@ pub struct Rules {
 }
 
 impl Rules {
-    /// A replica may win only if its stream had been down for at most this long when its master fell silent.
+    /// The limit on staleness: a replica may win only if, when its master stopped responding, its replication
+    /// stream had been down for at most this long.
     fn staleness_ms_max(&self) -> u64 {
         match self.validity_factor {
             0 => u64::MAX,
@@ -65,14 +67,14 @@ pub struct Election<'a> {
 pub struct MemberState {
     /// The member.
     pub node: NodeId,
-    /// Its health as the leader sees it.
+    /// The member's health, as the metadata leader sees it.
     pub health: Health,
     /// The member was heard within the node timeout, by the leader or by a voter that passed its header on.
     /// Its host has refused no connection since it last answered.
     pub heard: bool,
     /// `cluster-replica-no-failover yes`.
     pub no_failover: bool,
-    /// Where its log stands, as it last reported.
+    /// The positions of the member's log, as the member last reported them.
     pub positions: Option<LogReport>,
 }
 
@@ -130,9 +132,9 @@ impl Election<'_> {
         positions.is_some_and(|positions| positions.durable_lsn >= positions.written.lsn)
     }
 
-    /// Whether no node but the winner serves from now on. That is so when the old master's lease has run out,
-    /// when the old master has reported the election's fence (it raises its fence after it has stopped
-    /// serving), or when it is the winner itself.
+    /// Whether no node except the winner can serve from now on. This is the case if the old master's lease
+    /// has expired, if the old master has reported the election's fence (it raises its fence only after it
+    /// has stopped serving), or if the old master is the winner.
     fn only_winner_serves(&self, members: &[MemberState], winner: NodeId) -> bool {
         let master = self.shard_config.master;
         let knows = |s: &MemberState| s.node == master && self.reported(s).is_some();
@@ -262,8 +264,8 @@ impl Election<'_> {
         }
     }
 
-    /// What the member has reported about this shard's log after the fence. That is newer than the election,
-    /// so an older suspicion or FAIL of the member does not matter.
+    /// What the member has reported about this shard's log after it raised its fence for this election. Such
+    /// a report is newer than the election, so an earlier PFAIL or FAIL of the member does not matter.
     fn reported(&self, member: &MemberState) -> Option<LogReport> {
         member.positions.filter(|at| member.heard && at.shard == self.shard && at.fence >= self.epoch)
     }

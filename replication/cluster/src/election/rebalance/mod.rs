@@ -21,7 +21,8 @@ pub const CALM_TIMEOUTS: u64 = 3;
 /// Each failed handover doubles the calm period (`CALM_TIMEOUTS`), at most this many times.
 const DOUBLINGS_MAX: u32 = 6;
 
-/// A master that a handover installed must stay healthy for this long before the failure count is reset.
+/// A master that a handover installed must stay healthy for this long before the count of failed handovers is
+/// reset.
 const HEALTHY_MS: u64 = 600_000;
 
 /// What the metadata leader remembers from one call to the next.
@@ -75,7 +76,8 @@ impl Rebalance {
         let next = next_move(registry)?;
         let expected = registry.shards.get(&next.shard)?.expected();
         self.begun = Some(next);
-        // If the proposal is lost, the whole calm period must pass again before the next one.
+        // If the proposal is lost, the cluster must again be healthy and unchanged for the whole waiting time
+        // before the next proposal.
         self.calm = Some((registry.version, now_ms));
         Some(Change::BeginHandover { shard: next.shard, expected, to: next.to })
     }

@@ -12,13 +12,14 @@ use holdfast_ids::{ClusterId, NodeId};
 use super::message::PongClocks;
 use crate::registry::Registry;
 
-/// A clock that differs from another by this much or more is off.
+/// A clock counts as wrong ("off") if it differs from another clock by at least this much.
 pub const OFF_MS: u64 = 1000;
 /// With fewer clocks than this, a median cannot outvote a wrong one.
 const CLOCKS_MIN: usize = 3;
-/// A node that has just started waits for a third clock if the first two disagree: for as long as they
-/// differ, but within these limits. After a power cut machines start minutes apart, and a clock that is far
-/// ahead would delete many keys. A small difference is not worth a long outage.
+/// If the first two clocks disagree, a node that has just started waits for a third clock. The wait is as
+/// long as the difference between the two clocks, but within these limits. The node waits because machines
+/// start minutes apart after a power cut, and a clock that is far ahead would expire many keys. A small
+/// difference is not worth a long outage.
 const THIRD_CLOCK_WAIT_MS_MIN: u64 = 5000;
 const THIRD_CLOCK_WAIT_MS_MAX: u64 = 300_000;
 /// Larger readings are reduced to this one, so that no calculation overflows.
@@ -44,19 +45,19 @@ impl OwnClocks {
     }
 }
 
-/// The offsets of what a member has reported in [`PongClocks`].
+/// The clock readings that a member has reported in [`PongClocks`], as offsets from this machine's uptime.
 #[derive(Clone, Copy, Default, Debug)]
 struct Offsets {
     machine_ms: Option<i64>,
     median_ms: Option<i64>,
 }
 
-/// Whether a node knows enough about the time to serve. Once it does, it does for as long as it runs.
+/// Whether a node knows the time well enough to serve. Once it does, this stays so until the process ends.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 enum Startup {
     #[default]
     AwaitsMajority,
-    /// The first clocks have disagreed since this uptime.
+    /// The node waits for a third clock, because the first clocks have disagreed since this uptime.
     AwaitsThirdClock {
         since_ms: u64,
     },
@@ -83,7 +84,8 @@ impl ClusterTime {
         self.own = Some(own);
     }
 
-    /// The offset of the cluster's time. `None` means that the machine's own clock counts.
+    /// The offset of the cluster's time from this machine's uptime. `None` means that the machine's own clock
+    /// is used.
     pub fn offset_ms(&self) -> Option<i64> {
         self.offset_ms
     }
@@ -139,7 +141,8 @@ impl ClusterTime {
         self.follow(registry);
         let is_near_own = |offset_ms: &i64| offset_ms.abs_diff(own.offset_ms()) < OFF_MS;
         if registry.voters.len() < CLOCKS_MIN {
-            // A node with a wrong clock keeps the time that it had while its cluster was larger.
+            // If this node's own clock is wrong, the node keeps the cluster's time from when the cluster was
+            // larger.
             (self.median_ms, self.offset_ms) = (None, self.offset_ms.filter(|kept_ms| !is_near_own(kept_ms)));
             if registry.nodes.contains_key(&me) {
                 self.startup = Startup::Done;
@@ -173,7 +176,8 @@ impl ClusterTime {
         };
     }
 
-    /// Forgets members that have left, and everything when this node is in another cluster.
+    /// Forgets the clocks of members that have left. Forgets all clocks if this node has moved to another
+    /// cluster.
     fn follow(&mut self, registry: &Registry) {
         if self.cluster != registry.cluster {
             *self = Self { own: self.own, cluster: registry.cluster, ..Self::default() };
@@ -199,7 +203,8 @@ fn median_of_voters(registry: &Registry, offset_of: impl Fn(&NodeId) -> Option<i
     if offsets.len() >= CLOCKS_MIN { median(offsets) } else { None }
 }
 
-/// Of two middle values this takes the earlier one, because a key should rather expire late than early.
+/// Returns the median. Of two middle values it takes the earlier one, because it is better for a key to
+/// expire late than early.
 fn median(mut offsets: Vec<i64>) -> Option<i64> {
     offsets.sort_unstable();
     offsets.get(offsets.len().checked_sub(1)? / 2).copied()

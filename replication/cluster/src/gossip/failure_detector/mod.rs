@@ -85,7 +85,8 @@ impl Detector<'_> {
         peer.suspected_ms.take().is_some()
     }
 
-    /// A voter reports whether it suspects the node of `peer`. Returns whether this may complete a majority.
+    /// Records whether the voter `reporter` suspects the node that `peer` describes. Returns whether a
+    /// majority of the voters may now suspect that node.
     pub fn on_report(&self, peer: &mut Peer, reporter: NodeId, suspected: bool) -> bool {
         if suspected {
             let before = peer.reports.insert(reporter, self.now_ms);
@@ -142,7 +143,8 @@ impl Detector<'_> {
         failed
     }
 
-    /// Another member says that a majority of the voters suspects `node`. Returns whether that was news.
+    /// Handles another member's message that a majority of the voters suspects `node`. Returns whether this
+    /// node did not know that yet.
     pub fn on_fail_message(&self, table: &mut NodeTable, node: NodeId) -> bool {
         match table.get_mut(node) {
             Some(peer) if peer.failed_ms.is_none() => {

@@ -48,7 +48,8 @@ const MANY_NODES: usize = 200;
 /// Which members a message reports on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReportScope {
-    /// A few random members, and those that a voter suspects.
+    /// The message reports on a few random members. If the sender is a voter, it also reports on the members
+    /// that the sender suspects.
     SomeMembers,
     /// Only the members that a voter suspects. Pings that renew a lease are sent often, so they are kept
     /// short.

@@ -31,7 +31,7 @@ const QUEUED_BYTES_MAX: u64 = 32 << 20;
 pub struct SlotRequest {
     /// The slot.
     pub slot: SlotId,
-    /// The master that is to get it.
+    /// The master that is to get the slot.
     pub to: NodeId,
     /// The slot's position, from 1, in the series of slots that the client has marked as MIGRATING or
     /// IMPORTING between the two masters. 0 for a slot that was not marked.
@@ -127,8 +127,8 @@ impl MigrationQueue {
         self.failure.is_some()
     }
 
-    /// Whether a migration should wait for more slots. The migration begins when the queue is half full, so
-    /// that the client can fill the other half meanwhile.
+    /// Whether the next migration should wait until more slots are queued. The migration begins when the
+    /// queue is half full, so that the client can fill the other half meanwhile.
     pub fn is_gathering(&self) -> bool {
         (1..QUEUED_SLOTS_MAX / 2).contains(&self.queue.len()) && self.bytes() < QUEUED_BYTES_MAX / 2
     }
@@ -179,7 +179,7 @@ impl MigrationQueue {
         if !self.queue.contains_key(&slot) {
             return Some(if owner == Some(to) { Ok(()) } else { Err(QueueError::Dropped) });
         }
-        // If the slot has its new owner already, the old one is still deleting the keys.
+        // If the slot already has its new owner, the old owner is still deleting the keys.
         let own = owner.filter(|owner| *owner != to)?;
         let mut own_slots = registry.slots.of_shard(own).flat_map(SlotRange::slots);
         let keeps_a_slot = own_slots.any(|slot| !self.queue.contains_key(&slot));

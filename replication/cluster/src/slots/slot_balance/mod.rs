@@ -68,8 +68,9 @@ impl SlotBalance {
     }
 }
 
-/// The next slots on the way to an even spread, and the shard that gets them. `None` while no master has more
-/// than 10 % above the mean, or if each planned migration would leave its slots with fewer copies.
+/// The next slots to move towards an even distribution, and the shard that gets them. Returns `None` while no
+/// master has more than 10 % above the mean number of slots, or if each planned migration would leave its
+/// slots with fewer copies.
 pub fn next_migration(registry: &Registry) -> Option<(Vec<SlotRange>, ShardId)> {
     let mut shards: Vec<(ShardId, Vec<u16>)> = Vec::new();
     for &shard in registry.shards.keys().filter(|shard| registry.slots.owns_any(**shard)) {

@@ -119,9 +119,10 @@ enum VerdictDef {
 pub struct Identity {
     /// This node's id.
     pub node: NodeId,
-    /// The secrets that it proves to know and accepts. Copies of the identity share them.
+    /// The secrets that the node proves that it knows, and accepts from peers. Clones of the identity share
+    /// them.
     pub secrets: SharedSecrets,
-    /// The certificate that it shows, and those that it accepts.
+    /// The certificate that the node presents, and the certificates that it accepts.
     pub certificates: Certificates,
     /// This process's incarnation and its predecessors.
     pub start: StartClaim,
@@ -129,7 +130,7 @@ pub struct Identity {
     pub bus_port: u16,
     /// The accepted incarnations of the other members.
     pub starts: StartBook,
-    /// The format level of its cluster. Copies of the identity share it.
+    /// The format level of the node's cluster. Clones of the identity share this value.
     pub format_level: Arc<AtomicU16>,
 }
 
@@ -144,7 +145,8 @@ impl Identity {
 
     /// The least format level that the other side must know.
     fn level_for(&self, kind: FrameKind) -> u16 {
-        // Lost machines must learn of their recovered cluster, however old their program is.
+        // Machines that were lost in a disaster must be able to learn about the recovered cluster, however
+        // old their version is.
         if kind == FrameKind::Relatives {
             FormatLevel::FIRST.0
         } else {
@@ -215,7 +217,7 @@ pub enum HelloError {
         by: NodeId,
         /// Why.
         verdict: Verdict,
-        /// This process's start, as the other node judged it.
+        /// This process's incarnation, which the other node rejected.
         start: Incarnation,
     },
     /// The other end claims a member's id, but this node does not accept its incarnation.
@@ -301,16 +303,16 @@ impl std::fmt::Display for Claimed {
     }
 }
 
-/// A connection after its hello.
+/// A connection that has completed its handshake (hello).
 #[derive(Debug)]
 pub struct Connection<R, W> {
     /// The node at the other end.
     pub peer: NodeId,
     /// The peer's incarnation.
     pub start: Incarnation,
-    /// The port of that node's bus, as it announces it.
+    /// The port of the peer's cluster bus, as the peer announces it.
     pub bus_port: u16,
-    /// The cluster of the node that was dialed. A dialer does not tell its own.
+    /// The cluster of the node that was dialed. The dialing node does not reveal its own cluster.
     pub membership: Option<Membership>,
     /// The highest format level that both programs know.
     pub common_level: FormatLevel,
@@ -348,8 +350,9 @@ pub async fn dial<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
 /// `from`.
 ///
 /// # Errors
-/// When the other side does not prove in time that it knows the secret: it has learned nothing then. Also
-/// when it expected another node, or is this node itself. The caller closes the connection.
+/// When the other side does not prove in time that it knows the secret. The other side has then learned
+/// nothing. Also when the other side expected a different node, or is this node itself. The caller closes the
+/// connection.
 pub async fn accept<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     (reader, writer): (R, W),
     me: &Identity,
