@@ -33,7 +33,8 @@ pub const EDITS: &[Edit] = &[
     edit("lua.h", "#include \"luaconf.h\"", After(CALLBACKS)),
     edit("lauxlib.h", "#include \"lua.h\"", After(FOR_LIBRARIES)),
 
-    // Redis does not limit Lua's memory.
+    // Running out of Lua memory counts as one of holdfast's own limits, because Redis does not limit Lua's
+    // memory.
     edit("lmem.c", "luaD_throw(L, LUA_ERRMEM);", Replace("{ holdfast_note_own_limit(); luaD_throw(L, LUA_ERRMEM); }")),
 
     // Clamp arguments to the range of `int`. Stock Lua keeps the low 32 bits, which makes 2^31 negative.
@@ -55,20 +56,21 @@ pub const EDITS: &[Edit] = &[
         holdfast_count_steps(L, l * n);"#)),
 
     // A sparse table with 30 elements can have the length 2^29, and `table.insert` and `table.remove` then
-    // shift that many elements, so their loops count steps. Inserting at an index far below 1 would be as
-    // slow, and is refused.
+    // shift that many elements. So their loops count steps, which lets the script be interrupted. Inserting
+    // at an index far below 1 would be just as slow, and is refused.
     edit("ltablib.c", "if (pos > e)", Before(r#"
         if (pos < -1000000) holdfast_refuse(L, "bad argument #2 to 'insert' (position out of bounds)");"#)),
     edit("ltablib.c", "i > pos; i--) {", After("holdfast_count_steps(L, 1);")),
     edit("ltablib.c", "pos<e; pos++) {", After("holdfast_count_steps(L, 1);")),
 
-    // One comparison of two long texts can take seconds. In a table whose keys collide, so can a few hundred
-    // steps from one key to the next.
+    // Count steps here too, because one comparison of two long strings can take seconds. So can a few hundred
+    // steps from one key to the next in a table whose keys collide.
     edit("ltablib.c", "lua_lessthan(L, a, b)", Replace(
         "(holdfast_count_steps(L, 1 + (lua_type(L, a) == LUA_TSTRING ? lua_objlen(L, a) : 0)), lua_lessthan(L, a, b))")),
     edit("ltablib.c", "if (lua_type(L, -1) == LUA_TNUMBER)", Before("holdfast_count_steps(L, 64);")),
 
-    // There are patterns for which a search takes years. Each loop of the matcher counts its steps.
+    // For some patterns a search takes years. So each loop of the matcher counts its steps, which lets the
+    // script be interrupted.
     edit("lstrlib.c", "  init:", After("holdfast_count_steps(ms->L, 1);")),
     edit("lstrlib.c", "(s+i)<ms->src_end", Before("(holdfast_count_steps(ms->L, 1), 1) &&")),
     edit("lstrlib.c", "(++s < ms->src_end) {", After("holdfast_count_steps(ms->L, 1);")),
@@ -135,9 +137,10 @@ pub const EDITS: &[Edit] = &[
             }
         }"#)),
 
-    // Lua compares each new string with all that have its hash, and anybody can choose strings that collide.
-    // So strings are found by a secret hash. Tables need a fixed one, because it decides the order of
-    // `pairs`. That one is computed when a string is first used as a key.
+    // Lua compares each new string with all existing strings that have the same hash, and anybody can choose
+    // strings that collide. So existing strings are looked up by a secret hash. Tables need a fixed hash,
+    // because the hash determines the order of `pairs`. The fixed hash is computed when a string is first
+    // used as a table key.
     edit("lobject.h", "lu_byte reserved;", After("lu_byte has_table_hash; unsigned int table_hash;")),
     edit("lstring.c", "ts->tsv.reserved = 0;", After("ts->tsv.has_table_hash = 0;")),
     edit("lstring.c", "cast(unsigned int, l)", Replace("holdfast_secret_hash(str, l)")),

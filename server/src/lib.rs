@@ -50,6 +50,7 @@ pub mod lifecycle;
 
 pub use lifecycle::start::main;
 
-/// The Redis version that clients are told, unless `announced-version` names another. Commands and replies
-/// are at least those of this version. redis-py and Jedis refuse their caches below 7.4.
+/// The Redis version that is reported to clients, unless `announced-version` names another. holdfast supports
+/// at least the commands and replies of this version. redis-py and Jedis refuse to enable client-side caching
+/// below 7.4.
 pub const REDIS_VERSION: &str = "7.4.0";

@@ -25,8 +25,8 @@ pub struct BlockingCommand {
     pub take: Take,
     /// The type of value that the command waits for.
     pub awaited: AwaitedValue,
-    /// Reads from the arguments how long the command waits, in ms; 0 is without limit. `None`: it does not
-    /// wait.
+    /// Reads from the arguments how long the command waits, in ms. 0 means no limit, and `None` means that
+    /// the command does not wait.
     pub timeout_ms: fn(Arguments<'_>) -> CommandResult<Option<u64>>,
     /// Whether the reply is a single element and not an array.
     pub replies_with_element: bool,
@@ -35,8 +35,8 @@ pub struct BlockingCommand {
     /// Replaces arguments that depend on the moment at which the wait begins, such as `$` for a stream's last
     /// ID.
     pub fix_arguments: Option<FixArguments>,
-    /// The time at which the command's keys, or the given one, will have something to take even without a
-    /// write, in ms since 1970. The client's request is run again then.
+    /// Returns the time, in ms since 1970, at which the command's keys (or the given key) will have an
+    /// element available even without a write. The client's request is run again at that time.
     pub ready_at_ms: Option<ReadyAt>,
 }
 

@@ -85,7 +85,8 @@ impl TypedValues for LockedSlots<'_> {
             _ => None,
         })?;
         match set {
-            // Without this check a command would mistake a partitioned set's directory for a member.
+            // Without this check, a command would mistake the directory of a partitioned sorted set (its
+            // index of the parts) for a member.
             Some(set) if is_directory(set) && self.database().is_selectable() => {
                 Err(CommandError::Partitioned)
             }

@@ -16,7 +16,7 @@ pub mod echo;
 pub mod indexes;
 /// Keys that a command names several times.
 mod distinct;
-/// Large results within the memory margin.
+/// Keeps large results within the memory that a command may use.
 pub mod results;
 /// Random choice of members.
 pub mod sampling;

@@ -37,8 +37,9 @@ pub fn is_lock(value: ValueRef<'_>, expiry_ms: Option<u64>) -> bool {
         && hash.get(TOKEN).and_then(parse_i64).is_some()
 }
 
-/// Gives each lock in the slot a new token, if its token is among `old`. Owner and expiry stay. For a node
-/// that has lost writes, in which any of its locks may have changed hands.
+/// Gives each lock in the slot a new token, if its token is in the range `old`. The owner and the expiry time
+/// stay the same. This is for a node that has lost writes, because any of its locks may have changed owners
+/// in those writes.
 pub fn renew_tokens(
     data: &mut LockedSlots<'_>,
     slot: SlotId,

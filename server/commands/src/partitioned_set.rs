@@ -17,11 +17,11 @@
 //! tag     the lowest decimal number that hashes to the slot
 //! ```
 //!
-//! A command for a part is refused if the part is not open. So a node's stale cached directory is harmless
-//! after the set was deleted.
+//! A command for a part of the set is rejected if the part is not open. So it does no harm if a node still
+//! has the set's directory in its cache after the set was deleted.
 //!
-//! Clients cannot store the score -0: it becomes 0 (`stored` in `commands/src/sorted_sets/range.rs`, and
-//! RESTORE). So no member of a client's set is taken for a directory.
+//! Clients cannot store the score -0, because it becomes 0 (`stored` in `commands/src/sorted_sets/range.rs`,
+//! and RESTORE). So no member of a client's set can be mistaken for a directory.
 
 use std::fmt;
 use std::sync::LazyLock;
@@ -117,7 +117,7 @@ pub fn for_each_name(keys: &Keyspace, mut show: impl FnMut(SetId, &[u8])) {
     });
 }
 
-/// Where the members of a partitioned sorted set are.
+/// The directory of a partitioned sorted set, which says where the set's members are stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Directory {
     /// The set.

@@ -11,13 +11,13 @@ use holdfast_storage::types::key_hash::hash_of;
 /// The bytes of a result that one mutation carries.
 pub(crate) const PIECE_BYTES: usize = 256 << 10;
 
-/// A growing result is compared with the size of the process each time it has grown by this much.
+/// The memory limit is checked against the size of the process each time a result has grown by this much.
 const STEP_BYTES: usize = 8 << 20;
 
 /// Checks that the command may allocate this many bytes.
 ///
 /// # Errors
-/// OOM when they would take the node above its margin.
+/// OOM when these bytes would take the node above its memory margin.
 pub fn check_memory(data: &LockedSlots<'_>, bytes: usize) -> CommandResult {
     if data.has_memory_for(bytes) && data.may_grow_by(bytes) { Ok(()) } else { Err(CommandError::Oom) }
 }
@@ -30,8 +30,8 @@ pub(crate) fn check_growth(data: &LockedSlots<'_>, length: usize, end: u64) -> C
     check_memory(data, (end as usize).saturating_sub(length))
 }
 
-/// Hands out pieces that the caller frees, and gives their memory back to the system. The allocator would do
-/// that only after a delay, and does not use it for blocks of other sizes meanwhile.
+/// Yields pieces that the caller frees, and returns their memory to the operating system. The allocator would
+/// do that only after a delay, and would not reuse the memory for blocks of other sizes in the meantime.
 pub(crate) fn releasing<T>(pieces: Vec<T>) -> impl Iterator<Item = T> {
     const PIECES_PER_PURGE: usize = 32;
     pieces.into_iter().zip(1..).map(|(piece, number)| {
@@ -42,8 +42,8 @@ pub(crate) fn releasing<T>(pieces: Vec<T>) -> impl Iterator<Item = T> {
     })
 }
 
-/// The members with certain hashes. Tables of all members can take more memory than their sets, so sets are
-/// combined share by share when memory is short.
+/// A subset of the members, selected by their hashes. Hash tables of all members can take more memory than
+/// the sets themselves, so when memory is short, sets are combined one such share at a time.
 #[derive(Clone, Copy)]
 pub(crate) struct Share {
     number: u64,
@@ -52,9 +52,10 @@ pub(crate) struct Share {
 }
 
 impl Share {
-    /// The shares in which this many members are combined.
+    /// Divides the work of combining this many members into as many shares as the free memory requires.
     pub fn all(data: &LockedSlots<'_>, members: usize) -> impl Iterator<Item = Self> + use<> {
-        /// A member takes up to 128 bytes in a table that grows. The result needs most of the free memory.
+        /// A member takes up to 128 bytes in a growing hash table. The factor of 4 leaves most of the free
+        /// memory for the result.
         const MEMBER_BYTES: usize = 4 * 128;
         let fits = |count: &u64| check_memory(data, members / *count as usize * MEMBER_BYTES).is_ok();
         Self::each_of([1, 2, 4, 8, 16].into_iter().find(fits).unwrap_or(32))
@@ -67,7 +68,8 @@ impl Share {
 
     /// Whether the member belongs to this share.
     pub fn has(self, member: &[u8]) -> bool {
-        // The tables of sets hardly use these bits, so the members of a share spread over them.
+        // The hash tables of sets hardly use these bits of the hash, so the members of one share still spread
+        // evenly over a table.
         self.count == 1 || hash_of(member) >> 48 & (self.count - 1) == self.number
     }
 }
@@ -83,13 +85,14 @@ pub(crate) enum Collection {
 /// The elements of a result, in order.
 pub(crate) struct Gathered {
     collection: Collection,
-    /// For each element a length as u32, and that many bytes. Those of a sorted set begin with the score.
+    /// The encoded elements. Each element is a length as `u32`, followed by that many bytes. The bytes of a
+    /// sorted set's element begin with the score.
     pieces: Vec<Vec<u8>>,
     count: usize,
     bytes: usize,
-    /// By how much the allocator will round up the members' blocks, bytes.
+    /// The number of bytes that the allocator will add by rounding up the members' allocations.
     rounding_bytes: usize,
-    /// The process may grow until `bytes` reaches this.
+    /// The result may grow without another memory check until `bytes` reaches this value.
     granted_bytes: usize,
 }
 
@@ -118,7 +121,7 @@ impl Gathered {
     /// Gathers a list or a set.
     ///
     /// # Errors
-    /// As [`check_memory`]; so do the other methods.
+    /// The same errors as [`check_memory`]. This also applies to the other methods.
     pub fn of(
         data: &LockedSlots<'_>,
         collection: Collection,
@@ -139,7 +142,8 @@ impl Gathered {
         }
         if self.pieces.last().is_none_or(|last| last.len() + bytes > PIECE_BYTES) {
             self.check_memory(data, bytes)?;
-            // Most results are small, and long elements would leave much of a piece empty.
+            // Reserve a full piece only if it is likely to be filled. Most results are small, and long
+            // elements would leave much of a piece empty.
             let is_filled = !self.pieces.is_empty() && bytes < PIECE_BYTES / 16;
             self.pieces.push(Vec::with_capacity(if is_filled { PIECE_BYTES } else { bytes }));
         }

@@ -102,7 +102,7 @@ pub fn reply_page(reply: &mut ReplyWriter<'_>, elements: impl FnOnce(&mut Page<'
     reply_page_with_text(reply, |page| elements(page).to_string());
 }
 
-/// Bits of a cursor. JavaScript and Lua keep it in a double.
+/// The number of bits in a cursor. It is limited because JavaScript and Lua store a cursor in a double.
 pub const BITS: u32 = f64::MANTISSA_DIGITS;
 
 /// As [`reply_page`], for the elements of one key. `elements` also gets the position that `cursor` stands

@@ -10,10 +10,10 @@ use holdfast_storage::types::key_hash::hash_of;
 /// The hash by which Lua finds a string that it already has. Clients cannot choose strings that collide.
 ///
 /// # Safety
-/// `bytes` points to `length` bytes, unless that is 0.
+/// `bytes` must point to `length` readable bytes, unless `length` is 0.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn holdfast_secret_hash(bytes: *const u8, length: usize) -> c_uint {
-    // SAFETY: as the caller promises.
+    // SAFETY: the caller guarantees that `bytes` points to `length` bytes if `length` is not 0.
     let bytes = if length == 0 { &[] } else { unsafe { std::slice::from_raw_parts(bytes, length) } };
     hash_of(bytes) as c_uint
 }

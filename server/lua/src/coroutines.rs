@@ -18,7 +18,7 @@ const KEPT_TEXTS: [&str; 2] = ["C stack overflow", "error in error handling"];
 /// coroutine.
 ///
 /// # Errors
-/// When Lua has no memory for it.
+/// When Lua runs out of memory.
 pub fn prepare(lua: &Lua, error_for_script: Function) -> mlua::Result<()> {
     KEPT_TEXTS.iter().try_for_each(|text| lua.set_named_registry_value(text, *text))?;
     lua.set_named_registry_value(crate::RESUME, LightUserData(resume as *mut c_void))?;

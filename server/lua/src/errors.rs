@@ -19,8 +19,8 @@ thread_local! {
     static HAS_MET_OWN_LIMIT: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Notes that the error which this thread's script gets next comes from a limit that Redis does not have. Its
-/// text cannot tell that, because a script may quote anything that its users have typed.
+/// Notes that the next error that this thread's script gets comes from a limit that Redis does not have. The
+/// error's text cannot be used to detect this, because a script may quote anything that its users have typed.
 pub fn note_own_limit() {
     HAS_MET_OWN_LIMIT.set(true);
 }
@@ -30,8 +30,9 @@ pub fn take_own_limit() -> bool {
     HAS_MET_OWN_LIMIT.take()
 }
 
-/// Checks whether a script may continue after catching `error`. A script that has written is aborted if it
-/// hit one of our own limits: it would take a path that it never takes in Redis, and stop half done.
+/// Checks whether a script may continue after catching `error`. A script that has already written is aborted
+/// if it hit a limit that Redis does not have. Otherwise the script would take a code path that it never
+/// takes in Redis, and could stop with its work half done.
 ///
 /// # Errors
 /// As [`end_check::check`].
@@ -87,7 +88,8 @@ fn is_refusal(error: &Error) -> bool {
 /// The script's current line number. While a function from outside the script runs, returns the line of the
 /// call.
 fn line(lua: &Lua) -> Option<usize> {
-    // Each tail call counts as a level, and a script can make hundreds of millions of them.
+    // The search is limited because each tail call counts as a stack level, and a script can make hundreds of
+    // millions of tail calls.
     const LEVELS_MAX: usize = 1000;
     (0..LEVELS_MAX)
         .map_while(|level| {

@@ -131,11 +131,11 @@ pub fn library_name(code: &[u8]) -> CommandResult<String> {
 pub struct Library {
     /// Its text.
     pub code: Arc<[u8]>,
-    /// The SHA1 of its text.
+    /// The SHA1 of the library's source code.
     pub sha: Sha,
-    /// The functions that it registers.
+    /// The functions that the library registers.
     pub functions: Vec<FunctionInfo>,
-    /// The slot in which it is stored.
+    /// The slot in which the library is stored.
     pub slot: SlotId,
 }
 

@@ -57,7 +57,8 @@ pub unsafe fn run<R: FromLuaMulti>(
         STATE.with(|running| running.store(state, Ordering::Relaxed));
         work(state);
     };
-    // SAFETY: the caller upholds the contract. `STATE` is cleared below, also after an error.
+    // SAFETY: the caller upholds the safety contract of `Lua::exec_raw`. `STATE` is cleared below, even after
+    // an error.
     let result = unsafe { lua.exec_raw(arguments, work) };
     STATE.with(|running| running.store(ptr::null_mut(), Ordering::Relaxed));
     result

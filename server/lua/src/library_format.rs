@@ -27,7 +27,7 @@ pub struct ScriptFlags {
     pub allow_stale: bool,
     /// The script cannot run in a cluster.
     pub no_cluster: bool,
-    /// Its keys may be in several slots.
+    /// The script's keys may be in several slots.
     pub allow_cross_slot_keys: bool,
 }
 

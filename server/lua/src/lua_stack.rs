@@ -31,11 +31,11 @@ pub unsafe fn string_at<'s>(state: *mut lua_State, index: c_int) -> &'s [u8] {
 /// Raises an error if the script must end.
 ///
 /// # Safety
-/// `state` is the running one. The error skips the caller's destructors.
+/// `state` must be the running Lua state. The error skips the caller's destructors.
 #[cold]
 pub unsafe fn raise_if_ended(state: *mut lua_State) {
-    // Lua is called only to raise the error. A call can collect garbage, which would remove entries from a
-    // weak table between two walks through it.
+    // Call into Lua only if an error must be raised. A call can collect garbage, which could remove entries
+    // from a weak table between two iterations over that table.
     if crate::end_check::check().is_ok() {
         return;
     }

@@ -11,9 +11,11 @@ use mlua::{Lua, WeakLua};
 
 /// The limit of one state while the node has no `maxmemory`, and outside scripts.
 pub const BYTES_MAX: usize = 512 << 20;
-/// No collection is started for less garbage than this. So much may stay in a state after a script.
+/// No collection is started for less garbage than this. So this much garbage may remain in a Lua state after
+/// a script.
 const GARBAGE_BYTES: usize = 4 << 20;
-/// When more than this was freed, it returns to the system before the script or its rollback takes more.
+/// If more memory than this was freed, it is returned to the operating system before the script or its
+/// rollback allocates more.
 const PURGED_BYTES: usize = 32 << 20;
 
 /// Memory of the Lua states of all workers of this process, with [`Memory::outside_bytes`].
@@ -32,7 +34,7 @@ struct Memory {
     outside_bytes: usize,
     /// This thread's part of [`TOTAL_BYTES`].
     counted_bytes: usize,
-    /// The state's size after the last collection, or a smaller size since.
+    /// The Lua state's size after the last collection, or its smallest size since then.
     live_bytes: usize,
 }
 
@@ -53,8 +55,8 @@ impl Memory {
         }
         let limit = self.shared_bytes.map_or(BYTES_MAX, |shared| {
             let of_others = total_bytes().saturating_sub(self.counted_bytes);
-            // The allocator adds up to a third. A small script must run even beside one that takes all the
-            // rest.
+            // Use only three quarters, because the allocator adds up to a third of overhead. The minimum lets
+            // a small script run even beside a script that takes all remaining memory.
             (shared.saturating_sub(of_others + self.outside_bytes) / 4 * 3).max(2 * GARBAGE_BYTES)
         });
         if let Some(lua) = lua {
@@ -83,7 +85,8 @@ pub fn watch(lua: Option<&Lua>) {
     });
 }
 
-/// Until [`end_work`], this thread's script may take what other states leave of `shared_bytes`.
+/// Until [`end_work`] is called, this thread's script may use the part of `shared_bytes` that other Lua
+/// states do not use.
 pub fn begin_script(shared_bytes: usize) {
     MEMORY.with_borrow_mut(|memory| {
         memory.shared_bytes = Some(shared_bytes);
@@ -112,7 +115,8 @@ pub(crate) fn collect_if_short(lua: &Lua) -> mlua::Result<()> {
     collect_above(lua, |free_bytes| GARBAGE_BYTES.max(free_bytes / 2)).map(drop)
 }
 
-/// Call this after each use of the state. Returns its size, with little garbage.
+/// Call this after each use of the Lua state. Returns the state's size, which includes at most a little
+/// garbage.
 ///
 /// # Errors
 /// When the collection fails.

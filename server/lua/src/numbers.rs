@@ -24,8 +24,8 @@ pub fn write_general(number: f64, digits: usize, out: &mut Vec<u8>) {
     if number as u64 as f64 == number && (number as u64) < 10u64.pow(digits as u32) {
         return out.extend_from_slice(buffer.format(number as u64).as_bytes());
     }
-    // The shortest digits are found much faster. A normal number has 15 exact digits, so if they fit, they
-    // are also the rounded ones.
+    // The shortest representation is much faster to compute than a rounded one. A normal number has 15 exact
+    // digits, so if the shortest digits fit into `digits`, they equal the rounded digits.
     let (mut figures, mut exponent) = significant_digits(format_args!("{number:e}"));
     if figures.len() > digits || !number.is_normal() {
         (figures, exponent) = significant_digits(format_args!("{number:.*e}", digits - 1));

@@ -54,8 +54,8 @@ impl ThreadId {
 /// # Safety
 /// The handler must be async-signal-safe. For example, it must not allocate memory.
 pub unsafe fn set_interrupt_handler(handler: extern "C" fn(c_int)) {
-    // SAFETY: zeros are a valid `sigaction`, with no other signal blocked. The handler has the type that
-    // belongs to these flags.
+    // SAFETY: all zeros are a valid `sigaction`, which blocks no other signal. The handler has the signature
+    // that these flags require.
     let result = unsafe {
         let mut action: libc::sigaction = std::mem::zeroed();
         action.sa_sigaction = handler as *const () as libc::sighandler_t;

@@ -41,17 +41,17 @@ pub enum ScriptCommand {
     },
     /// SCRIPT: loads, lists, removes or kills scripts.
     Manage,
-    /// FUNCTION: the same for libraries.
+    /// FUNCTION: loads, lists or removes libraries, or kills functions.
     Functions,
 }
 
 impl ScriptCommand {
-    /// Whether it runs a script or a function.
+    /// Whether the command runs a script or a function.
     pub fn runs(self) -> bool {
         matches!(self, Self::Run { .. } | Self::Call { .. })
     }
 
-    /// Whether the script or function that it runs may write.
+    /// Whether the script or function that the command runs may write.
     pub fn may_write(self) -> bool {
         matches!(self, Self::Run { read_only: false, .. } | Self::Call { read_only: false })
     }
@@ -94,7 +94,7 @@ struct KnownScripts {
     texts: HashMap<Sha, Arc<[u8]>>,
     /// Scripts that came with EVAL, oldest first.
     evaluated: VecDeque<Sha>,
-    /// The bytes of their texts.
+    /// The total size in bytes of the scripts that came with EVAL.
     evaluated_bytes: usize,
     /// See [`Scripts::is_first_overflow`].
     has_overflowed: bool,
@@ -133,7 +133,7 @@ impl KillTarget {
         [if self == Self::Scripts { b"script" } else { b"function" }, b"kill"]
     }
 
-    /// The target, if `input` is one such request and nothing else.
+    /// Returns the target if `input` consists of exactly one SCRIPT KILL or FUNCTION KILL request.
     pub fn of_input(input: &[u8]) -> Option<Self> {
         const FORMS: [(&[u8], KillTarget); 4] = [
             (b"*2\r\n$6\r\nscript\r\n$4\r\nkill\r\n", KillTarget::Scripts),
@@ -150,7 +150,8 @@ impl KillTarget {
 pub struct TimeLimit {
     /// Milliseconds; 0: without limit.
     pub ms: u64,
-    /// How far earned time may raise `ms` ([`RunningScript::set_earned_ms`]).
+    /// The maximum to which `ms` may be raised by the extra time that a script gets for the data it touches
+    /// ([`RunningScript::set_earned_ms`]).
     pub ms_max: u64,
     /// The setting that gives this limit, for the error.
     pub setting: &'static str,
@@ -160,7 +161,7 @@ pub struct TimeLimit {
 #[derive(Debug)]
 pub struct RunningScript {
     thread: ThreadId,
-    /// The id of its client.
+    /// The id of the client that runs the script.
     client: Option<u64>,
     began_ms: u64,
     /// The time limits before and after the script's first write.
@@ -284,7 +285,8 @@ impl RunningScript {
         self.limits[usize::from(self.has_written())]
     }
 
-    /// The present limit with the earned time; 0: none.
+    /// The current time limit, including the extra time for the data that the script has touched. 0 means no
+    /// limit.
     fn limit_ms(&self) -> u64 {
         match self.limit() {
             TimeLimit { ms: 0, .. } => 0,
@@ -311,7 +313,7 @@ impl RunningScript {
         })
     }
 
-    /// For a function: the request that called it, and for how long it has run, ms.
+    /// If a function is running, returns the request that called it, and for how long it has run, in ms.
     pub fn function(&self) -> Option<(&[Box<[u8]>], u64)> {
         let CodeKind::Function(request) = &self.kind else { return None };
         Some((request, self.ran_ms()))
@@ -371,7 +373,8 @@ impl Scripts {
         self.known.lock().texts.get(sha).cloned()
     }
 
-    /// Changes whenever scripts are removed. While it stays the same, a script that was kept is still there.
+    /// A counter that changes whenever scripts are removed. While it stays the same, a script that was added
+    /// is still in the cache.
     pub fn generation(&self) -> u64 {
         self.removals.load(Ordering::Acquire)
     }
@@ -441,7 +444,8 @@ impl Scripts {
         }
     }
 
-    /// Notes that the log has no room for a script. `true` the first time since the last flush.
+    /// Notes that the log has no room for a script. Returns `true` if this is the first time since the last
+    /// flush.
     pub fn is_first_overflow(&self) -> bool {
         !std::mem::replace(&mut self.known.lock().has_overflowed, true)
     }
@@ -479,7 +483,7 @@ impl Scripts {
         self.long_running.load(Ordering::Relaxed) > 0
     }
 
-    /// Begins a script that may use `limit_ms` of processor time; 0: without limit.
+    /// Begins a script that may use `limit_ms` of processor time. 0 means no limit.
     pub fn begin(&self, limit_ms: u64, kind: CodeKind) -> RunningGuard<'_> {
         self.begin_with_limits([TimeLimit { ms: limit_ms, ms_max: 0, setting: "its limit" }; 2], kind, None)
     }
@@ -549,11 +553,11 @@ impl Scripts {
         self.running.lock().iter().map(|running| now_ms.saturating_sub(running.began_ms)).max().unwrap_or(0)
     }
 
-    /// SCRIPT KILL or FUNCTION KILL of `client`: aborts the other clients' long-running scripts of that kind.
-    /// A short script that happens to run on another worker is not meant.
+    /// Handles SCRIPT KILL or FUNCTION KILL from `client`, by aborting the other clients' long-running
+    /// scripts of that kind. A short script that happens to be running on another worker is not aborted.
     ///
     /// # Errors
-    /// Redis's text when there is none to end.
+    /// Redis's error text if there is no script to kill.
     pub fn kill(&self, what: KillTarget, client: u64) -> Result<(), &'static str> {
         let mut result = Err("NOTBUSY No scripts in execution right now.");
         let all = self.running.lock();
@@ -562,7 +566,7 @@ impl Scripts {
             .filter(|script| script.client != Some(client) && (script.is_long() || script.ran_ms() > LONG_MS))
         {
             result = result.or(match (&running.kind, what) {
-                // Loading a library ends by itself.
+                // Loading a library need not be killed, because it ends by itself.
                 (CodeKind::Library, _) => continue,
                 (CodeKind::Function(_), KillTarget::Scripts) => {
                     Err("BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.")

@@ -5,8 +5,8 @@ use holdfast_ids::{SlotId, hash_tag};
 
 /// Whether `text` matches `pattern`.
 ///
-/// An asterisk takes as little as possible, one byte more at each try. Only the last asterisk ever has to be
-/// tried again, so the work is bounded by the product of the two lengths.
+/// An asterisk matches as few bytes as possible, and one byte more at each attempt. Only the last asterisk
+/// ever needs backtracking, so the work is bounded by the product of the two lengths.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     if text.is_empty() {
         // As in Redis, only an empty pattern and a single `*` match an empty text.

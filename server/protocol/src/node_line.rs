@@ -27,17 +27,17 @@ pub fn address_text(host: &str, port: u16) -> String {
 pub struct NodeLine {
     /// The node's ID.
     pub id: String,
-    /// The host at which clients reach it.
+    /// The host at which clients reach the node.
     pub host: String,
     /// Its `cluster-announce-hostname`, or empty.
     pub hostname: String,
     /// Its data port.
     pub port: u16,
-    /// The port of its bus.
+    /// The port of the node's cluster bus.
     pub bus_port: u16,
     /// `master`, `slave`, `fail` and so on.
     pub flags: Vec<String>,
-    /// Its master's ID when it is a replica.
+    /// The ID of the node's master, if the node is a replica.
     pub master: Option<String>,
     /// Its shard's epoch.
     pub epoch: String,
@@ -46,7 +46,7 @@ pub struct NodeLine {
 }
 
 impl NodeLine {
-    /// Where clients reach it, as `host:port`.
+    /// The address at which clients reach the node, as `host:port`.
     pub fn address(&self) -> String {
         address_text(&self.host, self.port)
     }
@@ -61,12 +61,12 @@ impl NodeLine {
         self.flags.iter().any(|known| known == flag)
     }
 
-    /// How many slots it serves.
+    /// How many slots the node serves.
     pub fn slot_count(&self) -> u32 {
         self.slot_numbers().len() as u32
     }
 
-    /// The slots it serves, ascending.
+    /// The slots that the node serves, in ascending order.
     pub fn slot_numbers(&self) -> Vec<u16> {
         let range = |range: &String| -> Option<std::ops::RangeInclusive<u16>> {
             let (first, last) = range.split_once('-').unwrap_or((range, range));

@@ -17,9 +17,9 @@ use crate::options::{refused_in_known_words, unsupported, utf8};
 use crate::query::{Condition, Query};
 use crate::schema::Schema;
 
-/// The tests of redis-om alone make more than 256.
+/// The maximum number of indexes. The test suite of redis-om alone creates more than 256.
 const INDEXES_MAX: usize = 4096;
-/// Most bytes of all definitions and aliases.
+/// The maximum total size in bytes of all index definitions and aliases.
 const BYTES_MAX: usize = 16 << 20;
 
 fn unknown_index() -> CommandError {
@@ -72,15 +72,16 @@ pub fn create(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// The memory of a new index, from a sample of the keys.
+/// Estimates the memory of a new index from a sample of the keys.
 fn estimated_bytes(DataContext { data, rng, .. }: &mut DataContext<'_, '_>, schema: &Schema) -> u64 {
     const SAMPLES: u64 = 256;
-    /// Some keys have megabytes of text.
+    /// The sample is also limited by size, because some keys have megabytes of text.
     const SAMPLED_BYTES_MAX: usize = 16 << 20;
     let mut sample = Index::default();
     let keys = data.key_count();
     let mut drawn = 0;
-    // The number of keys drawn, and the memory of their terms, at two earlier times.
+    // The number of keys sampled so far, and the memory of their terms, at two earlier points of the
+    // sampling.
     let mut term_bytes = [(0, 0); 2];
     while drawn < SAMPLES
         && sample.memory_bytes() < SAMPLED_BYTES_MAX
@@ -93,7 +94,7 @@ fn estimated_bytes(DataContext { data, rng, .. }: &mut DataContext<'_, '_>, sche
         data.visit(id, |keys| {
             let key = keys.random_key(rng, data.now_ms()).filter(|key| schema.covers(key))?;
             let mut document = Document::read(schema, key, keys.peek(key, 0)?, None)?.ok()?;
-            // A key that is drawn twice counts twice.
+            // Make the key's name unique, so that a key that is sampled twice counts twice.
             document.key = [key, &drawn.to_le_bytes()].concat().into();
             sample.put(schema, &document.key.clone(), Some(document));
             Some(())
@@ -108,7 +109,8 @@ fn estimated_bytes(DataContext { data, rng, .. }: &mut DataContext<'_, '_>, sche
     (documents * factor + (terms * factor.powf(power.min(1.0))).max(entries * factor)) as u64
 }
 
-/// The definitions, and the name of the index that `name` stands for, if the client may read its keys.
+/// Returns the index definitions, and the name of the index that `name` refers to, if the client may read the
+/// keys of that index.
 fn find(context: &mut SearchContext<'_, '_, '_>, name: &[u8]) -> CommandResult<(Definitions, String)> {
     context.check_database()?;
     let definitions = Definitions::hold(context.call.data);
@@ -122,7 +124,7 @@ fn find(context: &mut SearchContext<'_, '_, '_>, name: &[u8]) -> CommandResult<(
 
 /// FT.DROPINDEX index \[DD\]
 pub fn dropindex(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
-    /// At most what a deletion takes in the log besides its key.
+    /// An upper bound on the bytes that a deletion takes in the log, not counting its key.
     const DELETION_BYTES: usize = 64;
     let arguments = context.call.arguments;
     let mut options = OptionReader::new(&arguments[2..]);
@@ -146,7 +148,7 @@ pub fn dropindex(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// The keys in an index. No other command runs from here on.
+/// Returns the keys in an index. Also locks out all other commands until this command ends.
 fn keys_of(context: &mut SearchContext<'_, '_, '_>, name: &str) -> CommandResult<Vec<Arc<[u8]>>> {
     let schema = context.schema(name.as_bytes())?.ok_or_else(unknown_index)?;
     context.check_access(&schema, true)?;
@@ -178,7 +180,8 @@ fn put_alias(context: &mut SearchContext<'_, '_, '_>, may_exist: bool) -> Comman
         if !may_exist {
             return Err(refused_in_known_words("Alias already exists"));
         }
-        // Otherwise a client could lead the readers of another index to its own keys.
+        // Check access to the alias's current index too. Otherwise a client could redirect the readers of
+        // another index to its own keys.
         find(context, arguments[1])?;
     }
     check_size(&definitions, &[arguments[1], name.as_bytes()])?;

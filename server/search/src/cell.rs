@@ -7,7 +7,7 @@ use holdfast_json::{JsonRef, Kind, Number};
 use holdfast_protocol::resp::ReplyWriter;
 use holdfast_storage::number::{format_f64, parse_f64};
 
-/// Numbers sort before texts, and those before missing values.
+/// A value in a row of results. Numbers sort before texts, and texts sort before missing values.
 #[derive(Clone, Default)]
 pub(crate) enum Cell {
     Number(f64),
@@ -21,12 +21,13 @@ impl Cell {
         Self::Text(bytes.into())
     }
 
-    /// A string without its quotes, a boolean as 1 or 0, and an array or object as its text.
+    /// Converts a JSON value. A string loses its quotes, a boolean becomes 1 or 0, and an array or object
+    /// becomes its JSON text.
     pub fn of_json(value: JsonRef<'_>) -> Self {
         match (value.kind(), value.as_number()) {
             (Kind::Null, _) => Self::Missing,
             (Kind::Boolean, _) => Self::of_truth(value.as_bool() == Some(true)),
-            // A float would lose digits of a greater integer.
+            // Larger integers are kept as text, because a float would lose some of their digits.
             (
                 _,
                 Some(
@@ -45,7 +46,7 @@ impl Cell {
         matches!(self, Self::Missing)
     }
 
-    /// The number, also if it is given as a text.
+    /// The cell's value as a number, also if the number is stored as text.
     pub fn number(&self) -> Option<f64> {
         match self {
             Self::Number(number) => Some(*number),
@@ -54,7 +55,7 @@ impl Cell {
         }
     }
 
-    /// Bytes of memory besides its own.
+    /// The bytes of heap memory that the cell uses, not counting its own size.
     pub fn bytes(&self) -> usize {
         if let Self::Text(text) = self { text.len() + 2 * size_of::<usize>() } else { 0 }
     }
@@ -68,7 +69,7 @@ impl Cell {
         }
     }
 
-    /// Numbers are strings, too, in both protocols.
+    /// Writes the cell to a reply. Numbers are written as strings too, in both RESP2 and RESP3.
     pub fn write(&self, reply: &mut ReplyWriter<'_>) {
         match *self {
             Self::Number(number) if number.fract() == 0.0 && number.abs() < i64::MAX as f64 => {
@@ -84,7 +85,7 @@ impl Cell {
 impl Ord for Cell {
     fn cmp(&self, other: &Self) -> Ordering {
         match (self, other) {
-            // The sums turn -0 into 0.
+            // Adding 0.0 turns -0 into 0, so that the two compare equal.
             (Self::Number(one), Self::Number(other)) => (one + 0.0).total_cmp(&(other + 0.0)),
             (Self::Text(one), Self::Text(other)) => one.cmp(other),
             (Self::Missing, Self::Missing) => Ordering::Equal,
@@ -108,7 +109,8 @@ impl PartialEq for Cell {
 
 impl Eq for Cell {}
 
-/// Writes the reply of a search or an aggregation around its results. In RESP2 they take `elements` elements.
+/// Writes the parts of a search's or an aggregation's reply that surround the results. In RESP2, the results
+/// take `elements` elements of the reply.
 pub(crate) fn write_results<E>(
     reply: &mut ReplyWriter<'_>,
     [total, results, elements]: [usize; 3],

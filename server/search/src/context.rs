@@ -14,7 +14,8 @@ use crate::options::{refused_in_known_words, shown};
 use crate::query::Limit;
 use crate::schema::Schema;
 
-/// A command reads about this many keys into its index, before it waits for the builder to read the rest.
+/// If an index is still being built, a command adds about this many keys to the index itself, and then waits
+/// for the builder to add the rest.
 const HELPED_KEYS: usize = 4096;
 
 /// The handler of an FT command. [`CommandError::RunAgain`] means that the request has to be run again a
@@ -23,8 +24,8 @@ pub type SearchHandler = fn(&mut SearchContext<'_, '_, '_>) -> CommandResult;
 
 /// Everything that an FT command works with.
 pub struct SearchContext<'a, 'c, 's> {
-    /// A command that writes, or is part of a transaction or script, must be allowed to lock any slot. Any
-    /// other holds none.
+    /// The command's arguments, slots and reply. A command that writes, or is part of a transaction or
+    /// script, must be allowed to lock any slot. Any other command holds no slot.
     pub call: &'a mut DataContext<'c, 's>,
     /// The node's indexes.
     pub indexes: &'a Indexes,
@@ -34,7 +35,7 @@ pub struct SearchContext<'a, 'c, 's> {
     pub free_bytes: u64,
     /// Set within a transaction or script. See [`Indexes::drop_cursors_of`].
     pub origin: Option<Origin>,
-    /// When a search gives up.
+    /// The limit at which a search is aborted.
     pub limit: Limit<'a>,
     /// Checks that the client may read all keys with a prefix, and also write them if the flag is set.
     pub check_prefix: &'a dyn Fn(&str, bool) -> CommandResult,
@@ -66,8 +67,8 @@ impl SearchContext<'_, '_, '_> {
         schema.prefixes.iter().try_for_each(|prefix| (self.check_prefix)(prefix, writes))
     }
 
-    /// Reads the indexes as this command may see them: with its own changes, and without the uncommitted ones
-    /// of others.
+    /// Reads the indexes as this command may see them, which includes its own changes but not the uncommitted
+    /// changes of other clients.
     pub(crate) fn with_state<R>(&mut self, read: impl FnOnce(&State) -> R) -> CommandResult<R> {
         let data = &mut *self.call.data;
         if data.has_changes() {
@@ -80,7 +81,8 @@ impl SearchContext<'_, '_, '_> {
         }
         let result = read(&state);
         drop(state);
-        // The reply shows the definitions, so it waits for their slot.
+        // The reply reveals the index definitions, so it must wait until the changes of the slot that stores
+        // them are committed.
         data.visit(FIRST_SLOT, |_| ());
         Ok(result)
     }
@@ -95,7 +97,8 @@ impl SearchContext<'_, '_, '_> {
         schema.as_ref().map_or(Ok(()), |schema| self.check_access(schema, false)).map(|()| schema)
     }
 
-    /// Reads the index once it is complete. The reply then waits for all changes that the index has.
+    /// Reads the index once it is completely built. The reply then waits until all changes that the index
+    /// contains are committed.
     pub(crate) fn with_index<R>(
         &mut self,
         schema: &Arc<Schema>,

@@ -11,13 +11,14 @@ use crate::cell::{Cell, write_results};
 use crate::schema::Schema;
 
 const CURSORS_MAX: usize = 4096;
-/// Most bytes of memory of all rows of a node's cursors, and of one aggregation's rows.
+/// The memory limit in bytes for the rows of all cursors of a node together. The same limit applies to the
+/// rows of one aggregation.
 pub(crate) const ROW_BYTES_MAX: usize = 1 << 30;
 pub(crate) const IDLE_MS_MAX: usize = 300_000;
 
 #[derive(Default)]
 pub(crate) struct Row {
-    /// By the numbers of the columns.
+    /// The row's cells, indexed by column number.
     pub cells: Vec<Cell>,
     /// The names and values that `LOAD *` has found in a hash.
     pub others: Vec<[Cell; 2]>,
@@ -27,7 +28,7 @@ pub(crate) struct Row {
 pub(crate) struct Rows {
     pub columns: Vec<Vec<u8>>,
     pub rows: std::vec::IntoIter<Row>,
-    /// How many there were before any limit.
+    /// How many rows there were before any limit was applied.
     pub total: usize,
     /// Missing values are written as nulls instead of being left out, as for the names of groups.
     pub shows_missing: bool,
@@ -55,7 +56,7 @@ pub(crate) struct Cursor {
 
 #[derive(Default)]
 pub(crate) struct Cursors {
-    /// Each with the time at which it is dropped.
+    /// The open cursors by id, each with the time at which it is dropped.
     open: BTreeMap<i64, (u64, Cursor)>,
     pub bytes: usize,
 }
@@ -126,14 +127,14 @@ impl Cursors {
         self.open.remove(&number).map(|(_, cursor)| cursor).inspect(|cursor| self.bytes -= cursor.bytes)
     }
 
-    /// Returns the cursors that `goes` chooses, so that they are freed without the lock. It also gets the
-    /// time until which each has to be read.
+    /// Removes and returns the cursors for which `goes` returns true, so that the caller can free them
+    /// without holding the lock. `goes` also receives the time at which each cursor expires.
     pub fn take_all(&mut self, goes: impl Fn(&Cursor, u64) -> bool) -> Vec<Cursor> {
         let taken = self.open.extract_if(.., |_, (end_ms, cursor)| goes(cursor, *end_ms));
         taken.map(|(_, (_, cursor))| cursor).inspect(|cursor| self.bytes -= cursor.bytes).collect()
     }
 
-    /// Lets the time of an index's cursors run out.
+    /// Marks all cursors of an index as expired.
     pub fn end_those_of(&mut self, schema: &Arc<Schema>) {
         let cursors = self.open.values_mut().filter(|(_, cursor)| Arc::ptr_eq(&cursor.schema, schema));
         cursors.for_each(|(end_ms, _)| *end_ms = 0);

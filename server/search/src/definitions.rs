@@ -17,12 +17,12 @@ use holdfast_storage::types::ValueRef;
 
 use crate::schema::Schema;
 
-/// Its hash tag puts it into slot 0.
+/// The key that stores the index definitions. Its hash tag puts it into slot 0.
 pub(crate) const KEY: &[u8] = b"{06S}indexes";
 pub(crate) const FIRST_SLOT: SlotId = SlotId::new(0).unwrap();
 const EMPTY: &str = r#"{"indexes":{},"aliases":{}}"#;
 
-/// One of the document's two objects.
+/// One of the two objects in the JSON document of the definitions: the indexes or the aliases.
 #[derive(Clone, Copy)]
 pub(crate) enum Part {
     Indexes,
@@ -38,17 +38,17 @@ impl Part {
     }
 }
 
-/// The definitions as of one moment.
+/// The definitions of all indexes and aliases, as of one point in time.
 #[derive(Clone, Default)]
 pub struct Definitions(Option<Json>);
 
 impl Definitions {
-    /// Those among the keys that slot 0 has in [`DatabaseId::INDEXES`].
+    /// Reads the definitions from the keys that slot 0 has in [`DatabaseId::INDEXES`].
     pub fn of(keys: &Keyspace) -> Self {
         Self::of_value(keys.peek(KEY, 0))
     }
 
-    /// Those in the value of that database's only key.
+    /// Reads the definitions from the value of the key that stores them.
     pub fn of_value(value: Option<ValueRef<'_>>) -> Self {
         Self(match value {
             Some(ValueRef::Json(json)) => Some(json.clone()),
@@ -56,13 +56,14 @@ impl Definitions {
         })
     }
 
-    /// Those of a command that may lock any slot. It holds slot 0 from then on.
+    /// Reads the definitions for a command that may lock any slot. The command holds the lock of slot 0 from
+    /// then on.
     pub(crate) fn hold(data: &mut LockedSlots<'_>) -> Self {
         assert!(data.hold(FIRST_SLOT), "a command that changes definitions may lock any slot");
         Self::of(data.slot(FIRST_SLOT).keyspace(DatabaseId::INDEXES))
     }
 
-    /// The commands that make the same indexes and aliases elsewhere.
+    /// The commands that create the same indexes and aliases on another server.
     pub fn commands(&self) -> Vec<Vec<String>> {
         let command = |verb: &str, name: Cow<'_, str>, rest: Vec<String>| {
             [vec![verb.to_owned(), name.into()], rest].concat()
@@ -122,7 +123,7 @@ impl Definitions {
         data.in_database(DatabaseId::INDEXES, |data| data.edit_json(KEY, &edits))
     }
 
-    /// Removes an entry that exists. An index takes its aliases along.
+    /// Removes an existing index or alias. Removing an index also removes its aliases.
     pub(crate) fn remove(self, data: &mut LockedSlots<'_>, part: Part, name: &str) -> Result<(), Refusal> {
         let is_index = matches!(part, Part::Indexes);
         if is_index && self.entries(part).count() == 1 {
@@ -140,7 +141,7 @@ impl Definitions {
 /// Checks the words of an FT.CREATE.
 ///
 /// # Errors
-/// What a node would answer.
+/// The error that a node would reply with.
 pub fn check_command(words: &[String]) -> CommandResult {
     Schema::parse("", &Vec::from_iter(words.iter().skip(2).map(String::as_bytes))).map(drop)
 }

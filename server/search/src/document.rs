@@ -15,22 +15,24 @@ use crate::schema::{Field, Flag, Kind, Schema};
 use crate::vector::Vector;
 use crate::words::{Analysed, lower_case};
 
-/// Most bytes in the indexed fields of one key. Every member divides them into words while it holds the slot.
+/// The maximum total size in bytes of the indexed fields of one key. It is limited because every member of
+/// the shard splits these fields into words while it holds the slot's lock.
 pub(crate) const SOURCE_BYTES_MAX: usize = 8 << 20;
 
-/// A tag or a word. Most are short, and are compared without a further miss of the cache.
+/// A tag or a word. Most terms are short enough to be stored inline, so comparing them causes no additional
+/// cache miss.
 pub(crate) type Term = SmallVec<[u8; 16]>;
 
 /// The values of one field. A path or an array can give several.
 #[derive(PartialEq)]
 pub(crate) enum Value {
     Missing,
-    /// In lower case, unless the field is case-sensitive.
+    /// The field's tags. They are in lower case, unless the field is case-sensitive.
     Tags(SmallVec<[Term; 1]>),
     Numbers(SmallVec<[f64; 2]>),
     Text(Analysed),
     Places(SmallVec<[GeoPosition; 1]>),
-    /// With their sketches, one after the other.
+    /// The field's vectors, and their concatenated sketches. A sketch is a compressed form of a vector.
     Vectors(Box<[Vector]>, Box<[u8]>),
 }
 
@@ -42,22 +44,24 @@ impl Value {
     }
 }
 
-/// One version of a key. Each change of the key makes a new one.
+/// The indexed data of one version of a key. Each change of the key creates a new `Document`.
 pub(crate) struct Document {
     pub key: Arc<[u8]>,
-    /// By the numbers of the fields.
+    /// The values of the fields, indexed by field number.
     pub values: Box<[Value]>,
-    /// For sortable tags and texts: the field's number, and its first string.
+    /// For each sortable tag or text field, the field's number and its first string.
     sort_keys: Box<[(usize, Box<[u8]>)]>,
-    /// When the last field with an unsuitable value expires, in milliseconds since 1970; 0 without one.
+    /// The time from which the key can match, in milliseconds since 1970. This is when the last field whose
+    /// value cannot be indexed expires, or 0 if there is no such field.
     start_ms: u64,
-    /// When the key is gone.
+    /// When the key expires, in milliseconds since 1970.
     end_ms: u64,
-    /// The same for fields of a hash that expire.
+    /// For each hash field that expires, the field's number and its expiry time in milliseconds since 1970.
     field_ends_ms: Box<[(usize, u64)]>,
     /// Number of words in all texts.
     pub words: usize,
-    /// Its fields exceed [`SOURCE_BYTES_MAX`], or the budget of their paths. All values are missing then.
+    /// The key's fields exceed [`SOURCE_BYTES_MAX`], or evaluating their paths exceeded the work budget. All
+    /// values then count as missing.
     pub is_too_large: bool,
     /// Set and read under the lock of the key's slot.
     is_replaced: AtomicBool,
@@ -84,8 +88,8 @@ struct Reader<'s> {
 }
 
 impl Document {
-    /// Reads a key with one of the index's prefixes. `None` if it has another type. The error says why the
-    /// key is left out: a value does not suit its field.
+    /// Reads a key that has one of the index's prefixes. Returns `None` if the key has another type. An error
+    /// means that the key is not indexed, and says which value does not suit its field.
     pub fn read(
         schema: &Schema,
         key: &[u8],
@@ -153,7 +157,8 @@ impl Document {
         (self.start_ms..self.end_ms).contains(&now_ms)
     }
 
-    /// From when on the clock decides what it matches: usually when the key or a field expires first.
+    /// The time from which it depends on the clock whether the document matches a query. This is usually the
+    /// earliest expiry time of the key or of one of its fields.
     pub fn due_ms(&self) -> Option<u64> {
         if self.start_ms > 0 {
             return Some(0);
@@ -177,12 +182,12 @@ impl Document {
         self.is_replaced.store(true, Relaxed);
     }
 
-    /// Whether the key has changed since this was read.
+    /// Whether the key has changed since this document was read from it.
     pub fn is_replaced(&self) -> bool {
         self.is_replaced.load(Relaxed)
     }
 
-    /// About how many bytes of memory it takes, with its entries in the index's tables.
+    /// About how many bytes of memory the document takes, including its entries in the index's tables.
     pub fn memory_bytes(&self) -> usize {
         const ENTRY_BYTES: usize = 96;
         const BLOCK_BYTES: usize = 24;

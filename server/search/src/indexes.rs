@@ -28,10 +28,11 @@ const KEYS_PER_VISIT: usize = if cfg!(test) { 2 } else { 64 };
 
 /// The indexes of a node.
 pub struct Indexes {
-    /// Otherwise definitions can only be removed.
+    /// Whether search is enabled. If it is not, index definitions can only be removed.
     pub(crate) is_on: bool,
     pub(crate) state: RwLock<State>,
-    /// Those of `state`. A write reads its documents with these, before it takes the lock.
+    /// The schemas of the indexes in `state`. A write uses these to parse its documents before it takes the
+    /// lock of `state`.
     schemas: ArcSwap<Vec<Arc<Schema>>>,
     pub(crate) cursors: Mutex<Cursors>,
     index_bytes: AtomicU64,
@@ -47,27 +48,29 @@ pub(crate) struct State {
     generations: u64,
 }
 
-/// One index, and how far it can be used.
+/// One index, and the state of its build.
 pub(crate) struct Entry {
     pub schema: Arc<Schema>,
     pub index: Index,
     pub stage: Stage,
-    /// New each time the index begins empty. Its earlier documents are then not marked as replaced.
+    /// Changes each time the index starts again from empty. The documents that the index had before are not
+    /// marked as replaced in that case.
     pub generation: u64,
-    /// The end of the newest change that it has.
+    /// The LSN at the end of the newest change that the index contains.
     pub lsn: Lsn,
-    /// How many writes were left out because a value does not suit its field, and the last one's key and
-    /// flaw.
+    /// The number of writes that were not indexed because a value does not suit its field. `last_failure` has
+    /// the key and the reason of the last one.
     pub failures: u64,
     pub last_failure: Option<(String, String)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// The keys are read from this slot, and this cursor within it, on.
+    /// The index is being built. Reading continues at this slot, and at this cursor within the slot.
     Building(SlotId, u64),
     Built,
-    /// It is empty, because all indexes together took this many bytes, and there was less room.
+    /// The index is empty, because all indexes together needed this many bytes, which was more than the
+    /// available memory.
     TooLarge(u64),
 }
 
@@ -77,11 +80,11 @@ impl Stage {
 
 /// An index, for INFO.
 pub struct IndexStatus {
-    /// Number of keys in it.
+    /// Number of keys in the index.
     pub documents: u64,
-    /// The share of the slots that it has read, from 0 to 100.
+    /// The percentage of the slots that have been read into the index, from 0 to 100.
     pub percent_built: usize,
-    /// Why it answers no search, and the remedy.
+    /// Why the index cannot be searched, and the remedy.
     pub problem: Option<(String, &'static str)>,
 }
 
@@ -113,14 +116,14 @@ impl Entry {
         self.last_failure = None;
     }
 
-    /// A key that it cannot take.
+    /// Returns a live key that is too large to be indexed, if there is one.
     fn too_large_key(&self, now_ms: u64) -> Option<&[u8]> {
         let mut documents = self.index.table.documents(self.index.too_large.iter());
         documents.find(|(_, document)| document.is_live(now_ms)).map(|(_, document)| &*document.key)
     }
 
-    /// Why it answers no search until an operator acts, and the remedy. Every user may read that in INFO, so
-    /// it names no key.
+    /// Why the index cannot be searched until an operator acts, and the remedy. Every user may read this text
+    /// in INFO, so the text names no key.
     fn problem(&self, now_ms: u64) -> Option<(String, &'static str)> {
         let (what, remedy) = match self.stage {
             Stage::TooLarge(bytes) => (
@@ -139,7 +142,7 @@ impl Entry {
         Some((format!("the index '{}' {what}", shown(self.schema.name.as_bytes())), remedy))
     }
 
-    /// Checks that its answers would be complete.
+    /// Checks that a search of this index would return complete results.
     pub fn check(&self, now_ms: u64) -> CommandResult {
         match (self.problem(now_ms), self.too_large_key(now_ms)) {
             (None, _) => Ok(()),
@@ -154,7 +157,7 @@ impl Entry {
 }
 
 impl Indexes {
-    /// No index yet. They come from the slots: see
+    /// Creates an empty set of indexes. The definitions come from the slots: see
     /// [`Slots::set_indexer`](holdfast_storage::slots::Slots::set_indexer).
     pub fn new(is_on: bool) -> Self {
         let (state, schemas, cursors) = Default::default();
@@ -255,8 +258,8 @@ impl Indexes {
         !self.schemas.load().is_empty() && self.next_unbuilt(None, room_bytes).is_some()
     }
 
-    /// The index with this name, or any, and where its next keys are. One that was too large is tried again
-    /// when there is clearly more room.
+    /// Returns the position at which to continue building the index with this name, or any unbuilt index if
+    /// `name` is `None`. An index that was too large is retried when clearly more memory is available.
     fn next_unbuilt(&self, name: Option<&str>, room_bytes: u64) -> Option<Walk> {
         let state = self.state.read();
         let is_due = |entry: &&Entry| match entry.stage {
@@ -286,7 +289,7 @@ impl Indexes {
         keys_max: usize,
         room_bytes: u64,
     ) -> bool {
-        /// So many empty slots take as long as one key.
+        /// Visiting this many empty slots takes as long as reading one key.
         const VISITS_PER_KEY: usize = 8;
         let mut visits = 0;
         while visits / VISITS_PER_KEY < keys_max
@@ -320,8 +323,9 @@ impl Indexes {
         true
     }
 
-    /// Takes the walk's progress, and the documents of a slot that is still locked. Returns `false` if the
-    /// walk is over: another thread has moved the index on, or it does not fit.
+    /// Adds the walk's progress to the index, together with the documents of a slot that is still locked.
+    /// Returns `false` if the walk must end, because another thread has advanced the index or because the
+    /// index does not fit into memory.
     fn add_built(&self, walk: &mut Walk, found: Found, room_bytes: u64) -> bool {
         let mut state = self.state.write();
         let State { entries, generations, has_uncommitted, .. } = &mut *state;
@@ -346,16 +350,16 @@ impl Indexes {
     }
 }
 
-/// One thread's way through the slots, for one index.
+/// One thread's pass over the slots to build one index.
 struct Walk {
     schema: Arc<Schema>,
     generation: u64,
-    /// How far the index is, and how far the walk.
+    /// `from` is the stage that the index has reached, and `next` is the stage that this walk has reached.
     from: Stage,
     next: Stage,
     /// The end of the newest change in the slots so far.
     lsn: Lsn,
-    /// One of them has changes of the command that walks.
+    /// One of the slots read so far has uncommitted changes of the command that runs this walk.
     is_uncommitted: bool,
 }
 
@@ -394,13 +398,14 @@ impl Indexer for Indexes {
         let mut keys = smallvec::SmallVec::<[_; 2]>::from_iter(keys);
         let mut seen = foldhash::HashSet::default();
         if keys.len() > 1 {
-            // Their order numbers the documents.
+            // The order of the keys determines the numbers of their documents.
             keys.sort_unstable_by_key(|(order, ..)| *order);
             keys.retain(|(_, key, _)| seen.insert(*key));
         }
         for (_, key, keyspace) in keys {
             for schema in schemas.iter().filter(|schema| schema.covers(key)) {
-                // Expired keys stay until they are deleted, so that no clock decides what an index has.
+                // Expired keys stay in the index until they are deleted, so that the content of an index does
+                // not depend on a clock.
                 let document = |value| Document::read(schema, key, value, keyspace.expiry_ms(key));
                 read.push((schema, key, keyspace.peek(key, 0).and_then(document)));
             }
@@ -413,7 +418,7 @@ impl Indexer for Indexes {
         for (schema, key, read) in read {
             let entry = entries.get_mut(&schema.name).filter(|entry| Arc::ptr_eq(&entry.schema, schema));
             if let Some(entry) = entry.filter(|entry| !matches!(entry.stage, Stage::TooLarge(_))) {
-                // A flaw counts once, when the builder gets to the key.
+                // An invalid value is counted as a failure only once, when the builder reaches its key.
                 let is_unread =
                     matches!(entry.stage, Stage::Building(next, _) if next < SlotId::from_key(key));
                 let read = read.filter(|read| read.is_ok() || !is_unread);

@@ -16,7 +16,7 @@ enum Item {
     Number(f64),
     List(Vec<Item>),
     Map(Vec<(&'static str, Item)>),
-    /// A map, and flags. In RESP2 they follow its pairs.
+    /// A map and a list of flags. In RESP2 the flags follow the pairs of the map.
     Field(Vec<(&'static str, Item)>, Vec<&'static str>),
 }
 
@@ -157,7 +157,8 @@ fn describe(schema: &Schema, entry: &Entry, cursors: usize, now_ms: u64) -> Item
 
 /// FT.INFO index
 ///
-/// It waits until the index is built, because libraries number new keys by `num_docs`.
+/// FT.INFO. The command waits until the index is built, because client libraries use `num_docs` to number new
+/// keys.
 pub fn info(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     let schema = context
         .schema(context.call.arguments[1])?

@@ -5,11 +5,11 @@
 //! the indexes from its own slots. This crate cannot depend on the node, a client or a socket. Modules in
 //! layer order, lowest first.
 
-/// Reads the options of a command, and words its errors.
+/// Parses the options of a command, and formats the error messages for them.
 mod options;
 /// Divides a text into words and stems.
 mod words;
-/// Short forms of vectors, which rule most of them out.
+/// Compressed vectors, with which a search rules out most candidates without reading the full vectors.
 mod sketch;
 /// Vectors and their distances.
 mod vector;
@@ -29,9 +29,9 @@ mod cell;
 mod cursors;
 /// All indexes of a node: how they follow the slots, and how they are built.
 mod indexes;
-/// What a command works with.
+/// The context of a search command.
 mod context;
-/// Finds the documents of one moment.
+/// Finds the documents that match at one point in time.
 mod moment;
 /// The values that a command can return, and sort by.
 mod property;

@@ -23,13 +23,14 @@ use crate::indexes::Entry;
 use crate::query::{Evaluator, Limit, Query, Statistics, Work};
 use crate::schema::Schema;
 
-/// The steps of [`Work`] for a look at a document, which is seldom in a cache, and for reading its key.
+/// The cost, in steps of [`Work`], of inspecting a document (which is seldom in a CPU cache), and of reading
+/// its key.
 pub(crate) const DOCUMENT_STEPS: usize = 10;
 pub(crate) const KEY_STEPS: usize = 100;
 
 /// Why an attempt has ended early.
 pub(crate) enum Stop {
-    /// A key has changed since the moment.
+    /// A key has changed since the point in time of the search.
     Changed,
     Failed(CommandError),
 }
@@ -40,7 +41,7 @@ impl From<CommandError> for Stop {
     }
 }
 
-/// The matches of a query at one moment.
+/// The matches of a query at one point in time.
 pub(crate) struct Moment<'m> {
     pub evaluator: Evaluator<'m>,
     query: &'m Query,
@@ -51,7 +52,8 @@ pub(crate) struct Moment<'m> {
 }
 
 impl<'m> Moment<'m> {
-    /// Number of matches, and the matches: the nearest first, or else in the order of the index.
+    /// Returns the number of matches, and the matches. A nearest-neighbour query has the nearest first; other
+    /// queries use the order of the index.
     pub fn matches(&self) -> (usize, Box<dyn Iterator<Item = &'m Document> + '_>) {
         let Some((count, probe)) = &self.query.nearest else {
             let documents = self.table.documents(self.numbers.iter()).map(|(_, document)| document);
@@ -71,7 +73,7 @@ impl<'m> Moment<'m> {
         score * self.evaluator.schema.score
     }
 
-    /// Calls `read` with the value that the document's key had at the moment.
+    /// Calls `read` with the value that the document's key had at the point in time of the search.
     pub fn read<R>(
         &self,
         data: &LockedSlots<'_>,
@@ -104,8 +106,8 @@ pub(crate) fn first_of<K, T>(
 }
 
 impl SearchContext<'_, '_, '_> {
-    /// Calls `work` with the query's matches, of which it reads only the first `wanted`. It may be called
-    /// again, and its reply is taken back then.
+    /// Calls `work` with the query's matches, of which `work` reads only the first `wanted`. `work` may be
+    /// called again, in which case the reply that it has written is discarded.
     pub(crate) fn at_one_moment<R>(
         &mut self,
         schema: &Arc<Schema>,
@@ -118,7 +120,7 @@ impl SearchContext<'_, '_, '_> {
         let limit = self.limit;
         // The time stands still in a transaction or script, and for a command that writes.
         let is_frozen = self.origin.is_some() || self.call.data.holds_any();
-        // The generation of the index, its matches at the last moment, and what has changed since.
+        // From the previous attempt: the generation of the index, the matches, and what has changed since.
         let mut earlier = None;
         for is_alone in [false, false, true] {
             if is_alone {
@@ -150,7 +152,8 @@ impl SearchContext<'_, '_, '_> {
                 _ => Finder { schema, access: &access, work: &budget }.candidates(&query.condition),
             };
             let settled = self.with_index(schema, |entry| {
-                // An earlier time could show a key beside a write that was made after it had expired.
+                // Advance the time. Otherwise the result could show a key together with a write that was made
+                // after that key had expired.
                 now_ms = if is_frozen { now_ms } else { now_ms.max(clock::wall_clock_ms()) };
                 entry.check(now_ms)?;
                 if entry.generation != generation {

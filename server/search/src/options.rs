@@ -7,7 +7,8 @@ use holdfast_protocol::command_table::errors::{CommandError, CommandResult};
 use holdfast_protocol::resp::Arguments;
 use holdfast_storage::number::{parse_f64, parse_i64};
 
-/// An error without a code. Libraries compare these with the texts of the search module.
+/// An error without an error code. Client libraries compare these errors with the texts of Redis's search
+/// module.
 pub(crate) fn refused_in_known_words(text: impl Display) -> CommandError {
     CommandError::Text(text.to_string().into())
 }
@@ -52,7 +53,7 @@ pub(crate) trait SearchOptions<'a> {
         weight.ok_or_else(|| CommandError::err(format_args!("{option} needs a number that is not negative")))
     }
 
-    /// A count, and that many arguments.
+    /// Reads a count, followed by that many arguments.
     fn list(&mut self, option: &str) -> CommandResult<OptionReader<'a>> {
         let count = self.count(option)?;
         self.several(option, count).map(OptionReader::new)

@@ -33,7 +33,8 @@ pub(crate) enum Property {
 }
 
 impl Property {
-    /// The distance, field or path with this name, as the key has it.
+    /// Returns the distance, field or path with this name, as a property that is read from the key's stored
+    /// value.
     pub fn stored(name: &[u8], schema: &Schema, query: &Query) -> CommandResult<Self> {
         if let Some((_, probe)) = query.distances.iter().find(|(own, _)| own == name) {
             return Ok(Self::Distance(probe.clone()));
@@ -70,7 +71,8 @@ impl Property {
         matches!(self, Self::Field(_) | Self::Path(_) | Self::Whole)
     }
 
-    /// Its value. `stored` is the key's value if the property [needs that](Self::needs_key).
+    /// Returns the value of the property. `stored` is the key's value if the property [needs
+    /// that](Self::needs_key).
     pub fn cell(
         &self,
         moment: &Moment<'_>,

@@ -15,11 +15,11 @@ const PREFIXES_MAX: usize = 256;
 /// The definition of one index.
 pub(crate) struct Schema {
     pub name: String,
-    /// It covers documents instead of hashes.
+    /// The index covers JSON documents instead of hashes.
     pub is_of_json: bool,
-    /// At least one; that may be empty.
+    /// The prefixes of the indexed keys. There is at least one prefix, which may be the empty string.
     pub prefixes: Vec<String>,
-    /// Every score is multiplied by it.
+    /// A factor by which every score is multiplied.
     pub score: f64,
     pub stopwords: Stopwords,
     pub fields: Vec<Field>,
@@ -54,13 +54,13 @@ pub(crate) enum Flag {
     NoStem,
     /// No query finds the field's values.
     NoIndex,
-    /// A hint: suffixes are found without it.
+    /// Only a hint: suffix searches also work without this flag.
     WithSuffixTrie,
     IndexEmpty,
     IndexMissing,
 }
 
-/// In the order of FT.INFO, each with the kinds of fields that take it.
+/// The flags in the order of FT.INFO, each with the kinds of fields that accept the flag.
 const FLAGS: [(Flag, &str, &[&str]); 8] = [
     (Flag::CaseSensitive, "CASESENSITIVE", &["TAG"]),
     (Flag::Sortable, "SORTABLE", &["TAG", "NUMERIC", "TEXT", "GEO"]),
@@ -109,7 +109,7 @@ impl Schema {
                 }
                 b"SCORE" => schema.score = options.weight("SCORE")?,
                 b"LANGUAGE" => options.english()?,
-                // These only save the search module memory.
+                // These options only save memory in Redis's search module, so they are ignored.
                 b"MAXTEXTFIELDS" | b"NOHL" => {}
                 _ => return Err(unsupported(word, "in FT.CREATE")),
             }

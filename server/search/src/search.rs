@@ -32,9 +32,9 @@ struct Request<'a> {
     page: Range<usize>,
     has_scores: bool,
     has_contents: bool,
-    /// These are returned, by name.
+    /// The properties to return, each with its name in the reply.
     named: Vec<(Vec<u8>, Property)>,
-    /// So is all that the key holds.
+    /// The whole content of the key is returned, too.
     is_whole: bool,
     schema: &'a Schema,
 }
@@ -141,7 +141,7 @@ impl<'a> Request<'a> {
         Ok(Self { query, order, page, has_scores, has_contents, named, is_whole, schema })
     }
 
-    /// Number of matches, and those of the page.
+    /// Returns the total number of matches, and the matches on the requested page.
     fn page<'m>(
         &self,
         moment: &Moment<'m>,
@@ -240,7 +240,8 @@ impl<'a> Request<'a> {
     }
 }
 
-/// Checks that values which a command gathers may have grown to `bytes`. They were last checked at `checked`.
+/// Checks that the values which a command has collected are allowed to take `bytes` bytes. `checked` is their
+/// size at the previous check.
 pub(crate) fn check_growth(data: &LockedSlots<'_>, bytes: usize, checked: &mut usize) -> CommandResult {
     const STEP_BYTES: usize = 8 << 20;
     if bytes > ROW_BYTES_MAX {

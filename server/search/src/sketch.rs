@@ -6,14 +6,14 @@
 
 use holdfast_storage::platform::vectors::sum_of_products;
 
-/// So many of the largest components are kept as floats. Many models make a few of them far larger than the
-/// rest, which would leave the rest hardly any bits.
+/// The number of largest components that are kept as floats. Many models make a few components far larger
+/// than the rest, which would leave hardly any precision for the rest.
 const OUTLIERS: usize = 4;
 /// Four bytes for each of the [`Measures`], then for the value of each outlier, then for its position.
 const HEAD_BYTES: usize = 4 * (3 + 2 * OUTLIERS);
-/// At most this share of a distance or product is lost when it is summed in 32-bit floats.
+/// An upper bound on the relative rounding error of a distance or product that is summed in 32-bit floats.
 pub(crate) const ROUNDING: f64 = 1e-4;
-/// More than is lost where floats underflow.
+/// An upper bound on the error that the underflow of floats causes.
 const UNDERFLOW: f64 = 1e-25;
 /// The products of longer vectors may overflow.
 const LENGTH_MAX: f64 = 1e15;
@@ -22,11 +22,11 @@ const LENGTH_MAX: f64 = 1e15;
 pub(crate) struct QuerySketch(Measures, Box<[i16]>);
 
 struct Measures {
-    /// What 1 in a component stands for.
+    /// The value that one unit of a sketch's component represents.
     scale: f64,
     /// The length of the vector.
     length: f64,
-    /// Its distance from the sketch.
+    /// The distance between the vector and its sketch.
     error: f64,
 }
 
@@ -34,7 +34,8 @@ fn length_of(numbers: impl Iterator<Item = f64>) -> f64 {
     numbers.map(|number| number * number).sum::<f64>().sqrt()
 }
 
-/// Rounds the numbers to integers up to `most`. They are a part of a vector with this length.
+/// Scales and rounds `numbers` to integers of at most `most`. The numbers are part of a vector whose length
+/// is `length`.
 fn round(numbers: &[f64], most: i16, length: f64) -> (Measures, Vec<i16>) {
     let most = f64::from(most);
     let scale =
@@ -77,8 +78,8 @@ impl QuerySketch {
         HEAD_BYTES + self.1.len()
     }
 
-    /// At least the inner product of the two vectors, and the sum of their squared lengths. The first is
-    /// infinite or no number if nothing is known.
+    /// Returns an upper bound on the inner product of the two vectors, and the sum of their squared lengths.
+    /// The bound is infinite or NaN if no bound is known.
     #[inline(always)]
     pub fn product_max_and_squares(&self, other: &[u8]) -> (f64, f64) {
         let Self(own, integers) = self;

@@ -65,7 +65,7 @@ fn choose<T: Copy>(
 
 /// What the vectors of one field have in common.
 pub(crate) struct Space {
-    /// Only FT.INFO shows it: every search is exact.
+    /// The name of the algorithm. Only FT.INFO uses it, because every search is exact.
     pub algorithm: &'static str,
     encoding: Named<Encoding>,
     metric: Named<Metric>,
@@ -74,7 +74,7 @@ pub(crate) struct Space {
     pub hints: [usize; 2],
 }
 
-/// Under the cosine metric it has the length 1, unless all components are 0.
+/// A vector. Under the cosine metric it is normalized to length 1, unless all components are 0.
 #[derive(PartialEq)]
 pub(crate) enum Vector {
     Single(Box<[f32]>),
@@ -139,7 +139,8 @@ impl Space {
         }
     }
 
-    /// The vector with a document's numbers. They are rounded as a client rounds those of its query.
+    /// Builds a vector from the numbers in a JSON document. The numbers are rounded in the same way as a
+    /// client rounds the vector of its query.
     pub fn of_numbers(&self, mut numbers: Vec<f64>) -> Result<Vector, String> {
         if numbers.len() != self.dimensions {
             return Err(format!("the vector has {} numbers instead of {}", numbers.len(), self.dimensions));
@@ -171,7 +172,7 @@ impl Space {
         })
     }
 
-    /// [`Self::distance`] is at least this.
+    /// Returns a lower bound on [`Self::distance`].
     #[inline(always)]
     pub fn least_distance(&self, one: &QuerySketch, other: &[u8]) -> f64 {
         let (product, squares) = one.product_max_and_squares(other);

@@ -10,10 +10,11 @@ const STOPWORDS: [&str; 33] = [
     "not", "of", "on", "or", "such", "that", "the", "their", "then", "there", "these", "they", "this", "to",
     "was", "will", "with",
 ];
-/// In an [`Analysed`] text: a word follows, or its stem. No word has a control character.
+/// Markers in an [`Analysed`] text, which say that a word follows, or that its stem follows. No word contains
+/// a control character.
 const WORD: char = '\x01';
 const STEM: char = '\x02';
-/// Stands like a word between the strings of an array, so that no phrase spans two.
+/// A dummy word between the strings of an array, so that no phrase spans two strings.
 const GAP: &str = "\x03";
 
 /// The words that are neither indexed nor searched for. `None` stands for the usual ones.
@@ -39,7 +40,8 @@ pub(crate) fn is_in_word(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
 }
 
-/// In lower case. Greek has a sigma of its own for the end of a word, which a prefix must not get.
+/// Converts to lower case. Greek has a special sigma for the end of a word, which must not be used at the end
+/// of a prefix.
 pub(crate) fn folded(text: &str) -> String {
     let lower = text.to_lowercase();
     if lower.contains('ς') { lower.replace('ς', "σ") } else { lower }
@@ -113,7 +115,7 @@ impl Analysed {
         self.0.len()
     }
 
-    /// Where `text` stands after this mark, as a whole word or stem.
+    /// The positions at which `text` occurs after `mark`, as a whole word or stem.
     fn marked(&self, mark: char, text: &str) -> impl Iterator<Item = usize> {
         let mut needle = smallvec::SmallVec::<[u8; 32]>::from_slice(&[mark as u8]);
         needle.extend_from_slice(text.as_bytes());
@@ -129,8 +131,8 @@ impl Analysed {
         })
     }
 
-    /// How many of its words are `word`, or are or have this stem. It is some twenty times as fast as a walk
-    /// through [`Self::words`].
+    /// Counts the words that equal `word`, that equal `stem`, or whose stem is `stem`. This is about twenty
+    /// times as fast as iterating over [`Self::words`].
     pub fn count(&self, word: &str, stem: Option<&str>) -> usize {
         if word.contains(|letter: char| letter.is_ascii_control()) {
             return 0;

@@ -18,7 +18,7 @@ use super::user::User;
 pub struct Subject<'c> {
     /// The command.
     pub id: CommandId,
-    /// Its row; for a container, that of the subcommand.
+    /// The command's row in the command table. For a container command, this is the row of the subcommand.
     pub spec: &'static CommandSpec,
     /// Its name and arguments.
     pub args: Arguments<'c>,
@@ -201,10 +201,11 @@ fn check_sort(args: Arguments<'_>) -> Result<(), Denial> {
     args[2..].windows(2).find_map(option).map_or(Ok(()), |option| Err(Denial::SortOption(option)))
 }
 
-/// The command within HF.FENCED needs its own permissions. Its keys were checked with those of the outer one.
+/// The command within HF.FENCED needs its own permissions. Its keys were already checked together with the
+/// keys of HF.FENCED.
 fn check_fenced(selector: &Selector, subject: &Subject<'_>) -> Result<(), Denial> {
     let args = &subject.args[3..];
-    // An unknown command does not run, nor does HF.FENCED within itself.
+    // An unknown command does not run, and neither does an HF.FENCED that is nested in HF.FENCED.
     let Some((id, spec)) = resolve(args).ok().filter(|(id, _)| *id != CommandId::HfFenced) else {
         return Ok(());
     };

@@ -97,8 +97,8 @@ fn read(lines: &[Line], config: &Config) -> Result<UserRules, String> {
     if errors.is_empty() { Ok(rules) } else { Err(errors.join("; ")) }
 }
 
-/// Removes a user `default` that has all permissions, and no other password than `requirepass`. Redis writes
-/// such a line into every file that it rewrites, and it must not switch `requirepass` off.
+/// Removes the user `default` if it has all permissions and no password other than `requirepass`. Redis
+/// writes such a line into every file that it rewrites, and that line must not disable `requirepass`.
 pub fn remove_plain_default(rules: &mut UserRules, requirepass: &str) {
     let is_plain = |text: &String| {
         ["", requirepass].iter().any(|password| *text == User::from_password(password).text())

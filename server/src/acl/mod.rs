@@ -5,7 +5,7 @@
 mod selector;
 /// A user: passwords and selectors.
 mod user;
-/// What holdfast's own commands reach besides their key arguments.
+/// What holdfast's own commands access besides their key arguments.
 mod reach;
 /// Whether a user may run a command.
 mod check;

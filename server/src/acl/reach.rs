@@ -17,28 +17,30 @@ pub(super) const ALL_KEYS: &str = "~*";
 /// passwords.
 const COPY: &[&str] = &[READ_KEYS, "+function|dump", "+acl|list"];
 
-/// When the audit log has a command. The number says how many of its words are shown; the others may be data.
+/// When a command is written to the audit log. The number says how many of the command's words are logged;
+/// the other words may be user data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Audit {
     /// Never.
     No,
-    /// Each time, with its outcome.
+    /// The command is logged each time, with its outcome.
     Each(usize),
-    /// It comes in a steady stream, so only its first success on each connection is logged.
+    /// The command is sent continuously, so only its first success on each connection is logged.
     Stream(usize),
 }
 
-/// What a command needs and leaves behind because it reaches beyond its key arguments.
+/// The permissions and the auditing that a command needs because it accesses more than its key arguments.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Reach {
-    /// The ACL rules that its user must have.
+    /// The ACL rules that the command's user must have.
     pub(super) needs: &'static [&'static str],
     /// When it is logged.
     pub audit: Audit,
 }
 
 impl Reach {
-    /// The reach of a request. `None` for Redis's commands, whose permissions are Redis's.
+    /// Returns the permissions and the auditing that a request needs. Returns `None` for Redis's commands,
+    /// which have the same permissions as in Redis.
     #[inline]
     pub fn of(spec: &CommandSpec, args: Arguments<'_>) -> Option<Self> {
         const UNLISTED: Reach = Reach { needs: &[ALL_KEYS], audit: Audit::Each(2) };
@@ -82,8 +84,8 @@ fn listed(name: &str, args: Arguments<'_>) -> Option<Reach> {
         // Each command in the batch is also checked and audited by itself.
         "hf.import|apply" => (&[ALL_KEYS], Stream(2)),
 
-        // A standby's role lists the users that it has from its source. The service deletes those that the
-        // source lacks.
+        // A standby's state lists the users that were copied from its source. The standby service deletes
+        // those that the source no longer has.
         "hf.standby|state" => (&["+acl|users"], No),
         "hf.standby|change" => (&[ALL_KEYS, "+acl|deluser"], Each(2)),
         "hf.standby|forget" => (&[], Each(3)),
@@ -92,7 +94,7 @@ fn listed(name: &str, args: Arguments<'_>) -> Option<Reach> {
         "hf.standby|attach" | "hf.standby|apply" => (&[ALL_KEYS], Stream(2)),
         // The service sends the functions again after each note in the source's system database.
         "hf.standby|functions" => (&[ALL_KEYS, "+function|restore"], Stream(2)),
-        // Only a standby takes these, and only the settings of applications.
+        // Only a standby accepts these commands, and it accepts only the settings that concern applications.
         "hf.standby|scripts" | "hf.standby|settings" if has(2, "REPLACE") => {
             (&[ALL_KEYS, "+function|restore"], Each(3))
         }

@@ -38,7 +38,8 @@ impl Access {
 struct KeyPattern {
     text: String,
     access: Access,
-    /// The text is a prefix and a star, as nearly all are. That is much quicker to match.
+    /// The pattern is a prefix followed by a star, as nearly all patterns are. Such a pattern is much faster
+    /// to match.
     is_prefix: bool,
     /// Every key that matches has these bits in its [`head`], under this mask.
     head: u64,
@@ -72,7 +73,7 @@ pub struct Selector {
     rows: Vec<bool>,
     /// Commands that are allowed only with this first argument (`+select|0`).
     first_arguments: Vec<(CommandId, String)>,
-    /// The rules that have led to `rows`, from `+@all` or `-@all` on.
+    /// The command rules that have produced `rows`, starting with `+@all` or `-@all`.
     command_rules: Vec<String>,
     keys: Vec<KeyPattern>,
     channels: Vec<String>,

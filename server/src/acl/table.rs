@@ -29,7 +29,7 @@ struct Entry {
     text: String,
     /// The table version in which this user was created.
     since: u64,
-    /// This version cannot read `text`, so `user` has no permissions.
+    /// This version of holdfast cannot parse `text`, so `user` has no permissions.
     is_unreadable: bool,
 }
 
@@ -82,22 +82,24 @@ struct Sources {
     files: Arc<UserRules>,
     stored: Option<Arc<UserRules>>,
     stored_since: u64,
-    /// `stored` is from a registry, and not from this node's log.
+    /// `stored` comes from a cluster's registry, and not from this node's log.
     is_of_registry: bool,
     /// Ignore the stored users. Set by `users-from-file`, and cleared when the users are changed.
     prefers_files: bool,
     requirepass: String,
     requirepass_previous: String,
-    /// The record of the passwords, once it is known.
+    /// The record of valid and retired passwords, once it is known.
     passwords: Option<Arc<Passwords>>,
-    /// This is a lone node, which keeps that record itself.
+    /// This is a lone node, which maintains the record in `passwords` itself.
     is_alone: bool,
     /// On a lone node: the rules that the stored user `default` is to get, because its file has changed.
     new_default: Option<String>,
-    /// The passwords of the files that were valid while this process was a member. It keeps them when the
-    /// others retire them, so that an operator can go from node to node with the old password.
+    /// The passwords in this node's files that were valid while this process was a member. The node keeps
+    /// accepting them when the other members retire them, so that an operator can update one node after
+    /// another with the old password.
     spared: Logins,
-    /// The passwords that the files give to the users for which they count, and always those of `default`.
+    /// The passwords in this node's files, for the users to which the files apply. The passwords of `default`
+    /// are always included.
     own: Logins,
 }
 
@@ -128,12 +130,13 @@ impl Sources {
         }
     }
 
-    /// Whether `own` has a say in which passwords are valid.
+    /// Whether the passwords in this node's files (`own`) affect which passwords are valid.
     fn do_files_count(&self, all: &Passwords) -> bool {
         !self.prefers_files && !self.is_requirepass_void(all)
     }
 
-    /// A line for `default` may have more passwords than `requirepass`, which does not end those.
+    /// Whether `requirepass` has no effect. A `user default` line may have more passwords than `requirepass`,
+    /// and changing `requirepass` does not revoke those.
     fn is_requirepass_void(&self, all: &Passwords) -> bool {
         let own = &self.own[DEFAULT];
         let is_valid = |password| all.valid.get(DEFAULT).is_some_and(|valid| valid.contains(password));
@@ -144,8 +147,8 @@ impl Sources {
             && (!self.requirepass_previous.is_empty() || removed.any(is_valid))
     }
 
-    /// Whether a line for `default` has `requirepass` and another of the `working` passwords. An operator who
-    /// has changed `requirepass` would take the other one for retired.
+    /// Whether a `user default` line has both `requirepass` and another of the `working` passwords. An
+    /// operator who has changed `requirepass` would wrongly assume that the other password is retired.
     fn has_line_with_more(&self, working: &PasswordSet) -> bool {
         let own = format!("#{}", hash_of(self.requirepass.as_bytes()));
         let line = self.files.get(DEFAULT).map(|line| passwords_in(line)).unwrap_or_default();
@@ -170,7 +173,7 @@ impl Sources {
         self.passwords = Some(if self.new_default.is_some() { users.passwords } else { next.passwords });
     }
 
-    /// Whether the files have a password that an operator expects to work, and that does not.
+    /// Whether the files contain a password that an operator expects to work, but that is ignored.
     fn has_ignored_password(&self, all: &Passwords, is_on: impl Fn(&str) -> bool) -> bool {
         let is_retired =
             |password: &str| all.is_retired(DEFAULT, &format!("#{}", hash_of(password.as_bytes())));
@@ -179,7 +182,8 @@ impl Sources {
             && !is_retired(&self.requirepass_previous);
         let is_stored = |name: &str| self.has_stored_default() || name != DEFAULT && self.stored().is_some();
         let is_ignored = |(name, own): (&String, &_)| {
-            // One member's file may be from an old template, but not those of all.
+            // One member's file may come from an old template, but that is not assumed for the files of all
+            // members.
             let is_usual = all.reports.is_empty() && all.configured.get(name) == Some(own);
             let lacks = if is_stored(name) {
                 all.is_foreign(name, own)
@@ -194,12 +198,13 @@ impl Sources {
     }
 }
 
-/// What is amiss with the passwords in a node's files.
+/// The problems with the passwords in a node's files.
 #[derive(Default)]
 pub struct FilePasswords {
-    /// Logins that work on the other members would fail here, or the files have a new password in vain.
+    /// Logins that work on the other members would fail on this node, or the files contain a new password
+    /// that has no effect.
     pub differ: bool,
-    /// One of them is retired.
+    /// One of the passwords in the files is retired.
     pub are_retired: bool,
 }
 
@@ -268,7 +273,8 @@ impl Users {
 
     fn follow_from(&self, stored: &Arc<UserRules>, is_of_registry: bool) {
         let mut sources = self.sources.lock();
-        // A member's log may still have its users from before the cluster. Replacing those is no change.
+        // A member's log may still contain its users from before it joined the cluster. Replacing those with
+        // the registry's users does not count as a change.
         let was_of_registry = std::mem::replace(&mut sources.is_of_registry, is_of_registry);
         let is_first = sources.stored.is_none() || is_of_registry && !was_of_registry;
         if sources.stored.as_ref().is_some_and(|known| Arc::ptr_eq(known, stored) || known == stored) {
@@ -310,7 +316,8 @@ impl Users {
         }
     }
 
-    /// What the cluster is to know of this node's files. `registry` must not be older than this start.
+    /// The passwords from this node's files that are to be reported to the cluster. `registry` must not be
+    /// older than the start of this process.
     pub fn logins_to_report(&self, registry: &Registry) -> Option<Logins> {
         let sources = &mut *self.sources.lock();
         // An empty node has a cluster of its own until it joins another one.
@@ -321,13 +328,14 @@ impl Users {
             };
             sources.spared.extend(sources.own.clone().into_iter().filter(is_valid));
         }
-        // The users of a lone node are stored first, or they would retire a new password of its file.
+        // The users of a former lone node are stored in the registry first. Otherwise storing them would
+        // retire a new password in the node's file.
         let brings_users =
             registry.nodes.len() == 1 && registry.users.version == 0 && sources.stored.is_some();
         (sources.do_files_count(&registry.users.passwords) && !brings_users).then(|| sources.own.clone())
     }
 
-    /// Makes this the table of a lone node that has saved this record of its passwords.
+    /// Switches to the mode of a lone node. `saved` is the record of passwords that the node has saved.
     pub fn go_alone(&self, saved: Arc<Passwords>) {
         let mut sources = self.sources.lock();
         sources.passwords = Some(saved);
@@ -335,15 +343,15 @@ impl Users {
         self.rebuild(&mut sources);
     }
 
-    /// Goes by this record of the passwords, without keeping it up to date.
+    /// Uses this record of the passwords, without keeping it up to date.
     pub fn follow_record(&self, record: Arc<Passwords>) {
         let mut sources = self.sources.lock();
         sources.passwords = Some(record);
         self.rebuild(&mut sources);
     }
 
-    /// The record with which a member's directory goes on as a lone node. Files without a password do not
-    /// count as an edit that removes it.
+    /// The record of passwords to use when a member's directory becomes that of a lone node. If the files
+    /// have no password, that does not count as removing the password.
     pub fn record_to_go_alone(&self) -> Arc<Passwords> {
         let sources = self.sources.lock();
         let mut record = Passwords::clone(&sources.passwords.clone().unwrap_or_default());
@@ -426,7 +434,8 @@ impl Users {
             return Err(format!("This version cannot read the user {name}: see holdfast status"));
         }
         let sources = self.sources.lock();
-        // Its line would keep the previous password valid when that directive is removed.
+        // A saved line for `default` would keep the previous password valid after `requirepass-previous` is
+        // removed.
         if !sources.requirepass_previous.is_empty()
             && (sources.has_stored_default() || !sources.files.contains_key(DEFAULT))
         {
@@ -435,7 +444,7 @@ impl Users {
         Ok(lines::text_of(&rules))
     }
 
-    /// Notes that `aclfile` has no users but the stored ones any more, after ACL LOAD or ACL SAVE.
+    /// Records that `aclfile` now contains only the stored users. Called after ACL LOAD or ACL SAVE.
     pub fn note_file_is_stored(&self) {
         let mut sources = self.sources.lock();
         if sources.stored().is_some() {
@@ -470,7 +479,8 @@ impl Users {
     pub fn base_of_change(&self, stored: Option<&UserRules>) -> UserRules {
         let sources = self.sources.lock();
         match stored {
-            // With `default`, whose password here may be the only one that the operator knows.
+            // Include `default`, because its password on this node may be the only one that the operator
+            // knows.
             _ if sources.prefers_files && sources.passwords.is_some() => self.table().all_rules(),
             Some(stored) if !sources.prefers_files => stored.clone(),
             _ => self
@@ -499,7 +509,8 @@ impl Users {
     pub fn follow_password(&self, requirepass: &str) {
         let mut sources = self.sources.lock();
         requirepass.clone_into(&mut sources.requirepass);
-        // An operator asks for this, which a file cannot.
+        // An operator has set this password explicitly, so it is accepted even if it was retired. A file
+        // cannot do that.
         let asked = passwords_in(&User::from_passwords(requirepass, "").text());
         if let Sources { is_alone: true, passwords: Some(all), .. } = &mut *sources {
             let all = Arc::make_mut(all);

@@ -89,7 +89,8 @@ impl User {
         Self::from_passwords(requirepass, "")
     }
 
-    /// The same, with `requirepass-previous` as a second password unless that is empty.
+    /// Builds the user `default` from `requirepass`, with `requirepass-previous` as a second password unless
+    /// that is empty.
     pub fn from_passwords(requirepass: &str, previous: &str) -> Self {
         let rule = |password: &str| format!("#{}", hash_of(password.as_bytes()));
         let login = match (requirepass, previous) {

@@ -108,8 +108,8 @@ fn backup(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     }))
 }
 
-/// Makes the next fencing tokens of this master's slots greater than `given`, the highest token of the
-/// cluster that this one replaces.
+/// Makes the next fencing tokens of this master's slots greater than `given`, which is the highest token of
+/// the cluster that this cluster replaces.
 fn raise_tokens(context: &mut NodeContext<'_, '_, '_>, given: i64) -> CommandResult {
     /// Upper bound for `given`, which leaves tokens room to grow without overflow.
     const GIVEN_MAX: i64 = 1 << 62;

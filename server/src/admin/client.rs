@@ -176,13 +176,15 @@ fn kill(context: &mut NodeContext<'_, '_, '_>, filters: &[&[u8]]) -> CommandResu
     Ok(disconnect(context, chosen, |reply| reply.integer(count)))
 }
 
-/// Answers when the clients are gone, so that no list and no count has them any more.
+/// Disconnects the clients, and replies once they are gone, so that they no longer appear in any list or
+/// count.
 fn disconnect(
     context: &mut NodeContext<'_, '_, '_>,
     mut clients: Vec<Arc<ClientInfo>>,
     write: impl FnOnce(&mut ReplyWriter<'_>),
 ) -> Next {
-    /// A client that takes longer runs no request either, ms.
+    /// Maximum time to wait for the clients to go, ms. A killed client that takes longer runs no further
+    /// request anyway.
     const GONE_MS_MAX: u64 = 1000;
     let has_caller = clients.extract_if(.., |client| client.id == context.session.info.id).count() > 0;
     clients.iter().for_each(|client| client.kill());

@@ -186,17 +186,18 @@ fn change(context: &mut NodeContext<'_, '_, '_>, args: &[&[u8]], is_for_all: boo
         ));
     }
     let stored = stored_names(node, &pairs, is_for_all)?;
-    // Whether a port could move is known only later, and everything must then be undone.
+    // Whether a port could be changed is known only later, and all directives must be undone if it could not.
+    // So ports may change only if everything else in the request can be undone.
     let sets_password = pairs.iter().any(|(name, _)| is(name, "REQUIREPASS"));
     let may_move_ports = !context.in_transaction && !is_for_all && !sets_password && stored.is_empty();
     let storing = Storing::begin(node, &stored);
     let before = set(node, &pairs, caller, may_move_ports, stored.contains(&"client-output-buffer-limit"))?;
-    // The directive may have had this value already, without effect, because the password was retired.
+    // `requirepass` may already have had this value, but without effect, because the password was retired.
     if !changes_user && sets_password {
         node.users.follow_password(&node.config.snapshot().requirepass);
     }
     if before.iter().any(|(name, _)| ["bind", "port", "tls-port"].contains(name)) {
-        // A task of its own, because the client may leave.
+        // Move the ports in a separate task, so that the move completes even if the client disconnects.
         let moving = platform::spawn(move_ports(node.clone(), before));
         return Ok(Next::ok_later(context.session.protocol, async {
             moving.await.unwrap_or_else(|error| Err(error.to_string())).map_err(failed)
@@ -236,11 +237,11 @@ fn change(context: &mut NodeContext<'_, '_, '_>, args: &[&[u8]], is_for_all: boo
 /// The directives among `pairs` that are to be stored.
 ///
 /// # Errors
-/// For a change that a restart or a failover would take back, against what its sender can expect.
+/// When a restart or a failover would undo a change, although the client can expect the change to last.
 fn stored_names(node: &Node, pairs: &[Pair<'_>], is_for_all: bool) -> CommandResult<Vec<&'static str>> {
     let mut names = Vec::new();
     let stored = node.stored_settings();
-    // A longer list has a duplicate, and is refused.
+    // A list with more pairs than there are directives contains a duplicate, and is refused.
     for (name, value) in pairs.iter().take(DIRECTIVES.len()) {
         let is_plain = |directive: &&Directive| {
             directive.changes_at_run_time
@@ -280,11 +281,13 @@ type Pair<'a> = (&'a [u8], &'a [u8]);
 /// The directives that a CONFIG SET has changed, with their old values.
 type Before = Vec<(&'static str, String)>;
 
-/// Moves the ports to where the configuration says. If one cannot move, the old values are set again.
+/// Reopens the ports at the configured addresses. If one of them cannot be opened, the old values of the
+/// directives are restored.
 async fn move_ports(node: Arc<Node>, before: Before) -> Result<(), String> {
     let Err(why) = node.ports.reopen().await else { return Ok(()) };
     let pairs = Vec::from_iter(before.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())));
-    // Only the certificates are loaded again. The old ports cannot be tried, as this node may hold them.
+    // Only reload the certificates. The old ports cannot be bound as a test, because this node may still hold
+    // them.
     let undone = node.config.set_if(&pairs, Caller::ADMINISTRATOR, |_, old| node.ports.prepare(old, old));
     node.apply_config(
         &undone.map_err(|error| format!("{why}; restoring the old values failed, too: {error}"))?,
@@ -308,7 +311,7 @@ fn set(
         let name = directive_of(name)?.name;
         Some((name, node.config.value(name)?))
     };
-    // A longer list has a duplicate, and is refused.
+    // A list with more pairs than there are directives contains a duplicate, and is refused.
     let mut before = Vec::from_iter(pairs.iter().take(DIRECTIVES.len()).filter_map(old_value));
     let accepts = |old: &Config, new: &Config| {
         if !may_move_ports && !old.has_same_ports(new) {

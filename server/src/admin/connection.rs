@@ -42,7 +42,7 @@ pub fn auth(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 
 /// What a client asks for with HELLO.
 pub struct Hello<'a> {
-    /// The protocol from now on.
+    /// The protocol that the client uses from now on.
     pub protocol: Protocol,
     /// A user and its password.
     pub login: Option<(&'a [u8], &'a [u8])>,

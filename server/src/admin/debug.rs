@@ -11,7 +11,8 @@ use holdfast_storage::types::value_format;
 use super::context::{Next, NodeContext};
 use crate::platform;
 
-/// DEBUG has no rows for its subcommands, because ACL rules and COMMAND know it as one command.
+/// The command table has no rows for the subcommands of DEBUG, because ACL rules and COMMAND treat DEBUG as
+/// one command.
 const HELP: [(&str, &str); 10] = [
     ("DIGEST", "Computes one checksum over all data of this node."),
     ("DIGEST-VALUE [<key> ...]", "Computes a checksum of each key's value."),
@@ -69,7 +70,8 @@ pub fn debug(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             }
         }
         (b"object", [key]) => {
-            // No key has expired at time 0, so an expired key is shown until it is deleted.
+            // Look the key up as of time 0, when no key has expired. So an expired key is shown until it is
+            // deleted.
             const BEGINNING_MS: u64 = 0;
             let shown = context.call.data.visit(SlotId::from_key(key), |slot| {
                 let mut bytes = Vec::new();

@@ -52,7 +52,7 @@ pub fn hotkeys(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     })
 }
 
-/// A number from 1 to `most`.
+/// Parses a number from 1 to `most`.
 fn up_to(word: &[u8], most: i64, error: &'static str) -> CommandResult<usize> {
     let number = integer(word).ok().filter(|number| (1..=most).contains(number));
     number.map(|number| number as usize).ok_or_else(|| CommandError::text(error))

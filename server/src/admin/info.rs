@@ -30,7 +30,7 @@ use crate::stats::counters::{DurationBucket, Rate};
 /// requested section needs it.
 struct LazySurvey<'s> {
     watchers: LazyCell<WatcherSurvey, &'s dyn Fn() -> WatcherSurvey>,
-    /// By the number of the database.
+    /// The expiry estimates, indexed by the number of the database.
     expiries: LazyCell<Vec<ExpiryEstimate>, &'s dyn Fn() -> Vec<ExpiryEstimate>>,
 }
 
@@ -413,7 +413,8 @@ fn log(node: &Node, text: &mut String) {
     );
 }
 
-/// What `holdfast status` compares between the nodes, and what a restart or a failover would bring to light.
+/// Writes `# Safety`: the values that `holdfast status` compares between the nodes, and the problems that a
+/// restart or a failover would reveal.
 fn safety(node: &Node, text: &mut String) {
     search::info_problems(node, text);
     clock(node, text);
@@ -561,8 +562,8 @@ fn stats(node: &Node, survey: &LazySurvey<'_>, text: &mut String) {
         "acl_access_denied_tls_cert": stats.denied_certificates.get(),
         "acl_access_denied_db": stats.denied_databases.get(),
     );
-    // holdfast has no fork, and its defragmentation moves every key. Its replicas take no writes, and run no
-    // commands of their master.
+    // holdfast never forks, and its defragmentation moves every key. Its replicas accept no writes, and do
+    // not execute their master's commands. So these counters are 0.
     zeros(text, &["latest_fork_usec", "total_forks", "active_defrag_misses", "active_defrag_key_misses"]);
     zeros(text, &["slave_expires_tracked_keys", "unexpected_error_replies"]);
 }

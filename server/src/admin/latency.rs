@@ -49,8 +49,8 @@ pub fn latency(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     Ok(Next::Reply)
 }
 
-/// Writes how long the named commands took, with a histogram for each subcommand. Without names: all commands
-/// that were called.
+/// Writes how long the named commands took, with a histogram for each subcommand. If `names` is empty, it
+/// writes all commands that have been called.
 fn histogram(stats: &Stats, reply: &mut ReplyWriter<'_>, names: &[&[u8]]) {
     let is_named = |row: &RowNumber, name: &&[u8]| {
         let known = row.spec().name.as_bytes();

@@ -16,7 +16,7 @@ const DOCTOR: &[u8] =
     b"Memory is allocated by mimalloc, which is not examined here. MEMORY STATS shows the totals, and MEMORY \
     USAGE shows the size of one key.\n";
 
-/// The node's memory at one moment, in bytes.
+/// The node's memory usage at one point in time, in bytes.
 pub struct MemoryStats {
     /// What counts for `maxmemory`: the sum of `startup`, `clients` and `dataset`.
     pub used: u64,
@@ -46,9 +46,9 @@ pub struct MemoryStats {
 
 /// Compares two amounts of memory.
 pub struct Excess {
-    /// The first divided by the second.
+    /// The first amount divided by the second amount.
     pub ratio: f64,
-    /// The first less the second.
+    /// The first amount minus the second amount.
     pub bytes: i64,
 }
 

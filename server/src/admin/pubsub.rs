@@ -59,7 +59,8 @@ fn subscribe_to(
     word: &[u8],
 ) -> CommandResult<Next> {
     let NodeContext { call, node, session, .. } = context;
-    // A transaction's messages are queued only at its end.
+    // A transaction's messages are queued only at its end. The client must not receive those that it
+    // published before it subscribed.
     for earlier in &mut session.published {
         if !session.subscriptions.hears(&earlier.published.channel, earlier.published.is_sharded) {
             earlier.skipped_client = Some(session.info.id);

@@ -50,8 +50,9 @@ pub fn role(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     Ok(Next::Reply)
 }
 
-/// REPLICAOF, SLAVEOF. These cannot make a node a replica. NO ONE detaches a member's directory that was
-/// opened without its cluster, and changes nothing on a master.
+/// REPLICAOF and SLAVEOF. These commands cannot make a node a replica. REPLICAOF NO ONE changes nothing on a
+/// master. On a node that has opened a member's directory without its cluster, it detaches the directory from
+/// the cluster.
 pub fn replicaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let node = context.node;
     let refused = |text: &'static str| Err(CommandError::Text(text.into()));
@@ -76,7 +77,7 @@ pub fn replicaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     if context.in_transaction {
         return Err(CommandError::NotInTransaction);
     }
-    // A task of its own, so that it also ends if the client leaves.
+    // Detach in a separate task, so that detaching completes even if the client disconnects.
     let detaching = platform::spawn(without_cluster::detach(node.clone(), standalone));
     Ok(Next::ok_later(context.session.protocol, async {
         let detached = detaching.await.unwrap_or_else(|error| Err(error.to_string()));

@@ -37,12 +37,12 @@ pub fn write_modules(node: &Node, reply: &mut ReplyWriter<'_>) {
     }
 }
 
-/// FT.CURSOR. Unlike the other FT commands it reads no slot, so it is never run a second time.
+/// FT.CURSOR. Unlike the other FT commands it reads no slot, so it is never retried.
 pub fn cursor(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     context.node.search(context.session, context.call, holdfast_search::cursor).map(|()| Next::Reply)
 }
 
-/// How far each index is that is being built.
+/// The progress, in percent, of each index that is being built.
 fn unbuilt_percents(statuses: &[IndexStatus]) -> impl Iterator<Item = usize> {
     statuses
         .iter()
@@ -71,7 +71,7 @@ pub fn info_modules(node: &Node, text: &mut String) {
     );
 }
 
-/// The fields of `# Safety` about indexes that answer no search.
+/// The fields of `# Safety` about indexes that cannot be searched.
 pub fn info_problems(node: &Node, text: &mut String) {
     let statuses = node.search.indexes.statuses(platform::wall_clock_ms());
     if let Some(percent) = unbuilt_percents(&statuses).min() {

@@ -46,8 +46,8 @@ pub fn wait(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     }))
 }
 
-/// WAITAOF numlocal numreplicas timeout: waits until this node, and this many replicas, have on disk
-/// everything that is in the log now.
+/// WAITAOF numlocal numreplicas timeout: waits until everything that is in the log now is on disk, both on
+/// this node and on `numreplicas` replicas.
 pub fn waitaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     let arguments = context.call.arguments;
     let local = match integer(arguments[1]) {
@@ -94,8 +94,8 @@ pub fn waitaof(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
 }
 
 /// Returns `reply` once the log is on this node's disk up to `point`, or an error reply if the log has
-/// failed. If the log's reply period of `point` ends meanwhile, this returns at once, and the connection does
-/// not send the reply.
+/// failed. If the reply period of `point` ends in the meantime, this function returns at once, and the
+/// connection does not send the reply.
 pub async fn when_durable(
     node: Arc<Node>,
     point: holdfast_storage::log::ReplyPoint,
@@ -104,7 +104,7 @@ pub async fn when_durable(
 ) -> Vec<u8> {
     let log = node.store.log();
     let mut pauses = Pauses::default();
-    // If this fails, the log's health shows it below.
+    // If submitting fails, the check of the log's health below detects that.
     let _tried = log.submit(point.lsn);
     node.request_sync();
     while log.positions().durable_lsn() < point.lsn {
@@ -126,8 +126,9 @@ const ROLE_CHANGED: &str =
 /// and whether it is enough. Returns the last progress.
 ///
 /// # Errors
-/// CLIENT UNBLOCK has ended the wait with an error. Or this node's log may never get that far: the node has
-/// lost the master role since the wait began, or the log has failed.
+/// When CLIENT UNBLOCK has ended the wait with an error. Also when this node's log may never reach the
+/// awaited position, because the node has lost the master role since the wait began, or because the log has
+/// failed.
 async fn wait_until_enough<R>(
     node: &Node,
     client: &ClientInfo,
@@ -152,7 +153,8 @@ async fn wait_until_enough<R>(
         }
         if node.is_replica() || log.positions().history_version() != history_version {
             if client.via_service_port {
-                // Either the session moves and asks the new master, or the connection is closed.
+                // Never reply here: either the session moves to the new master and repeats the request there,
+                // or the connection is closed.
                 std::future::pending::<()>().await;
             }
             break Err(CommandError::Text(ROLE_CHANGED.into()));

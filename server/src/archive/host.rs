@@ -16,7 +16,7 @@ pub trait Host: Send + Sync {
     fn store(&self) -> &Arc<Store>;
     /// Its configuration.
     fn config(&self) -> &SharedConfig;
-    /// Its cluster or replica set; `None` for a lone node.
+    /// The node's cluster or replica set; `None` for a lone node.
     fn cluster(&self) -> Option<&Handle>;
     /// The state that INFO and HF.ARCHIVE report.
     fn archive(&self) -> &ArchiveState;
@@ -24,6 +24,6 @@ pub trait Host: Send + Sync {
     fn users(&self) -> &Users;
     /// The number of databases that clients may select.
     fn database_count(&self) -> u16;
-    /// Whether it refuses writes because it is a replica.
+    /// Whether the node refuses writes because it is a replica.
     fn is_replica(&self) -> bool;
 }

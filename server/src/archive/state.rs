@@ -12,7 +12,7 @@ use holdfast_storage::store::Store;
 use crate::config::Config;
 use crate::platform;
 
-/// The archive counts as behind when it is this much later than `archive-delay`.
+/// The archive counts as behind when its lag exceeds `archive-delay` by this much.
 const GRACE_MS: u64 = 5000;
 
 /// The name and bytes of a backup's object, or the error that ended the backup.
@@ -170,7 +170,7 @@ pub struct ArchiveState {
     pub backup: Mutex<Option<Lsn>>,
     /// The thread that uploads has been started.
     pub has_thread: AtomicBool,
-    /// Asks that thread to upload all committed records at once.
+    /// Asks the upload thread to upload all committed records at once.
     pub is_asked: AtomicBool,
     /// Number of repairs that were asked for.
     pub repairs: AtomicU64,
@@ -188,8 +188,8 @@ impl ArchiveState {
         *self.report.lock() = report;
     }
 
-    /// Tells the store to retain the log that the archive and a backup still need. While that is unknown, the
-    /// whole log is retained.
+    /// Tells the store to retain the part of the log that the archive and a backup still need. While it is
+    /// unknown which part they need, the whole log is retained.
     pub fn keep_log(&self, store: &Store, config: &Config) {
         let archived = || self.report(config).progress.archived.unwrap_or_default();
         let from = (!config.archive.is_empty()).then(archived).into_iter().chain(*self.backup.lock()).min();

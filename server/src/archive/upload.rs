@@ -60,7 +60,8 @@ pub fn role(node: &dyn Host) -> Role {
         }
         assigned => assigned == usize::from(SLOT_COUNT),
     };
-    // A shard without slots has no lease, but must still upload the last records of slots that have left.
+    // A shard without slots has no lease, but must still upload the last records of slots that have migrated
+    // away.
     let is_master = is_master
         && is_in_use
         && view.registry.cluster != ClusterId::default()
@@ -237,7 +238,8 @@ fn upload(node: &dyn Host) {
 struct Archive {
     uploader: Uploader,
     setup: ArchivedSetup,
-    /// A check has a thread of its own: its listing may take longer than `archive-delay`.
+    /// The running check of the archive. It has its own thread, because listing the objects may take longer
+    /// than `archive-delay`.
     checking: Option<JoinHandle<Result<Findings>>>,
 }
 
@@ -270,7 +272,7 @@ impl Archive {
     }
 }
 
-/// Before a master stops: gives the archive a moment to get the end of the log.
+/// Waits briefly for the end of the log to be uploaded to the archive. Called before a master stops.
 pub async fn upload_the_rest(node: &dyn Host) {
     const TIMEOUT_MS: u64 = 2000;
     let config = node.config().snapshot().clone();

@@ -28,14 +28,15 @@ use crate::stats::cost::Cost;
 /// The longest wait, ms: a hundred years.
 const WAIT_MS_MAX: u64 = 100 * 365 * 24 * 3600 * 1000;
 
-/// Shared by the worker that serves a client and the client's own, either of which may let go of it last.
+/// The popped elements. They are shared between the worker that serves the client and the client's own
+/// worker, either of which may drop them last.
 type Popped = Arc<Mutex<Option<Unclaimed>>>;
 
 /// A blocked client, as the slots of its keys hold it.
 struct QueueEntry {
     node: Arc<Node>,
     client: Arc<ClientInfo>,
-    /// Its user when the request was admitted.
+    /// The client's login at the time when the request was admitted.
     login: Login,
     blocked: Arc<BlockedClient>,
     id: CommandId,
@@ -44,7 +45,7 @@ struct QueueEntry {
     protocol: Protocol,
     /// When the client runs its request again by itself; see [`BlockingCommand::ready_at_ms`].
     ready_at_ms: Option<u64>,
-    /// When it was queued, monotonic clock.
+    /// When the client was queued (monotonic clock, ns).
     began_ns: u64,
     /// Passes the result of `serve` to `finish`.
     taken: Mutex<Taken>,
@@ -62,7 +63,7 @@ struct Taken {
 }
 
 impl QueueEntry {
-    /// As before any command, an expired key is deleted first, and the log says so.
+    /// Deletes the destination key if it has expired, and logs the deletion, as happens before any command.
     fn delete_expired_destination(&self, data: &mut LockedSlots<'_>) -> CommandResult {
         let Some(index) = self.command.destination else { return Ok(()) };
         let destination = &*self.arguments[index];
@@ -140,8 +141,8 @@ impl QueuedClient for QueueEntry {
                 self.blocked.not_served();
                 let ready_at_ms = self.command.ready_at_ms.and_then(|ready| ready(data, &args, Some(key)));
                 if ready_at_ms.is_some_and(|at_ms| self.ready_at_ms.is_none_or(|known_ms| at_ms < known_ms)) {
-                    // An entry now becomes ready before the client's timer fires. Rerunning the request sets
-                    // the earlier timer.
+                    // A stream entry now becomes ready before the client's timer fires. Running the request
+                    // again sets an earlier timer.
                     self.blocked.recheck();
                 }
                 return Serving::Nothing;
@@ -221,8 +222,8 @@ impl BlockedRequest {
         };
         let protocol = session.protocol;
         let mut bytes = Vec::new();
-        // As in Redis, this is the reply after every timeout, even if the command has another one for a
-        // missing element.
+        // As in Redis, the reply after a timeout is always a null array, even if the command uses another
+        // reply for a missing element.
         ReplyWriter::new(&mut bytes, protocol).null_array();
         let blocked = Arc::new(BlockedClient::new(bytes, data.reply_point()));
         let mut arguments: Arc<[Box<[u8]>]> = args.iter().map(|&word| word.into()).collect();
@@ -281,8 +282,8 @@ impl BlockedRequest {
         }))
     }
 
-    /// Waits for the client's answer. `None`: the request must be run again, because another node may serve
-    /// the slot by now, or this node has another role, or an entry has become ready by the passing of time
+    /// Waits for the client's answer. Returns `None` if the request must be run again: another node may serve
+    /// the slot by now, this node's role has changed, or an entry has become ready because time has passed
     /// (XREADGROUP CLAIM).
     pub async fn wait(&mut self) -> Option<Answer> {
         let mut left_ms = self
@@ -296,7 +297,8 @@ impl BlockedRequest {
                 biased;
                 answer = self.blocked.answered() => return answer,
                 () = platform::sleep_ms(left_ms.unwrap_or(0)), if left_ms.is_some() => {
-                    // If something is being taken for the client right now, it still gets that.
+                    // If an element is being popped for the client right now, the client still gets that
+                    // element.
                     self.blocked.time_out();
                     left_ms = None;
                 }
@@ -332,7 +334,7 @@ impl BlockedRequest {
     }
 }
 
-/// Waits for a change of roles. `false`: no more changes will be reported.
+/// Waits for a change of roles. Returns `false` if no more changes will be reported.
 async fn role_changed(roles: Option<&mut Receiver<()>>) -> bool {
     match roles {
         Some(roles) => roles.changed().await.is_ok(),

@@ -9,14 +9,14 @@ use smallvec::SmallVec;
 use crate::client::key_events::Recorder;
 use crate::node::Node;
 
-/// The clients that were served, and what is left to do when the slots are unlocked. Nearly always there is
-/// nothing.
+/// The clients that were served, and the work that remains once the slots are unlocked. This is nearly always
+/// empty.
 #[must_use = "the clients wait for `finish`"]
 pub struct Served(Option<Box<ServedClients>>);
 
 struct ServedClients {
     clients: SmallVec<[QueuedClientRef; 1]>,
-    /// The log's reply period and the wall clock when they were served.
+    /// The log's reply period and the wall-clock time at which the clients were served.
     reply_period: u64,
     now_ms: u64,
     /// Keys still to be served, because their next client's destination key is in a slot that is not locked.

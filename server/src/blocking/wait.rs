@@ -23,8 +23,8 @@ pub struct Answer {
 #[derive(PartialEq, Eq, Debug)]
 enum WaitState {
     Waits,
-    /// A command is taking something for the client right now. The client gets that answer, whatever else
-    /// happens. If there is nothing after all, `IfNotServed` says how it goes on.
+    /// A command is popping an element for the client right now. The client gets that answer, whatever else
+    /// happens. If there is no element after all, `IfNotServed` says what happens next.
     BeingServed(IfNotServed),
     Answered(Answer),
     /// The key has changed, but no command of this node can serve the client: it must run its request again.
@@ -54,8 +54,8 @@ pub struct BlockedClient {
 }
 
 impl BlockedClient {
-    /// A blocked client. It gets `timeout_reply` after its timeout. `point` is where the log was when there
-    /// was nothing to take.
+    /// Creates a blocked client, which gets `timeout_reply` after its timeout. `point` is the position of the
+    /// log at the time when the client found nothing to take.
     pub fn new(timeout_reply: Vec<u8>, point: ReplyPoint) -> Self {
         let ReplyPoint { lsn, reply_period } = point;
         let shown_lsn = AtomicU64::new(lsn.0);
@@ -73,8 +73,8 @@ impl BlockedClient {
         self.shown_lsn.fetch_max(lsn.0, Ordering::Relaxed);
     }
 
-    /// Called before something is taken for the client; `false`: it no longer waits. The caller must go on
-    /// with [`Self::answer`] or [`Self::not_served`].
+    /// Called before something is taken for the client. Returns `false` if the client no longer waits.
+    /// Otherwise the caller must continue with [`Self::answer`] or [`Self::not_served`].
     pub fn begin_serving(&self) -> bool {
         self.change(|state| match state {
             WaitState::Waits => Some(WaitState::BeingServed(IfNotServed::Waits)),
@@ -82,8 +82,8 @@ impl BlockedClient {
         })
     }
 
-    /// Called when there was nothing for the client after all. It keeps waiting, unless something else has
-    /// ended its wait meanwhile.
+    /// Called when there was nothing for the client after all. The client keeps waiting, unless something
+    /// else has ended its wait in the meantime.
     pub fn not_served(&self) {
         let has_changed = self.change(|state| match state {
             WaitState::BeingServed(IfNotServed::Waits) => Some(WaitState::Waits),
@@ -106,7 +106,8 @@ impl BlockedClient {
         self.changed.notify_one();
     }
 
-    /// While the client is being served: sets how it goes on if there is nothing for it.
+    /// While the client is being served, sets what happens next if there turns out to be nothing for the
+    /// client.
     fn set_if_not_served(&self, next: IfNotServed) -> bool {
         self.change(|state| {
             matches!(state, WaitState::BeingServed(_)).then_some(WaitState::BeingServed(next))
@@ -123,7 +124,8 @@ impl BlockedClient {
         }
     }
 
-    /// Ends the wait without an answer; `false`: the client has its answer, or is being served.
+    /// Ends the wait without an answer. Returns `false` if the client already has its answer, or is being
+    /// served.
     pub fn leave(&self) -> bool {
         let is_gone = self.change(|state| (*state == WaitState::Waits).then_some(WaitState::Over));
         if !is_gone {
@@ -141,8 +143,8 @@ impl BlockedClient {
         }
     }
 
-    /// Waits for the client's answer and takes it out; `None`: the client must run its request again. Only
-    /// one task may call this.
+    /// Waits for the client's answer and returns it. Returns `None` if the client must run its request again.
+    /// Only one task may call this.
     pub async fn answered(&self) -> Option<Answer> {
         loop {
             {

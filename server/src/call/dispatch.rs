@@ -46,8 +46,8 @@ pub enum Handler {
     Pieces,
     /// As `Data`. When there is nothing to take, the client is blocked.
     Blocking(&'static BlockingCommand),
-    /// Keeps all other commands out, and locks the slots that have keys. In a sharded cluster it locks all
-    /// slots at its start, so that it waits for those that migrate.
+    /// Locks out all other commands, and locks the slots that have keys. In a sharded cluster the command
+    /// locks all slots at its start, so that it waits for slots that are migrating.
     AllSlots(DataHandler),
     /// Runs without a lock, and may visit slots one at a time. A transaction or script with such a command
     /// keeps all other commands out.
@@ -61,7 +61,8 @@ pub enum Handler {
     Plain(DataHandler),
     /// As `Plain`, with access to the node and the client.
     Node(NodeHandler),
-    /// Run by `scripting`: under the locks of the slots of its keys, and of more slots as it goes.
+    /// Run by `scripting`, under the locks of the slots of its keys. The script may lock more slots while it
+    /// runs.
     Script(ScriptCommand),
     /// Run by `migrate/mod.rs`: reads its keys under the locks of their slots, and deletes them when another
     /// server has answered.

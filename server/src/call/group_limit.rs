@@ -11,9 +11,11 @@ use crate::call::Call;
 use crate::config::Config;
 use crate::node::Node;
 
-/// Most bytes of records, on top of the request's own size and of [`DATA_TIMES`] times the node's data.
+/// Maximum bytes of records, in addition to the request's own size and to [`DATA_TIMES`] times the size of
+/// the node's data.
 const RECORD_BYTES_MAX: usize = 512 << 20;
-/// Enough to move or remove all data, one element at a time. A short element takes much more log than memory.
+/// This factor is large enough to move or remove all data, one element at a time. A short element takes much
+/// more space in the log than in memory.
 const DATA_TIMES: u64 = 16;
 /// Without `maxmemory`, growth is counted only once the records are this long.
 const COUNTED_FROM_BYTES: usize = 1 << 20;
@@ -33,7 +35,7 @@ impl GroupLimit {
     /// Checks whether the next command may run, given the uncommitted changes of the earlier ones.
     ///
     /// # Errors
-    /// OOM, and when the records are too long.
+    /// OOM when the changes take too much memory, and another error when their records are too long.
     #[inline]
     pub fn check(
         self,

@@ -48,9 +48,9 @@ pub struct Call<'c> {
 /// Where a command runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Within {
-    /// It is a request of its own.
+    /// The command is a request of its own.
     Request,
-    /// Among the commands of a transaction or a script. It cannot wait there.
+    /// The command is part of a transaction or a script, where it cannot wait.
     Group,
 }
 
@@ -61,7 +61,7 @@ impl<'c> Call<'c> {
         Self { id, spec, handler: handler(id), args }
     }
 
-    /// The number of its row, for statistics.
+    /// The number of the command's row in the command table, for statistics.
     pub fn row(&self) -> RowNumber {
         RowNumber::of(self.id, self.spec)
     }
@@ -72,7 +72,7 @@ impl<'c> Call<'c> {
         Subject { id: self.id, spec: self.spec, args: self.args, database }
     }
 
-    /// The positions of its keys among its arguments.
+    /// The positions of the command's keys among its arguments.
     pub fn key_indexes(&self) -> KeyIndexes<'c> {
         key_indexes_with_spec(self.spec, self.args)
     }
@@ -83,19 +83,19 @@ impl<'c> Call<'c> {
         self.key_indexes().map(move |index| args[index])
     }
 
-    /// Total bytes of its arguments.
+    /// Total bytes of the command's arguments.
     #[inline]
     pub fn bytes(&self) -> usize {
         self.args.iter().map(|word| word.len()).sum()
     }
 
-    /// Whether it is a write, or runs a script that may write.
+    /// Whether the command is a write, or runs a script that may write.
     #[inline]
     pub fn may_write(&self) -> bool {
         self.spec.has(Flag::Write) || self.handler.runs_writing_script()
     }
 
-    /// Whether its answer depends on which keys a whole database has.
+    /// Whether the command's answer depends on which keys exist in a whole database.
     pub fn surveys_keys(&self) -> bool {
         self.handler.visits_slots() || self.id == CommandId::Dbsize
     }
@@ -160,8 +160,9 @@ impl<'c> Call<'c> {
         }
     }
 
-    /// After a command that pauses, kills, forbids, flushes or configures: see [`crate::node::turns`]. A
-    /// transaction still holds its slots, so a request that waits for one of them is checked again.
+    /// Called after a command that pauses or kills clients, revokes permissions, flushes or changes the
+    /// configuration; see [`crate::node::turns`]. A transaction still holds its slots at this point, so a
+    /// request that waits for one of these slots is checked again.
     #[inline(never)]
     pub fn note_intervention(&self, node: &Node, session: &mut Session) {
         let names: &[&str] = match self.id {
@@ -181,13 +182,14 @@ impl<'c> Call<'c> {
         }
     }
 
-    /// Its line for the audit log, if it gets one.
+    /// The command's line for the audit log, if the command is audited.
     #[inline]
     pub fn audited(&self, session: &Session) -> Option<Box<AuditedCommand>> {
         AuditedCommand::of(self.spec, self.args, &session.info, &session.audited_streams)
     }
 
-    /// Logs the outcome. Failures in a stream are left out, because its sender repeats them without end.
+    /// Logs the outcome. Failures of a command that is sent continuously are not logged, because its sender
+    /// would repeat them endlessly.
     #[cold]
     fn audit(
         &self,
@@ -207,7 +209,7 @@ impl<'c> Call<'c> {
     /// command that has found nothing answers at once.
     ///
     /// # Errors
-    /// [`CommandError::NotInTransaction`] when its reply would come later.
+    /// [`CommandError::NotInTransaction`] when the command's reply would come later.
     pub fn reply_at_once(&self, next: &Next, reply: &mut ReplyWriter<'_>) -> CommandResult {
         match (next, self.handler) {
             (Next::Blocked, Handler::Blocking(command)) => command.write_null(reply),
@@ -219,8 +221,8 @@ impl<'c> Call<'c> {
         Ok(())
     }
 
-    /// Deletes those of its keys that have expired, so that the command does not find them, and the log has
-    /// their deletion.
+    /// Deletes those of the command's keys that have expired, so that the command does not find them, and
+    /// their deletion is logged.
     ///
     /// # Errors
     /// When a deletion is refused. A write must not run then, because it would treat the key as missing.
@@ -311,8 +313,8 @@ fn call_any_handler(
     }
 }
 
-/// Takes something for a client that was blocked already, and whose request runs again. As while it was
-/// queued, a key of another type does not end its wait.
+/// Takes something for a client that was already blocked, and whose request runs again. A key of another type
+/// does not end the client's wait, just as it did not while the client was queued.
 #[cold]
 fn take_as_served(
     command: &BlockingCommand,
@@ -415,7 +417,8 @@ fn began_as_master(node: &Node, data: &LockedSlots<'_>) -> bool {
 /// As [`check_writable`], for a command that has locked its slots.
 ///
 /// # Errors
-/// The same, but not READONLY if the command began on a master: clients of a cluster do not expect that.
+/// The same errors as that function, except for READONLY if the command began on a master, because clients of
+/// a cluster do not expect READONLY.
 pub fn check_writable_with_slots(
     node: &Node,
     data: &LockedSlots<'_>,

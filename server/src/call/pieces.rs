@@ -11,8 +11,8 @@ use holdfast_storage::slots::pieces::{Piece, PieceFault, Transfer};
 use crate::config::MaxmemoryPolicy;
 use crate::node::Node;
 
-/// A key that has filled a node is a little larger than `maxmemory`, and it may be laid out differently when
-/// it comes back. So it may exceed the limit by a sixteenth and by this many bytes.
+/// A key that has filled a node is a little larger than `maxmemory`, and may have a different layout in
+/// memory when it is restored. So the key may exceed the limit by a sixteenth plus this many bytes.
 const EXCESS_BYTES: u64 = 8 << 20;
 
 /// `HF.RESTORE key transfer number BEGIN | TEXT offset bytes | TAIL offset bytes | PART bytes | END expiry
@@ -62,9 +62,10 @@ pub fn restore(node: &Node, context: &mut DataContext<'_, '_>) -> CommandResult 
     Ok(())
 }
 
-/// Most bytes of all unfinished values. They do not count towards `maxmemory`, so that clients can write
-/// while a key and its replacement are both in memory. They must fit beside the `staying` part of the `used`
-/// bytes, and until then into the margin.
+/// Returns the maximum total bytes of all unfinished values. These values do not count towards `maxmemory`,
+/// so that clients can write while a key and its replacement are both in memory. The values must fit beside
+/// `staying`, the part of the `used` bytes that is not replaced. Until the replacement, they must also fit
+/// into the memory margin.
 fn limit(maxmemory: u64, used: u64, staying: u64) -> u64 {
     if maxmemory == 0 {
         return u64::MAX;

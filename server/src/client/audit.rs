@@ -16,14 +16,14 @@ use crate::logging::AUDIT;
 
 /// Subcommands of DEBUG that change nothing. The command table has no rows for them.
 const DEBUG_VIEWS: [&str; 5] = ["DIGEST", "DIGEST-VALUE", "SLOT-DIGEST", "OBJECT", "HELP"];
-/// Most bytes logged of ACL SETUSER. This exceeds the limit on a user's rules, so no grant can hide behind
-/// padding.
+/// Maximum bytes of an ACL SETUSER that are logged. This exceeds the limit on a user's rules, so padding
+/// cannot push a granted permission out of the log line.
 const RULES_BYTES_MAX: usize = 160 << 10;
-/// The limits for CONFIG SET: more arguments than all directives with their values, and the bytes logged of
-/// each.
+/// The limits for logging CONFIG SET: the number of arguments, which is more than all directives with their
+/// values need, and the bytes logged of each argument.
 const CONFIG_ARGS_MAX: usize = 1024;
 const CONFIG_ARG_BYTES_MAX: usize = 1024;
-/// Most characters logged of a failed command, and of its error.
+/// Maximum number of characters that are logged of a failed command, and of its error.
 const FAILED_CHARS_MAX: usize = 1024;
 /// Unauthenticated clients must not flood the log, so only a few refusals of each kind are logged per period.
 const REFUSALS_PERIOD_MS: u64 = 60_000;
@@ -37,12 +37,13 @@ pub struct AuditedCommand {
     command: String,
     /// An argument was redacted. The command's error text might quote that argument.
     has_password: bool,
-    /// It is one of a steady stream of such commands.
+    /// The command is of a kind that its sender sends continuously.
     pub is_stream: bool,
 }
 
 impl AuditedCommand {
-    /// `None` unless the command is logged. `streams` names the commands whose streams are logged already.
+    /// Returns `None` unless the command is to be logged. `streams` names the continuously sent commands that
+    /// have already been logged once.
     #[inline]
     pub fn of(
         spec: &CommandSpec,
@@ -53,7 +54,7 @@ impl AuditedCommand {
         is_logged(spec, arguments, streams).then(|| Self::new(spec, arguments, client))
     }
 
-    /// For a command that decides itself when it is logged.
+    /// Creates the audit entry for a command that decides itself when it is logged.
     #[cold]
     pub fn new(spec: &CommandSpec, arguments: Arguments<'_>, client: &ClientInfo) -> Box<Self> {
         let is_plain = |word: &[u8]| {
@@ -88,13 +89,13 @@ impl AuditedCommand {
         self.log("an administrative command has run", None);
     }
 
-    /// The command was answered with this error.
+    /// Logs that the command was answered with this error.
     pub fn log_error(&self, error: &str) {
         let shown = if self.has_password { error.split(' ').next().unwrap_or_default() } else { error };
         self.log("an administrative command was refused, or has failed", Some(shown));
     }
 
-    /// The command was answered with this encoded reply.
+    /// Logs that the command was answered with this encoded reply.
     pub fn log_reply(&self, reply: &[u8]) {
         match reply.strip_prefix(b"-") {
             Some(error) => self.log_error(&String::from_utf8_lossy(error.trim_ascii_end())),
@@ -198,7 +199,8 @@ impl RefusalLog {
         }
     }
 
-    /// Ends the present minute if it is over. Returns how many of its refusals had no line of their own.
+    /// Starts a new minute if the current one is over. Returns how many refusals of the past minute were not
+    /// logged individually.
     pub fn sum_up(&self, now_ms: u64) -> u64 {
         let ended =
             self.period.lock().take_if(|period| now_ms.saturating_sub(period.began_ms) >= REFUSALS_PERIOD_MS);

@@ -43,7 +43,8 @@ impl Sample {
         self.bytes.store(total, Relaxed);
     }
 
-    /// Subtracts what the largest clients have freed since, such as a long reply that was sent.
+    /// Subtracts the memory that the largest clients have freed since the last measurement, such as a long
+    /// reply that was sent.
     pub fn recount_largest(&self) {
         if self.bytes() < LARGE_BYTES as u64 {
             return;

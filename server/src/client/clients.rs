@@ -92,7 +92,7 @@ pub struct ClientInfo {
     pub subscription_counts: [AtomicUsize; 3],
     /// Whether the client runs MONITOR.
     pub is_monitor: AtomicBool,
-    /// Messages from other clients, not yet in its output.
+    /// Messages from other clients that have not been written to this client's output yet.
     pub mail: Mailbox,
     /// The client's part in CLIENT TRACKING.
     pub tracking: TrackingFlags,
@@ -215,7 +215,8 @@ pub struct ServiceFlags {
     /// The member that the client is connected to is stopping. The client's blocking commands, including a
     /// current one, take no more elements and wait until the connection is closed.
     pub gets_no_jobs: AtomicBool,
-    /// The master has confirmed [`Self::gets_no_jobs`] for this forwarded client, and holds no job back.
+    /// The master has confirmed [`Self::gets_no_jobs`] for this forwarded client, and has sent every element
+    /// that was popped for the client.
     pub has_last_job: AtomicBool,
     /// The member that the client is connected to is about to close the connection. The client may complete
     /// its transaction; other requests wait.
@@ -363,8 +364,9 @@ impl ClientInfo {
     }
 }
 
-/// A session epoch in a replica set: the epoch of the session's master plus 1, and in the lowest bit whether
-/// the session is recalled. Both share one atomic, so that a late recall cannot hit the next session epoch.
+/// The epoch of a session in a replica set: the epoch of the session's master plus 1, and in the lowest bit
+/// whether the session is recalled. Both share one atomic, so that a late recall cannot affect the session
+/// after it has moved to the next master.
 #[derive(Debug, Default)]
 pub struct SessionEpoch(AtomicU64);
 

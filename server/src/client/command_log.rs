@@ -23,9 +23,9 @@ const ARGUMENT_BYTES_MAX: usize = 128;
 pub struct LoggedCommand {
     /// Ascending within its log, never reused.
     pub id: u64,
-    /// When it ran, wall clock, seconds.
+    /// When the command ran (wall clock, seconds).
     pub at_seconds: u64,
-    /// Why it was logged: microseconds for a slow command, else bytes.
+    /// The amount for which the command was logged: microseconds for a slow command, otherwise bytes.
     pub amount: u64,
     /// Its arguments, shortened.
     pub arguments: Vec<Vec<u8>>,

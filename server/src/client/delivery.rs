@@ -23,22 +23,24 @@ use crate::config::Config;
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};
 
-/// A connection that has ended in order waits this long for TCP's acknowledgement of its last replies, ms.
+/// After an orderly close, a connection waits this long for TCP's acknowledgement of its last replies, ms.
 const LAST_ACKNOWLEDGEMENT_MS: u64 = 5000;
 /// Interval between two checks for that acknowledgement, ms.
 const CHECK_PERIOD_MS: u64 = 10;
-/// For this long after a member has failed, a client's close confirms nothing, ms. A Celery worker that loses
-/// one connection closes its others, and drops the tasks that it has just read from them.
+/// For this long after a member has failed, a client's close does not confirm the receipt of popped elements,
+/// ms. A Celery worker that loses one connection closes its other connections, and drops the tasks that it
+/// has just read from them.
 const AFTER_FAILURE_MS: u64 = 5000;
-/// A pop settles the confirmed tickets of at most this many of the slots that its request holds.
+/// A pop also deletes in-flight elements whose receipt is confirmed. It does so in at most this many of the
+/// slots that its request has locked.
 const SETTLED_SLOTS_MAX: usize = 32;
 
 fn is_at_least_once(key: &[u8], config: &Config) -> bool {
     config.at_least_once_keys.iter().any(|pattern| glob::matches(pattern.as_bytes(), key))
 }
 
-/// The value of `at-least-once-keys` that would also cover the queues of known libraries on which these
-/// clients are blocked. Empty if all are covered.
+/// Suggests a value of `at-least-once-keys` that also covers the queues of known job libraries on which these
+/// clients are blocked. Returns an empty string if all such queues are already covered.
 pub fn advice(clients: &[Arc<ClientInfo>], config: &Config) -> String {
     /// The lists of Sidekiq, Celery, RQ, Resque and Huey.
     const LIBRARIES: [&[&str]; 5] = [
@@ -106,21 +108,21 @@ pub fn is_pop(id: CommandId) -> bool {
     )
 }
 
-/// How a process is named in a ticket.
+/// The number that identifies a process in a ticket.
 pub fn process_of(incarnation: Incarnation) -> u32 {
     incarnation.0 as u32
 }
 
 /// Popped elements on their way to a client.
 pub enum Taken {
-    /// They go back if no byte of the reply is sent.
+    /// The elements return to their list if no byte of the reply is sent.
     Plain(Pop),
-    /// They go back unless their receipt is confirmed.
+    /// The elements return to their list unless the client's receipt of them is confirmed.
     InFlight(Ticket),
 }
 
-/// Elements that were popped for a blocked client. They go back if this is dropped before its connection has
-/// taken them.
+/// Elements that were popped for a blocked client. The elements return to their list if this value is dropped
+/// before the client's connection has claimed them.
 pub struct Unclaimed(Arc<Deliveries>, Option<Taken>);
 
 impl Unclaimed {
@@ -145,16 +147,17 @@ impl Drop for Unclaimed {
     }
 }
 
-/// What the holder of a ticket tells the master of its slot.
+/// What happened to the popped elements of a ticket. The node that the client is connected to reports this to
+/// the master of the slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Fate {
     /// The client has the elements.
     Received,
-    /// TCP has acknowledged the reply, and then the connection has ended in order.
+    /// TCP has acknowledged the reply, and then the connection was closed in an orderly way.
     Closed,
-    /// The connection has ended otherwise.
+    /// The connection has ended in any other way, so the receipt is not confirmed.
     NotReceived,
-    /// It is not decided yet.
+    /// It is not known yet whether the client has received the elements.
     Held,
     /// The reply was written, and then the client has reset the connection.
     Reset,
@@ -167,11 +170,11 @@ pub struct Pending {
     pub pops: Vec<Pop>,
     /// Tickets that are not in `received`.
     pub notices: Vec<(Fate, Ticket)>,
-    /// Confirmed tickets by slot, and when the first of them came. The slot's next pop deletes their elements
-    /// in its own record, which saves a round of replication for each job. It also means that a crash repeats
-    /// at most the last pop of a connection.
+    /// Confirmed tickets by slot, with the time at which the slot's first ticket arrived. The slot's next pop
+    /// deletes their elements in its own record, which saves a round of replication for each job. It also
+    /// means that a crash repeats at most the last pop of a connection.
     pub received: BTreeMap<SlotId, (u64, Vec<Ticket>)>,
-    /// The jobs that have come back after a reset.
+    /// The jobs that have returned to their lists because a client reset its connection.
     pub resets: Resets,
     /// Clients that may have tickets.
     watched: Vec<Arc<ClientInfo>>,
@@ -182,19 +185,20 @@ pub struct Pending {
 pub struct Deliveries {
     /// See [`process_of`].
     pub process: AtomicU32,
-    /// Work that waits. Do not lock a slot while this is locked.
+    /// The pending work. Do not lock a slot while holding this mutex.
     pub pending: Mutex<Pending>,
     /// Notified when there is new work.
     pub has_work: Notify,
-    /// How many batches of work have left `pending`, and are not done yet.
+    /// The number of batches of work that were taken from `pending` and are not finished yet.
     pub under_way: AtomicU64,
     next_number: AtomicU64,
-    /// Until when a close confirms nothing, monotonic clock, ms.
+    /// Until this time, a client's close does not confirm the receipt of popped elements (monotonic clock,
+    /// ms).
     doubts_until_ms: AtomicU64,
 }
 
 impl Deliveries {
-    /// The state at a start.
+    /// Creates the initial state when the node starts.
     pub fn new(store: &Store) -> Self {
         Self { process: process_of(store.directory().identity().incarnation).into(), ..Self::default() }
     }
@@ -235,8 +239,9 @@ impl Deliveries {
         Some(Taken::InFlight(ticket))
     }
 
-    /// Gives `client` a ticket; see [`super::receipts::Receipts`]. `unwritten_bytes` remain to be written to
-    /// its socket until the reply is complete; `None` if the reply is held back.
+    /// Gives `client` a ticket; see [`super::receipts::Receipts`]. `unwritten_bytes` is the number of bytes
+    /// that must still be written to the socket until the reply is complete, or `None` if the reply is held
+    /// back.
     pub fn add_ticket(&self, client: &Arc<ClientInfo>, ticket: Ticket, unwritten_bytes: Option<usize>) {
         if client.receipts.add(ticket, unwritten_bytes) {
             self.pending.lock().watched.push(client.clone());
@@ -250,7 +255,7 @@ impl Deliveries {
         self.has_work.notify_one();
     }
 
-    /// Notes the fate of tickets.
+    /// Records what happened to the elements of these tickets.
     pub fn post(&self, fate: Fate, tickets: impl IntoIterator<Item = Ticket>) {
         for ticket in tickets {
             let mut pending = self.pending.lock();
@@ -282,8 +287,8 @@ impl Deliveries {
         }
     }
 
-    /// Decides the tickets that are left at the end of a connection, whose socket must still be open. A close
-    /// has to confirm them, or `redis-cli BRPOP` would get the same element for ever.
+    /// Decides the fate of the tickets that remain when a connection ends. The socket must still be open. A
+    /// close has to confirm these tickets, or `redis-cli BRPOP` would get the same element forever.
     pub async fn end_connection(&self, client: &ClientInfo) {
         let receipts = &client.receipts;
         if let Some(socket) = client.socket.get().filter(|_| receipts.has_ended_in_order.load(Relaxed)) {
@@ -312,7 +317,8 @@ impl Deliveries {
         platform::monotonic_ms() >= self.doubts_until_ms.load(Relaxed)
     }
 
-    /// Confirms the tickets whose time has come. With `renews`, posts [`Fate::Held`] for the others.
+    /// Confirms the tickets whose confirmation time has passed. If `renews` is set, posts [`Fate::Held`] for
+    /// the other tickets.
     pub fn check_clients(&self, confirm_ms: u64, renews: bool) {
         let watched = self.pending.lock().watched.clone();
         for client in &watched {

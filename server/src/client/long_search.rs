@@ -8,7 +8,7 @@ use holdfast_commands::context::CommandResult;
 use holdfast_ids::Lsn;
 use tokio::sync::{oneshot, watch};
 
-/// What the thread has found.
+/// The result of the search thread.
 pub struct Found {
     /// The encoded reply.
     pub reply: CommandResult<Vec<u8>>,
@@ -16,14 +16,14 @@ pub struct Found {
     pub lsn: Lsn,
     /// The client must be allowed to read all keys with these prefixes.
     pub prefixes: Vec<String>,
-    /// How long it has run.
+    /// How long the search has run.
     pub took_ns: u64,
 }
 
-/// The client's end. Dropping it cancels the search.
+/// The client's handle to the search. Dropping the handle cancels the search.
 pub struct LongSearch {
-    /// The log's reply period and the number of the slots' reloads before it began. Its result is void in
-    /// others.
+    /// The log's reply period and the number of times the slots had been reloaded when the search began. The
+    /// result is invalid if either has changed since.
     pub history: (u64, u64),
     /// Gets the result.
     pub found: oneshot::Receiver<Found>,
@@ -31,7 +31,7 @@ pub struct LongSearch {
     pub running: watch::Receiver<()>,
     /// Tells the thread to stop.
     pub is_cancelled: Arc<AtomicBool>,
-    /// The length of its request in RESP.
+    /// The length of the search's request in RESP, in bytes.
     pub request_bytes: usize,
     /// [`Found::took_ns`], once the result is taken.
     pub took_ns: u64,
@@ -44,7 +44,7 @@ impl Drop for LongSearch {
 }
 
 impl LongSearch {
-    /// A future that ends with the search; `None` if that has ended.
+    /// Returns a future that completes when the search ends, or `None` if the search has already ended.
     pub fn end(&self) -> Option<impl Future<Output = ()> + use<>> {
         let mut running = self.running.clone();
         running.has_changed().is_ok().then_some(async move { _ = running.changed().await })

@@ -18,12 +18,12 @@ pub struct Messages {
     pub bytes: Vec<u8>,
     /// Where each message begins. The RESP2 encoding differs only in that first byte.
     pub starts: SmallVec<[usize; 1]>,
-    /// The part of the log that must be safe before they are sent.
+    /// The log position that must be committed before these messages are sent.
     pub point: Option<ReplyPoint>,
 }
 
-/// What messages that are sent together wait for: the highest LSN. None is sent if any of their reply periods
-/// is over.
+/// Returns the log position that a batch of messages waits for, which has the highest of their LSNs. No
+/// message of the batch is sent if the reply period of any of them has ended.
 pub fn common_point(points: impl IntoIterator<Item = ReplyPoint>) -> Option<ReplyPoint> {
     let points = points.into_iter().filter(|point| point.lsn > Lsn::ZERO);
     points.reduce(|one, other| ReplyPoint {
@@ -64,8 +64,8 @@ impl Mailbox {
         self.take_except(|_, _| false, bytes_max, protocol, out)
     }
 
-    /// As [`Self::take`], but leaves the messages for which `stays` holds. It gets the number of bytes before
-    /// them. They count towards `bytes_max`.
+    /// Like [`Self::take`], but leaves the messages for which `stays` returns true. `stays` is given the
+    /// number of bytes that precede the messages. Messages that are left still count towards `bytes_max`.
     pub fn take_except(
         &self,
         stays: impl Fn(usize, &Messages) -> bool,

@@ -17,16 +17,17 @@ use super::clients::ClientInfo;
 
 /// A client's commands pause while its messages for other nodes take more memory than this.
 const UNFORWARDED_BYTES_MAX: usize = 1 << 20;
-/// An empty queue keeps memory for this many messages.
+/// An empty queue keeps its capacity for this many messages.
 const KEPT: usize = 1024;
 
 /// A message to publish.
 pub struct Publication {
     /// The message.
     pub published: Published,
-    /// Its publisher, if other nodes get the message, too.
+    /// The client that published the message, if other nodes get the message, too.
     pub forwarded_for: Option<Arc<ClientInfo>>,
-    /// The id of a client that does not get it, because it has subscribed later in the same transaction.
+    /// The id of a client that does not get the message, because the client subscribed later in the same
+    /// transaction.
     pub skipped_client: Option<u64>,
 }
 
@@ -41,18 +42,20 @@ impl Publication {
     }
 }
 
-/// A message, and the part of the log that must be safe before anybody hears it.
+/// A message, and the log position that must be committed before anybody receives the message.
 pub type Queued = (ReplyPoint, Publication);
 
-/// Whether a client has to wait until more of its messages were forwarded. It is woken then.
+/// Whether a client has to wait until more of its messages have been forwarded. The client is woken when that
+/// has happened.
 pub fn must_pause(client: &ClientInfo) -> bool {
     client.memory.unforwarded_bytes.load(Relaxed) > UNFORWARDED_BYTES_MAX
 }
 
-/// The messages on their way.
+/// The published messages that have not been delivered or forwarded yet.
 #[derive(Default)]
 pub struct MessageQueue {
-    /// These are gathered for a worker's turn, because a run of messages shares one entry in each mailbox.
+    /// Messages are collected for one turn of a worker, because consecutive messages can share one entry in
+    /// each mailbox.
     undelivered: Vec<Queued>,
     unforwarded: VecDeque<Queued>,
     /// The subscribers' output limit when the last message was published; 0: none.

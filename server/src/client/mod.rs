@@ -3,15 +3,15 @@
 
 /// Messages that wait for a client's own task.
 pub(crate) mod mailbox;
-/// A search that runs beside its client's worker.
+/// A search that runs on a thread other than its client's worker.
 pub(crate) mod long_search;
-/// The tickets of one client's elements in flight.
+/// The tickets of one client, which identify popped elements whose receipt is not confirmed yet.
 pub(crate) mod receipts;
 /// The connected clients.
 pub(crate) mod clients;
-/// Bounds how often a job comes back after a reset.
+/// Limits how often a job is redelivered because its clients reset their connections.
 pub(crate) mod resets;
-/// What is to become of popped elements.
+/// The pending decisions about popped elements: whether they were received or must return to their lists.
 pub(crate) mod delivery;
 /// Clients' connections between two members of a replica set.
 pub mod forwarding;
@@ -35,7 +35,7 @@ pub(crate) mod command_log;
 pub(crate) mod audit;
 /// Holding commands back: CLIENT PAUSE and handovers.
 pub(crate) mod pause;
-/// The numbers by which records name their writers.
+/// The numbers by which log records identify the clients that wrote them.
 pub(crate) mod writer_numbers;
 /// One client's state.
 pub mod session;

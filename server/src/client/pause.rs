@@ -89,8 +89,8 @@ impl Pause {
         self.any.load(std::sync::atomic::Ordering::Acquire)
     }
 
-    /// If a command must wait: a future that ends when the command may be tried again, at the latest when the
-    /// pause is over.
+    /// If a command must wait, returns a future that completes when the command may be retried, at the latest
+    /// when the pause is over.
     pub fn wait_if_held(&self, writes: bool, now_ms: u64) -> Option<Pin<Box<dyn Future<Output = ()>>>> {
         if !self.is_on() {
             return None;

@@ -91,7 +91,8 @@ impl Channels {
         self.state.write().subscribers(kind).entry(name.into()).or_default().push(client.clone());
     }
 
-    /// Ends a subscription that exists. All messages that were published until now are in the mailbox.
+    /// Ends an existing subscription. All messages that were published until now are in the client's mailbox
+    /// afterwards.
     pub fn unsubscribe(&self, kind: SubscriptionKind, name: &[u8], client: &ClientInfo) {
         let mut queue = self.queue.lock();
         self.deliver_queued(&mut queue);
@@ -117,9 +118,10 @@ impl Channels {
         state.names.get(channel).map_or(0, Vec::len) + by_pattern
     }
 
-    /// Gives messages their place in the order, and empties `messages`. Subscribers get them at the next
-    /// [`Self::deliver`]. One that has more than `hard_bytes` unread is disconnected then (0: no limit).
-    /// `false`: nobody can hear them, and no lock was taken.
+    /// Appends `messages` to the node's queue, which fixes their order, and empties `messages`. Subscribers
+    /// get them at the next [`Self::deliver`]. A subscriber that then has more than `hard_bytes` unread is
+    /// disconnected (0 means no limit). Returns `false` if nobody can receive the messages, in which case no
+    /// lock was taken.
     pub fn publish(&self, point: ReplyPoint, messages: &mut Vec<Publication>, hard_bytes: usize) -> bool {
         if self.subscriptions.load(Ordering::Acquire) == 0 {
             messages.retain(|message| message.forwarded_for.is_some());
@@ -222,7 +224,7 @@ fn may_go_together(one: &Publication, next: &Publication) -> bool {
         && one.bytes().max(next.bytes()) <= TOGETHER_BYTES_MAX
 }
 
-/// Encodes messages of one channel. `args` come before the text of each.
+/// Encodes messages of one channel. `args` precede the text of each message.
 fn push_messages(args: &[&[u8]], queued: &[Queued]) -> Messages {
     let mut messages =
         Messages { point: common_point(queued.iter().map(|(point, _)| *point)), ..Messages::default() };

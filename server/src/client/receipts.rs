@@ -25,7 +25,7 @@ const TICKETS_MAX: usize = 1024;
 /// One client's tickets.
 #[derive(Debug, Default)]
 pub struct Receipts {
-    /// The process that has the socket, if that is another one; see [`Ticket::holder`].
+    /// The process that has the client's socket, if that is not this process; see [`Ticket::holder`].
     pub holder: AtomicU32,
     /// The session has ended after its last reply: by QUIT, a close, or the stop of its member.
     pub has_ended_in_order: AtomicBool,
@@ -35,7 +35,7 @@ pub struct Receipts {
 
 #[derive(Debug, Default)]
 struct State {
-    /// In the order of their replies.
+    /// The unconfirmed tickets, in the order of their replies.
     open: VecDeque<Open>,
     /// Counts the bytes that were written to the socket while there were tickets.
     written: u64,
@@ -45,7 +45,8 @@ struct State {
 #[derive(Debug)]
 struct Open {
     ticket: Ticket,
-    /// The value of `State::written` at which the whole reply is written. `None` while it is held back.
+    /// The value of `State::written` at which the whole reply has been written. `None` while the reply is
+    /// held back.
     end: Option<u64>,
     /// When the reply was first seen to be written, monotonic clock, ms.
     written_ms: Option<u64>,
@@ -58,8 +59,9 @@ impl Receipts {
         self.has_tickets.load(Relaxed)
     }
 
-    /// Adds a ticket. `unwritten_bytes` remain to be written until its reply is complete; `None` if the reply
-    /// is held back. Returns whether the client has to be added to the watched ones.
+    /// Adds a ticket. `unwritten_bytes` is the number of bytes that must still be written until the ticket's
+    /// reply is complete, or `None` if the reply is held back. Returns whether the client must be added to
+    /// the list of clients whose tickets are checked periodically.
     pub(super) fn add(&self, ticket: Ticket, unwritten_bytes: Option<usize>) -> bool {
         let mut state = self.state.lock();
         let end = unwritten_bytes.map(|bytes| state.written + bytes as u64);
@@ -76,7 +78,7 @@ impl Receipts {
         }
     }
 
-    /// The oldest reply that was held back is written to the socket.
+    /// Called when the oldest reply that was held back has been written to the socket.
     pub fn on_reply_written(&self) {
         let State { open, written, .. } = &mut *self.state.lock();
         let held = open.partition_point(|open| open.end.is_some());
@@ -126,7 +128,8 @@ impl Receipts {
         self.take_from(state, count)
     }
 
-    /// Takes the tickets that the passing of time confirms. With a `confirm_ms` of 0 it confirms none.
+    /// Takes the tickets that count as confirmed because `confirm_ms` have passed. If `confirm_ms` is 0, no
+    /// ticket is confirmed in this way.
     pub(super) fn take_timed_out(&self, socket: &SocketObserver, confirm_ms: u64) -> Vec<Ticket> {
         let (state, now_ms) = (&mut *self.state.lock(), platform::monotonic_ms());
         let mut due = 0;
@@ -146,7 +149,7 @@ impl Receipts {
         self.state.lock().open.iter().map(|open| open.ticket.clone()).collect()
     }
 
-    /// Whether the client is to stay among the watched ones.
+    /// Whether the client must stay in the list of clients whose tickets are checked periodically.
     pub(super) fn stays_watched(&self) -> bool {
         let mut state = self.state.lock();
         state.is_watched = !state.open.is_empty();

@@ -12,18 +12,20 @@ use holdfast_storage::slots::{ListMoment, LockedSlots, Pop};
 use holdfast_storage::types::ValueRef;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-/// This many resets confirm a job.
+/// A job counts as received once this many of its deliveries have ended with a reset.
 const RESETS_MAX: u8 = 3;
-/// Of one pop, this many jobs are counted. The others have their turn when these are gone.
+/// Resets are counted for at most this many jobs of one pop. The other jobs are counted once these are gone.
 const COUNTED_MAX: usize = 4096;
-/// A table with this many jobs begins anew. Most of them have been confirmed in another way.
+/// A table that reaches this many jobs is cleared. Most of its jobs have been confirmed in another way by
+/// then.
 const JOBS_MAX: usize = 4 * COUNTED_MAX;
 
-/// How many resets have followed a job's deliveries, and when the last was counted: monotonic clock, ns.
+/// The number of resets that have followed a job's deliveries, and when the last reset was counted (monotonic
+/// clock, ns).
 #[derive(Clone, Copy)]
 struct Count(u8, u64);
 
-/// Stands for an element of the ticket's list.
+/// A hash that identifies an element of the ticket's list.
 fn mark_of(ticket: &Ticket, element: &[u8]) -> u64 {
     xxh3_64_with_seed(element, xxh3_64(&ticket.key) ^ u64::from(ticket.database))
 }
@@ -37,12 +39,13 @@ fn ids_of(ticket: &Ticket) -> impl Iterator<Item = ElementId> {
         .take(COUNTED_MAX)
 }
 
-/// The jobs that have come back after a reset.
+/// The jobs that have returned to their lists because a client reset its connection.
 #[derive(Default)]
 pub struct Resets {
-    /// Those in their lists, by their marks and their last numbers, with the moment of their return.
+    /// The jobs that are back in their lists, keyed by their hash (`mark_of`) and their last number. Each
+    /// value includes the state of the list when the job returned.
     returned: BTreeMap<(u64, u64), (Count, ListMoment)>,
-    /// Those in flight, and whether a reset of this delivery counts.
+    /// The jobs that are in flight, each with whether a reset of this delivery is counted.
     in_flight: BTreeMap<ElementId, (Count, bool)>,
 }
 
@@ -54,15 +57,17 @@ fn insert_bounded<K: Ord, V>(table: &mut BTreeMap<K, V>, key: K, value: V) {
 }
 
 impl Resets {
-    /// Notes a pop for a client that has been blocked since this time. One that has waited since before the
-    /// last reset may have died at the same moment, as the workers of one machine do.
+    /// Records a pop for a client that has been blocked since `blocked_ns`. A client that has waited since
+    /// before the job's last reset may have died together with the previous client, as the workers of one
+    /// machine do, so its reset is not counted.
     pub fn on_pop(&mut self, data: &LockedSlots<'_>, pop: &Pop, ticket: &Ticket, blocked_ns: Option<u64>) {
         if self.returned.is_empty() {
             return;
         }
         for (index, (_, element)) in pop.entries().enumerate() {
             let mark = mark_of(ticket, element);
-            // If the job may have left in another way, this can be a new one with the same bytes.
+            // If the job may have left the list in some other way than by a pop, this element can be a new
+            // job with the same bytes.
             if let Some((_, (count, moment))) =
                 self.returned.extract_if((mark, 0)..=(mark, u64::MAX), |_, _| true).next()
                 && data.has_only_popped_since(&moment)
@@ -74,7 +79,8 @@ impl Resets {
         }
     }
 
-    /// Notes a reset. Returns the parts of the ticket, and for each whether it is confirmed now.
+    /// Records a reset. Splits the ticket into parts, and returns each part with whether its jobs now count
+    /// as received.
     pub fn on_reset(&mut self, ticket: &Ticket, now_ns: u64) -> Vec<(Ticket, bool)> {
         let mut parts = Vec::<(Ticket, bool)>::new();
         let mut add = |number, count, is_confirmed| match parts.last_mut() {

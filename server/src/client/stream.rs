@@ -15,7 +15,7 @@ use crate::platform::{OwnedReadHalf, OwnedWriteHalf};
 
 /// The client's input.
 pub enum FromClient {
-    /// It is connected to this node.
+    /// The client is connected to this node.
     Socket(OwnedReadHalf),
     /// Another member forwards it.
     Forwarded(Rc<Channel>),
@@ -44,7 +44,7 @@ impl AsyncRead for FromClient {
 
 /// The output to the client.
 pub enum ToClient {
-    /// It is connected to this node.
+    /// The client is connected to this node.
     Socket(OwnedWriteHalf),
     /// Another member forwards it.
     Forwarded(Rc<Channel>),

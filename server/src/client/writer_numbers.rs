@@ -8,21 +8,24 @@ use holdfast_storage::slots::writers::{NOTE_LASTS_MS, Writer, WriterNumber};
 
 use super::clients::ClientInfo;
 
-/// The index of the number that writers share when no other number is free. Each of their records has a note.
+/// The index of the number that writers share when no other number is free. Each record with this number has
+/// its own note, which names the client.
 const SHARED: usize = WriterNumber::CLIENTS - 1;
 
-/// A connection's permission to use a number without logging a note.
+/// A connection's permission to use a writer number without logging a new note that maps the number to the
+/// client.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Grant {
     number: WriterNumber,
-    /// When its note was logged, wall clock, ms.
+    /// When the note for this number was logged (wall clock, ms).
     noted_ms: u64,
     /// The log's reply period when the note was logged. In a later reply period the note may be gone, and
     /// another master may have used the number.
     reply_period: u64,
 }
 
-/// For each number that has been used, its writer's note, and when that was logged last.
+/// For each number that has been used: the note that identifies its writer, and when that note was last
+/// logged.
 #[derive(Default)]
 pub struct WriterNumbers(Mutex<Vec<(Vec<u8>, u64)>>);
 

@@ -12,11 +12,11 @@ const LOOPBACK: [&str; 2] = ["127.0.0.1", "-::1"];
 const MAKE_ONE: &str = "Without a secret, the cluster bus listens only on this machine. For a cluster of several machines, generate a secret with `openssl rand -hex 32` \
      and give it to every node, in its configuration file: cluster-secret SECRET";
 
-/// The addresses for the bus of a cluster node: those for clients, or without `cluster-secret` this machine
-/// only.
+/// The addresses on which the bus of a cluster node listens: the same as for clients, or only the loopback
+/// addresses if there is no `cluster-secret`.
 ///
 /// # Errors
-/// When the configuration names an address of this node for other machines, but no secret.
+/// When the configuration names an address at which other machines are to reach this node, but has no secret.
 pub fn of_cluster_node(config: &Config) -> Result<Vec<String>, String> {
     if !config.cluster_secret.is_empty() {
         return Ok(config.bind.clone());
@@ -37,7 +37,7 @@ pub fn of_cluster_node(config: &Config) -> Result<Vec<String>, String> {
 /// Checks that the node does not announce an external address while its bus listens on loopback only.
 ///
 /// # Errors
-/// When `host`, which is to be announced, is for other machines, and there is no secret.
+/// When `host`, which is to be announced, is an address for other machines, and there is no secret.
 pub fn check_announced(config: &Config, host: &str) -> Result<(), String> {
     if host.is_empty() || is_loopback(host) || !config.cluster_secret.is_empty() {
         Ok(())
@@ -49,7 +49,7 @@ pub fn check_announced(config: &Config, host: &str) -> Result<(), String> {
 /// Checks that a new `bind` keeps the address `own`, to which the other nodes send clients.
 ///
 /// # Errors
-/// When the node listens there now, and would no longer.
+/// When the node listens on `own` now, and would no longer do so with the new configuration.
 pub fn check_kept(old: &Config, new: &Config, own: &str) -> Result<(), String> {
     let has_own =
         |config: &Config| config.bind.iter().any(|address| is_wildcard(address) || host(address) == own);

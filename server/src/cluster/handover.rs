@@ -14,7 +14,7 @@ use holdfast_replication::Handle;
 use super::route::route_of_set;
 use crate::platform;
 
-/// The outcome is awaited for this long. The members give a handover up in half of that time.
+/// How long the outcome of a handover is awaited. The members abort a handover after half of this time.
 const TIMEOUT_MS: u64 = 2 * HANDOVER_MS_MAX;
 /// How long a refused proposal waits for the conflicting registry change to reach this member.
 const VIEW_MS_MAX: u64 = 1000;
@@ -42,7 +42,7 @@ pub enum HandoverError {
     TimedOut,
     /// The handover's outcome has not arrived in time.
     Undecided,
-    /// The metadata group has not made the change; with the error reply.
+    /// The metadata group has not made the change. The string is the error reply.
     NotMade(String),
 }
 
@@ -119,15 +119,15 @@ fn beginning(view: &View, target: Option<&(String, u16)>) -> Result<Change, Hand
         let mut at = node.liveness.positions?;
         let is_overdue = node.liveness.is_overdue(view.taken_ms);
         at.stalls |= is_overdue;
-        // Writes would be held for seconds, for a replica that is known not to keep up.
+        // Skip a replica that is known not to keep up, because writes would be held for seconds.
         (shard_config.counts_as_in_sync(id) || !is_overdue).then_some(at)
     };
     handover_to_best_replica(&view.registry, shard_config.master, positions)
         .map_err(|_| HandoverError::NoSuccessor)
 }
 
-/// Hands the master's role over to the replica at `target`, or else to the best one. Returns when that one is
-/// master. After `timeout_ms` the handover is aborted.
+/// Hands the master's role over to the replica at `target`, or to the best replica if there is no target.
+/// Returns when that replica is master. After `timeout_ms` the handover is aborted.
 ///
 /// # Errors
 /// When the handover cannot begin, or does not end with a new master.
@@ -203,7 +203,8 @@ async fn outcome(cluster: &Handle, epoch: Epoch, to: NodeId) -> Result<(), Hando
     }
 }
 
-/// Aborts the handover that is under way; with `only`, just the one of that epoch. The master goes on.
+/// Aborts the handover that is under way. If `only` is given, aborts only the handover of that epoch. The
+/// current master stays master.
 ///
 /// # Errors
 /// When there is no such handover, or it has ended first.

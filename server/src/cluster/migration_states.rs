@@ -35,7 +35,7 @@ impl MigrationState {
 pub struct StateChange {
     /// The new state.
     pub migration_state: MigrationState,
-    /// How often in a row that client's connection has set this state, this time included.
+    /// How many times in a row the client's connection has set this state, including this time.
     pub position: u64,
 }
 
@@ -104,9 +104,9 @@ impl MigrationStates {
         self.expected.lock().values().filter(|one| one.is_awaited(view, now_ms)).copied().collect()
     }
 
-    /// Removes the states of migrations that have completed or no longer can, so that a slot that returns
-    /// later has no stale state. A master that has become a replica loses all states: they would stop every
-    /// reshard, and a replica refuses SETSLOT.
+    /// Removes the states of migrations that have completed or can no longer complete, so that a slot that
+    /// returns later has no stale state. A master that has become a replica loses all states, because they
+    /// would stop every reshard and a replica refuses SETSLOT.
     pub fn remove_outdated(&self, view: &View, now_ms: u64) {
         let is_mine = |slot| matches!(view.owner(slot), Owner::Me(_));
         let is_replica = view.myself().is_some_and(|me| me.replica_of.is_some());

@@ -57,15 +57,16 @@ pub fn allows_reads(down: DownReason, config: &Config) -> bool {
     config.cluster_allow_reads_when_down && is_down_for_other_slots(down)
 }
 
-/// Whether this reason says nothing against this node's own role.
+/// Whether the cluster is down only because of other slots, so that this node's own role is not in doubt.
 pub fn is_down_for_other_slots(down: DownReason) -> bool {
     matches!(down, DownReason::SlotUnassigned | DownReason::SlotFailed)
 }
 
-/// Checks whether this node serves `slot` for this request. It does whenever [`Routes::serves`] says so.
+/// Checks whether this node serves `slot` for this request. The check always succeeds if [`Routes::serves`]
+/// returns true.
 ///
 /// # Errors
-/// The redirection or refusal that Redis gives. [`CommandError::RunAgain`]: the request has to wait.
+/// The redirection or refusal that Redis gives, or [`CommandError::RunAgain`] if the request has to wait.
 pub fn may_serve(
     routes: &Routes,
     slot: SlotId,
@@ -103,7 +104,7 @@ pub fn may_serve(
     }
 }
 
-/// In a replica set one slot stands for all.
+/// In a replica set all slots have the same owner, so any slot can stand for all of them.
 const ANY_SLOT: SlotId = SlotId::new(0).expect("a slot");
 
 /// In a replica set: the owner of all slots.
@@ -131,7 +132,7 @@ pub fn served_epoch(routes: &Routes) -> Option<Epoch> {
 
 /// What a member of a replica set does with a request on its own `port` while it does not serve as master.
 pub enum OnOwnPort {
-    /// It answers as a replica does.
+    /// The member answers as a replica does.
     AsReplica,
     /// The request waits, because the condition is temporary.
     Waits,

@@ -48,7 +48,7 @@ pub enum Origin {
     File {
         /// The file.
         path: Arc<Path>,
-        /// The line, from 1; 0 for the file as a whole.
+        /// The line number, starting at 1. 0 stands for the file as a whole.
         number: usize,
     },
     /// On standard input, in this line.
@@ -76,7 +76,7 @@ impl fmt::Display for Origin {
 pub struct Line {
     /// Where the line comes from.
     pub origin: Origin,
-    /// Its name and its words; never empty.
+    /// The directive's name, followed by its arguments. Never empty.
     pub words: Vec<String>,
 }
 
@@ -233,9 +233,9 @@ fn not_utf8(word: OsString) -> ConfigError {
     ConfigError { origin: Origin::CommandLine, text, problem: Problem::NotUtf8 }
 }
 
-/// All lines of a source, without empty lines and comments. The lines of an included file take the place of
-/// its `include` line. An error takes the place of a file that cannot be read, and of a line that cannot be
-/// split into words.
+/// Returns all lines of a source, except empty lines and comments. An `include` line is replaced by the lines
+/// of the included file. A file that cannot be read, or a line that cannot be split into words, is replaced
+/// by an error.
 pub fn lines(source: &Source) -> Found {
     let mut found = Vec::new();
     match source {

@@ -15,7 +15,7 @@ const _: () = assert!(LETTERS.as_bytes()[11] == b'K' && LETTERS.as_bytes()[12] =
 pub struct KeyEvents(u16);
 
 impl KeyEvents {
-    /// Reads the letters; `None`: one of them has no meaning.
+    /// Parses the letters. Returns `None` if one of the letters is unknown.
     pub fn parse(text: &str) -> Option<Self> {
         let bits =
             |letters: &str| letters.chars().try_fold(0, |bits, letter| Some(bits | Self::bit(letter)?));

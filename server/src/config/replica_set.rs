@@ -53,7 +53,8 @@ impl Config {
                 return Err(format!("{one} and {other} are both {port}: give each a port of its own"));
             }
         }
-        // Sentinel clients would be sent to `port`, and stay there when this member has become a replica.
+        // Without `service-port`, Sentinel clients would be sent to `port`, and would stay connected there
+        // after this member has become a replica.
         if self.sentinel_port != 0 && self.service_port == 0 {
             return Err(
                 "sentinel-port needs a service-port, to which Sentinel clients are sent: set service-port"

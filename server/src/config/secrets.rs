@@ -121,7 +121,8 @@ pub fn command_line() -> Vec<OsString> {
 /// The arguments of a node or a tool, as the process list shows them.
 fn without_passwords(arguments: &[OsString]) -> Vec<OsString> {
     let redacted = String::from_utf8_lossy(REDACTED);
-    // How many values the present option has had, if it is a secret one. The first may begin with `--`.
+    // If the current option is a secret: the number of its values so far. The first value may begin with
+    // `--`.
     let mut secret_values: Option<usize> = None;
     let shown = |word: &OsString| -> OsString {
         let text = word.to_string_lossy();

@@ -77,9 +77,9 @@ pub struct OutputLimits {
 /// How much unsent output a client may have; 0: no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct OutputLimit {
-    /// A client with more is disconnected at once.
+    /// A client with more unsent bytes than this is disconnected at once.
     pub hard_bytes: usize,
-    /// A client with more is disconnected after `soft_ms`.
+    /// A client with more unsent bytes than this is disconnected after `soft_ms`.
     pub soft_bytes: usize,
     /// How long a client may stay above `soft_bytes`.
     pub soft_ms: u64,
@@ -168,7 +168,7 @@ choice! {
 }
 
 choice! {
-    /// What a write must have reached before it is acknowledged.
+    /// Which logs must contain a write before the write is acknowledged.
     WriteAck {
         /// This node's log, as `appendfsync` says.
         Local "local",
@@ -254,7 +254,7 @@ choice! {
         No "no",
         /// All.
         Yes "yes",
-        /// None must, but a certificate that is shown must be valid.
+        /// No client needs a certificate, but a certificate that a client presents must be valid.
         Optional "optional",
     }
 }
@@ -262,9 +262,9 @@ choice! {
 choice! {
     /// Which name in a client's certificate is that of its user.
     CertificateUser {
-        /// The common name of its subject.
+        /// The common name of the certificate's subject.
         CommonName "CN",
-        /// A URI among its alternative names.
+        /// A URI among the certificate's subject alternative names.
         Uri "URI",
         /// None.
         Off "off",

@@ -83,12 +83,13 @@ impl Config {
         self.cluster_replica_no_failover || self.replica_priority == 0
     }
 
-    /// `port`, or `tls-port` if that is the only one. The bus's port is derived from it.
+    /// `port`, or `tls-port` if that is the only client port. The port of the bus is derived from this port.
     pub fn any_port(&self) -> u16 {
         if self.port == 0 { self.tls_port } else { self.port }
     }
 
-    /// The member's own port that speaks as `service-port` and `sentinel-port` do: with TLS or without.
+    /// The member's own client port (`port` or `tls-port`) that matches `service-port` and `sentinel-port` in
+    /// whether it uses TLS.
     pub fn port_beside_service(&self) -> u16 {
         if self.tls_port == 0 { self.port } else { self.tls_port }
     }

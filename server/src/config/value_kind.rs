@@ -13,7 +13,7 @@ use super::key_events::KeyEvents;
 pub enum ValueKind {
     /// `yes` or `no`.
     Bool,
-    /// An integer within bounds, both allowed.
+    /// An integer between two inclusive bounds.
     Integer {
         /// The smallest value.
         min: i64,
@@ -66,7 +66,7 @@ impl ValueKind {
     /// Checks the words after a directive's name and joins them to one text. `before` is the present value.
     ///
     /// # Errors
-    /// What is wrong with them, in Redis's words.
+    /// What is wrong with the words, in the text of Redis's error.
     pub fn normalize(self, words: &[String], before: &str) -> Result<String, String> {
         match self {
             Self::Words if !words.is_empty() => return Ok(words.join(" ").trim().to_owned()),

@@ -5,7 +5,7 @@ use super::file::Problem;
 use super::settings::Config;
 use super::value_kind::ValueKind;
 
-/// The directives that may be a distance from `port`, such as `+100`.
+/// The directives whose value may be an offset from `port`, such as `+100`.
 const RELATIVE_PORTS: [&str; 4] = ["tls-port", "metrics-port", "service-port", "sentinel-port"];
 
 /// A text for every row of [`DIRECTIVES`].
@@ -41,18 +41,19 @@ impl Values {
         let mut config = Config::read(|name| port(name).unwrap_or_else(|| text(name)));
         // A replica set is a cluster of one shard.
         config.cluster_enabled |= config.is_replica_set();
-        // A witness has nothing to upload, also if it shares the other members' file.
+        // A witness has nothing to upload, even if it shares the other members' configuration file.
         if config.witness {
             config.archive.clear();
         }
         config
     }
 
-    /// Completes a change of the client ports at run time. The bus cannot move, so `cluster-port` is pinned:
-    /// otherwise nodes that all restart after CONFIG REWRITE would not find each other.
+    /// Completes a change of the client ports at run time. The port of the bus cannot change, so
+    /// `cluster-port` is set to its current value. Otherwise nodes that all restart after CONFIG REWRITE
+    /// would not find each other.
     ///
     /// # Errors
-    /// When `port` becomes 0, and another port is a distance from it.
+    /// When `port` becomes 0, and another port is an offset from `port`.
     pub fn follow_ports(&mut self, old: &Config) -> Result<(), String> {
         let new = self.config();
         let is_relative = |name: &&str| find(name).is_some_and(|index| self.text(index).starts_with('+'));
@@ -122,7 +123,7 @@ impl Values {
     pub fn set(&mut self, name: &str, text: &str) -> Result<(&'static Directive, bool), String> {
         let index = find(name).ok_or_else(|| "unknown".to_owned())?;
         let directive = &DIRECTIVES[index];
-        // Another eviction policy than the one that was asked for must not be answered with OK.
+        // Do not answer OK if another eviction policy would be used than the one that was requested.
         let other = stand_in(&[name.to_owned(), text.to_owned()]).filter(|_| directive.name == "log-format");
         let text =
             directive.kind.normalize(&directive.kind.split(other.unwrap_or(text)), &self.texts[index])?;

@@ -1,5 +1,5 @@
-//! Undoes pops, and either settles elements in flight or returns them to their lists, in one slot of this
-//! master.
+//! Undoes pops in one slot of this master, and either deletes elements in flight whose receipt is confirmed,
+//! or returns them to their lists.
 
 use std::cmp::Reverse;
 
@@ -25,8 +25,8 @@ pub struct SlotWork {
     pub returning: Vec<Ticket>,
 }
 
-/// Whether this node may change data by itself now. After a handover it waits for the moving sessions, whose
-/// WATCH a change of the slot would abort.
+/// Whether this node may change data on its own initiative now. After a handover the node waits for the
+/// moving sessions, because a change of a slot would abort their WATCH.
 pub fn may_write(node: &Node) -> bool {
     node.may_expire()
         && node.pause.wait_if_held(true, platform::wall_clock_ms()).is_none()
@@ -69,7 +69,7 @@ fn change_slot(
     }
 }
 
-/// Returns how many elements are back.
+/// Undoes a pop, and returns how many elements are back in the list.
 fn undo(node: &Node, data: &mut LockedSlots<'_>, pop: &Pop) -> Result<usize, Refusal> {
     data.begin(&[if pop.is_of_list() { b"lpush" } else { b"zadd" }]);
     let count = data.undo(pop)?;
@@ -77,7 +77,8 @@ fn undo(node: &Node, data: &mut LockedSlots<'_>, pop: &Pop) -> Result<usize, Ref
     Ok(count)
 }
 
-/// Undoes a pop on a worker's thread. `false`: nothing has changed, and the elements are still the client's.
+/// Undoes a pop on a worker's thread. Returns `false` if nothing has changed, so that the elements still
+/// belong to the client.
 pub fn undo_now(node: &Node, pop: &Pop) -> bool {
     let slot = SlotId::from_key(pop.key());
     let mut count = 0;
@@ -89,7 +90,7 @@ pub fn undo_now(node: &Node, pop: &Pop) -> bool {
 }
 
 impl SlotWork {
-    /// Does the work. If that is not possible now, the work is pending again.
+    /// Applies the work to the slot. If that is not possible now, the work is put back as pending.
     pub fn apply(mut self, node: &Node, slot: SlotId, scratch: &mut Scratch) {
         change_slot(node, slot, scratch, &|| false, |data| self.change(node, data));
         let Self { pops, received, returning } = self;

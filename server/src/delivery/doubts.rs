@@ -9,25 +9,27 @@ use holdfast_cluster::gossip::view::{Health, View};
 
 use crate::node::Node;
 
-/// A member that falls silent is overdue in the view within this time, ms.
+/// A member that stops responding is marked as overdue in the cluster view within this time, ms.
 const NOTICE_MS: u64 = 750;
-/// A member's silence delays the confirmation by time for at most this long, ms. Balancers and clients give
-/// up earlier.
+/// While a member is silent, receipts are not confirmed by the passing of time. This delay lasts at most this
+/// long, ms. Load balancers and clients close their connections earlier.
 const SILENCE_MS_MAX: u64 = 15_000;
-/// No client gives up a connection that is silent for less than this, ms. A busy member must not cause
-/// repeated jobs.
+/// No client closes a connection that has been silent for less than this time, ms. A member that is only busy
+/// must not cause jobs to be repeated.
 const SILENCE_MS_MIN: u64 = 1000;
 
-/// What confirms a receipt now, besides a request.
+/// Which events currently confirm the receipt of popped elements, besides the client's next request.
 pub struct Confirmations {
-    /// How long a client has to stay connected, ms; 0 if no time is enough.
+    /// How long a client has to stay connected to confirm a receipt, ms. 0 means that time alone confirms
+    /// nothing.
     pub after_ms: u64,
     /// Whether a close does.
     pub by_close: bool,
 }
 
 impl Confirmations {
-    /// By the settings of `node`, and by what it knows of the other members.
+    /// Determines the confirmations from the settings of `node`, and from what the node knows about the other
+    /// members.
     pub fn of(node: &Node) -> Self {
         let config = node.config.snapshot();
         let after_ms = config.at_least_once_confirm_time;
@@ -37,7 +39,8 @@ impl Confirmations {
         };
         let view = cluster.view();
         let waits = after_ms == 0 || silences(&view).any(|(_, silent_ms)| silent_ms < SILENCE_MS_MAX);
-        // A suspected member has stopped in order, or `Deliveries::note_failure` has been called for it.
+        // Suspected members are left out: such a member has either stopped gracefully, or
+        // `Deliveries::note_failure` has been called for it.
         let hangs = |(health, silent_ms)| health == Health::Fine && silent_ms >= SILENCE_MS_MIN;
         Self {
             after_ms: if waits { 0 } else { after_ms.saturating_add(NOTICE_MS) },

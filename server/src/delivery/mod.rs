@@ -12,11 +12,11 @@
 
 /// Changes the data.
 mod apply;
-/// Decides whether time and closes confirm a receipt.
+/// Decides whether the passing of time, or the close of a connection, confirms a receipt.
 mod doubts;
-/// Sends the fate of tickets to other masters.
+/// Tells other masters whether clients have received popped elements.
 mod outboxes;
-/// Finds the elements in flight that no holder speaks for.
+/// Finds the elements in flight whose tickets no node renews.
 mod sweep;
 
 use std::collections::BTreeMap;
@@ -37,7 +37,7 @@ use crate::node::Node;
 use crate::platform;
 
 /// Interval between two rounds while there is work, ms. A confirmed ticket waits at least this long for a pop
-/// that settles it.
+/// that deletes its elements in the same record.
 const PERIOD_MS: u64 = 20;
 /// Interval between two renewals of the tickets that are held, and between two sweeps, ms.
 const RENEWAL_MS: u64 = 1000;
@@ -60,7 +60,8 @@ pub async fn run(node: Arc<Node>) {
         if is_due {
             renewed_ms = now_ms;
         }
-        // A slot's next master has to hear of the tickets at once: their issuer may be about to stop.
+        // A slot's new master must learn about the tickets at once, because the master that issued them may
+        // be about to stop.
         let renews = std::mem::replace(&mut known_version, version) != version || is_due;
         let confirmations = Confirmations::of(&node);
         node.deliveries.check_clients(confirmations.after_ms, renews);
@@ -93,7 +94,8 @@ pub async fn run(node: Arc<Node>) {
     }
 }
 
-/// Takes the work that is due, or `all`. Returns that for this node's slots, and sends the rest on.
+/// Takes the pending work that is due, or all of it if `all` is set. Returns the work for this node's slots,
+/// and forwards the rest to the other masters.
 fn sort_pending(
     node: &Arc<Node>,
     all: bool,
@@ -147,7 +149,8 @@ fn sort_pending(
     own
 }
 
-/// Returns the elements that were in flight when a lone node ended, before its first client comes.
+/// Puts the elements that were in flight when a lone node stopped back into their lists. Called before the
+/// first client is served.
 pub fn return_at_start(node: &Node) {
     let mut sweeper = Sweeper::default();
     if node.cluster.is_none() && sweeper.begin_round(node, true, false) {
@@ -155,8 +158,8 @@ pub fn return_at_start(node: &Node) {
     }
 }
 
-/// At a stop: waits until the clients' receipts are logged, or sent to the master. Otherwise their elements
-/// would be delivered again.
+/// Called when the node stops. Waits until the clients' receipts are logged or sent to the master, because
+/// their elements would otherwise be delivered again.
 pub async fn finish(node: &Node) {
     let is_idle = || node.deliveries.is_idle() && node.deliveries.under_way.load(SeqCst) == 0;
     platform::within_ms(STOP_MS_MAX, platform::wait_until(PERIOD_MS, is_idle)).await;

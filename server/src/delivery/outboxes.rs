@@ -18,17 +18,17 @@ use crate::client::forwarding::messages::{Kind, Message};
 use crate::node::Node;
 use crate::platform;
 
-/// A frame takes no further message above this size, bytes.
+/// Once a frame has this many bytes, no further message is added to it.
 const FRAME_BYTES: usize = 256 << 10;
 /// A connection is closed when it has had nothing to send for this long, ms.
 const IDLE_MS: u64 = 10_000;
-/// The pause after a failure, ms. A dead master's host refuses at once, and what is given back comes here
-/// again until another master is known.
+/// The pause after a failure, ms. A dead master's host refuses connections at once, and the unsent tickets
+/// would be retried immediately until another master is known.
 const RETRY_MS: u64 = 20;
 
 type Batch = Vec<(Fate, Ticket)>;
 
-/// What waits for other nodes.
+/// The outcomes of tickets that wait to be sent to other nodes.
 #[derive(Default)]
 pub struct Outboxes {
     batches: BTreeMap<NodeId, Batch>,
@@ -97,8 +97,8 @@ async fn send_to(node: Arc<Node>, master: NodeId, mut batches: UnboundedReceiver
     }
 }
 
-/// Has a batch sorted again, because its slots may have another master by now. Tickets that are still held
-/// are reported regularly anyway.
+/// Returns an unsent batch to the pending work, because its slots may have another master by now. Tickets
+/// that are still held need no retry, because they are reported regularly anyway.
 fn give_back(node: &Node, batch: Batch) {
     for (fate, ticket) in batch.into_iter().filter(|(fate, _)| *fate != Fate::Held) {
         node.deliveries.post(fate, [ticket]);

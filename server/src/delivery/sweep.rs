@@ -1,5 +1,5 @@
-//! Puts back the elements in flight whose tickets no holder renews. Holders renew their tickets once a
-//! second.
+//! Puts back the elements in flight whose tickets are not renewed. The holder of a ticket, which is the node
+//! that the client is connected to, renews the ticket once a second.
 //!
 //! | the ticket | its elements return |
 //! |---|---|
@@ -24,18 +24,19 @@ use crate::node::Node;
 /// A ticket gets at least this many seconds for its renewal.
 const TIMEOUT_S_MIN: u64 = 3;
 
-/// An issuer, and a number that it has given.
+/// Identifies an element in flight: the process that issued its ticket, and the number that this process gave
+/// the element.
 type ElementId = (u32, u64);
 
 /// What the master knows about the tickets of its slots.
 #[derive(Default)]
 pub struct Sweeper {
-    /// Counts the seconds in which this node has looked.
+    /// The number of seconds in which this node has swept so far.
     seconds: u64,
-    /// For the first element of each renewed ticket: the count of its elements, and the second of the
-    /// renewal.
+    /// The renewed tickets, keyed by their first element. Each value is the ticket's number of elements, and
+    /// the second of its last renewal.
     held: BTreeMap<ElementId, (u64, u64)>,
-    /// The second in which each other element was first seen.
+    /// For each element without a renewed ticket, the second in which the element was first seen.
     seen: BTreeMap<ElementId, u64>,
     /// The processes that run.
     running: BTreeSet<u32>,
@@ -51,7 +52,7 @@ impl Sweeper {
             self.seconds += 1;
             let oldest = self.seconds.saturating_sub(timeout_s(node));
             self.held.retain(|_, (_, second)| *second >= oldest);
-            // A node gets another incarnation when it gives up its data.
+            // A node gets a new incarnation when it discards its data.
             node.deliveries.process.store(process_of(node.store.directory().identity().incarnation), Relaxed);
         }
         if !has_elements || !may_write(node) {
@@ -80,7 +81,7 @@ impl Sweeper {
         first.is_some_and(|((_, first), (count, _))| number - first < *count)
     }
 
-    /// Returns the elements of this master's slots whose time has come.
+    /// Puts back the elements in this master's slots whose tickets have not been renewed in time.
     pub fn sweep(&mut self, node: &Node, scratch: &mut Scratch) {
         let view = node.cluster.as_ref().map(|cluster| cluster.view());
         let is_own =

@@ -63,7 +63,7 @@ fn is_closed(state: &State) -> bool {
     matches!(field(state, "phase"), b"importing" | b"broken")
 }
 
-/// Checks that the import process `run` may write. The phase `broken` passes only with `may_be_broken`,
+/// Checks that the import process `run` may write. The phase `broken` is accepted only with `may_be_broken`,
 /// because the only repair is to start over.
 fn check_run(state: &State, run: &[u8], may_be_broken: bool) -> CommandResult {
     match field(state, "phase") {
@@ -236,7 +236,8 @@ impl<'c> Batch<'c> {
                     batch.slots.push(SlotId::from_key(args[1]));
                     batch.calls.push((database, call, None));
                 }
-                // Without DD, because the source sends the deletions.
+                // FT.DROPINDEX is accepted only without DD, because the source sends the deletions of the
+                // documents itself.
                 Handler::Search(_)
                     if spec.has(Flag::Write) && (id != CommandId::FtDropindex || args.len() == 2) =>
                 {
@@ -325,7 +326,7 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
     {
         return Err(CommandError::Oom);
     }
-    // `false`: the batch was applied before, and the answer was lost.
+    // Returns `false` if the batch was already applied, and its answer was lost.
     let is_due = |state: &State| {
         // After the switch the import may still advance a stream, to record that its hook has run.
         if !(commands.is_empty() && field(state, "phase") == b"switched" && field(state, "run") == *run_name)
@@ -376,7 +377,8 @@ fn apply(node: &Arc<Node>, session: &Session, context: &mut DataContext<'_, '_>)
                     return Err(error);
                 }
                 set(data, &[(b"phase", b"broken")])?;
-                // The batch's earlier commands stay, and a stream's failures are not audited otherwise.
+                // Audit this failure explicitly: the batch's earlier commands stay applied, and failures of
+                // HF.IMPORT APPLY are not audited otherwise.
                 let spec = CommandId::HfImport.spec_for(arguments);
                 AuditedCommand::new(spec, arguments, &session.info).log_error("INCOMPLETE");
                 let (name, key) = (call.spec.name, call.keys().next().unwrap_or_default().escape_ascii());

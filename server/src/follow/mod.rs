@@ -1,7 +1,7 @@
 //! The commands that a tool uses to make this master follow another server: HF.IMPORT for Redis and Valkey,
 //! HF.STANDBY for another holdfast. Modules in layer order, lowest first.
 
-/// What both do at the master that they write to.
+/// The rules that an import and a standby share at the master that they write to.
 mod target;
 /// FORMAT: HF.IMPORT, by which an import writes to this node.
 pub mod import;

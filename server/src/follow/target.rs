@@ -23,7 +23,8 @@ pub fn libraries(data: &mut LockedSlots<'_>) -> Vec<(SlotId, Vec<u8>)> {
     found
 }
 
-/// Checks that no slot migrates, which none can while the node is closed. All slots are held.
+/// Checks that no slot is migrating, because a migration cannot proceed while the node is closed to writes.
+/// The caller holds all slots.
 pub fn check_not_moving(data: &LockedSlots<'_>) -> CommandResult {
     if data.has_moving() { Err(CommandError::text("TRYAGAIN Slots are moving")) } else { Ok(()) }
 }

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::report::{Node, Problem};
 
-/// A failover to a replica with another value of one of these can lose data, refuse requests, or admit
-/// strangers. `write-ack`, the databases and the archive have checks of their own.
+/// The settings that are compared between nodes. A failover to a replica with another value of one of them
+/// can lose data, refuse requests, or admit unauthorized clients. `write-ack`, the databases and the archive
+/// have checks of their own.
 pub const COMPARED: [&str; 20] = [
     "at-least-once-keys",
     "at-least-once-confirm-time",

@@ -1,17 +1,17 @@
-//! Whether `maxmemory` leaves enough room below the memory limit of the process. The kernel ends a process at
-//! its limit, and all members of a shard have the same data, so it ends all of them.
+//! Checks whether `maxmemory` leaves enough room below the memory limit of the process. The kernel kills a
+//! process that reaches its limit. All members of a shard have the same data, so all of them would be killed.
 
 use holdfast_storage::types::limits::FIXED_MARGIN_BYTES;
 
 use super::report::human_bytes;
 
-/// The largest `maxmemory` for this limit. When the sizes of values change, the allocator's half-empty
-/// pages take as much again.
+/// The largest safe `maxmemory` for this limit. When the sizes of values change, the allocator's half-empty
+/// pages can take as much memory as the data themselves.
 fn maxmemory_for(limit_bytes: u64) -> u64 {
     limit_bytes.saturating_sub(FIXED_MARGIN_BYTES as u64) / 2
 }
 
-/// What to tell the operator; `None` if there is no limit (0), or `maxmemory` fits it.
+/// The warning for the operator, or `None` if there is no limit (0) or if `maxmemory` fits the limit.
 pub fn warning(limit_bytes: u64, maxmemory: u64) -> Option<String> {
     let most = maxmemory_for(limit_bytes);
     let has = match maxmemory {

@@ -32,7 +32,7 @@ pub enum NodeState {
     NoReport(Silence, Option<Absence>),
     /// A node that runs, but cannot collect its report.
     Hangs,
-    /// A node that answers here, although the voters have marked it as failed.
+    /// A node that answers the status query, although the voters have marked it as failed.
     UnheardByVoters,
     /// A master that may not serve, because its directory may be older than the acknowledged writes.
     LacksWrites,
@@ -58,7 +58,7 @@ pub enum NodeState {
 pub struct Absence {
     /// Why the replica was dropped, or has not been added.
     pub cause: ReportedCause,
-    /// For how long it has been out of the set, if the master says so.
+    /// For how long the replica has been out of the in-sync set, if the master reports that.
     pub seconds: Option<u64>,
 }
 
@@ -95,12 +95,12 @@ pub enum Silence {
     Failed,
     /// The node is a master that its replica can reach, but the asking node cannot.
     CutOff,
-    /// Another node answers at its address.
+    /// Another node answers at the node's address.
     AnotherNode,
     /// The node runs, and rejects the password.
     OtherPassword,
-    /// The asked node does not hear the node, and the password is rejected at its address. An empty node may
-    /// have taken that address.
+    /// The queried node cannot reach this node, and the password is rejected at this node's address. An empty
+    /// node may have taken that address.
     UnheardAndOtherPassword,
 }
 
@@ -109,9 +109,9 @@ pub enum Silence {
 pub enum WriteStop {
     /// Its log accepts no records.
     Log(ReportedCause),
-    /// It has fewer replicas than `min-replicas-to-write`.
+    /// The node has fewer replicas than `min-replicas-to-write`.
     TooFewReplicas,
-    /// It is the target of a live import.
+    /// The node is the target of a live import.
     Import {
         /// The address of the import's source.
         source: String,
@@ -120,7 +120,8 @@ pub enum WriteStop {
     Switching,
     /// Its cluster is superseded, because its standby was promoted.
     Superseded,
-    /// It has a role in a pair of clusters that only a later version knows. This is the role's name.
+    /// The node has a role in a source/standby pair that only a later version knows. The string is the role's
+    /// name.
     UnknownRole(String),
 }
 

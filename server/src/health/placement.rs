@@ -56,7 +56,7 @@ pub fn doubled(nodes: &[Node]) -> Vec<Problem> {
         return Vec::new();
     }
     let shards = shards(nodes);
-    // A new shard counts, too, because it gets no slots until its copies are apart.
+    // A new shard counts, too, because it gets no slots until its copies are on different machines.
     let masters = nodes.iter().filter(|node| node.is_alive && node.master.is_none());
     let mut problems: Vec<Problem> =
         masters.filter_map(|master| separate(&members(master, nodes), &shards)).collect();
@@ -88,8 +88,8 @@ pub fn alone(nodes: &[Node]) -> Vec<Problem> {
     masters().filter(|master| !has_replica(master)).map(problem).collect()
 }
 
-/// The machines, among several, without which the cluster stops: one has most of the voters, or all members
-/// of a shard that has replicas.
+/// In a cluster on several machines, reports each machine whose loss would stop the cluster. Such a machine
+/// has a majority of the voters, or all members of a shard that has replicas.
 pub fn indispensable(nodes: &[Node]) -> Vec<Problem> {
     let machines = BTreeSet::from_iter(nodes.iter().map(|node| &*node.machine));
     // Only a node that answers reports its machine.

@@ -24,14 +24,14 @@ pub struct Node {
     pub id: String,
     /// Where clients reach it.
     pub address: String,
-    /// The machine (`cluster-zone`) that it is on.
+    /// The machine (`cluster-zone`) that the node is on.
     pub machine: String,
     /// `master` or `replica`; in a replica set also `witness`, or `idle` for a member that has no role yet.
     pub role: &'static str,
-    /// It is a member of a replica set.
+    /// The node is a member of a replica set.
     #[serde(skip)]
     pub is_of_replica_set: bool,
-    /// It votes and holds no data.
+    /// The node votes and holds no data.
     #[serde(skip)]
     pub is_witness: bool,
     /// Its master's ID, when it is a replica.
@@ -42,28 +42,29 @@ pub struct Node {
     pub epoch: String,
     /// It runs.
     pub is_alive: bool,
-    /// It refuses the password. It is taken to run only because the asked node hears it.
+    /// The node refuses the password. It is assumed to be running only because the queried node can reach it.
     #[serde(skip)]
     pub is_unchecked: bool,
-    /// It has not answered in time, but the asked node does not suspect it. So it may only be slow.
+    /// The node has not answered in time, but the queried node does not suspect it. So it may only be slow.
     #[serde(skip)]
     pub is_late: bool,
-    /// It runs and has every acknowledged write of its shard.
+    /// The node is running and has every acknowledged write of its shard.
     pub is_copy: bool,
-    /// It votes in the metadata group.
+    /// The node votes in the metadata group.
     pub votes: bool,
     /// The node reports that it is unable to vote (`cluster_can_vote:0`).
     pub cannot_vote: bool,
-    /// It is a replica that is not promoted (`cluster-replica-no-failover`).
+    /// The node is a replica that is never promoted automatically (`cluster-replica-no-failover`).
     pub is_never_promoted: bool,
-    /// It runs, serves, and is in sync.
+    /// The node is running, serves, and is in sync.
     pub is_well: bool,
-    /// Why an empty node does not take its place, or why it joins no cluster (`cluster-auto-join`).
+    /// Why no empty node replaces this node, or why this node joins no cluster (`cluster-auto-join`).
     #[serde(skip)]
     pub obstacle: Option<holdfast_cluster::Obstacle>,
     /// Its state.
     pub state: NodeState,
-    /// Its memory, disk and so on; `None` here and below when the node does not answer.
+    /// The node's memory, disk and load. This field and the following ones are `None` when the node does not
+    /// answer.
     pub stats: Option<NodeStats>,
     /// Number of keys.
     pub keys: Option<u64>,
@@ -71,7 +72,7 @@ pub struct Node {
     pub written_lsn: Option<u64>,
     /// LSN up to which its log is on its disk.
     pub durable_lsn: Option<u64>,
-    /// Bytes of log that its master has and it has not applied yet.
+    /// Bytes of the master's log that this replica has not applied yet.
     pub behind_bytes: Option<u64>,
     /// Size of its log on the disk, bytes.
     pub log_bytes: Option<u64>,
@@ -79,9 +80,9 @@ pub struct Node {
     pub writes_wait_for: Option<String>,
     /// The replica that has held up this master's writes for a second or more, as a sentence.
     pub present_wait: Option<String>,
-    /// For how long each replica and the disk have held up this master's writes in all.
+    /// The total time for which each replica, and the disk, has delayed this master's writes.
     pub past_waits: Option<String>,
-    /// It was in sync until a power cut, and its shard has not confirmed its log since.
+    /// Set if the node was in sync until a power cut, and its shard has not confirmed its log since.
     #[serde(skip)]
     pub after_power_cut: Option<AfterPowerCut>,
 }
@@ -89,7 +90,7 @@ pub struct Node {
 /// What a power cut has left of the log of a member that was in sync.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AfterPowerCut {
-    /// Every acknowledged write, because each one waited for this member's fsync.
+    /// The log has every acknowledged write, because each write waited for this member's fsync.
     Synced,
     /// The writes since its last fsync may be missing.
     Unsynced,
@@ -110,19 +111,19 @@ pub struct NodeStats {
     pub databases: Option<u64>,
     /// Whether it has `write-ack local`.
     pub acknowledges_locally: Option<bool>,
-    /// When memory is full it evicts keys, and refuses no writes.
+    /// When memory is full, the node evicts keys instead of refusing writes.
     pub evicts_keys: bool,
     /// Free bytes on the disk of its log.
     pub disk_free_bytes: Option<u64>,
-    /// Bytes that its next checkpoint may need there.
+    /// Bytes that the next checkpoint may need on the disk of the log.
     pub checkpoint_needs_bytes: Option<u64>,
     /// Checkpoints that have failed since the last one that was completed.
     pub failed_checkpoints: u64,
     /// When its TLS certificate expires, in seconds since 1970.
     pub certificate_ends_at: Option<u64>,
-    /// Nodes that it refuses on the bus, or that refuse it.
+    /// The number of nodes that this node refuses on the bus, or that refuse this node.
     pub refused_nodes: u64,
-    /// Nodes that may not have its new secret or password yet.
+    /// The number of nodes that may not have this node's new secret or password yet.
     pub nodes_with_old_secret: u64,
     /// Bytes of its log and its slot snapshots on the disk.
     pub disk_used_bytes: u64,
@@ -136,31 +137,34 @@ pub struct NodeStats {
     pub last_fsync_us: u64,
     /// The folders in which it has quarantined data; empty for none.
     pub quarantine: String,
-    /// The file that says that it has lost a fork of the cluster's history; empty for none.
+    /// The file which records that this node was on the discarded side of a fork of the cluster's history.
+    /// Empty if there is no such file.
     pub fork_note: String,
-    /// How long its fsyncs take if they are slow, milliseconds; else 0.
+    /// How long the node's fsyncs take if they are slow, in milliseconds. 0 if they are not slow.
     pub slow_fsync_ms: u64,
     /// How many scripts and transactions it has rolled back lately.
     pub recent_rollbacks: u64,
-    /// The `at-least-once-keys` that its waiting workers need; empty if their queues are covered.
+    /// The value of `at-least-once-keys` that would cover the queues of the job workers that are blocked on
+    /// this node. Empty if their queues are already covered.
     pub at_least_once_advice: String,
     /// Its archive.
     pub archive: Archive,
-    /// Its part in a pair of clusters.
+    /// The node's role in a pair of a source cluster and its standby.
     pub standby: Standby,
-    /// Its settings, passwords and relatives.
+    /// The node's settings and passwords, and the related clusters that it has met.
     pub safety: Safety,
 }
 
-/// What a restart of a node, or a failover to it, would bring to light.
+/// The problems that a restart of a node, or a failover to the node, would reveal.
 #[derive(Serialize, Default, Debug)]
 pub struct Safety {
-    /// The settings that must be its master's, by name.
+    /// The settings that must have the same values as on the node's master, by name.
     #[serde(skip)]
     pub settings: BTreeMap<String, String>,
     /// The directives that have a stored value.
     pub stored: Vec<String>,
-    /// Those of them whose line in its file was edited since.
+    /// The directives with a stored value whose line in the node's file was edited after the value was
+    /// stored.
     #[serde(rename = "edited_in_vain")]
     pub overridden_file_settings: Vec<String>,
     /// Its files lack the valid password of a user.
@@ -176,23 +180,24 @@ pub struct Safety {
     pub prefers_files: bool,
     /// The nodes of related clusters that it has met, each as `RELATION@ADDRESS`.
     pub related: Vec<String>,
-    /// Where the cluster is that has superseded this one; empty for none.
+    /// The address of the cluster that has superseded this one. Empty if there is none.
     pub recovered_at: String,
     /// A file that is missing or damaged; empty for none.
     pub damage: String,
-    /// How much it has read for the index that is least far, in percent, while it builds one.
+    /// While the node builds indexes: the progress of the least advanced index, in percent.
     pub index_built_percent: Option<u64>,
     /// The version of its program.
     pub version: String,
     /// The format level that it writes.
     pub format_level: u64,
-    /// The level that a program needs for its directory. It is higher after a time in another cluster.
+    /// The format level that a program must support to open the node's directory. It is higher than
+    /// `format_level` if the node was in another cluster with a higher level.
     pub directory_format_level: u64,
     /// The newest format level that its program knows.
     pub newest_format_level: u64,
-    /// It has stopped following, because a later version has written its master's log.
+    /// The node has stopped replicating, because a later version has written its master's log.
     pub needs_newer_program: bool,
-    /// The problems that it names itself ([`PROBLEM_PREFIX`]), each with its remedy.
+    /// The problems that the node reports itself ([`PROBLEM_PREFIX`]), each with its remedy.
     #[serde(skip)]
     pub problems: Vec<(String, String)>,
 }
@@ -202,7 +207,7 @@ pub struct Safety {
 pub struct Standby {
     /// `standby`, `switching` or `fenced`; empty while it takes writes.
     pub role: String,
-    /// The other cluster's address, if it has such a role.
+    /// The other cluster's address, if `role` is not empty.
     pub peer: String,
     /// At a standby: the age of the oldest write that it may lack; `None` during the first copy.
     pub behind_ms: Option<u64>,
@@ -210,25 +215,25 @@ pub struct Standby {
     pub behind_bytes: u64,
     /// At a standby: what its service reports.
     pub trouble: String,
-    /// At a superseded node: where the writes are that only it has; empty for none, `None` if it is not
-    /// known.
+    /// At a superseded node: the location of the writes that only this node has. Empty if there are none, and
+    /// `None` if that is not known.
     pub unsent_writes: Option<String>,
-    /// At a promoted cluster: its old source, until that is known to reject writes.
+    /// At a promoted cluster: the old source, until that source is known to reject writes.
     pub unfenced_source: String,
     /// At a source: the cluster id of the standby that is furthest behind; empty without a standby.
     pub slowest: String,
-    /// Seconds since that standby was noted to be reading.
+    /// Seconds since the slowest standby was last recorded as reading.
     pub silent_s: u64,
-    /// Bytes of log that it needs.
+    /// Bytes of log that the slowest standby needs.
     pub backlog_bytes: u64,
-    /// The limit for `backlog_bytes`; 0 when the log that it needs is gone.
+    /// The limit for `backlog_bytes`. It is 0 when the log that the standby needs has been deleted.
     pub backlog_max_bytes: u64,
 }
 
 /// A node's archive.
 #[derive(Serialize, Default, Debug)]
 pub struct Archive {
-    /// Its URL; empty for none.
+    /// The URL of the archive. Empty if there is no archive.
     pub url: String,
     /// `off`, `ok`, or one of the troubles that docs/reference/archive.md lists.
     pub state: String,
@@ -269,7 +274,7 @@ pub struct Shard {
     pub copies: usize,
     /// The machines that these nodes are on.
     pub machines: BTreeSet<String>,
-    /// The number of these machines that have a node which may become master.
+    /// The number of machines in `machines` that have a node which may become master.
     pub leading_machines: usize,
 }
 
@@ -280,7 +285,7 @@ pub struct ReplicaSet {
     pub name: String,
     /// The members' `service-port`s.
     pub service_addresses: Vec<String>,
-    /// Those of them that forward to the master now.
+    /// The members' `service-port` addresses that currently forward to the master.
     pub open_addresses: Vec<String>,
     /// The members' addresses that answer as a Sentinel.
     pub sentinel_addresses: Vec<String>,

@@ -31,8 +31,8 @@ pub fn shards(nodes: &[Node]) -> Vec<Shard> {
         .collect()
 }
 
-/// How many machines may fail at once, whichever they are, so that each shard still has a copy and a majority
-/// of the voters is left.
+/// How many arbitrary machines may fail at once while each shard still has a copy and a majority of the
+/// voters is left.
 pub fn machines_that_may_fail(nodes: &[Node], shards: &[Shard]) -> usize {
     let by_copies = shards.iter().map(|shard| shard.leading_machines.saturating_sub(1)).min().unwrap_or(0);
     let voters = nodes.iter().filter(|node| node.votes).count();

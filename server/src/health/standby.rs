@@ -3,11 +3,12 @@
 
 use super::report::{Node, Standby, human_bytes};
 
-/// A standby that is further behind needs attention.
+/// A standby that is more than this far behind needs attention, ms.
 pub const BEHIND_MS_MAX: u64 = 10_000;
-/// A source notes every ten seconds that its standby reads.
+/// A standby that has not been seen reading for this many seconds counts as silent. A source records every
+/// ten seconds that its standby is reading.
 const SILENT_S_MAX: u64 = 60;
-/// The percentage of `standby-backlog` from which it is a problem.
+/// The backlog is reported as a problem from this percentage of `standby-backlog` on.
 const BACKLOG_PERCENT_MAX: u64 = 80;
 
 const LOOK: &str =

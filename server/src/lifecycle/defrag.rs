@@ -10,7 +10,7 @@ use holdfast_storage::slots::DefragPass;
 use crate::node::Node;
 use crate::platform;
 
-/// Time between two looks at the resident memory, while the data change.
+/// Time between two measurements of the resident memory, while the data change.
 const LOOK_MS: u64 = 500;
 /// The process takes about this much besides its data.
 const OWN_BYTES: u64 = 32 << 20;
@@ -19,14 +19,15 @@ const OWN_BYTES: u64 = 32 << 20;
 #[derive(Default)]
 pub struct Defrag {
     pass: Option<DefragPass>,
-    /// The least waste since the last pass, bytes. Another pass would not have found this.
+    /// The lowest amount of wasted memory since the last pass, in bytes. Another pass would not have
+    /// reclaimed this amount.
     least_waste: u64,
     looked_ms: u64,
-    /// The log's end at the last look.
+    /// The end of the log at the last measurement.
     looked_lsn: Lsn,
 }
 
-/// Resident memory that the data do not explain, and the memory of the data; bytes.
+/// Returns the resident memory that the data do not account for, and the memory of the data, both in bytes.
 fn waste_and_used(node: &Node) -> (u64, u64) {
     node.measure_memory();
     let used = node.used_memory_bytes();
@@ -51,14 +52,14 @@ impl Defrag {
                 node.stats.defrag_moves.add(moved as u64);
             }
         } else if self.has_changes(node) && self.is_wasteful(node) {
-            // The allocator keeps freed memory for a while, and that needs no pass.
+            // The allocator keeps freed memory for a while. Purging releases that memory without a pass.
             heap::purge();
             self.pass = self.is_wasteful(node).then(DefragPass::default);
         }
         node.stats.is_defragmenting.store(self.pass.is_some(), Relaxed);
     }
 
-    /// Whether it is time for a look, and the data have changed since the last one.
+    /// Whether the next measurement is due, and the data have changed since the last one.
     fn has_changes(&mut self, node: &Node) -> bool {
         let now_ms = platform::monotonic_ms();
         let lsn = node.store.log().positions().written_lsn();
@@ -77,8 +78,8 @@ impl Defrag {
     }
 }
 
-/// A pass takes time in proportion to the data, so the waste has to be large, and to have grown, in
-/// proportion to them.
+/// A pass takes time in proportion to the data. So a pass is worthwhile only if the waste is large in
+/// proportion to the data, and has also grown in proportion to the data.
 fn is_worth_a_pass(waste: u64, least_waste: u64, used: u64) -> bool {
     waste > OWN_BYTES + used / 2 && waste > least_waste + (used / 8).max(OWN_BYTES / 2)
 }

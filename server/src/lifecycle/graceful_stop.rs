@@ -12,13 +12,14 @@ use crate::platform;
 
 /// Time between two checks.
 const CHECK_PERIOD_MS: u64 = 10;
-/// After this time a handover that has not begun is asked for again.
+/// If a requested handover has not begun after this time, it is requested again.
 const ASK_AGAIN_MS: u64 = 1000;
 /// After a refusal the handover is asked for again after this time. A replica that has just started again is
 /// refused at first.
 const ASK_AGAIN_AFTER_REFUSAL_MS: u64 = 100;
-/// How long all replicas may be away before the handover is given up. A replica may be starting again. The
-/// successor disconnects when it has become master, and this node may learn of that a moment later.
+/// How long all replicas may be unreachable before the handover is abandoned. A replica may be restarting.
+/// Also, the successor disconnects when it has become master, and this node may learn about the new master a
+/// moment later.
 const SUCCESSOR_AWAY_MS_MAX: u64 = 1000;
 /// When no client was redirected for this time, all clients know the new master.
 const QUIET_MS: u64 = 300;
@@ -87,7 +88,7 @@ async fn until_replaced(cluster: &Handle, refusal: &mut Option<String>) -> Resul
     Ok(())
 }
 
-/// Goes on redirecting clients until no more come.
+/// Keeps redirecting clients to the new master until no more clients arrive.
 async fn redirect_clients(node: &Node, mut redirected: u64) {
     let began_ms = now_ms();
     let mut quiet_since_ms = began_ms;

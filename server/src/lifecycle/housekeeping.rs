@@ -28,16 +28,17 @@ use crate::request::expired::{self, Batch};
 const EXPIRY_PERIOD_MS: u64 = 100;
 /// How much of a period the search may take (Redis: 25 %).
 const EXPIRY_BUDGET_US: u64 = 25_000;
-/// The pause after a search that has left expired keys behind. Its thread serves no clients.
+/// The pause after a search that has left expired keys behind. The pause can be short, because the expiry
+/// thread serves no clients.
 const EXPIRY_BEHIND_REST_MS: u64 = 25;
-/// The pause while an index is being built. Searches wait for that.
+/// The pause while an index is being built. It is short, because searches wait for the index.
 const BUILDING_REST_MS: u64 = 2;
 /// How often `scrub-rate` is checked while there is nothing to do.
 const SCRUB_PERIOD_MS: u64 = 1000;
 /// Least pause after a pass of the scrub through all log and slot snapshots.
 const SCRUB_PAUSE_MS: u64 = 10_000;
-/// Passes begin no more often than if they had this many bytes to read: at the default rate, once in 17
-/// minutes. Otherwise a small node would read the same files all day.
+/// Passes of the scrub begin no more often than if each had this many bytes to read, which is once in 17
+/// minutes at the default rate. Otherwise a small node would read the same files all day.
 const SCRUB_PASS_BYTES: u64 = 10 << 30;
 
 /// Deletes expired keys slot by slot, for a limited share of the time. Runs on a thread of its own,
@@ -148,8 +149,8 @@ pub async fn once_a_second(node: Arc<Node>) {
     }
 }
 
-/// Notices deleted files. A checkpoint makes up for slot snapshots and older log; without the others the node
-/// stops taking writes.
+/// Detects deleted files. A checkpoint replaces missing slot snapshots and older parts of the log. If any
+/// other file is missing, the node stops accepting writes.
 pub async fn watch_files(node: Arc<Node>) {
     const THOROUGH_EVERY: u64 = 10;
     let mut before = None;
@@ -174,7 +175,8 @@ pub async fn watch_files(node: Arc<Node>) {
             }
         };
         repeats = if found == before { repeats + 1 } else { 0 };
-        // If a job cleans all machines, the replicas give up first. The master then stays, for a backup.
+        // If a cleanup job deletes the files on all machines, the replicas fail first. The master then stays
+        // master, so that a backup can be taken from it.
         let is_certain = repeats >= if node.is_replica() || node.cluster.is_none() { 1 } else { 3 };
         match &found {
             Some(MissingFile::Vital(path)) if is_certain => return node.store.log().note_deleted(path),
@@ -320,8 +322,8 @@ fn close_idle_clients(node: &Node) {
     }
 }
 
-/// Takes the checkpoints that were asked for, one at a time. All requests that come during a checkpoint lead
-/// to one more.
+/// Takes the requested checkpoints, one at a time. All requests that arrive during a checkpoint together
+/// cause one further checkpoint.
 pub async fn take_checkpoints(node: Arc<Node>, mut wanted: UnboundedReceiver<&'static str>) {
     while let Some(reason) = wanted.recv().await {
         while wanted.try_recv().is_ok() {}

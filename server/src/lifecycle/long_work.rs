@@ -13,7 +13,8 @@ use crate::scripting::kill;
 
 /// Time between two looks.
 const PERIOD_MS: u64 = 100;
-/// A handover or a stop does not wait for a script that has run for this long, and has earned as much.
+/// A handover or a stop does not wait for a script that has run for this long, and that has earned as much
+/// extra time by touching data.
 const AWAITED_MS_MAX: u64 = 1000;
 
 /// Runs as long as the node does.
@@ -56,7 +57,7 @@ fn announce(node: &Arc<Node>) -> JoinSet<()> {
     tasks
 }
 
-/// Ends the scripts that could hold up a stop or a change of the master for minutes.
+/// Ends the scripts that could delay a stop or a change of master for minutes.
 fn make_way(node: &Node) {
     for script in node
         .lua
@@ -66,7 +67,7 @@ fn make_way(node: &Node) {
         .filter(|script| script.ran_ms().min(script.earned_ms()) >= AWAITED_MS_MAX)
     {
         if !node.store.slots().are_open_to_commands() {
-            // It runs on the next master.
+            // The script is run again on the next master.
             script.begin_again();
         } else if node.shutdown.is_closing() {
             script.abort("ERR the script was ended, because the node is shutting down".to_owned());

@@ -36,8 +36,9 @@ const HANG_CHECK_MS: u64 = 10;
 thread_local! {
     /// The storage to which the nodes of this thread's simulation upload, from their next start on.
     pub static ARCHIVE: RefCell<Option<Arc<dyn Objects>>> = const { RefCell::new(None) };
-    /// Whether members of sharded clusters follow their cluster's format level, as real ones do. The founder
-    /// must then get HF.FINISHUPGRADE while it is alone. Otherwise such a cluster stays at the first level.
+    /// Whether members of sharded clusters follow their cluster's format level, as real members do. The
+    /// founding node must then get HF.FINISHUPGRADE while it is still alone. Otherwise such a cluster stays
+    /// at the first level.
     pub static SHARDS_FOLLOW_FORMAT_LEVEL: Cell<bool> = const { Cell::new(false) };
     /// What each node's INFO would give as `archive_state`, and whether it is repairing.
     pub static ARCHIVE_STATES: RefCell<BTreeMap<NodeId, (&'static str, bool)>> = RefCell::default();
@@ -107,8 +108,9 @@ pub async fn run_node(arguments: &[String], opened: impl FnOnce(&Arc<Store>)) ->
     if snapshot.service_port != 0 {
         tokio::task::spawn_local(listener::accept_on_service_port(node.clone(), None, workers.clone()));
     }
-    // The founder of a replica set is alone at first. Simulated nodes send no stats, so the founder of
-    // several shards could not check its members, and would be older than a replica set beside it.
+    // The founder of a replica set is alone at first, so it can raise the format level. The founder of a
+    // sharded cluster could not check its members, because simulated nodes send no stats, and it would stay
+    // at an older level than a replica set in the same simulation.
     if snapshot.service_port != 0 || SHARDS_FOLLOW_FORMAT_LEVEL.get() {
         tokio::task::spawn_local(crate::node::upgrade::follow(node.clone()));
     }

@@ -44,7 +44,7 @@ use crate::node::{relatives, shared_settings, user_changes, without_cluster};
 use crate::platform::{self, huge_pages};
 use crate::replica_set::{sentinel, service};
 
-/// Connections of other nodes that may wait to be accepted.
+/// The number of connections from other nodes that may wait to be accepted.
 const BUS_BACKLOG: i32 = 511;
 /// The port of the systemd unit in the guides.
 const UNIT_PORT: u16 = 7000;
@@ -179,8 +179,8 @@ fn run(arguments: Vec<OsString>) -> Result<(), String> {
     result
 }
 
-/// The rest of `--check`: what a start refuses because of the settings alone. It opens no port and no data,
-/// so it may run beside the node.
+/// The rest of `--check`: reports what would make a start fail because of the settings alone. This function
+/// opens no port and no data, so it may run while the node is running.
 fn check(config: &Config, lacks_port: bool) -> Result<(), String> {
     Tls::of(config)?;
     ports::check_places(config).or_else(|error| {
@@ -195,9 +195,9 @@ fn check(config: &Config, lacks_port: bool) -> Result<(), String> {
     writeln!(std::io::stdout(), "{said}").map_err(|error| error.to_string())
 }
 
-/// Derives the seed of the hash tables from `cluster-secret`, so that a scan goes on at any member. Clients
-/// see the order of scans, so the derivation is slow: testing guesses of the secret against that order is
-/// costly.
+/// Derives the seed of the hash tables from `cluster-secret`, so that a SCAN can continue on any member.
+/// Clients see the order of scans, so the derivation is deliberately slow, which makes it costly to test
+/// guesses of the secret against that order.
 fn share_scan_order(config: &Config) {
     const ROUNDS: NonZeroU32 = NonZeroU32::new(20_000).expect("not 0");
     if !config.cluster_secret.is_empty() {
@@ -284,8 +284,8 @@ fn how_to_import(config: &Config, found: &Path) -> String {
     text
 }
 
-/// Opens the data. If they are damaged, another member of the shard can help in a cluster. Without a cluster
-/// the node does not start.
+/// Opens the data. If the data are damaged, a node in a cluster can repair them from another member of its
+/// shard. A node without a cluster does not start in that case.
 fn open_store(
     config: &Config,
     secrets: &Secrets,
@@ -344,7 +344,7 @@ fn write_pidfile(config: &Config) -> Result<Option<String>, String> {
     }
 }
 
-/// Lets a node without a cluster serve. A new one begins with the newest formats.
+/// Lets a node without a cluster serve. A new node begins with the newest formats.
 pub(super) fn start_standalone(store: &Arc<Store>) -> Result<Arc<Standalone>, String> {
     if store.directory().is_new() {
         store.use_format_level(FormatLevel::newest()).map_err(|error| error.to_string())?;
@@ -370,7 +370,8 @@ fn serve(
     let own_ports = [open(Kind::Plain)?, open(Kind::Tls)?];
     let sentinel_port = open(Kind::Sentinel)?;
     let service_port = open(Kind::Service)?;
-    // A trial bind: the port opens only once it has a target, but the start should fail now if it is in use.
+    // Bind once as a test. `service-port` opens only when there is a master to forward to, but the start
+    // should fail now if the port is in use.
     service_port.0.bind()?;
     platform::set_source_address(bus_settings::source_address(snapshot));
     let parts = BusParts::new(users, &store);

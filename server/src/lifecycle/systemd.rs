@@ -16,10 +16,10 @@ use crate::platform::{self, ThreadId};
 
 /// Time between two checks whether the node serves.
 const CHECK_PERIOD_MS: u64 = 20;
-/// The same once a member has been ready.
+/// Time between two checks whether the node serves, once the member has been ready.
 const LATER_CHECK_PERIOD_MS: u64 = 500;
-/// How often each watched thread shows progress within the watchdog's interval. One that shows none for half
-/// the interval is late.
+/// How many times each watched thread signals progress within the watchdog's interval. A thread that signals
+/// no progress for half the interval is late.
 const BEATS_PER_INTERVAL: u32 = 8;
 /// The shortest watchdog interval in a cluster. A busy machine or disk may hold up a thread for some seconds.
 const CLUSTER_INTERVAL_MS_MIN: u64 = 10_000;
@@ -41,7 +41,8 @@ pub fn notify_waiting(why: &str) {
     notify(&[NotifyState::Status(why)]);
 }
 
-/// Tells systemd when the node is ready, and whenever it does not serve, what it waits for.
+/// Tells systemd when the node is ready. Whenever the node does not serve, it also tells systemd what the
+/// node is waiting for.
 pub async fn notify_when_ready(node: Arc<Node>) {
     let mut reported = None;
     while let Some(why) = why_not_serving(&node) {
@@ -54,7 +55,8 @@ pub async fn notify_when_ready(node: Arc<Node>) {
     }
     tracing::info!("the node serves");
     notify(&[NotifyState::Status("serving"), NotifyState::Ready]);
-    // These checks also let the node notice a change of master in time, however seldom `/readyz` is asked.
+    // These checks also let the node notice a change of master in time, even if `/readyz` is rarely
+    // requested.
     let mut reported = None;
     while node.cluster.is_some() {
         platform::sleep_ms(LATER_CHECK_PERIOD_MS).await;
@@ -95,9 +97,9 @@ impl ThreadHeartbeat {
 struct WatchedThread {
     name: String,
     heartbeat: ThreadHeartbeat,
-    /// Its CPU time when the watchdog last looked.
+    /// The thread's CPU time at the watchdog's last check.
     cpu_seconds: f64,
-    /// When the watchdog last saw that it had used the processor.
+    /// When the watchdog last saw that the thread had used CPU time.
     worked_ms: u64,
 }
 
@@ -125,7 +127,8 @@ impl WatchedThread {
 enum Finding {
     /// All threads make progress.
     Well,
-    /// This thread runs one command for long. Others may be late because they wait for the command's slots.
+    /// This thread has been running one command for a long time. Other threads may be late because they wait
+    /// for the command's slots.
     Busy(String),
     /// This thread makes no progress, and is not waiting for a busy thread.
     Hung(String),
@@ -158,9 +161,9 @@ pub struct Watchdog {
 }
 
 impl Watchdog {
-    /// The interval is the one that systemd has set (`WatchdogSec=`), and in a cluster at most two node
-    /// timeouts: a master with a thread that hangs for the node timeout is replaced, as if it were silent.
-    /// Without a cluster and systemd the watchdog is off.
+    /// The interval is the one that systemd has set (`WatchdogSec=`). In a cluster it is at most two node
+    /// timeouts, so that a master with a thread that hangs for the node timeout is replaced like a silent
+    /// master. If there is neither a cluster nor systemd, the watchdog is off.
     pub fn new(config: &Config) -> Self {
         let interval_ms = (2 * config.cluster_node_timeout).max(CLUSTER_INTERVAL_MS_MIN);
         let in_cluster = config.cluster_enabled.then(|| Duration::from_millis(interval_ms));
@@ -198,7 +201,8 @@ impl Watchdog {
             {
                 self.last_busy = Some(("a script or a record".to_owned(), now_ms()));
             }
-            // The disk's time for one piece shows whether it hangs.
+            // A long group is written in pieces. The disk does not count as hanging as long as each piece
+            // takes less than the interval.
             let log = node.store.log();
             if log.is_writing_long_group() && u128::from(log.busy_ms()) < interval.as_millis() {
                 self.last_busy = Some(("a long write of the log".to_owned(), now_ms()));
@@ -231,8 +235,9 @@ impl Watchdog {
     /// a running command uses CPU, and a deadlocked thread does not.
     fn look(&mut self, longest: Duration) -> Finding {
         let now_ms = now_ms();
-        // The threads do not beat at the same moment. So one that waits for a command can be late a little
-        // before the command's own thread is, and still be late just after the command.
+        // The threads do not send their heartbeats at the same time. So a thread that waits for a command can
+        // be late a little before the command's own thread is, and can still be late just after the command
+        // has ended.
         let is_recent = |at_ms: u64| now_ms.saturating_sub(at_ms) <= longest.as_millis() as u64 / 2;
         for thread in &mut self.threads {
             if thread.note_work(now_ms) && !is_recent(thread.heartbeat.progress_ms.load(Ordering::Relaxed)) {

@@ -11,7 +11,7 @@ use tracing_subscriber::registry::LookupSpan;
 
 use super::names;
 
-/// Which of the two formatters writes.
+/// Whether log lines are written as JSON instead of as plain text.
 pub static ARE_JSON: AtomicBool = AtomicBool::new(false);
 
 /// A log formatter that post-processes the lines of `inner`.

@@ -21,7 +21,7 @@ pub const AUDIT: &str = "audit";
 const WAIT_MAX: Duration = Duration::from_millis(50);
 /// How long the end of the process waits for the last lines.
 const FINISH_MAX: Duration = Duration::from_secs(5);
-/// Further lines are dropped, and counted.
+/// Maximum number of queued lines. Further lines are dropped and counted.
 const QUEUED_LINES_MAX: usize = 4096;
 
 /// A line, and a sender that is dropped when the line is written.
@@ -33,12 +33,12 @@ struct Backlog {
     dropped_lines: AtomicU64,
 }
 
-/// Takes one line with each `write`.
+/// The log's output. Each call of `write` passes one whole line.
 #[derive(Clone)]
 pub struct Output {
     queue: SyncSender<Line>,
     backlog: Arc<Backlog>,
-    /// The line is waited for without a limit, and never dropped.
+    /// The caller waits for this line without a time limit, and the line is never dropped.
     is_needed: bool,
 }
 
@@ -110,8 +110,8 @@ impl MakeWriter<'_> for Output {
     }
 
     fn make_writer_for(&self, event: &Metadata<'_>) -> Self {
-        // A client must not hide its audit lines behind a flood. Warnings are refusals, which any stranger
-        // can cause.
+        // A client must not be able to hide its audit lines in a flood of other lines. Audit warnings are
+        // excluded, because they are refusals, which any unauthenticated client can cause.
         let is_audit = event.target() == AUDIT && *event.level() == Level::INFO;
         // After a panic the process ends at once.
         Self { is_needed: is_audit || std::thread::panicking(), ..self.clone() }

@@ -83,8 +83,8 @@ pub async fn state(node: Arc<Node>, own: Arc<Own>, others: Arc<Others>) -> Optio
     json(cluster, copies, view.routes.me.to_string(), events)
 }
 
-/// Whether a replica has heard from its master recently, and within the `silent_ms` for which the master has
-/// not answered this node. An idle master sends five heartbeats per node timeout.
+/// Whether a replica has heard from its master recently, and within the last `silent_ms`, during which the
+/// master has not answered this node. An idle master sends five heartbeats per node timeout.
 fn hears_its_master(replica: &Fields, silent_ms: u64, timeout_ms: u64) -> bool {
     let heard_s = replica.get("master_last_io_seconds_ago").and_then(|seconds| seconds.parse::<u64>().ok());
     heard_s.is_some_and(|seconds| (seconds + 1) * 1000 <= silent_ms && seconds * 1000 <= timeout_ms / 4)

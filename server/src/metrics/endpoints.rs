@@ -81,7 +81,7 @@ pub struct Endpoints {
     is_stopping: AtomicBool,
     metrics: Reused,
     state: Reused,
-    /// Empty unless the majority does not run.
+    /// The cached answer to whether a majority of the nodes is stopped. It is empty unless that is so.
     stopped_majority: Reused,
     own: Arc<Own>,
     others: Arc<Others>,
@@ -155,7 +155,8 @@ impl Endpoints {
             ("/rollout", Some(node))
                 if self.why_not_ready().is_some()
                     && !self.is_stopping.load(Ordering::Relaxed)
-                    // Its memory may have the only copy.
+                    // Do not ask for a restart if the files were deleted, because the node's memory may hold
+                    // the only copy of the data.
                     && node.store.log().health() != LogHealth::Deleted =>
             {
                 let said = "not ready, but most nodes do not run: they may be replaced";
@@ -214,8 +215,9 @@ impl Endpoints {
     }
 }
 
-/// Why no client should be sent to a node that has started. This must not delay the ready notification to
-/// systemd, because the fix may be a command that runs only after the start has completed.
+/// Why a load balancer should send no clients to this node, although the node has started. This check must
+/// not delay the ready notification to systemd, because the fix may be a command that runs only after the
+/// start has completed.
 fn why_of_no_use(node: &Node) -> Option<&'static str> {
     if matches!(node.store.log().health(), LogHealth::Deleted | LogHealth::Poisoned(_)) {
         return Some("its disk has failed, or its files were deleted");

@@ -20,8 +20,8 @@ use super::endpoints::{Endpoints, Reply};
 use crate::config::{Config, host_and_port};
 use crate::platform::{self, Bound, TcpStream};
 
-/// Most connections per address. Above that, the host with the most connections loses its oldest, so that
-/// idle connections cannot keep a health check out.
+/// Maximum number of connections per listening address. Above this limit, the oldest connection of the host
+/// with the most connections is closed, so that idle connections cannot lock out a health check.
 const CONNECTIONS_MAX: usize = 64;
 /// The longest head of a request.
 const HEAD_BYTES_MAX: usize = 32 << 10;

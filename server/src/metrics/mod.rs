@@ -9,7 +9,7 @@ mod prometheus;
 mod others;
 /// `/state.json`: the dashboard's data.
 mod dashboard;
-/// Whether the node waits for a majority that does not run.
+/// Whether the node is waiting for a majority of nodes that are not running.
 mod stopped_majority;
 /// The paths, and their answers.
 mod endpoints;

@@ -21,17 +21,18 @@ const HANG_MS: u64 = 3000;
 #[derive(Default)]
 pub struct Own {
     turn: Arc<Mutex<()>>,
-    /// When the present reading counts as hanging (monotonic, ms); 0 while there is none.
+    /// The time from which the running read of the stats counts as hanging (monotonic, ms). 0 while no read
+    /// is running.
     hangs_at_ms: Arc<AtomicU64>,
 }
 
 impl Own {
-    /// Whether a reading hangs now.
+    /// Whether a read of the stats is hanging now.
     pub fn hangs(&self) -> bool {
         (1..platform::monotonic_ms()).contains(&self.hangs_at_ms.load(Ordering::Relaxed))
     }
 
-    /// The result of `read`; `None` when this reading or an earlier one hangs.
+    /// The result of `read`, or `None` when this read or an earlier one hangs.
     pub async fn read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         let left_ms = match self.hangs_at_ms.load(Ordering::Relaxed) {
             0 => HANG_MS,

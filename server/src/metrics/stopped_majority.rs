@@ -18,7 +18,7 @@ const ANSWER_MS: u64 = 1000;
 pub async fn is_stopped(node: &Node) -> bool {
     let is_leaderless = |cluster: &holdfast_replication::Handle| {
         let view = cluster.view();
-        // A leader that has lost its voters still names itself.
+        // A metadata leader that has lost its voters still reports itself as the leader.
         let is_minority = matches!(view.routes.why_not_serving(), Some(DownReason::Minority));
         (is_minority || view.leader.is_none()) && view.stats.slots_assigned > 0
     };

@@ -104,8 +104,8 @@ fn bind_service_port(config: &Config) -> Result<Vec<Bound>, String> {
     bind(&config.bind, config.service_port, backlog, "service-port")
 }
 
-/// Listens on `service-port` only while it has a target, so that a load balancer's TCP check finds the usable
-/// members.
+/// Listens on `service-port` only while there is a master to forward to, so that a load balancer's TCP check
+/// finds the usable members.
 pub async fn accept_on_service_port(node: Arc<Node>, tls: Option<Tls>, workers: Arc<Workers>) {
     let mut service_route = node.service.service_route.subscribe();
     let is_closed = |service_route: &ServiceRoute| matches!(service_route.target, ServiceTarget::Closed(_));

@@ -13,5 +13,5 @@ pub(crate) mod connection;
 pub mod tls;
 /// The data port.
 pub(crate) mod listener;
-/// Moves the ports when CONFIG SET asks for it.
+/// Reopens the ports when CONFIG SET changes their addresses.
 pub(crate) mod ports;

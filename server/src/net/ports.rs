@@ -11,7 +11,7 @@ use crate::config::Config;
 use crate::node::Node;
 use crate::platform::{self, Bound};
 
-/// How often a port that moves is tried again, and the pause before each try.
+/// How many times opening a changed port is tried, and the pause before each try.
 const OPEN_TRIES: usize = 10;
 const OPEN_PAUSE_MS: u64 = 5;
 
@@ -73,7 +73,8 @@ impl Place {
             .map_or(Ok(Vec::new()), |port| listener::bind(&self.addresses, port, self.backlog, directive))
     }
 
-    /// The port's listeners. The task of `service-port` binds by itself, while the port has a target.
+    /// Opens the port's listeners. `service-port` is an exception: its task binds the port itself while there
+    /// is a master to forward to.
     ///
     /// # Errors
     /// As [`Self::bind`].
@@ -82,7 +83,8 @@ impl Place {
     }
 }
 
-/// Checks, without opening a port, that each has IP addresses, and that no two would listen at one place.
+/// Checks, without opening a port, that each port has IP addresses, and that no two ports would listen on the
+/// same address and port number.
 ///
 /// # Errors
 /// What is wrong.
@@ -139,7 +141,8 @@ pub fn check_change(old: &Config, new: &Config) -> Result<(), String> {
     }
     let places =
         |config| [Kind::Plain, Kind::Tls, Kind::Service, Kind::Sentinel].map(|kind| Place::of(kind, config));
-    // A port that this node holds itself cannot be tried. If it then cannot move, CONFIG SET is undone.
+    // A port that this node holds itself cannot be bound as a test. If reopening it fails later, CONFIG SET
+    // is undone.
     let held = places(old).map(|place| place.port);
     places(new)
         .iter()
@@ -149,7 +152,8 @@ pub fn check_change(old: &Config, new: &Config) -> Result<(), String> {
     Ok(())
 }
 
-/// Runs `serve` on the listeners `bound` of `place`, and anew each time the port is moved. Never returns.
+/// Runs `serve` on the listeners `bound` of `place`, and runs it again each time the port's address changes.
+/// Never returns.
 pub async fn keep_open<F: Future<Output = ()>>(
     node: &Node,
     (mut place, mut bound): (Place, Vec<Bound>),
@@ -177,7 +181,8 @@ pub async fn keep_open<F: Future<Output = ()>>(
             moved = moved => moved,
             never = serving => never,
         };
-        // Aborted tasks have yet to close their listeners, also those of another port that had this number.
+        // Aborted tasks may not have closed their listeners yet. That includes the listeners of another port
+        // that had this number before.
         platform::sleep_ms(OPEN_PAUSE_MS).await;
         let mut opened = wanted.open();
         for _ in 0..OPEN_TRIES {

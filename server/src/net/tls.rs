@@ -52,7 +52,7 @@ struct Settings {
     authorities: Vec<PathBuf>,
     authority_directory: Option<PathBuf>,
     auth_clients: TlsAuthClients,
-    /// Other nodes must show a certificate of the authorities.
+    /// Other nodes must present a certificate from one of the configured certificate authorities.
     checks_nodes: bool,
     versions: Vec<&'static SupportedProtocolVersion>,
 }
@@ -106,8 +106,8 @@ impl Tls {
         self.bus.clone()
     }
 
-    /// Uses these files from now on, for clients and for the bus, and returns when the certificate expires.
-    /// On an error, neither is changed.
+    /// Uses these files from now on, for clients and for the bus, and returns the certificate's expiry time.
+    /// On an error, neither the clients' nor the bus's configuration is changed.
     fn replace(&self, settings: &Settings, files: &Files) -> Result<u64, String> {
         let for_clients = settings.build(files)?;
         // A node presents its certificate even if it checks none, so a running cluster can turn checks on.
@@ -132,7 +132,8 @@ impl Tls {
         }
     }
 
-    /// Returns when the certificate in use expires, if there is one.
+    /// Reloads the files if they have changed. Returns the expiry time of the certificate in use, if there is
+    /// one.
     fn reload(&self) -> Option<u64> {
         let mut loaded = self.loaded.lock();
         let Loaded { settings, files: last, ends_at_s } = loaded.as_mut()?;

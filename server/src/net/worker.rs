@@ -38,8 +38,8 @@ impl ConnectedClient {
         Self { node: node.clone(), info }
     }
 
-    /// Checks whether a new client may stay. `has_room`: the process can open enough files beside its
-    /// connection.
+    /// Checks whether a new client may stay. `has_room` says whether the process can still open enough files
+    /// besides this connection.
     ///
     /// # Errors
     /// The error line for a client that is turned away.

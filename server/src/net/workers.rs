@@ -25,7 +25,8 @@ impl Offer {
 pub struct Workers {
     regular: Vec<UnboundedSender<Offer>>,
     spare: UnboundedSender<Offer>,
-    /// The offers that may still be open, and how often [`Self::offer_again`] has found each.
+    /// The offers that no worker may have taken yet, each with the number of times that [`Self::offer_again`]
+    /// has found it untaken.
     open: Mutex<Vec<(Offer, u8)>>,
 }
 
@@ -37,7 +38,8 @@ impl Workers {
         (Arc::new(Self { regular, spare, open: Mutex::default() }), queues)
     }
 
-    /// Offers a connection to the next worker by the caller's counter. `false`: the workers have ended.
+    /// Offers a connection to the next worker, which the caller's counter `turn` selects. Returns `false` if
+    /// the workers have ended.
     pub fn offer(&self, turn: &AtomicUsize, accepted: Accepted) -> bool {
         let offer = Offer(Arc::new(Mutex::new(Some(accepted))));
         let worker = &self.regular[turn.fetch_add(1, Ordering::Relaxed) % self.regular.len()];
@@ -49,7 +51,8 @@ impl Workers {
         is_sent
     }
 
-    /// Forgets the offers that were taken. With `widens`, more workers get the others. Call it periodically.
+    /// Forgets the offers that were taken. If `widens` is set, the remaining connections are offered to more
+    /// workers. Call this periodically.
     pub fn offer_again(&self, widens: bool) {
         let mut open = self.open.lock();
         open.retain(|(offer, _)| offer.0.lock().is_some());

@@ -14,9 +14,10 @@ const GRACE_MS: u64 = 10_000;
 /// What a member waits for, with the text that health checks show.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Wait {
-    /// It is a replica that could take over, and has lost its link. A master's death first shows like that.
+    /// The member is a replica that could take over, and has lost the link to its master. This is the first
+    /// sign of a master's death.
     Link(&'static str),
-    /// It has its data, and waits for something that every change of master makes it wait for.
+    /// The member has its data, and waits for something that it has to wait for in every change of master.
     Role(&'static str),
     /// No change of master explains this wait.
     Other(&'static str),
@@ -46,7 +47,7 @@ enum Standing {
     #[default]
     Unready,
     Ready,
-    /// It waits, but counts as ready until this time.
+    /// The member is waiting, but counts as ready until the given time.
     Excused {
         until_ms: u64,
     },
@@ -57,12 +58,13 @@ enum Standing {
 pub struct FailoverGrace {
     standing: Standing,
     epoch: Option<Epoch>,
-    /// Until when the last change of master explains a wait.
+    /// Until this time, a wait is attributed to the last change of master.
     explains_until_ms: u64,
 }
 
 impl FailoverGrace {
-    /// Notes what the member waits for now. Returns `wait`, unless the member counts as ready in spite of it.
+    /// Records what the member waits for now. Returns `wait`, or `None` if the member counts as ready
+    /// although it waits.
     pub fn judge(&mut self, now_ms: u64, shard: ShardMastership, wait: Option<Wait>) -> Option<Wait> {
         let end_ms = now_ms + GRACE_MS.max(shard.node_timeout_ms);
         let has_new_epoch = self.epoch.replace(shard.epoch).is_some_and(|before| before != shard.epoch);

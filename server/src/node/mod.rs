@@ -105,7 +105,7 @@ pub struct BusParts {
     pub channels: Arc<Channels>,
     /// The users.
     pub users: Arc<Users>,
-    /// Other clusters with the same data.
+    /// Other clusters that have the same data because of a recovery or a fork.
     pub relatives: Arc<superseded::Relatives>,
 }
 
@@ -406,13 +406,13 @@ impl Node {
         self.cluster.as_ref().filter(|_| !self.is_sharded)
     }
 
-    /// The cluster, if this client may see it. On `service-port` there is none.
+    /// The cluster, if this client may see it. Clients of `service-port` see no cluster.
     pub fn cluster_of(&self, session: &Session) -> Option<&holdfast_replication::Handle> {
         self.cluster.as_ref().filter(|_| !session.info.via_service_port)
     }
 
-    /// Whether this is a member of a replica set that does not serve as its master now. Such a member never
-    /// calls itself master, so that no health check sends clients there.
+    /// Whether this node is a member of a replica set that does not currently serve as the master. Such a
+    /// member never calls itself master, so that no health check sends clients to it.
     pub fn is_member_out_of_service(&self) -> bool {
         // The view alone is not enough: it is stale right after the process was paused.
         self.replica_set()
@@ -459,7 +459,8 @@ impl Node {
         }
     }
 
-    /// As [`Channels::publish`]. Call this before the slots of the messages' command are unlocked.
+    /// Like [`Channels::publish`]. Call this before unlocking the slots of the command that published the
+    /// messages.
     pub fn publish(&self, mut point: ReplyPoint, messages: &mut Vec<Publication>) -> bool {
         if sabotage::is_on(Switch::MessagesNotGated) {
             point.lsn = Lsn::ZERO;
@@ -506,8 +507,9 @@ impl Node {
         self.cluster.as_ref()
     }
 
-    /// Whether this node deletes expired keys. A master does, while its log accepts records and can commit
-    /// them. A replica or an import target only hides them until its master has deleted them.
+    /// Whether this node deletes expired keys. A master does so while its log accepts records and can commit
+    /// them. A replica or an import target only hides expired keys until its master or source has deleted
+    /// them.
     pub fn may_expire(&self) -> bool {
         !self.is_replica()
             && !self.store.slots().refuses_writes()

@@ -16,16 +16,16 @@ use crate::platform::sabotage::{self, Switch};
 /// Where a command is checked.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Place {
-    /// As a request of its own, or when it is queued.
+    /// The command is checked as a request of its own, or when it is queued.
     Request,
-    /// Again, when EXEC runs it.
+    /// The command is checked again when EXEC runs it.
     Exec,
-    /// When a script calls it.
+    /// The command is checked when a script calls it.
     Script,
 }
 
-/// Gives the client its user's newest permissions. `now_ns` was read from the monotonic clock after its
-/// requests had arrived. `false`: the connection is to be closed.
+/// Gives the client its user's newest permissions. `now_ns` was read from the monotonic clock after the
+/// client's requests had arrived. Returns `false` if the connection must be closed.
 #[inline]
 pub fn follow_users(node: &Node, session: &mut Session, now_ns: u64) -> bool {
     session.login.set_in_doubt(node.cluster.as_ref().is_some_and(|cluster| !cluster.knew_users_at(now_ns)));
@@ -57,8 +57,8 @@ pub fn check(node: &Node, session: &Session, subject: &Subject<'_>, place: Place
     Ok(())
 }
 
-/// Checks that the client may read all keys with a prefix, and with `writes` also change them. A search
-/// names no keys, so this takes their place.
+/// Checks that the client may read all keys with a prefix, and with `writes` also change them. A search names
+/// no keys, so this check replaces the check of its keys.
 ///
 /// # Errors
 /// NOPERM.
@@ -77,9 +77,10 @@ pub fn check_prefix(
     Err(refuse(node, session, &Subject { args: &args, ..*subject }, Denial::Key(1), Place::Request))
 }
 
-/// Whether a request waits, instead of being refused because this node cannot rely on its users. A pause of
-/// almost the node timeout ends the lease on the users, and the voters' next pongs renew it. A node that has
-/// just started gets its first lease on them a moment after it says that it serves.
+/// Whether a request waits instead of being refused while this node cannot be sure that its ACL users are up
+/// to date. That state is often brief: a pause of almost the node timeout ends the lease on the users, and
+/// the voters' next pongs renew it. A node that has just started gets its first lease on the users a moment
+/// after it reports that it serves.
 #[cold]
 pub fn waits_for_users(node: &Node, session: &Session, subject: &Subject<'_>) -> bool {
     let Some(cluster) = &node.cluster else { return false };
@@ -94,8 +95,9 @@ pub fn waits_for_users(node: &Node, session: &Session, subject: &Subject<'_>) ->
         && !may_run_in_doubt(node, session, subject)
 }
 
-/// The error text for a node that cannot confirm that its ACL users are up to date. Even with a majority it
-/// cannot until its start is recorded, which needs a leader of the metadata group.
+/// The error text for a node that cannot confirm that its ACL users are up to date. Even if the node reaches
+/// a majority, it cannot confirm that until its start is recorded, which needs a leader of the metadata
+/// group.
 #[cold]
 fn why_in_doubt(node: &Node) -> String {
     let why = match node.cluster.as_ref().and_then(|cluster| cluster.view().routes.down) {
@@ -109,8 +111,8 @@ fn why_in_doubt(node: &Node) -> String {
     format!("{} {why}", if node.is_sharded() { "CLUSTERDOWN" } else { "MASTERDOWN" })
 }
 
-/// A node that is cut off serves no data. But operators must be able to inspect it, and to repair it from its
-/// own machine. For that it uses its last known users.
+/// A node that is cut off serves no data. But operators must be able to inspect the node, and to repair it
+/// from its own machine. For those commands the node uses its last known users.
 #[cold]
 fn may_run_in_doubt(node: &Node, session: &Session, Subject { id, spec, args, .. }: &Subject<'_>) -> bool {
     if sabotage::is_on(Switch::OldUsersTrusted) {

@@ -11,7 +11,8 @@ use crate::config::Config;
 /// Checks a change from the first configuration to the second, and loads its certificates.
 type Prepare = Box<dyn Fn(&Config, &Config) -> Result<(), String> + Send + Sync>;
 
-/// Asks a port to follow the configuration. Its task sends an error, if it has one, and drops the request.
+/// A request that a port be reopened as configured. The port's task sends an error if there is one, and then
+/// drops the request.
 pub type Reopen = UnboundedSender<String>;
 
 /// The node's link to its ports.
@@ -42,8 +43,8 @@ impl Ports {
         receiver
     }
 
-    /// Asks all ports at once to follow the configuration. The future ends when they have, or with the error
-    /// of one that could not.
+    /// Asks all ports at once to reopen as configured. The future completes when all have done so, or with
+    /// the error of a port that could not.
     pub fn reopen(&self) -> impl Future<Output = Result<(), String>> + use<> {
         let (request, mut errors) = unbounded_channel();
         self.tasks.lock().retain(|task| task.send(request.clone()).is_ok());

@@ -11,8 +11,8 @@ use super::failover_grace::{ShardMastership, Wait};
 use crate::config::WriteAck;
 use crate::platform;
 
-/// What this node waits for before it serves its part of the cluster; `None`: it serves. Assumes that its
-/// ports are open and its data are loaded.
+/// What this node waits for before it serves its part of the cluster, or `None` if it serves. Assumes that
+/// the node's ports are open and its data are loaded.
 pub fn why_not_serving(node: &Node) -> Option<&'static str> {
     let cluster = node.cluster.as_ref()?;
     // Lock first, so that no caller notes an older state after a newer one.
@@ -25,7 +25,8 @@ pub fn why_not_serving(node: &Node) -> Option<&'static str> {
     });
     let wait = match present_wait(node, cluster, &view) {
         wait @ Some(Wait::Other(_)) => wait,
-        // This reason goes first, because a balancer may accept a replica that only catches up.
+        // This reason takes precedence, because a load balancer may accept a replica that is only catching
+        // up.
         wait => why_not_forwarding(node).map(Wait::Other).or(wait),
     };
     grace.judge(platform::monotonic_ms(), mastership.unwrap_or_default(), wait).map(Wait::text)
@@ -71,8 +72,8 @@ fn present_wait(node: &Node, cluster: &Handle, view: &View) -> Option<Wait> {
     })
 }
 
-/// Whether the lost member whose place this node has taken is still registered. That member may still have
-/// its vote, so the loss of one more disk could cost the majority.
+/// Whether the lost member that this node has replaced is still registered. That member may still have its
+/// vote, so the loss of one more disk could cost the majority.
 fn is_replacing(view: &View) -> bool {
     let answers = |member: Liveness| member.health == Health::Fine && member.pong_received_ms > 0;
     let replaced = view.registry.replacements.iter().filter(|(_, new)| **new == view.routes.me);

@@ -25,22 +25,23 @@ use tokio::task::JoinSet;
 use super::Node;
 use crate::platform;
 
-/// Pause between two rounds of questions, and the most addresses in one.
+/// The pause between two rounds of probes, and the maximum number of addresses in one round.
 const ROUND_MS: u64 = 1000;
 const ASKED_MAX: usize = 8;
-/// How long an introduction may take, and how long it counts.
+/// How long an exchange of introductions with another node may take, and how long its result stays valid.
 const ANSWER_MS: u64 = 5000;
 const KNOWN_MS: u64 = 10_000;
 /// For this long after its start a node also asks members that are not suspected yet.
 const EARLY_MS: u64 = 5000;
-/// For this long after its start a node asks at the lost members' addresses. Those that come back later ask
-/// at the survivor's.
+/// For this long after its start, a node probes the addresses of members that were lost in a recovery. Lost
+/// members that come back later probe the survivor's address themselves.
 const SEARCH_MS: u64 = 600_000;
 
-/// What another cluster is to this one, as INFO names it; `None` for a stranger, and for this cluster itself.
+/// The relation of another cluster to this one, as INFO names it. Returns `None` for an unrelated cluster,
+/// and for this cluster itself.
 fn relation(own: &Introduction, other: &Introduction) -> Option<&'static str> {
     let descends = |one: &Introduction, from| one.ancestors.iter().any(|ancestor| ancestor.cluster == from);
-    // The founder's directory from before the others joined.
+    // Whether `one` runs on a copy of the founder's directory from before the other nodes joined.
     let is_founder =
         |one: &Introduction, of: &Introduction| one.is_alone && !of.is_alone && one.version < of.version;
     if own.cluster == other.cluster {
@@ -55,7 +56,8 @@ fn relation(own: &Introduction, other: &Introduction) -> Option<&'static str> {
     }
 }
 
-/// The cluster of `other`, if it has taken the place of this one. It has answered at the address of `member`.
+/// Returns the cluster of `other` if that cluster has replaced this one. `other` has answered at the address
+/// of `member`.
 fn successor(
     registry: &Registry,
     other: &Introduction,
@@ -80,7 +82,8 @@ fn is_alive(view: &View, member: &NodeId) -> bool {
     })
 }
 
-/// Exchanges introductions. Returns the other node's if it is of a related cluster.
+/// Exchanges introductions with another node. Returns the other node's introduction if that node belongs to a
+/// related cluster.
 pub async fn meet(node: &Node, mut connection: BusConnection) -> Option<Introduction> {
     let view = node.cluster.as_ref()?.view();
     let config = node.config.snapshot().clone();
@@ -88,7 +91,8 @@ pub async fn meet(node: &Node, mut connection: BusConnection) -> Option<Introduc
     let own = Introduction {
         cluster: registry.cluster,
         address: match view.routes.why_not_serving() {
-            // Its record has the address of the original.
+            // This node runs on a copy of a directory, so its record in the registry has the address of the
+            // original node.
             Some(DownReason::Copy) => {
                 format!("{}:{}", platform::machine_name(), config.port.max(config.tls_port))
             }
@@ -116,7 +120,8 @@ pub async fn meet(node: &Node, mut connection: BusConnection) -> Option<Introduc
     Some(other)
 }
 
-/// The addresses at which a relative may be, each with the member that should be there.
+/// The addresses at which a node of a related cluster may be, each with the member that should be at that
+/// address.
 fn addresses(
     cluster: &Handle,
     ran_ms: u64,
@@ -146,15 +151,16 @@ fn addresses(
     all.into_iter().collect()
 }
 
-/// Asks at one address, and marks this cluster as superseded if its successor answers. Returns the address of
-/// a relative.
+/// Probes one address, and marks this cluster as superseded if its successor answers. Returns the address if
+/// a node of a related cluster answers.
 async fn ask(node: Arc<Node>, address: SocketAddr, member: Option<NodeId>) -> Option<SocketAddr> {
     let cluster = node.cluster.as_ref()?;
     let other = meet(&node, cluster.dial_relative(address).await?).await?;
     let view = cluster.view();
     let to = member.and_then(|member| successor(&view.registry, &other, member, |id| is_alive(&view, id)));
     if to.is_some() && view.registry.superseded_by().is_none() {
-        // At once, because the metadata group may still be electing its leader.
+        // Mark this node at once, without waiting for the registry, because the metadata group may still be
+        // electing its leader.
         node.relatives.change(|state| state.successors[1] = Some(other.address));
         let from = view.registry.successor.clone();
         // After a failure the next round proposes it again.
@@ -163,7 +169,7 @@ async fn ask(node: Arc<Node>, address: SocketAddr, member: Option<NodeId>) -> Op
     Some(address)
 }
 
-/// Looks for relatives for as long as the node runs. It sends nothing while all members answer.
+/// Looks for related clusters for as long as the node runs. Nothing is sent while all members answer.
 pub async fn watch(node: Arc<Node>) {
     let Some(cluster) = &node.cluster else { return };
     let mut views = cluster.view_changes();

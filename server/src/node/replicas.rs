@@ -14,9 +14,10 @@ use crate::platform;
 /// What a replica must have done with a record before WAIT or WAITAOF counts it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Acknowledged {
-    /// Handed it to its kernel, and applied it: its clients see it.
+    /// The replica has passed the record to its kernel and has applied it, so the replica's clients see the
+    /// change.
     Applied,
-    /// Synced it to its disk.
+    /// The replica has synced the record to its disk.
     Durable,
 }
 
@@ -80,8 +81,8 @@ impl Node {
         is_rule.then(|| (self.count_good_replicas(config), wanted))
     }
 
-    /// Whether a write would get NOREPLICAS now, but not in a moment: after a change of master, or while two
-    /// replicas change places in the in-sync set.
+    /// Whether a write would get NOREPLICAS now, but is expected to succeed in a moment. That happens after a
+    /// change of master, or while one replica replaces another in the in-sync set.
     #[inline(never)]
     pub fn expects_replicas(&self, config: &Config) -> bool {
         let Some((peers, (good, wanted))) = self.cluster.as_ref().zip(self.good_replicas(config)) else {

@@ -24,8 +24,8 @@ use crate::platform;
 /// What a search may spend on its client's worker: about 2 ms. Simulations have only a few documents.
 const BRIEF_STEPS: usize = if cfg!(feature = "simulation") { 500 } else { 200_000 };
 
-/// Clients look for these modules before they use their commands. Each has the version whose commands
-/// holdfast has.
+/// Clients look for these modules before they use the modules' commands. Each module is listed with the
+/// version whose commands holdfast supports.
 const MODULES: [(&str, i64); 2] = [("ReJSON", 20803), ("search", 21005)];
 
 impl Node {
@@ -38,13 +38,13 @@ impl Node {
         }
     }
 
-    /// Whether its slots define an index. That does not mean that it can search.
+    /// Whether the node's slots contain an index definition. That does not mean that the node can search.
     pub fn has_index_definitions(&self) -> bool {
         self.store.slots().counts_of(DatabaseId::INDEXES).0 > 0
     }
 
-    /// Bytes of memory that all indexes together may take while one is built. They may exceed `maxmemory`
-    /// somewhat, so that an index which has filled it is built again after a start.
+    /// Bytes of memory that all indexes together may take while an index is built. They may exceed
+    /// `maxmemory` somewhat, so that an index which has filled the memory can be rebuilt after a restart.
     fn room_for_indexes(&self) -> u64 {
         const SPARE_BYTES: u64 = 32 << 20;
         match self.config.snapshot().maxmemory {
@@ -58,7 +58,7 @@ impl Node {
     /// Runs an FT command.
     ///
     /// # Errors
-    /// The command's error. [`CommandError::RunAgain`]: it has to wait for an index.
+    /// The command's error, or [`CommandError::RunAgain`] if the command has to wait for an index.
     pub fn search(
         &self,
         session: &Session,
@@ -70,10 +70,11 @@ impl Node {
         self.run_search(call, run, Some(origin), Limit::Usual, &check_prefix)
     }
 
-    /// As [`Self::search`], for a request of its own. A long search goes on in another thread.
+    /// Like [`Self::search`], for a request outside a transaction or script. A long search continues on
+    /// another thread.
     ///
     /// # Errors
-    /// [`CommandError::RunAgain`] also while that runs.
+    /// Also returns [`CommandError::RunAgain`] while the search runs on the other thread.
     pub fn search_or_hand_off(
         self: &Arc<Self>,
         session: &mut Session,
@@ -145,7 +146,7 @@ impl Node {
         let mut scratch = Scratch::default();
         let mut bytes = Vec::new();
         let prefixes = RefCell::new(Vec::new());
-        // Others then wait as for a long script, without blocking their threads.
+        // Other commands then wait as they do for a long script, without blocking their threads.
         let long_work = OnceCell::new();
         let before_excluding = || _ = long_work.get_or_init(|| self.lua.scripts.begin_long_work());
         let mut data = self.store.lock(&[], platform::wall_clock_ms(), &mut scratch);
@@ -216,8 +217,8 @@ impl Node {
 
     /// Builds indexes for about `budget_us`, and frees idle cursors. Returns whether there is more to build.
     pub fn tend_indexes(&self, scratch: &mut Scratch, budget_us: u64) -> bool {
-        /// The clock is read after so many keys. A simulation's clock stands still, so it does only that
-        /// many.
+        /// The clock is read after this many keys. A simulation's clock stands still, so a simulated node
+        /// indexes only this many keys per call.
         const KEYS_AT_ONCE: usize = 1024;
         let now_ms = platform::wall_clock_ms();
         let deadline_us = platform::monotonic_us() + budget_us;

@@ -1,5 +1,5 @@
-//! The shared state of `service-port`: its target, and whether a new master may begin to run commands.
-//! `replica_set/service/master_watch.rs` keeps it up to date.
+//! The shared state of `service-port`: the master that it forwards to (its *target*), and whether a new
+//! master may begin to run commands. `replica_set/service/master_watch.rs` keeps this state up to date.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,14 +19,15 @@ pub enum ServiceTarget {
     Closed(&'static str),
     /// There is no master, but there should be one soon. New connections wait.
     Waiting,
-    /// This member, which may be this node.
+    /// Clients are forwarded to this member, which may be this node.
     To(NodeId, Epoch),
 }
 
 impl ServiceTarget {
     /// The final target on a member that is stopping.
     pub const STOPPING: Self = Self::Closed("stopping");
-    /// The target on a member that does not hear a master which the voters have not marked as failed.
+    /// The target on a member that cannot reach the master, although the voters have not marked that master
+    /// as failed.
     pub const MASTER_UNHEARD: Self = Self::Closed(MASTER_UNHEARD);
 }
 
@@ -35,15 +36,16 @@ const MASTER_UNHEARD: &str = "the master does not answer this member";
 /// Whether large messages pass between this member and the master, in both directions.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum MasterPath {
-    /// No echo has passed lately, but nothing shows that the fault is on this side.
+    /// No echo (a test with a large message) has succeeded lately, but nothing shows that the fault is on
+    /// this member's side.
     #[default]
     Unknown,
     /// An echo has passed.
     Works {
-        /// Until when that echo counts, in ms on the monotonic clock.
+        /// Until when the last successful echo counts, in ms on the monotonic clock.
         until_ms: u64,
     },
-    /// The echoes fail, and the master does not seem to be the cause.
+    /// The echoes (tests with large messages) fail, and the master does not seem to be the cause.
     Broken,
 }
 
@@ -51,7 +53,7 @@ impl MasterPath {
     /// The field of INFO that has the result of [`Self::works`], as 1 or 0.
     pub const FIELD: &str = "master_path_works";
 
-    /// Whether an echo has passed lately.
+    /// Whether an echo (a test with a large message) has succeeded lately.
     pub fn works(self, now_ms: u64) -> bool {
         matches!(self, Self::Works { until_ms } if now_ms <= until_ms)
     }
@@ -76,9 +78,11 @@ pub struct ServiceState {
     pub arrivals: Arrivals,
     /// The subscribers that have left for the next master.
     pub departures: Departures,
-    /// While this is above 0, no blocking command on `service-port` runs or is served: a member stops.
+    /// While this counter is above 0, no blocking command on `service-port` runs or is served, because a
+    /// member is stopping.
     pub job_holds: AtomicUsize,
-    /// The last attempt to open the port has failed. Another program may have taken it while it was closed.
+    /// The last attempt to open the port has failed. Another program may have taken the port while it was
+    /// closed.
     pub cannot_listen: AtomicBool,
     /// What the echoes to the master show.
     pub master_path: Mutex<MasterPath>,
@@ -123,7 +127,8 @@ impl Default for ServiceState {
 }
 
 /// When each worker last ran its tasks, in ms on the monotonic clock. A worker that runs one long command, or
-/// waits for that command's slots, sends nothing on its links. Other members must not take them for dead.
+/// waits for that command's slots, sends nothing on its links. Other members must not mistake these links for
+/// dead ones.
 #[derive(Default)]
 pub struct WorkerBeats(Mutex<Vec<u64>>);
 
@@ -151,8 +156,8 @@ impl WorkerBeats {
     }
 }
 
-/// The client ids of the subscribers that have left this node as master of the newest such epoch. On a busy
-/// node they can leave before the task that briefs the successor has counted them.
+/// The client ids of the subscribers that have left this node in the newest epoch in which it was master. On
+/// a busy node, subscribers can leave before the task that informs the successor has counted them.
 #[derive(Default)]
 pub struct Departures(Mutex<(Epoch, BTreeSet<u64>)>);
 
@@ -167,7 +172,8 @@ impl Departures {
         ids.extend((epoch == *newest).then_some(id));
     }
 
-    /// Counts the subscribers that have left in `epoch`, except those that were `counted` while still here.
+    /// Counts the subscribers that have left in `epoch`, except those that were already `counted` while they
+    /// were still on this node.
     pub fn count_others(&self, epoch: Epoch, counted: impl Iterator<Item = u64>) -> usize {
         let (newest, ids) = &*self.0.lock();
         if epoch == *newest { ids.len() - counted.filter(|id| ids.contains(id)).count() } else { 0 }
@@ -178,7 +184,7 @@ impl Departures {
 /// subscriber that comes later may have missed a message, and is disconnected.
 #[derive(Default)]
 pub struct Arrivals {
-    /// The epoch in which sessions may run here, plus 1; 0 for none.
+    /// The epoch in which sessions may run on this node, plus 1. 0 means that no sessions may run.
     open_epoch: AtomicU64,
     /// When a session last arrived, in ms on the monotonic clock.
     pub latest_ms: AtomicU64,
@@ -220,13 +226,14 @@ impl Arrivals {
         }
     }
 
-    /// Records the predecessor's final message. `None`: its handover was given up.
+    /// Records the previous master's final message. `None` means that the handover was aborted.
     pub fn announce(&self, handover: Option<Handover>) {
         self.awaited.lock().announced = handover;
         self.changed.notify_waiters();
     }
 
-    /// Counts a subscriber that arrives from the master of `epoch`. `false`: it comes too late.
+    /// Counts a subscriber that arrives from the master of `epoch`. Returns `false` if the subscriber arrives
+    /// too late.
     pub fn count_subscriber(&self, epoch: Epoch) -> bool {
         let mut awaited = self.awaited.lock();
         let is_in_time = awaited.epoch == Some(epoch);

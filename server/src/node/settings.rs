@@ -24,7 +24,8 @@ impl Node {
                     self.report_memory_left();
                 }
                 "maxmemory-policy" => self.report_memory_left(),
-                // Pops from a list that no pattern covered were not followed.
+                // Clear the counts of connection resets, because pops from a list that no pattern covered
+                // were not tracked.
                 "at-least-once-keys" => self.deliveries.pending.lock().resets = Default::default(),
                 "maxclients" => file_limit::apply(&config),
                 "bind-source-addr" => platform::set_source_address(bus_settings::source_address(&config)),

@@ -9,18 +9,20 @@ pub type Entries = BTreeMap<String, String>;
 /// What a node knows of the stored settings.
 #[derive(Default)]
 pub struct SettingsState {
-    /// The entries in its log.
+    /// The entries in the node's log.
     pub of_log: Arc<Entries>,
-    /// The entries of the cluster whose directory it has opened alone, until its log has them.
+    /// If the node has opened a member's directory without its cluster: the entries of that cluster, until
+    /// they are in the node's log.
     pub of_cluster: Option<Arc<Entries>>,
-    /// That cluster's users and settings are not durable in its log yet.
+    /// The users and settings of the directory's former cluster are not durable in the node's log yet.
     pub is_attached: bool,
-    /// The entries that it has applied last.
+    /// The entries that the node has applied last.
     pub applied: Arc<Entries>,
-    /// The last value of each setting that it could not apply.
+    /// The last value of each setting that the node could not apply.
     pub refused: Entries,
-    /// The settings that it is storing, once for each command.
+    /// The settings that the node is currently storing. A setting is listed once for each command that stores
+    /// it.
     pub storing: Vec<&'static str>,
-    /// The directives for which its file had an unknown value at the start.
+    /// The directives for which the node's file had a value at the start that was not known before.
     pub edited: Vec<&'static str>,
 }

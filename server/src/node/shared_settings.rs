@@ -26,9 +26,11 @@ use crate::config::Caller;
 use crate::config::directives::{DIRECTIVES, Directive};
 use crate::platform;
 
-/// All members need the same value of these, so they are stored wherever they are set, also in a file.
+/// All members need the same value of these settings, so they are stored no matter where they are set, even
+/// in a file.
 pub const OF_CLUSTER: [&str; 2] = ["at-least-once-keys", "at-least-once-confirm-time"];
-/// Applications depend on these, and none of them depends on the machine. A standby gets their stored values.
+/// Applications depend on these settings, and none of the settings depends on the machine. A standby gets
+/// their stored values.
 pub const OF_APPLICATIONS: [&str; 19] = [
     "notify-keyspace-events",
     "maxmemory-policy",
@@ -104,7 +106,8 @@ pub fn removal(names: &[&str]) -> Edit {
     names.iter().flat_map(keys).map(|key| (key, None)).collect()
 }
 
-/// Stores the edit. The first one in a detached directory also stores the entries of its cluster.
+/// Stores the edit. The first edit in a directory that was detached from its cluster also stores the entries
+/// of that cluster.
 pub(super) async fn store(node: &Node, edit: Edit) -> CommandResult<Changed<()>> {
     if let Some(cluster) = &node.cluster {
         let proposed = cluster.propose(Change::SetSettings { settings: edit }).await;
@@ -126,8 +129,8 @@ pub(super) async fn store(node: &Node, edit: Edit) -> CommandResult<Changed<()>>
     })
 }
 
-/// Settings that a command changes on this node and then stores. Until this is dropped, no stored value
-/// overwrites them, because it may be older.
+/// Guards settings that a command changes on this node and then stores. Until this guard is dropped, no
+/// stored value overwrites the settings, because the stored value may be older.
 pub struct Storing(Arc<Node>, Vec<&'static str>);
 
 impl Storing {
@@ -140,7 +143,7 @@ impl Storing {
     /// Stores the edit. If that fails, the node goes back to the values `before`.
     ///
     /// # Errors
-    /// Why it was not stored. After CLUSTERDOWN it may still be.
+    /// Why the edit was not stored. After CLUSTERDOWN the edit may still take effect.
     pub async fn end(self, edit: Edit, before: Vec<(&'static str, String)>) -> CommandResult<Changed<()>> {
         let stored = store(&self.0, edit).await.inspect(|_| self.0.follow_shared_settings());
         for (name, value) in before.iter().filter(|_| stored.is_err()) {
@@ -158,7 +161,8 @@ impl Drop for Storing {
             if let Some(place) = state.storing.iter().position(|other| other == name) {
                 state.storing.swap_remove(place);
             }
-            // The registry may have got the changes of two clients in the other order.
+            // Apply the stored value again, because the registry may have received the changes of two clients
+            // in the opposite order.
             Arc::make_mut(&mut state.applied).remove(*name);
         }
         if !names.is_empty() {
@@ -178,10 +182,10 @@ impl Node {
         self.cluster.as_ref().map_or(alone.clone(), |cluster| cluster.view().registry.settings.clone())
     }
 
-    /// Makes a member's directory that is started alone go by the last settings of its cluster. Its log may
-    /// have those from before the cluster.
+    /// Makes a node that has opened a member's directory without its cluster use the last settings of that
+    /// cluster. The directory's log may contain older settings from before the node joined the cluster.
     pub fn keep_settings_of_cluster(&self, mut entries: Arc<Entries>) {
-        // Without replicas it would refuse every write.
+        // With this setting, a node without replicas would refuse every write.
         Arc::make_mut(&mut entries).remove("min-replicas-to-write");
         let mut state = self.shared_settings.lock();
         state.of_cluster = Some(entries);
@@ -200,7 +204,7 @@ impl Node {
         self.is_attached() && !self.is_replica()
     }
 
-    /// Refuses a change of users or settings that the rest of REPLICAOF NO ONE would take back.
+    /// Refuses a change of users or settings that the remaining steps of REPLICAOF NO ONE would undo.
     pub(super) fn check_not_detaching(&self) -> CommandResult {
         let refusal = || CommandError::Text("TRYAGAIN REPLICAOF NO ONE has not completed yet".into());
         if self.is_detaching() { Err(refusal()) } else { Ok(()) }
@@ -248,7 +252,8 @@ impl Node {
             .is_ok()
     }
 
-    /// The directives whose stored value this node could not apply, and does not have.
+    /// The directives whose stored value this node could not apply, and whose current value differs from the
+    /// stored one.
     pub fn refused_settings(&self) -> Vec<String> {
         let (stored, mut refused) = (self.stored_settings(), self.shared_settings.lock().refused.clone());
         refused.retain(|name, value| {
@@ -314,13 +319,15 @@ impl Node {
         }
         for &Directive { name, default, .. } in storable() {
             let Some(own) = self.config.configured_value(name) else { continue };
-            // A value that was stored before is not new, or an old file would take a change back.
+            // A value that was stored earlier does not count as new. Otherwise an old file would undo a
+            // change.
             let is_new =
                 OF_CLUSTER.contains(&name) && own != default && !has_mark(&stored, EARLIER, name, &own);
             if is_new && self.cluster.is_some() && !edit.contains_key(name) {
                 edit.extend(self.edit_for([(name, own)]));
             } else if stored.get(name) == Some(&own) && !marks(&stored, OVERRIDDEN, name).is_empty() {
-                // The files have caught up. Going back to their old value is an edit, too.
+                // The file now agrees with the stored value. If the file later goes back to its old value,
+                // that counts as an edit, too.
                 edit.insert(format!("{OVERRIDDEN} {name}"), None);
             } else if let Some(stored) = stored.get(name).filter(|stored| **stored != own) {
                 tracing::warn!(
@@ -343,8 +350,8 @@ impl Node {
         Ok(())
     }
 
-    /// Whether [`Self::compare_file`] has worked. It is tried until it does, so an error is logged only if it
-    /// is not `last_error` again.
+    /// Whether [`Self::compare_file`] has succeeded. The comparison is retried until it succeeds, so an error
+    /// is logged only if it differs from `last_error`.
     async fn has_compared_file(&self, last_error: &mut String) -> bool {
         let Err(error) = self.compare_file().await else { return true };
         if std::mem::replace(last_error, error.to_string()) != *last_error {
@@ -377,7 +384,7 @@ pub async fn follow(node: Arc<Node>) {
             node.follow_shared_settings();
         }
     };
-    // Apart from that, because a proposal may wait for seconds.
+    // Report in a separate future, because a proposal may wait for seconds.
     let reporting = async {
         let mut views = cluster.view_changes();
         let mut compared_in = None;
@@ -387,7 +394,8 @@ pub async fn follow(node: Arc<Node>) {
                 if compared_in != Some(id) && node.has_compared_file(&mut error).await {
                     compared_in = Some(id);
                 }
-                // A first report would take the place of the record that a lone node brings.
+                // Do not report too early: a first report would replace the record of passwords that a former
+                // lone node brings into the cluster.
                 let may_report = compared_in == Some(id) || cluster.view().registry.nodes.len() > 1;
                 if !may_report || !node.report_logins(cluster).await || compared_in != Some(id) {
                     platform::sleep_ms(PROPOSE_AGAIN_MS).await;

@@ -14,12 +14,13 @@ use holdfast_storage::standby::steps::Notes;
 use super::Node;
 use crate::platform;
 
-/// Why a standby that lacks data gives neither a backup nor an RDB file.
+/// The error with which a standby that lacks data refuses to make a backup or an RDB file.
 pub const PARTIAL_COPY: &str =
     "This standby's copy is not complete: holdfast standby status shows the details";
 
 impl Node {
-    /// The notes; if slot 0 is locked, as they were read last.
+    /// The standby notes, which are stored in slot 0. If slot 0 is locked, returns the notes as they were
+    /// last read.
     pub fn standby_notes(&self) -> Notes {
         self.store.slots().with_if_unlocked(SlotId::default(), |slot| {
             // HF.STANDBY reports notes that cannot be read.

@@ -21,11 +21,12 @@ const COPIES_MAX: usize = 4;
 pub struct Attached {
     /// Its client's id.
     pub client: u64,
-    /// The log's reply period when it attached. In a later reply period batches may be lost.
+    /// The log's reply period when the service attached. If the reply period has changed since, batches may
+    /// have been lost.
     pub reply_period: u64,
-    /// The number of its next batch.
+    /// The number of the service's next batch.
     pub next_batch: i64,
-    /// When it was heard last, monotonic clock, ms.
+    /// When the service was last heard from (monotonic clock, ms).
     pub heard_ms: u64,
 }
 
@@ -36,9 +37,11 @@ type KeepRequest = (Vec<Position>, LogPoint);
 pub struct StandbyState {
     /// The notes, as they were read last.
     pub notes: Mutex<Notes>,
-    /// The role that the directory has a copy of; `None` if that cannot be read. Held while it is written.
+    /// The role as it is saved in the directory, or `None` if that copy cannot be read. The mutex is held
+    /// while the copy is written.
     pub saved_role: Arc<tokio::sync::Mutex<Option<Role>>>,
-    /// The last HF.STANDBY KEEP that has made a quarantine, and its path. Held while one is made.
+    /// The last HF.STANDBY KEEP that has created a quarantine, and the quarantine's path. The mutex is held
+    /// while a quarantine is created.
     pub kept: Arc<tokio::sync::Mutex<Option<(KeepRequest, String)>>>,
     /// Changed only under the lock of slot 0.
     pub attached: Mutex<Option<Attached>>,
@@ -46,14 +49,14 @@ pub struct StandbyState {
     pub tokens: Mutex<(i64, u64)>,
     /// Limits the threads that read the log.
     pub threads: Arc<Semaphore>,
-    /// Limits the threads that make slot snapshots. They wait for their clients, each with up to three
-    /// answers.
+    /// Limits the number of threads that make slot snapshots. Each of these threads waits for its client, and
+    /// holds up to three answers meanwhile.
     pub copying: Arc<Semaphore>,
     setup_changes: AtomicU64,
 }
 
 impl StandbyState {
-    /// For the node with this directory.
+    /// Creates the state for the node whose directory is `root`.
     pub fn new(root: &Path) -> Self {
         let [threads, copying] = [STANDBYS_MAX, COPIES_MAX].map(|count| Arc::new(Semaphore::new(count)));
         Self {
@@ -73,7 +76,7 @@ impl StandbyState {
         self.setup_changes.fetch_add(1, Ordering::Release);
     }
 
-    /// How many such changes there were.
+    /// The number of changes of settings and stored scripts so far.
     pub fn setup_changes(&self) -> u64 {
         self.setup_changes.load(Ordering::Acquire)
     }

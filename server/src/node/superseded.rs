@@ -12,11 +12,13 @@ use crate::platform;
 
 #[derive(Default)]
 pub(super) struct State {
-    /// The relation of each node that was met, by its address, and until when that counts.
+    /// The relation of each node that was met, keyed by the node's address, with the time until which the
+    /// entry is valid.
     pub met: BTreeMap<String, (&'static str, u64)>,
-    /// The successor's address in the registry, and that of one which the registry does not have yet.
+    /// The address of the cluster that has replaced this one: first as the registry has it, and then one that
+    /// the registry does not have yet.
     pub successors: [Option<String>; 2],
-    /// The other cluster of the pair, if it is the one that takes writes.
+    /// The other cluster of the source/standby pair, if that cluster is the one that accepts writes.
     source: Option<String>,
 }
 
@@ -27,7 +29,7 @@ pub struct Relatives {
 }
 
 impl Relatives {
-    /// For the node with this store.
+    /// Creates the state for the node with this store.
     pub fn new(store: Arc<Store>) -> Self {
         Self { store, state: Mutex::default() }
     }
@@ -52,7 +54,7 @@ impl Relatives {
         });
     }
 
-    /// Where the cluster is that has taken the place of this one.
+    /// The address of the cluster that has replaced this one.
     pub fn superseded_by(&self) -> Option<String> {
         self.state.lock().successors.iter().flatten().next().cloned()
     }

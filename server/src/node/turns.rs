@@ -16,13 +16,14 @@ use crate::platform;
 const RUNS: u64 = 1;
 const OUTDATED: u64 = 2;
 
-/// The number of a thread's turn, above the two flags. It has a cache line of its own.
+/// The number of a thread's turn, in the bits above the two flags. The value has a cache line of its own.
 #[derive(Default)]
 #[repr(align(64))]
 pub struct TurnState(AtomicU64);
 
 impl TurnState {
-    /// Call this before the checks. Either they see a command's change, or the command sees this turn.
+    /// Call this before checking users, pauses and settings. Then either those checks see an administrator's
+    /// change, or the administrator's command sees this turn.
     #[inline]
     pub fn begin(&self) {
         self.0.store((self.0.load(Relaxed) | RUNS | OUTDATED) + 1 + RUNS, Release);
@@ -63,7 +64,7 @@ impl Turns {
         state
     }
 
-    /// Marks the running turns, and returns each with the value that it has until it ends.
+    /// Marks the running turns as outdated, and returns each turn with the value that it has until it ends.
     pub fn outdate(&self) -> Vec<(Arc<TurnState>, u64)> {
         fence(SeqCst);
         let mark = |state: &Arc<TurnState>| {

@@ -62,8 +62,8 @@ async fn check_members(cluster: &Handle, level: FormatLevel) -> Result<(), Strin
     Ok(())
 }
 
-/// Whether this node has the newest notes about the standbys of a shard. That includes a shard without slots:
-/// a standby that has not read since they moved is known only there.
+/// Whether this node has the newest notes about the standbys of a shard. This includes a shard without slots,
+/// because a standby that has not read since the slots migrated away is known only in that shard.
 fn has_notes(node: &Node) -> bool {
     node.cluster.as_ref().map_or(!node.is_replica(), |cluster| {
         let shard = node.store.shard_id();
@@ -104,7 +104,8 @@ async fn use_level(node: &Node, level: FormatLevel) -> Result<(), String> {
     Ok(())
 }
 
-/// Keeps a member at its cluster's format level. A cluster that forms around this node gets the newest.
+/// Keeps a member at its cluster's format level. A new cluster that forms around this node gets the newest
+/// level.
 pub async fn follow(node: Arc<Node>) {
     let Some(cluster) = &node.cluster else { return };
     let mut views = cluster.view_changes();
@@ -122,8 +123,8 @@ pub async fn follow(node: Arc<Node>) {
             }
             continue;
         }
-        // Every empty node founds a cluster. That keeps the first level, because the node may yet join an
-        // older one.
+        // Every empty node founds a cluster. Such a cluster stays at the first level, because the node may
+        // still join an older cluster.
         let assigned = registry.slots.assigned();
         if assigned == 0 && slots.key_count() == 0 && registry.nodes.keys().eq([&node.store.node_id()]) {
             unformed = Some(registry.cluster);

@@ -59,7 +59,7 @@ pub async fn change<T>(
                 format!("ERR The rules of all users together may take at most {TEXT_BYTES_MAX} bytes").into(),
             ));
         }
-        // The version before this one could not read the user.
+        // The previous version of holdfast could not read a user with rules about JSON or search commands.
         let is_new =
             |rule: &str| ["@json", "@search", "json.", "ft."].iter().any(|name| rule.starts_with(name));
         let mut all = rules.values().flat_map(|text| text.split([' ', '(']));
@@ -123,7 +123,7 @@ pub(super) async fn in_log<T>(
     }
 }
 
-/// `None`: the slots are closed, as they are for a moment after a start.
+/// Returns `None` if the slots are closed, as they are for a moment after a start.
 fn append<T>(
     node: &Node,
     key: &[u8],
@@ -157,20 +157,21 @@ fn append<T>(
 }
 
 impl Node {
-    /// Gives the cluster the record that this node has kept as a lone node. Returns whether there is one.
+    /// Gives the cluster the record of passwords that this node has kept as a lone node. Returns whether
+    /// there is such a record.
     pub(super) async fn bring_passwords(&self, cluster: &Handle) -> Result<bool, String> {
         let root = self.store.directory().root().to_owned();
         let loading = platform::spawn_blocking(move || password_file::load(&root));
         let saved = loading.await.map_err(|error| error.to_string())??;
-        // A later member may have been a lone node, too.
+        // Only the first node passes on its record. A member that joins later may have been a lone node, too.
         if *saved == Passwords::default() || cluster.view().registry.nodes.len() > 1 {
             return Ok(false);
         }
         cluster.propose(Change::InheritPasswords(saved)).await.map(|_| true)
     }
 
-    /// Tells the cluster which passwords this node's files have, unless it knows. Returns whether it does
-    /// now. The node must have caught up with its cluster.
+    /// Tells the cluster which passwords this node's files have, unless the cluster already knows them.
+    /// Returns whether the cluster knows them now. The node must have caught up with its cluster.
     pub(super) async fn report_logins(&self, cluster: &Handle) -> bool {
         let view = cluster.view();
         let node = view.routes.me;
@@ -190,10 +191,10 @@ pub(super) fn write_and_sync(store: &Store) -> io::Result<()> {
     log.write_up_to(log.end().lsn).and_then(|()| log.sync()).map(drop).map_err(io::Error::other)
 }
 
-/// Stores a lone node's passwords, unless its directory has them. The future must not be dropped.
+/// Stores a lone node's passwords, unless its directory already has them. The future must not be dropped.
 ///
 /// # Errors
-/// Why the disk has not taken them.
+/// Why the passwords could not be written to disk.
 pub async fn store_passwords(node: Arc<Node>) -> Result<(), String> {
     let _storing = node.users.storing.lock().await;
     let new_default = || Some((DEFAULT.to_owned(), node.users.to_store()?.1?));
@@ -209,7 +210,8 @@ pub async fn store_passwords(node: Arc<Node>) -> Result<(), String> {
         if password_file::load(store.directory().root()).as_ref() == Ok(&record) {
             return Ok(());
         }
-        // If the log lost a change of the users that the record has, no start would make it again.
+        // Sync the log first. If the log lost a change of the users that the record of passwords already
+        // reflects, no restart would repeat that change.
         write_and_sync(&store)?;
         password_file::save(store.directory().root(), record)
     });

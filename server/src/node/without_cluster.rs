@@ -19,16 +19,17 @@ use crate::acl::Users;
 use crate::acl::lines::{self, STORED_KEY};
 use crate::platform;
 
-/// This empty file says that the log may lack the cluster's users and settings. They cannot be written before
-/// the directory is detached.
+/// This empty file marks that the log may lack the cluster's users and settings. The users and settings
+/// cannot be written to the log before the directory is detached.
 const DETACHING: &str = "detaching";
 
-/// Gives a node without a cluster the record of passwords in its directory. A member's directory keeps the
-/// users of its cluster, because an old file may be the reason why it runs alone. Returns that
-/// cluster's stored settings.
+/// Loads the record of passwords from the directory of a node without a cluster. A member's directory keeps
+/// the users of its cluster, because an outdated configuration file may be the reason why the node runs
+/// alone. Returns that cluster's stored settings.
 ///
 /// # Errors
-/// Why a lone node's record cannot be read, or the registry that an interrupted REPLICAOF NO ONE needs.
+/// When a lone node's record of passwords cannot be read, or when the registry that an interrupted REPLICAOF
+/// NO ONE needs cannot be read.
 pub fn load(users: &Users, store: &Store) -> Result<Option<Arc<Entries>>, String> {
     let saved = || password_file::load(store.directory().root());
     let is_of_a_member = Standalone::is_of_a_member(store);
@@ -51,7 +52,8 @@ pub fn load(users: &Users, store: &Store) -> Result<Option<Arc<Entries>>, String
             mark.display()
         ));
     }
-    // This is how the keys are rescued from a directory with damaged metadata.
+    // Continue anyway, because this is how an operator rescues the keys from a directory with damaged
+    // metadata.
     tracing::warn!(error, "the cluster's users and settings cannot be read, and do not apply");
     if let Some(record) = Some(saved()?).filter(|record| **record != Passwords::default()) {
         users.follow_record(record);
@@ -63,7 +65,7 @@ pub fn load(users: &Users, store: &Store) -> Result<Option<Arc<Entries>>, String
 /// settings. The future must not be dropped.
 ///
 /// # Errors
-/// What the disk has not taken.
+/// Says what could not be written to disk.
 pub async fn detach(node: Arc<Node>, standalone: Arc<Standalone>) -> Result<(), String> {
     if !node.is_replica() {
         return finish_detaching(&node).await;
@@ -104,7 +106,7 @@ pub async fn resume_detaching(node: &Node) -> Result<(), String> {
 /// Writes the cluster's users and settings into the log of a directory that has just been detached.
 ///
 /// # Errors
-/// What the disk has not taken. The call can be repeated then.
+/// Says what could not be written to disk. The call can be repeated in that case.
 async fn finish_detaching(node: &Node) -> Result<(), String> {
     if !node.is_attached() {
         return Ok(());

@@ -17,8 +17,8 @@ pub struct Ask {
     pub args: Vec<Vec<u8>>,
     /// Whether the command may be resent when its outcome is unknown: it only reads, or is idempotent.
     pub may_repeat: bool,
-    /// Whether the command is harmless if it runs after later commands. If not, it is never resent to a
-    /// master that may still receive it on an abandoned connection.
+    /// Whether the command is harmless if it runs after later commands. If it is not, the command is never
+    /// resent to a master that may still receive the first copy on an abandoned connection.
     pub may_run_late: bool,
 }
 
@@ -52,9 +52,9 @@ pub trait Masters {
     /// becomes an `Err`.
     fn ask(&self, asks: Vec<Ask>) -> impl Future<Output = Vec<CommandResult<Answer>>>;
 
-    /// Asks each master once; together the answers cover all parts. `None` if a master answers with an error.
-    /// The caller then asks about the parts one by one, which shows the error, or waits for a slot that
-    /// moves.
+    /// Asks each master once; together the answers cover all parts. Returns `None` if a master answers with
+    /// an error. The caller then asks about the parts one by one, which either reveals the error or waits for
+    /// a migrating slot.
     fn ask_jointly(&self, _: JointAsk) -> impl Future<Output = Option<Vec<Answer>>> {
         async { None }
     }
@@ -71,7 +71,8 @@ pub trait Masters {
     /// As [`Self::ask`], but every request must succeed.
     ///
     /// # Errors
-    /// The first error. Its text says so if other parts have already made a change that cannot be repeated.
+    /// The first error. If other parts have already made a change that cannot be repeated, the error's text
+    /// says so.
     fn ask_all(&self, asks: Vec<Ask>) -> impl Future<Output = CommandResult<Vec<Answer>>> {
         let may_repeat = asks.iter().all(|ask| ask.may_repeat);
         async move {
@@ -110,7 +111,7 @@ pub fn unexpected() -> CommandError {
 /// The number in an answer.
 ///
 /// # Errors
-/// When it is no number, or negative.
+/// When the answer is not a number, or is negative.
 pub fn number(answer: &Answer) -> CommandResult<u64> {
     match answer {
         Answer::Integer(number) => u64::try_from(*number).map_err(|_| unexpected()),

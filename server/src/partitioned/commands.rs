@@ -35,7 +35,8 @@ const ARGUMENT_BYTES_MAX: usize = 64 << 10;
 /// share its connection to a master.
 const COMMAND_BYTES_MAX: usize = 64 << 20;
 
-/// Runs a command whose key has a directory, outside of a transaction. The answer comes later.
+/// Runs a command on a partitioned sorted set, outside of a transaction. The key of such a set holds a
+/// directory of its parts. The answer comes later.
 ///
 /// # Errors
 /// [`CommandError::Partitioned`] when the command does not support partitioned sets.
@@ -178,7 +179,7 @@ pub async fn run<M: Masters>(
 /// Checks a command whose arguments may be sent to masters.
 ///
 /// # Errors
-/// When it is too long.
+/// When the command is too long.
 pub(super) fn check_length(args: &[&[u8]]) -> CommandResult {
     let is_short = args.iter().all(|word| word.len() <= ARGUMENT_BYTES_MAX);
     if is_short && args.iter().map(|word| word.len() + 32).sum::<usize>() <= COMMAND_BYTES_MAX {
@@ -344,7 +345,7 @@ async fn range_of_ranks<M: Masters>(
         (Ok(start), Ok(stop)) => (start, stop + 1),
         (Ok(start), Err(_)) if stop == -1 => (start, u64::MAX),
         (Err(_), Err(_)) => {
-            // Both indexes count from the end of the set, so it is read from there.
+            // Both indexes count from the end of the set, so the set is read from its end.
             let first = stop.unsigned_abs() - 1;
             let end = start.unsigned_abs();
             let mut found = set.select(Span::all(!down), first, end.saturating_sub(first)).await?;

@@ -186,7 +186,7 @@ impl Caller {
     }
 }
 
-/// Questions that were sent to one master together. `master` is `None` for this node.
+/// Requests that were sent to one master together. `master` is `None` for this node.
 struct Sent {
     master: Option<NodeId>,
     /// The numbers of the questions.
@@ -280,7 +280,7 @@ impl Masters for Caller {
     }
 }
 
-/// Decides what an answer means for its question. `None`: ask again.
+/// Decides what an answer means for its request. Returns `None` if the request must be sent again.
 fn judge(answer: Answer) -> Option<CommandResult<Answer>> {
     match answer {
         Answer::Error(text) => {

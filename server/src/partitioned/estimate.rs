@@ -113,9 +113,9 @@ fn locate<'a>(curves: &[Curve<'_>], place: Scored<'a>, down: bool, by_score: boo
     Beginning { place, expected, margin: unknown + DEVIATIONS * f64::sqrt(variance) }
 }
 
-/// The last place whose estimated rank in the whole set is at most `position`; `None` when there is no such
-/// place up to the last sample. With `by_score` the estimate uses scores, and the bound nearly always holds.
-/// Without it the bound always holds, as long as the set does not change.
+/// The last place whose estimated rank in the whole set is at most `position`, or `None` when there is no
+/// such place up to the last sample. With `by_score` the estimate uses scores, and the true rank is nearly
+/// always at most `position`. Without `by_score` that is always so, as long as the set does not change.
 pub fn last_beginning<'a>(
     curves: &[Curve<'a>],
     position: u64,

@@ -18,7 +18,7 @@ use super::scored::Scored;
 /// The most members that are read from several parts at once. The slots of all these parts are locked
 /// meanwhile.
 pub const READ_TOGETHER_MAX: usize = 2000;
-/// A list of members ends when it has this many bytes.
+/// No more members are added to a list once it has this many bytes.
 const LIST_BYTES_MAX: usize = 1 << 20;
 /// Number of samples in an answer. A sample is a member with its rank, and shows how a master's members are
 /// spread. More samples give a better estimate, but each is looked up in every part.
@@ -41,7 +41,7 @@ pub fn sample_indexes(share: usize, samples: usize) -> impl Iterator<Item = usiz
     (0..samples).map(move |number| (first + distance * number as f64).max(0.0) as usize)
 }
 
-/// Answers a request about several parts. Returns `false` if it is another request.
+/// Answers a request about several parts. Returns `false` if the request is of another kind.
 ///
 /// * COUNT low high key [key …]: how many members are between two places.
 /// * FIRST low high UP|DOWN wanted parts key [key …]: the first members between two places. The list is long

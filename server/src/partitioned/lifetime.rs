@@ -1,7 +1,7 @@
-//! Creates partitioned sorted sets, and deletes the parts of those that have ended. HF.ZPARTITION gives a key
-//! its directory, and then opens the parts. The set ends when no key of its slot holds the directory any
-//! more, no matter whether DEL, expiry, FLUSHALL or another value removed it. A worker notices that and
-//! deletes the parts.
+//! Creates partitioned sorted sets, and deletes the parts of sets that have ended. HF.ZPARTITION stores a
+//! directory of the parts at a key, and then opens the parts. The set ends when no key of its slot holds the
+//! directory any more, whether DEL, expiry, FLUSHALL or an overwrite removed it. A worker notices that the
+//! set has ended, and deletes the parts.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -117,7 +117,7 @@ pub(super) async fn check_name(
     if find(masters, database, key).await? == Some(directory) {
         return Ok(());
     }
-    // If the key was deleted meanwhile, clean up the parts that were opened after that.
+    // If the key was deleted in the meantime, clean up the parts that were opened after the deletion.
     match delete_if_ended(masters, SlotId::from_key(key), &[directory]).await? {
         0 => Ok(()),
         _ => Err(CommandError::text("ERR the key was deleted or overwritten meanwhile")),
@@ -214,9 +214,9 @@ pub(super) async fn delete_if_ended(
     let set_keys: Vec<Vec<u8>> = sets.iter().map(|set| set.id.set_key(slot)).collect();
     let mut args = vec![&b"HF.PART"[..], b"ENDED"];
     args.extend(set_keys.iter().map(Vec::as_slice));
-    // This node cannot tell from its own data whether a set has ended, because a failover may bring a name
-    // back. The slot's master answers only when no failover can do that any more. The master scans the whole
-    // slot, so one request covers all sets.
+    // This node cannot tell from its own data whether a set has ended, because a failover may bring the set's
+    // key back. The slot's master answers only when no failover can do that any more. The master scans the
+    // whole slot, so one request covers all sets.
     let answers = match masters.ask_one(Ask::repeatable(slot, &args)).await? {
         Answer::Array(answers) => answers,
         answer => vec![answer],

@@ -23,18 +23,18 @@ use crate::node::Node;
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};
 
-/// A frame takes further requests until it is this long.
+/// Further requests are added to a frame until it has this many bytes.
 const FRAME_BYTES: usize = 64 << 10;
 /// Requests that wait for one master take at most this much memory, unless a single one is larger.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 /// A connection without requests ends after this time.
 const IDLE_MS: u64 = 60_000;
-/// A command waits for the masters of parts for `cluster-node-timeout`, in which a silent master is noticed,
-/// plus this time for the failover.
+/// A command waits for the masters of the parts for `cluster-node-timeout`, which is how long it takes to
+/// notice a silent master, plus this time for the failover.
 const FAILOVER_MS: u64 = 5000;
 /// A silent connection is abandoned this many ms before its first waiting command times out, so that the
-/// command can still retry. A master that is only delayed by a failed replica answers before that: it waits
-/// for the replica only slightly longer than `cluster-node-timeout`.
+/// command can still retry. A master that is only delayed by a failed replica answers before then, because
+/// that master waits for the replica only slightly longer than `cluster-node-timeout`.
 const AGAIN_MS: u64 = 2500;
 /// The longest interval between two checks for received data.
 const CHECK_MS_MAX: u64 = 500;
@@ -49,7 +49,8 @@ pub fn timeout_ms(node: &Node) -> u64 {
 pub enum Lost {
     /// The requests were not sent, or were refused as a whole. Nothing has run.
     Unsent,
-    /// The connection ended before the answer. The requests may have run; those that have not never will.
+    /// The connection ended before the answer. The requests may have run. Those that have not run yet will
+    /// never run.
     Unknown,
     /// As `Unknown`, but this node abandoned the connection. Requests that have not run may still do so.
     MayRunLate,
@@ -83,8 +84,8 @@ impl Drop for CountedBytes {
     }
 }
 
-/// The frames that were sent and not yet answered, oldest first: for each of their batches the number of
-/// requests, and the command that waits.
+/// The frames that were sent and not yet answered, oldest first. For each batch in a frame, this holds the
+/// number of requests and the command that waits.
 type Unanswered = RefCell<VecDeque<Vec<(usize, Waiter)>>>;
 
 /// A connection to one master, or the attempt to get one.
@@ -187,8 +188,8 @@ async fn send(
             _ => return End::Abandoned,
         };
         // A frame costs as much as several requests. So yield once, and add the requests of the clients that
-        // became ready meanwhile. An idle worker returns at once. The busier it is, the more requests share a
-        // frame.
+        // became ready meanwhile. On an idle worker the yield returns at once. The busier the worker is, the
+        // more requests share a frame.
         tokio::task::yield_now().await;
         let mut frame = Vec::new();
         let mut waiters = Vec::new();
@@ -208,7 +209,7 @@ async fn send(
         if waiters.is_empty() {
             continue;
         }
-        // From here on the other node may have the requests.
+        // From this point on, the other node may have received the requests.
         unanswered.borrow_mut().push_back(waiters);
         if let Err(error) = writer.send(&frame).await {
             tracing::debug!(%error, "a connection for partitioned sorted sets broke");
@@ -259,8 +260,8 @@ async fn receive(reader: &mut FrameReader<impl AsyncRead + Unpin>, unanswered: &
         let mut unread = &frame[..];
         let mut is_readable = true;
         for (count, waiter) in waiters {
-            // After an unreadable answer, the rest are `Unknown`, not `Unsent`: all requests of the frame
-            // have run.
+            // After an unreadable answer, the remaining answers are `Unknown`, not `Unsent`, because all
+            // requests of the frame have run.
             let answers: Option<Vec<Answer>> =
                 if is_readable { (0..count).map(|_| Answer::read(&mut unread)).collect() } else { None };
             is_readable = answers.is_some();

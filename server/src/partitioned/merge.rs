@@ -45,11 +45,11 @@ fn member_and_score(pair: &[Answer]) -> Option<Scored<'_>> {
 /// The answer of one master or part about a range: its counts, and its first members in the order of reading.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Window<'a> {
-    /// Number of members before the first place, in the order of reading.
+    /// Number of members before the start of the range, in the order of reading.
     pub outside: u64,
-    /// Number of members between the places.
+    /// Number of members in the range.
     pub inside: u64,
-    /// The first members between the places.
+    /// The first members in the range.
     pub entries: Vec<Scored<'a>>,
 }
 
@@ -68,7 +68,7 @@ impl<'a> Window<'a> {
         Ok(Self { outside: number(outside)?, inside: number(inside)?, entries })
     }
 
-    /// Whether there are more members between the places than `entries` has.
+    /// Whether the range has more members than `entries` contains.
     fn has_more(&self) -> bool {
         self.inside > self.entries.len() as u64
     }

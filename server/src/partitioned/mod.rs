@@ -23,7 +23,7 @@ pub mod place;
 pub mod scored;
 /// Several parts of a set, read as one.
 mod joint_parts;
-/// Brings parts from a backup to a cluster.
+/// Restores parts from a backup into a cluster.
 mod part_restore;
 /// HF.PART: the command with which nodes ask about parts.
 mod part;
@@ -31,7 +31,7 @@ mod part;
 mod ask;
 /// Merges the sorted answers of masters.
 mod merge;
-/// Estimates how many members come before a place.
+/// Estimates how many members come before a position in the set's order.
 mod estimate;
 /// Finds members by their rank in the whole set.
 mod select;
@@ -41,9 +41,9 @@ mod links;
 mod coordinator;
 /// The commands on partitioned sets, and their replies.
 mod commands;
-/// HF.ZPARTITION, and the end of a set.
+/// HF.ZPARTITION, and the cleanup of deleted sets.
 mod lifetime;
-/// HF.ZRESTORE: sets that come back from backups.
+/// HF.ZRESTORE, which restores sets from backups.
 mod restore;
 /// Answers other nodes' questions about this node's parts.
 mod part_server;
@@ -66,8 +66,8 @@ use crate::node::Node;
 use crate::request::{PartitionedSets, RunScratch};
 use coordinator::Coordinator;
 
-/// Lets a worker serve partitioned sorted sets. One worker of a node also deletes the parts of those that
-/// have ended. Must be called in a task of the worker.
+/// Lets a worker serve partitioned sorted sets. One worker of a node also deletes the parts of sets that were
+/// deleted. Must be called in a task of the worker.
 pub fn hook_into(node: &Arc<Node>, scratch: &mut RunScratch) {
     let coordinator = connect(node, scratch);
     let may_have_sets = node.cluster.is_some() || node.store.slots().counts_of(DatabaseId::PARTS).0 > 0;

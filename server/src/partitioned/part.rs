@@ -24,7 +24,7 @@ use super::place::{Place, score_to_bytes, split_score};
 use crate::call::Call;
 use crate::platform::sabotage::{self, Switch};
 
-/// The longest reply of a part, bytes. Only the reply to a read can be that long.
+/// Maximum size of a part's reply, in bytes. Only the reply to a read can be that long.
 pub const REPLY_BYTES_MAX: usize = 8 << 20;
 
 const _: () =
@@ -223,8 +223,8 @@ fn create(
         if data.peek(&directory.id.set_key(slot)).is_some() {
             let named = named_among(data, slot, &BTreeSet::from([directory.id]), databases);
             match named.is_empty() {
-                // Takes priority over "key exists", so that the caller does not delete the key for a set that
-                // it cannot get.
+                // This error takes priority over "key exists", so that the caller does not delete the key to
+                // make room for a set that it cannot get.
                 false => return Err(CommandError::Text("BUSYKEY The set has another name.".into())),
                 // The old parts are being deleted. The requesting node retries until that is done.
                 true if is_free => return Err(CommandError::TryAgain),
@@ -267,10 +267,10 @@ fn find(
     Ok(())
 }
 
-/// `ENDED key [key …]`: takes `set:` keys of this slot. Replies for each with 1 if no client key names that
-/// set any more, else with 0; in an array if there are several. The reply is sent only when no failover can
-/// undo it. After a 1, no key can name the set again until its `set:` key is deleted, which is done last (see
-/// `create`).
+/// `ENDED key [key …]`: the arguments are `set:` keys of this slot. For each key, the reply is 1 if no client
+/// key names that set any more, and 0 otherwise. Several results form an array. The reply is sent only when
+/// no failover can undo it. After a 1, no key can name the set again until its `set:` key is deleted, which
+/// is done last (see `create`).
 fn ended(
     data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
@@ -285,8 +285,8 @@ fn ended(
     Ok(())
 }
 
-/// `FORGET key [key …]`: deletes each of these `set:` keys whose set has ended. It checks that again, so a
-/// late request does not harm a set that was restored meanwhile.
+/// `FORGET key [key …]`: deletes each of these `set:` keys whose set has ended. The command checks again that
+/// the set has ended, so a late request does not harm a set that was restored in the meantime.
 fn forget(
     data: &mut LockedSlots<'_>,
     reply: &mut ReplyWriter<'_>,
@@ -324,8 +324,8 @@ fn named_among(
     named
 }
 
-/// Refuses a command for a part that is not open: its set was deleted, was never complete, or has lost a
-/// shard. `key` is the command's key.
+/// Refuses a command for a part that is not open. A part is not open if its set was deleted, was never
+/// completely created, or has lost a shard. `key` is the command's key.
 ///
 /// # Errors
 /// When the part is not open. The text is worded for clients, because it is passed on to them.

@@ -83,7 +83,8 @@ fn list(
                 break;
             }
             data.select(DatabaseId(database));
-            // Sets without a name are not listed: they were deleted, and their parts will be.
+            // Sets without a name are not listed, because they were deleted and their parts will be deleted,
+            // too.
             data.visit(slot, |keys| {
                 for_each_name(keys, |id, name| {
                     if let Some(directory) = began_here.remove(&id) {
@@ -122,8 +123,8 @@ fn read(data: &mut LockedSlots<'_>, reply: &mut ReplyWriter<'_>, part: &[u8], ra
     data.select(selected);
 }
 
-/// HF.PART FILL open-key step: gives a part its members back. `open_key` is the key that says that the part
-/// may be used. Commands of clients are refused until the last step.
+/// HF.PART FILL open-key step: restores the members of a part. `open_key` is the key which marks that the
+/// part may be used. Commands of clients are refused until the last step.
 ///
 /// * `BEGIN`: removes what an interrupted import has left. A part that is in use stays as it is.
 /// * `ADD score member [score member …]`

@@ -32,8 +32,9 @@ use crate::request::{Outcome, PartitionedSets, RunScratch};
 
 /// Reading from a connection pauses while the replies to this many frames are waiting.
 const FRAMES_WAITING: usize = 64;
-/// After this many bytes of replies, the remaining requests of a frame do not run, and the asking node sends
-/// them again. It also limits the replies that wait, not counting those to the newest frame.
+/// After this many bytes of replies, the remaining requests of a frame do not run, and the requesting node
+/// sends them again. This constant also limits the bytes of waiting replies, not counting the replies to the
+/// newest frame.
 const REPLIES_BYTES_MAX: usize = 64 << 20;
 /// The log is checked again after this many ms, even without a notification.
 const CHECK_MS: u64 = 50;
@@ -121,7 +122,8 @@ impl PartServer {
         let running = async {
             while let Ok(Some(requests)) = reader.next().await {
                 let Some(replies) = self.run(&requests).await else { return false };
-                // Replies above the limit take all permits; asking for more would wait for ever.
+                // Replies above the limit take all permits of the semaphore. Asking for more permits would
+                // wait forever.
                 let bytes = replies.bytes.len().min(waiting_bytes_max) as u32;
                 let taken = room.acquire_many(bytes).await.expect("nothing closes it");
                 if run.send((replies, taken)).await.is_err() {
@@ -148,7 +150,7 @@ impl PartServer {
         }
     }
 
-    /// Runs requests one after the other; `None`: the bytes are not requests.
+    /// Runs requests one after the other. Returns `None` if the bytes are not valid requests.
     async fn run(&self, requests: &[u8]) -> Option<Replies> {
         let mut session = Session::new(self.asker.clone(), Login::for_node());
         session.select(DatabaseId::PARTS);
@@ -191,8 +193,8 @@ impl PartServer {
                 Some(Outcome::Done) => Some(CommandError::Text(
                     "ERR the members are too long for one reply: ask for fewer".into(),
                 )),
-                // The request has not run. The asking node sends it again, and the other requests do not wait
-                // for that.
+                // The request has not run. The requesting node sends it again, and the other requests do not
+                // wait for the retry.
                 _ => Some(CommandError::TryAgain),
             };
             if let Some(refusal) = refusal {
@@ -207,12 +209,14 @@ impl PartServer {
     }
 
     /// Waits until the data that the replies show are acknowledged. Returns `false` if that will never
-    /// happen, because this node was replaced or its log has failed. Also `false` after `timeout_ms`: no
-    /// command waits longer, and this node would not notice a closed connection while too many replies wait.
+    /// happen, because this node was replaced or its log has failed. It also returns `false` after
+    /// `timeout_ms`, because no command waits longer, and this node would not notice a closed connection
+    /// while too many replies wait.
     async fn is_acknowledged(&self, replies: &Replies, timeout_ms: u64) -> bool {
         let log = self.node.store.log();
         if log.positions().written_lsn() < replies.lsn {
-            // If this fails, the position does not move, and the log's health says why.
+            // If submitting fails, the committed position does not advance, and the log's health reports the
+            // reason.
             let _tried = log.submit(replies.lsn);
         }
         let until_ms = platform::monotonic_ms() + timeout_ms;

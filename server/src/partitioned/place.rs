@@ -16,7 +16,7 @@
 
 use holdfast_storage::types::{LexBound, ScoreBound, SortedSet};
 
-/// A place in the order of a sorted set.
+/// A position in the order of a sorted set, between two members.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Place<'a> {
     /// Before all members.

@@ -35,7 +35,7 @@ impl Step {
     /// Parses the arguments after the key. `present` is the directory that the key has.
     pub(super) fn parse(args: &[&[u8]], present: Option<Directory>) -> CommandResult<Self> {
         let known = || {
-            // An alias cannot be restored by itself: the set does not depend on it.
+            // An alias cannot be restored by itself, because the set does not depend on the alias.
             present.filter(|directory| !directory.is_alias).ok_or(CommandError::Text(
                 "ERR the key is not the original name of a partitioned sorted set: use the original key, not an alias".into(),
             ))
@@ -103,7 +103,7 @@ fn fits(directory: Directory, part: usize, step: &[&[u8]]) -> bool {
 /// HF.ZRESTORE key DIRECTORY directory | PART number step | ACCEPTLOSS
 ///
 /// # Errors
-/// As HF.ZPARTITION, and when the key is not such a set.
+/// The same errors as HF.ZPARTITION, and an error when the key is not a partitioned sorted set.
 pub fn command(
     node: &Arc<Node>,
     session: &Session,

@@ -29,7 +29,7 @@ impl<'a> From<(&'a [u8], f64)> for Scored<'a> {
 }
 
 impl<'a> Scored<'a> {
-    /// The order of reading: ascending, or descending with `down`.
+    /// Compares two members in the order of reading: ascending, or descending if `down` is set.
     pub fn compare(self, other: Scored<'_>, down: bool) -> Ordering {
         // Scores are never NaN.
         let scores = self.score.partial_cmp(&other.score).unwrap_or(Ordering::Equal);

@@ -7,10 +7,10 @@
 //! | is near an end of the set, or of a range of scores | one: each master shows a few more members than its share |
 //! | is far from it | two: each master sends some of its members near that rank; from these the place of the first wanted member is estimated (`estimate.rs`), and reading begins a few members before it |
 //!
-//! There are more rounds when an estimate was wrong, for example because many members have the same score,
-//! and when the set has changed meanwhile. The result is still exact, because in the last round each master
-//! also counts its members before the place where reading begins. Each part shows its members in one answer,
-//! so no member is left out or shown twice.
+//! More rounds are needed when an estimate was wrong, for example because many members have the same score,
+//! or when the set has changed in the meantime. The result is still exact, because in the last round each
+//! master also counts its members before the position where reading begins. Each part returns its members in
+//! one answer, so no member is left out or returned twice.
 
 use holdfast_commands::context::CommandResult;
 use holdfast_commands::partitioned_set::Directory;
@@ -24,7 +24,7 @@ use super::merge::{Entry, Merged, Window, merge};
 use super::place::Place;
 use super::scored::Scored;
 
-/// The most members in one reply. They are merged in memory.
+/// Maximum number of members in one reply. The members are merged in memory.
 pub const ENTRIES_MAX: u64 = 1 << 18;
 /// If more members than this lie between the start of reading and the first wanted one, search for a closer
 /// start first. Reading this many members costs about as much as another round.
@@ -96,8 +96,8 @@ struct Start {
     skip_max: u64,
     /// Number of members of the whole set before the first wanted one, once it is known.
     position: Option<u64>,
-    /// Slack, in members, for concurrent changes to the set. It is 0 until an estimate was wrong; from then
-    /// on estimates do not use scores.
+    /// A safety margin, in members, for concurrent changes to the set. The margin is 0 until an estimate was
+    /// wrong. From then on, estimates do not use scores.
     reserve: u64,
 }
 
@@ -127,7 +127,8 @@ impl Start {
         };
         Ok(match merge(&windows, left, count, self.span.down) {
             Merged::Complete(entries) => Ok(Step::Found(entries)),
-            // The estimate was wrong. The next round uses the number that is known now.
+            // The estimate was wrong. The next round uses the exact number of members to skip, which is known
+            // now.
             Merged::TooShort(_) if left > self.skip_max => {
                 let reserve = self.larger_reserve();
                 Ok(Step::Closer(Self { skip: left, skip_max: left, reserve, ..self.clone() }))
@@ -235,8 +236,8 @@ impl<M: Masters> PartitionedSet<'_, M> {
         Err(CommandError::Text("ERR the set changes faster than it can be read: try again".into()))
     }
 
-    /// Looks for a place that is closer to the first wanted member, but still before it. Reads from there on
-    /// if it is close enough.
+    /// Looks for a position that is closer to the first wanted member, but still before that member. If the
+    /// position is close enough, reads from there.
     async fn approach(&self, start: &Start, expected: u64, count: u64) -> CommandResult<Step> {
         let share = start.skip / self.directory.parts as u64;
         let [low, high, direction] = start.span.args();
@@ -260,7 +261,8 @@ impl<M: Masters> PartitionedSet<'_, M> {
         loop {
             let latest = position - start.reserve;
             let Some(found) = last_beginning(&curves, latest, start.span.down, start.reserve == 0) else {
-                // All samples come after the wanted member. The next round asks for samples halfway to it.
+                // All samples come after the wanted member. The next round asks for samples at half the
+                // distance.
                 return Ok(Step::Closer(Start { skip: left / 2, ..start }));
             };
             let skip = (position as f64 - found.expected).max(0.0);

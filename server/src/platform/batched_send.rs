@@ -67,13 +67,14 @@ fn send_batch(
     for (index, (socket, bytes)) in sends.iter().enumerate() {
         let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
         let send = opcode::Send::new(types::Fd(socket.as_raw_fd()), bytes.as_ptr(), length)
-            // Without MSG_DONTWAIT the kernel would keep what the socket does not take, and wait.
+            // Without `MSG_DONTWAIT` the kernel would keep the bytes that the socket does not accept, and
+            // would wait.
             .flags(libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL)
             .build()
             .user_data(index as u64);
-        // SAFETY: the kernel reads `bytes` until the send is completed. With MSG_DONTWAIT that happens within
-        // the call that submits it. This function returns only after the kernel has reported every send that
-        // it took as completed (the loop below). `sends` is borrowed until then.
+        // SAFETY: the kernel reads `bytes` until the send is completed. With `MSG_DONTWAIT` the send
+        // completes within the call that submits it. This function returns only after the kernel has reported
+        // the completion of every send that it accepted (see the loop below). `sends` is borrowed until then.
         unsafe { ring.submission().push(&send) }.map_err(io::Error::other)?;
     }
     let mut left = sends.len();

@@ -20,7 +20,8 @@ pub fn forbid_while_small() -> io::Result<()> {
         return Ok(());
     }
     let watch = || {
-        // A node with a small `maxmemory` is so large only for a moment, and its margin has no room for them.
+        // A node with a small `maxmemory` reaches this size only for a moment, and its memory margin has no
+        // room for huge pages.
         while platform::resident_memory().bytes < LARGE_BYTES
             || (1..2 * LARGE_BYTES).contains(&(MAXMEMORY.get() as u64))
         {

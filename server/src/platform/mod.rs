@@ -51,8 +51,8 @@ pub async fn sleep_ms(ms: u64) {
     sleep(Duration::from_millis(ms)).await;
 }
 
-/// Lets the thread's other ready tasks run first. tokio's `yield_now` also looks for new events before the
-/// task goes on.
+/// Lets the thread's other ready tasks run first. Unlike tokio's `yield_now`, this does not poll for new
+/// events before the task continues.
 pub async fn after_ready_tasks() {
     let mut has_yielded = false;
     poll_fn(|context| {
@@ -74,7 +74,7 @@ pub fn rng() -> fastrand::Rng {
 /// Fills `bytes` from the operating system's secure random source.
 ///
 /// # Errors
-/// When the operating system gives none.
+/// When the operating system provides no random bytes.
 pub fn fill_with_secret(bytes: &mut [u8]) -> io::Result<()> {
     use ring::rand::{SecureRandom as _, SystemRandom};
     SystemRandom::new()
@@ -182,7 +182,7 @@ pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
 /// huge file would fill its memory.
 ///
 /// # Errors
-/// Also when it is not a regular file of at most 64 MiB.
+/// Also when the file is not a regular file of at most 64 MiB.
 pub fn read_regular_file(path: &Path) -> io::Result<Vec<u8>> {
     const BYTES_MAX: u64 = 64 << 20;
     let found = std::fs::metadata(path)?;
@@ -220,12 +220,12 @@ pub fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 
-/// Replaces a file's contents and keeps its permissions. If the machine stops meanwhile, either the old or
-/// the new contents are there. When this returns, the new contents are on disk.
+/// Replaces a file's contents and keeps its permissions. If the machine stops during the call, the file has
+/// either the old or the new contents. When this function returns, the new contents are on disk.
 ///
 /// # Errors
-/// When the file cannot be replaced. It has the old contents then, unless only the last step failed, which
-/// syncs the directory.
+/// When the file cannot be replaced. The file then has its old contents, unless only the last step failed,
+/// which syncs the directory.
 pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     replace_keeping(path, bytes, 0o7777)
 }

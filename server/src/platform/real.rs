@@ -83,7 +83,7 @@ impl OwnedWriteHalf {
         }
     }
 
-    /// Tells the client that nothing more comes. Input from the client can still be read.
+    /// Tells the client that no more output follows. Input from the client can still be read.
     pub fn shut_down(&self) {
         let socket = match self {
             Self::Plain(half) => socket_of(half),
@@ -92,7 +92,7 @@ impl OwnedWriteHalf {
                 stream.socket()
             }
         };
-        // It fails only if the client has gone already.
+        // The shutdown fails only if the client has already disconnected.
         SockRef::from(socket).shutdown(std::net::Shutdown::Write).ok();
     }
 
@@ -135,13 +135,13 @@ impl SocketObserver {
         self.ask(is_closed_by_peer).unwrap_or(true)
     }
 
-    /// How many of the bytes that were written the client's TCP has not acknowledged yet.
+    /// The number of written bytes that the client's TCP has not acknowledged yet.
     pub fn unacknowledged_bytes(&self) -> usize {
         self.ask(unacknowledged_bytes).unwrap_or(usize::MAX)
     }
 
-    /// Whether the connection has not been reset. TCP resets it when a client closes it with unread bytes, or
-    /// gets bytes after its close.
+    /// Whether the connection has not been reset. TCP resets a connection when the client closes it with
+    /// unread bytes, or receives bytes after its close.
     pub fn is_intact(&self) -> bool {
         self.ask(|socket| socket.peer_addr().is_ok()).unwrap_or(false)
     }
@@ -162,7 +162,7 @@ impl SocketObserver {
     }
 }
 
-/// 0 on a system that does not tell.
+/// Returns 0 on a system that does not report this number.
 #[expect(unsafe_code, reason = "neither rustix nor socket2 has SIOCOUTQ")]
 fn unacknowledged_bytes(socket: &TcpStream) -> usize {
     let mut bytes: libc::c_int = 0;
@@ -241,16 +241,16 @@ pub fn write_at_once(stream: TcpStream, bytes: &[u8]) -> io::Result<()> {
     SockRef::from(&stream).send(bytes).map(drop)
 }
 
-/// Whether `count` more files can be opened beside this socket, or half of the process's limit if that is
-/// less. The system gives every new file the lowest free number, so the socket's number tells how many are
-/// open.
+/// Whether `count` more files can be opened besides this socket, or half of the process's limit if that is
+/// less. The system gives every new file the lowest free descriptor, so the socket's descriptor shows how
+/// many files are open.
 pub fn leaves_room_for(stream: &TcpStream, count: u64) -> bool {
     let most = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     let number = u64::try_from(stream.as_raw_fd()).unwrap_or(0);
     most.is_none_or(|most| number + count.min(most / 2) < most)
 }
 
-/// Takes a socket off its runtime. With `tls`, TLS is spoken on it from the first byte on.
+/// Detaches a socket from its runtime. With `tls`, the connection uses TLS from the first byte on.
 ///
 /// # Errors
 /// The operating system's error.

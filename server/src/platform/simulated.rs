@@ -65,7 +65,7 @@ impl OwnedWriteHalf {
         }
     }
 
-    /// Tells the client that nothing more comes.
+    /// Tells the client that no more output follows.
     pub fn shut_down(&self) {
         let mut half = self.0.borrow_mut();
         drop(Pin::new(&mut *half).poll_shutdown(&mut Context::from_waker(Waker::noop())));

@@ -97,7 +97,8 @@ impl TlsStream {
                     return Poll::Ready(Ok(()));
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                // Most clients close without TLS's own farewell. A request that is cut short does not run.
+                // Most clients close without a TLS close notification. That is harmless, because a truncated
+                // request does not run.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Poll::Ready(Ok(())),
                 Err(error) => return Poll::Ready(Err(error)),
             }
@@ -122,12 +123,12 @@ impl TlsStream {
             .map(|certificate| certificate.to_vec())))
     }
 
-    /// Writes pending TLS output to the socket, and feeds received bytes to `tls`. `true`: the client has
-    /// closed its side.
+    /// Writes pending TLS output to the socket, and feeds received bytes to `tls`. Returns `true` if the
+    /// client has closed its side.
     fn poll_advance(&self, tls: &mut ServerConnection, context: &mut Context<'_>) -> Poll<io::Result<bool>> {
         match self.send(tls) {
-            // The task is woken when the socket takes more. The client may have to send something before
-            // that, so this goes on reading.
+            // The task is woken when the socket accepts more output. The client may have to send something
+            // before that happens, so this function continues to read.
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 if self.socket.poll_write_ready(context)?.is_ready() {
                     return Poll::Ready(Ok(false));

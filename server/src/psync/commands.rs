@@ -6,8 +6,9 @@
 //! group = PING | command | MULTI command command… EXEC          it begins and ends in database 0
 //! ```
 //!
-//! A script replaces a mutation for which Redis has no command. It also replaces commands that only newer
-//! servers have, because an unknown command would fail the whole transaction on an older server.
+//! A Lua script is sent in place of a mutation for which Redis has no command. Scripts are also used for
+//! commands that only newer servers have, because an unknown command would fail the whole transaction on an
+//! older server.
 
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
@@ -64,7 +65,7 @@ const FIELDS_AT_ONCE: usize = 1000;
 /// than their records, because the key is repeated for each element that is removed or claimed.
 pub const BYTES_MAX: usize = 256 << 20;
 
-/// Why a psync replica needs a new file: no commands can replay a group.
+/// Why a psync replica needs a new RDB file: a group of records cannot be expressed as commands.
 pub type NeedsFile = &'static str;
 
 /// The shard has a partitioned sorted set, which Redis cannot hold.
@@ -81,10 +82,11 @@ const IN_PIECES: NeedsFile = "a large value was written in pieces";
 pub struct Commands {
     bytes: Vec<u8>,
     count: usize,
-    /// The psync replica's database, and that of the next command.
+    /// `selected` is the database that the psync replica has selected, and `database` is the database of the
+    /// next command.
     selected: DatabaseId,
     database: DatabaseId,
-    /// Commands were left out, because there would be more than `bytes_max`.
+    /// Commands were left out, because they would have exceeded `bytes_max`.
     is_cut: bool,
     bytes_max: usize,
     /// The key, value and expiry of a `Restore` of which further parts may follow.
@@ -224,7 +226,7 @@ impl Commands {
             pairs.iter().flat_map(|(name, value)| [name.to_vec(), value.to_vec()]).collect()
         };
         let texts = |ids: &[StreamId]| ids.iter().map(digits).collect::<Vec<_>>();
-        // A placeholder that the list cannot already contain, because it is a hash of this record.
+        // A placeholder value that the list cannot already contain, because it is a hash of this record.
         let mark = || format!("holdfast:{:032x}", xxhash_rust::xxh3::xxh3_128(record.bytes)).into_bytes();
         if !matches!(mutation, Mutation::RestoreMore { .. } | Mutation::Database { .. }) {
             self.finish_restore()?;
@@ -413,7 +415,8 @@ impl Commands {
 /// Appends the commands for one group of checked records, which begins at `lsn`.
 ///
 /// # Errors
-/// When no commands of about `bytes_max` can replay the group. Nothing is appended then.
+/// When the group cannot be expressed in about `bytes_max` bytes of commands. Nothing is appended in that
+/// case.
 pub fn translate(
     group: &[u8],
     lsn: holdfast_ids::Lsn,
@@ -445,8 +448,9 @@ pub fn translate(
     libraries.iter().for_each(|code| commands.load_library(code));
     let bytes = commands.take()?;
     match commands.count {
-        // Send PING for a group without commands, so that every group advances the stream offset. The
-        // position notes that the master logs thereby serve as heartbeats for an idle psync replica.
+        // Send PING for a group without commands, so that every group advances the stream offset. As a
+        // result, the notes about positions that the master logs serve as heartbeats for an idle psync
+        // replica.
         0 => write_request(out, &["PING"]),
         1 => out.extend_from_slice(&bytes),
         _ => {

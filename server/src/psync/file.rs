@@ -86,7 +86,8 @@ pub fn make_file(
     let mut snapshot = store.dataset_snapshot()?;
     let point = snapshot.point;
     let mut returning = std::mem::take(&mut snapshot.returning);
-    // A replica's lists must be the master's. It gets an element in flight if that returns.
+    // A replica's lists must equal the master's, so elements in flight are left out. The replica gets such an
+    // element if the element returns to its list.
     returning.retain(|_, _| options.is_file_only && !options.is_functions_only);
     let mut has_documents = false;
     snapshot.read(|database, key, value, expires_at_ms| {
@@ -94,8 +95,8 @@ pub fn make_file(
             (DatabaseId::SYSTEM, Some(ValueRef::String(stored))) if !is_note(key) && key != STORED_KEY => {
                 let (_, code) =
                     library_format::decode(stored.bytes(&mut itoa::Buffer::new())).ok_or(UNREADABLE)?;
-                // Send a replica its libraries as commands: it survives a refused command, but loses its data
-                // if it cannot load the file.
+                // Send the libraries to a replica as commands. A replica survives a refused command, but
+                // loses its data if it cannot load the file.
                 if options.is_file_only { writer.library(&code)? } else { completing.load_library(&code) }
             }
             (DatabaseId::SYSTEM | DatabaseId::IN_FLIGHT | DatabaseId::UNFINISHED, _) => {}

@@ -22,7 +22,7 @@ pub trait Host: Send + Sync {
     fn psync_replicas(&self) -> &PsyncReplicas;
     /// The level that a record must reach before a client may see it.
     fn ack_level(&self) -> AckLevel;
-    /// Whether it may append a record now: it is a master, and writes are not paused.
+    /// Whether the node may append a record now, which means that it is a master and writes are not paused.
     fn accepts_writes(&self) -> bool;
     /// Asks the log to sync what it has written.
     fn request_sync(&self);

@@ -1,9 +1,9 @@
 //! FORMAT: this node's psync replicas (Redis and Valkey servers), and their positions in the log.
 //!
-//! A psync replica knows a stream's id, and how many of its bytes it has received. The stream is a function
-//! of the log (`psync/commands.rs`). A *place* pairs a stream offset with its LSN. From one known place,
-//! every member of the shard can compute the replica's LSN. The id contains the stream's first place. Later
-//! places are stored as *notes* in slot 0 of the system's database.
+//! A psync replica knows a stream's id, and how many bytes of the stream it has received. The stream is a
+//! function of the log (`psync/commands.rs`). A *place* pairs a stream offset with its LSN. From one known
+//! place, every member of the shard can compute the replica's LSN. The id contains the stream's first place.
+//! Later places are stored as *notes* in slot 0 of the system database.
 //!
 //! ```text
 //! id    = LSN, 16 hexadecimal digits | offset, 14 | check, 10
@@ -29,15 +29,15 @@ use tokio::sync::Semaphore;
 /// Raise this when `psync/commands.rs` produces different bytes for the same log. Psync replicas then get a
 /// new file.
 const STREAM_VERSION: u8 = 1;
-/// Most psync replicas at a time, and most places kept for disconnected ones.
+/// Maximum number of connected psync replicas, and maximum number of positions kept for disconnected ones.
 pub const PSYNC_REPLICAS_MAX: usize = 16;
 
 /// A position between two groups of records, both as a stream offset and as an LSN.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Place {
-    /// Bytes of the stream before it.
+    /// The number of bytes of the stream before this position.
     pub offset: u64,
-    /// Where it is in the log.
+    /// The corresponding position in the log.
     pub lsn: Lsn,
 }
 
@@ -66,7 +66,7 @@ impl Place {
         format!("{:010x}", xxhash_rust::xxh3::xxh3_64(text.as_bytes()) >> 24)
     }
 
-    /// The text of a note.
+    /// The text with which this position is stored as a note in slot 0.
     pub fn text(self) -> String {
         format!("{} {}", self.offset, self.lsn.0)
     }
@@ -93,13 +93,13 @@ pub fn notes(keys: &Keyspace) -> Vec<(String, Place)> {
 /// The options that a client has set with REPLCONF, and its PSYNC or SYNC request.
 #[derive(Clone, Default, Debug)]
 pub struct ReplconfOptions {
-    /// The port on which it serves its own clients.
+    /// The port on which the psync replica serves its own clients.
     pub port: u16,
-    /// It wants the file and no stream.
+    /// The client wants only the RDB file, and no stream.
     pub is_file_only: bool,
-    /// It wants no keys in the file.
+    /// The client wants only functions in the RDB file, and no keys.
     pub is_functions_only: bool,
-    /// It has sent PSYNC or SYNC. The connection takes no more commands.
+    /// The client has sent PSYNC or SYNC. The connection accepts no more commands.
     pub has_asked: bool,
     /// The arguments of PSYNC: a stream's id, and the number of the next byte, counted from 1.
     pub continues_at: Option<(String, i64)>,
@@ -108,15 +108,15 @@ pub struct ReplconfOptions {
 /// A psync replica that is connected.
 #[derive(Clone, Debug)]
 pub struct PsyncReplica {
-    /// Its host, and the port that it has named.
+    /// The replica's host, and the port that the replica has announced.
     pub address: SocketAddr,
-    /// Its stream; `None` while its file is being made.
+    /// The id of the replica's stream, or `None` while its RDB file is being made.
     pub id: Option<String>,
-    /// The place that it has acknowledged, or at which it will begin.
+    /// The position that the replica has acknowledged, or at which it will begin.
     pub place: Place,
-    /// It has loaded its file.
+    /// The replica has loaded its RDB file.
     pub is_online: bool,
-    /// When it was heard last, monotonic clock, ms.
+    /// When the replica was last heard from (monotonic clock, ms).
     pub heard_ms: u64,
 }
 
@@ -124,10 +124,10 @@ pub struct PsyncReplica {
 struct Known {
     /// The connected psync replicas, by client id.
     connected: BTreeMap<u64, PsyncReplica>,
-    /// The last places of disconnected psync replicas, newest last. They are kept here because a node that is
-    /// itself a replica cannot write notes.
+    /// The last positions of disconnected psync replicas, newest last. They are kept in memory because a node
+    /// that is itself a replica cannot write them to the log.
     left: Vec<(String, Place)>,
-    /// The notes, as they were read last.
+    /// The positions that are stored as notes in slot 0, as they were last read.
     noted: Vec<(String, Place)>,
 }
 
@@ -148,7 +148,8 @@ impl Default for PsyncReplicas {
 }
 
 impl PsyncReplicas {
-    /// Adds a client's psync replica, or notes its new state. `false`: there are too many.
+    /// Adds a client's psync replica, or records its new state. Returns `false` if there are too many psync
+    /// replicas.
     pub fn set(&self, client: u64, psync_replica: &PsyncReplica) -> bool {
         let connected = &mut self.known.lock().connected;
         let has_room = connected.len() < PSYNC_REPLICAS_MAX || connected.contains_key(&client);

@@ -58,7 +58,7 @@ pub struct PsyncStream {
     node: Arc<dyn Host>,
     /// The stream's id.
     pub id: String,
-    /// How far it was read.
+    /// The position up to which the stream has been read.
     pub place: Place,
 }
 
@@ -71,7 +71,7 @@ impl PsyncStream {
     /// Finds the place of a psync replica that has `offset` bytes of the stream with this id.
     ///
     /// # Errors
-    /// When the stream cannot be resumed there, so that the replica needs a new file.
+    /// When the stream cannot be resumed at that offset, so that the replica needs a new file.
     pub fn resume(node: Arc<dyn Host>, id: &str, offset: u64) -> Result<Self, End> {
         const ELSEWHERE: End = End::NeedsFile("the psync replica's position is not in this node's log");
         let log = node.store().log().clone();
@@ -137,8 +137,8 @@ impl PsyncStream {
         Ok(out)
     }
 
-    /// On a master: logs that the psync replica has reached this place, for the other members of the shard.
-    /// Without the note the psync replica may, at worst, need a new file after a failover.
+    /// On a master: logs that the psync replica has reached this position, so that the other members of the
+    /// shard know it. Without this note the psync replica may, at worst, need a new file after a failover.
     pub fn write_note(&self, place: Place) {
         let node = &self.node;
         let slot = SlotId::default();

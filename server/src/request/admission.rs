@@ -23,8 +23,8 @@ use crate::platform;
 use crate::platform::sabotage::{self, Switch};
 use crate::scripting;
 
-/// Interval, in ms, at which a request checks whether a checkpoint has freed disk space, or whether jobs are
-/// still held.
+/// Interval, in ms, at which a waiting request checks whether a checkpoint has freed disk space, or whether
+/// blocking pops are still suspended because a member is stopping.
 const CHECK_PERIOD_MS: u64 = 20;
 
 /// What happens to a request that may run.

@@ -235,8 +235,8 @@ fn sample(
     } else {
         keyspace.random_key(rng, now_ms)?
     };
-    // Never evict the directory of a partitioned set: it takes hardly any memory, and the set's members would
-    // be lost on all masters.
+    // Never evict the key of a partitioned sorted set, which holds only the directory of its parts. The key
+    // takes hardly any memory, and the set's members would be lost on all masters.
     if is_partitioned(keyspace.peek(key, now_ms)) {
         return None;
     }

@@ -85,7 +85,7 @@ enum Mode {
 struct CallMaker {
     spec: &'static CommandSpec,
     words: Vec<String>,
-    /// The keys that have to exist, and those that must not.
+    /// `sources` are the keys that have to exist, and `destinations` are the keys that must not exist.
     sources: Vec<String>,
     destinations: Vec<String>,
     repeats: usize,
@@ -265,7 +265,8 @@ impl Bench {
         calls
     }
 
-    /// The processor time of the calls' request in ns, and how many held slots it has walked.
+    /// The CPU time of the request that makes these calls, in ns, and the number of locked slots that the
+    /// request has iterated over.
     fn measure(
         &mut self,
         Case { spec, mode, database, .. }: Case,

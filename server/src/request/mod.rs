@@ -217,7 +217,7 @@ fn put_mail_before_reply(
     start: usize,
 ) {
     let mut messages = Vec::new();
-    // An invalidation must not overtake the transaction's read of its key.
+    // An invalidation must not overtake the reply in which the transaction has read that key.
     let may_have_read = is_exec && session.tracking.mode.is_some();
     let bytes = std::mem::take(&mut session.due_mail.bytes);
     let earlier = std::mem::take(&mut session.due_mail.earlier_bytes);
@@ -232,7 +232,8 @@ fn put_mail_before_reply(
     if is_exec && protocol == Protocol::Resp2 && !session.info.is_monitor.load(Ordering::Relaxed) {
         return;
     }
-    // The reply's own gate must not release the first bytes of the messages.
+    // Split the reply off, so that the LSN gate of the reply does not release the first bytes of the
+    // messages.
     let reply = output.bytes.split_off(start);
     output.truncate(start);
     output.bytes.extend(messages.into_iter().chain(reply));

@@ -41,7 +41,7 @@ pub(super) fn delay(node: &Node, stop: Stop, session: &mut Session, config: &Con
                 .saturating_add(config.busy_reply_threshold.max(config.script_rollback_threshold));
             let deadline_ms = *session.retry.deadline_ms.get_or_insert(now_ms.saturating_add(timeout_ms));
             let deadline_ms = if node.lua.scripts.has_long_running() {
-                // The script has its own time limit.
+                // Extend the deadline while a long script runs, because the script has its own time limit.
                 *session.retry.deadline_ms.insert(deadline_ms.max(now_ms + TIMEOUT_MS))
             } else {
                 deadline_ms

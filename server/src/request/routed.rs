@@ -140,12 +140,12 @@ fn without_route(node: &Node, ids: &[SlotId]) -> Result<Routed, Stop> {
 pub(super) struct Routed(*const Routes);
 
 impl Routed {
-    /// For a request without keys, or without a cluster.
+    /// The value for a request without keys, or on a node without a cluster.
     pub const ANYWHERE: Self = Self(std::ptr::null());
 
-    /// Turns READONLY in `checked` into a retry if the request was routed here. READONLY then means that this
-    /// node has become a replica since the routing, and routing again sends the client to the new master.
-    /// Cluster clients do not expect READONLY.
+    /// Turns READONLY in `checked` into a retry if the request was routed to this node. READONLY then means
+    /// that this node has become a replica since the routing, and routing again sends the client to the new
+    /// master. Cluster clients do not expect READONLY.
     #[inline]
     pub fn confirm(self, checked: CommandResult) -> Result<(), Stop> {
         match checked {

@@ -1,12 +1,13 @@
 //! The extra run time that a script earns by touching data. With this extra time, a script that works through
 //! a backlog can complete, while an endless loop is still stopped.
 //!
-//! Data are measured in *units*: one for a key, one for each element, and one for each KiB. A key is worth
-//! the units that it contains when the script first names it, so a key that the script has created is worth
+//! Data are measured in *units*: one for a key, one for each element, and one for each KiB. A key can earn at
+//! most the units that it contains when the script first names it, so a key that the script has created earns
 //! nothing. A small key earns its time immediately. A large key earns time for the elements that a command
-//! removes, and for those that a command reads or changes, unless the script has made the same call before.
+//! removes, and for the elements that a command reads or changes, unless the script has made the same call
+//! before.
 //!
-//! Every inaccuracy is bounded by the data: no key earns more time than it is worth.
+//! Every inaccuracy is bounded by the size of the data, because no key earns more time than its units allow.
 
 use std::collections::{HashMap, HashSet};
 
@@ -20,23 +21,27 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::call::Call;
 use crate::platform;
 
-/// The time for one unit. A queue's script needs about a tenth of that for each job that it removes.
+/// The time that one unit earns, in µs. A job queue's script needs about a tenth of this time for each job
+/// that it removes.
 const UNIT_US: u64 = 100;
 const UNIT_BYTES: usize = 1024;
-/// Short scripts keep no account. It begins after this many arguments, after a reply of this many bytes, or
-/// when the script runs long. Keys that the script has created by then count as existing.
+/// Earned time is not tracked for short scripts. Tracking begins after this many arguments, after a reply of
+/// `FREE_REPLY_BYTES`, or when the script runs long. Keys that the script has created by then count as if
+/// they had existed before.
 const FREE_ARGUMENTS: usize = 4096;
 const FREE_REPLY_BYTES: usize = 64 << 10;
-/// A key of up to this many units is small. So is every key after this many large ones.
+/// A key of up to this many units counts as small. After `LARGE_KEYS_MAX` large keys, every further key
+/// counts as small, too.
 const SMALL_UNITS: u64 = 32;
 const LARGE_KEYS_MAX: usize = 50_000;
-/// A command that takes longer than this has walked over elements that its reply may not show, as LREM does.
+/// A command that takes longer than this is assumed to have iterated over elements that its reply may not
+/// show, as LREM does.
 const WALK_US: u64 = 200;
-/// [`Seen`] keeps this many hashes, and then changes to a bitmap of this many bytes.
+/// [`Seen`] keeps this many hashes exactly, and then changes to a bitmap of `BITMAP_BYTES` bytes.
 const EXACT_MAX: usize = 14_000;
 const BITMAP_BYTES: usize = 4 << 20;
 
-/// A set of hashes with bounded memory. When it is large, it takes a few new hashes for known ones.
+/// A set of hashes with bounded memory. When the set is large, it mistakes a few new hashes for known ones.
 #[derive(Default)]
 struct Seen {
     exact: HashSet<u64, RandomState>,
@@ -59,19 +64,20 @@ impl Seen {
     }
 }
 
-/// The account of a large key, in units.
+/// The sizes of a large key, in units, from which its earned time is computed.
 struct LargeKey {
     unpaid: u64,
-    /// Its smallest size so far. Removing what the script has added does not lower it.
+    /// The key's smallest size so far. Removing elements that the script has added does not lower this size.
     smallest: u64,
 }
 
-/// The keys and calls that a script has been paid for.
+/// The keys and calls for which a script has already earned time.
 #[derive(Default)]
 struct Ledger {
     seen: Seen,
     large: HashMap<u64, LargeKey, RandomState>,
-    /// The units of each key of the running command before it ran, and when it began.
+    /// The size in units that each key of the running command had before the command ran, and the time at
+    /// which the command began.
     sizes: Vec<u64>,
     began_us: u64,
     /// The units that KEYS, SCAN and RANDOMKEY have earned.
@@ -81,14 +87,14 @@ struct Ledger {
 
 /// Keeps the earned time of one script up to date.
 pub struct EarnedTime {
-    /// More than this is of no use to the script.
+    /// The script's maximum run time. Earning more than this is of no use to the script.
     ms_max: u64,
     arguments: usize,
     ledger: Option<Box<Ledger>>,
 }
 
 impl EarnedTime {
-    /// For a script that may run for `ms_max` at most.
+    /// Creates the tracker for a script that may run for at most `ms_max`.
     pub fn new(ms_max: u64) -> Self {
         Self { ms_max, arguments: 0, ledger: None }
     }
@@ -127,7 +133,8 @@ impl EarnedTime {
                 if took_us == 0 && reply.len() <= FREE_REPLY_BYTES {
                     return;
                 }
-                // The sizes before this command are unknown. No element takes less than two bytes.
+                // The sizes of the keys before this command are unknown. No element takes less than two
+                // bytes, so the slots' memory bounds the units.
                 let earned = (units_of_reply(reply) + units_of_walk(took_us)).min(slots.memory_bytes() / 2);
                 let ledger = self.ledger.insert(Box::new(Ledger { earned, ..Ledger::default() }));
                 ledger.seen.insert(hash_of_call(call, data, reply));
@@ -199,17 +206,19 @@ fn units_of_key(data: &LockedSlots<'_>, key: &[u8]) -> u64 {
     (1 + elements + keys.memory_usage(key, data.now_ms()).unwrap_or(0) / UNIT_BYTES) as u64
 }
 
-/// An element takes two lines.
+/// Estimates the units in a reply. An element takes two lines of RESP.
 fn units_of_reply(reply: &[u8]) -> u64 {
     (memchr::memchr_iter(b'\n', reply).count().div_ceil(2) + reply.len() / UNIT_BYTES) as u64
 }
 
-/// Ten times the walk's own time, because the script may go through the result, as of ZUNIONSTORE.
+/// A slow command earns ten times its own duration, because the script may then iterate over the result, for
+/// example that of ZUNIONSTORE.
 fn units_of_walk(took_us: u64) -> u64 {
     if took_us > WALK_US { 10 * took_us / UNIT_US } else { 0 }
 }
 
-/// A hash that is the same for calls that touch the same elements, whatever values they write or find there.
+/// A hash that is the same for calls that touch the same elements, regardless of the values that the calls
+/// write or find.
 fn hash_of_call(call: &Call<'_>, data: &LockedSlots<'_>, reply: &[u8]) -> u64 {
     use CommandId as Id;
     let args = call.args;
@@ -219,7 +228,7 @@ fn hash_of_call(call: &Call<'_>, data: &LockedSlots<'_>, reply: &[u8]) -> u64 {
             (&args[..2], &[])
         }
         Id::Hset | Id::Hmset | Id::Hincrby | Id::Hincrbyfloat | Id::Lset | Id::Setrange => (&args[..3], &[]),
-        // Only the reply tells which elements these have touched.
+        // Only the reply shows which elements these commands have touched.
         Id::Rpoplpush
         | Id::Lmove
         | Id::Xreadgroup

@@ -58,8 +58,8 @@ pub fn manage(node: &Node, session: &Session, context: &mut DataContext<'_, '_>)
 /// `EVAL script numkeys [key …] [argument …]`, EVALSHA, EVAL_RO, EVALSHA_RO.
 ///
 /// # Errors
-/// The script's error, with the line that raised it. As in Redis, the changes before its own error
-/// remain.
+/// The script's error, with the line that raised it. As in Redis, the changes that the script made before its
+/// own error remain.
 pub fn run(
     node: &Arc<Node>,
     session: &mut Session,
@@ -85,7 +85,7 @@ pub fn run(
     })
 }
 
-/// Compiles a script, and returns its name.
+/// Compiles a script, and returns its SHA1.
 ///
 /// # Errors
 /// When its flags are not valid or its text does not compile.

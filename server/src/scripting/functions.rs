@@ -69,8 +69,8 @@ pub fn refresh(node: &Node) {
     node.lua.libraries.set(LibrarySet { version, lsn, libraries });
 }
 
-/// Time limit for loading a library, ms. Its text only registers functions, so it needs more time only by
-/// mistake.
+/// Time limit for loading a library, ms. A library's text only registers functions, so it needs more time
+/// only if it has a bug.
 const LOAD_MS_MAX: u64 = 500;
 
 /// Runs a library's text and finds out which functions it registers.
@@ -90,8 +90,8 @@ fn seen_by(node: &Node, session: &Session) -> Arc<LibrarySet> {
     session.group.libraries.clone().unwrap_or_else(|| node.lua.libraries.now())
 }
 
-/// Has the request run again if the libraries have changed since they were read. They cannot be read now,
-/// because it holds slots.
+/// Makes the request run again if the libraries have changed since they were read. The libraries cannot be
+/// reread now, because the request holds slots.
 fn check_current(node: &Node, loaded: &LibrarySet) -> CommandResult {
     if node.store.slots().system_version() == loaded.version {
         Ok(())
@@ -130,14 +130,14 @@ pub fn call(
     })
 }
 
-/// FUNCTION LOAD, DELETE, FLUSH, LIST, STATS, DUMP, RESTORE, KILL, HELP. Changes are committed with the
-/// request's others.
+/// FUNCTION LOAD, DELETE, FLUSH, LIST, STATS, DUMP, RESTORE, KILL, HELP. Changes are committed together with
+/// the request's other changes.
 pub fn manage(node: &Node, session: &mut Session, context: &mut DataContext<'_, '_>) -> CommandResult {
     if is(context.arguments[1], "KILL") {
         return kill::run(node, &session.info, KillTarget::Functions).map(|()| context.reply.ok());
     }
     let loaded = seen_by(node, session);
-    // STATS has to answer whatever goes on, unless it is part of a transaction.
+    // FUNCTION STATS must always answer without waiting, unless it is part of a transaction.
     if context.data.holds_any() || !is(context.arguments[1], "STATS") {
         check_current(node, &loaded)?;
     }
@@ -314,7 +314,8 @@ impl<'l> Changes<'l> {
         if !data.may_change() {
             return Err(RunAgain::OwnerUnsettled.into());
         }
-        // No other change of libraries runs now: each has the multi-slot lock to itself.
+        // No other change of libraries runs now, because each such change holds the multi-slot lock
+        // exclusively.
         check_current(node, self.loaded)?;
         data.in_database(DatabaseId::SYSTEM, |data| {
             for (name, slot) in old {

@@ -23,13 +23,15 @@ pub(super) fn run(node: &Node, client: &ClientInfo, target: KillTarget) -> Comma
     }
 }
 
-/// Carries out the command that is the client's unread input, if its worker would run it at once.
+/// Carries out the kill command in the client's unread input, if the client's worker would run that command
+/// at once.
 pub fn run_ahead(node: &Node, client: &ClientInfo, target: KillTarget) {
-    // Otherwise the input may be a part of a value, or is only to be queued.
+    // If the client has buffered input or an open MULTI, the input may be part of a value, or may only have
+    // to be queued.
     let is_next =
         client.memory.query_buffer_bytes.load(Relaxed) == 0 && client.transaction.queued.load(Relaxed) == 0;
     if is_next && is_allowed(node, client, target) {
-        // Set first, because the worker may answer as soon as the script ends.
+        // Set the flag first, because the worker may answer as soon as the script ends.
         let had_killed = client.service.kill_already_applied.swap(true, SeqCst);
         if !had_killed && node.lua.scripts.kill(target, client.id).is_err() {
             client.service.kill_already_applied.store(false, SeqCst);

@@ -48,7 +48,7 @@ pub fn run_limited(
         // For compatibility, a script without flags may use several slots.
         use_several_slots: flags.is_none_or(|flags| flags.allow_cross_slot_keys),
     };
-    // Other work with Lua on this thread may have met a limit.
+    // Discard any limit that other Lua work on this thread has hit earlier.
     take_own_limit();
     let result = work(RedisCalls::new(node, session, context, &config, &running, may));
     // A SELECT, a READONLY or a READWRITE in the script ends with the script.
@@ -97,8 +97,8 @@ fn time_limits(node: &Node, config: &Config) -> [TimeLimit; 2] {
         },
         _ => busy,
     };
-    // Many configurations have a low `busy-reply-threshold`, because in Redis it ends no script. So a script
-    // that has written gets the higher of the two limits.
+    // Many configurations have a low `busy-reply-threshold`, because in Redis that setting ends no script. So
+    // a script that has written gets the higher of the two limits.
     let rollback =
         TimeLimit { ms: config.script_rollback_threshold, ms_max, setting: "script-rollback-threshold" };
     [reading, if busy.ms == 0 || busy.ms > rollback.ms { busy } else { rollback }]

@@ -39,7 +39,7 @@ thread_local! {
     static CALLS: Cell<*mut AnyCalls> = const { Cell::new(ptr::null_mut()) };
 }
 
-/// Runs `work`, in which scripts can call commands by way of `calls`. (After a panic in it the process ends.)
+/// Runs `work`, during which scripts can call commands through `calls`. A panic in `work` ends the process.
 pub fn with_calls<R>(calls: &mut RedisCalls<'_, '_, '_>, work: impl FnOnce() -> R) -> R {
     let before = CALLS.replace(ptr::from_mut(calls).cast());
     assert!(before.is_null(), "a script cannot run another one");
@@ -48,19 +48,21 @@ pub fn with_calls<R>(calls: &mut RedisCalls<'_, '_, '_>, work: impl FnOnce() -> 
     result
 }
 
-/// Lends the running script's calls to `work`, which must not run Lua code. `None`: no script is running.
+/// Passes the running script's `RedisCalls` to `work`, which must not run Lua code. Returns `None` if no
+/// script is running.
 pub fn of_running_script<R>(work: impl FnOnce(&mut RedisCalls<'_, '_, '_>) -> R) -> Option<R> {
-    // SAFETY: `with_calls` borrows the calls exclusively while the pointer is set. No other reference to them
-    // is alive here, and `work` makes none, because it runs no Lua code.
+    // SAFETY: `with_calls` borrows the `RedisCalls` exclusively while the pointer is set. No other reference
+    // to it is alive here, and `work` creates none, because `work` runs no Lua code.
     unsafe { CALLS.get().as_mut() }.map(work)
 }
 
 /// Adds `call`, `pcall` and `is_in_c` to the table `host`.
 ///
 /// # Errors
-/// When Lua has no memory for them.
+/// When Lua has no memory for the functions.
 pub fn add_to(lua: &Lua, host: &Table) -> mlua::Result<()> {
-    // SAFETY: they keep to the rules of a C function: arguments on the stack, the number of results returned.
+    // SAFETY: these functions follow Lua's rules for C functions: they take their arguments from the stack,
+    // and return the number of results.
     unsafe {
         host.raw_set("call", lua.create_c_function(call)?)?;
         host.raw_set("pcall", lua.create_c_function(pcall)?)?;
@@ -73,14 +75,14 @@ pub fn add_to(lua: &Lua, host: &Table) -> mlua::Result<()> {
 pub struct KeptFunction(i64);
 
 impl KeptFunction {
-    /// Has Lua keep the function.
+    /// Stores the function in the Lua state, so that it is not garbage-collected.
     ///
     /// # Errors
     /// When Lua has no memory for it.
     pub fn new(lua: &Lua, function: Function) -> mlua::Result<Self> {
         let keep = |state: *mut lua_State| {
-            // SAFETY: the function is on top of the stack; `luaL_ref` takes it away. Nothing here needs
-            // dropping.
+            // SAFETY: the function is on top of the stack, and `luaL_ref` pops it. No value here has a
+            // destructor that a Lua error could skip.
             unsafe {
                 let number = ffi::luaL_ref(state, ffi::LUA_REGISTRYINDEX);
                 ffi::lua_pushinteger(state, i64::from(number));
@@ -149,7 +151,8 @@ pub fn run(
 /// # Errors
 /// When Lua has no memory left.
 pub fn load(lua: &Lua, call: (Function, Function, Function)) -> mlua::Result<(bool, Value)> {
-    // SAFETY: the function and its two arguments are on the stack. Nothing here needs dropping.
+    // SAFETY: the function and its two arguments are on the stack. No value here has a destructor that a Lua
+    // error could skip.
     let run = |state: *mut lua_State| unsafe { ffi::lua_call(state, 2, ffi::LUA_MULTRET) };
     // SAFETY: the closure uses the state only while it runs. A panic in it ends the process.
     unsafe { interrupt::run(lua, call, run) }
@@ -158,9 +161,10 @@ pub fn load(lua: &Lua, call: (Function, Function, Function)) -> mlua::Result<(bo
 /// Pushes a list of these strings.
 ///
 /// # Safety
-/// The stack must have room for two values. An error skips the caller's destructors.
+/// The stack must have room for two values. A Lua error skips the caller's destructors.
 unsafe fn push_strings(state: *mut lua_State, args: &[&[u8]]) {
-    // SAFETY: as the caller promises; slices need no dropping.
+    // SAFETY: the caller guarantees room on the stack, and slices have no destructors that a Lua error could
+    // skip.
     unsafe {
         ffi::lua_createtable(state, args.len() as c_int, 0);
         for (index, word) in (1..).zip(args) {
@@ -170,17 +174,17 @@ unsafe fn push_strings(state: *mut lua_State, args: &[&[u8]]) {
     }
 }
 
-/// Writes the value on top of the stack as the script's reply; `false`: it is a table, or another type that
-/// only the slow path handles.
+/// Writes the value on top of the stack as the script's reply. Returns `false` if the value is a table, or
+/// has another type that only the slow path handles.
 ///
 /// # Safety
 /// A script is running, and `CALLS` is set.
 unsafe fn write_simple_reply(state: *mut lua_State) -> bool {
-    // SAFETY: `with_calls` borrows the calls exclusively while the pointer is set. None of the functions of
-    // Lua called here raises an error.
+    // SAFETY: `with_calls` borrows the `RedisCalls` exclusively while the pointer is set. None of the Lua
+    // functions that are called here raises an error.
     let (calls, kind) = unsafe { (&mut *CALLS.get(), ffi::lua_type(state, -1)) };
     match kind {
-        // SAFETY: it is a string, on the stack until the caller removes it.
+        // SAFETY: the value is a string, and stays on the stack until the caller removes it.
         ffi::LUA_TSTRING => calls.reply.bulk(unsafe { string_at(state, -1) }),
         // SAFETY: reads a number from the stack.
         ffi::LUA_TNUMBER => calls.reply.integer(values::truncated(unsafe { ffi::lua_tonumber(state, -1) })),
@@ -192,7 +196,8 @@ unsafe fn write_simple_reply(state: *mut lua_State) -> bool {
 
 /// `redis.call`: the reply of a command, or an error.
 unsafe extern "C-unwind" fn call(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this with a valid state, and nothing here needs dropping.
+    // SAFETY: Lua calls this function with a valid state, and no value here has a destructor that a Lua error
+    // could skip.
     unsafe {
         if run_command(state) {
             return 1;
@@ -225,15 +230,16 @@ unsafe fn run_command(state: *mut lua_State) -> bool {
     let (is_done, output): (bool, &[u8]) = if calls.is_null() {
         (false, b"ERR redis.call can only be used while a script runs")
     } else {
-        // SAFETY: `with_calls` borrows the calls exclusively while the pointer is set, and no other reference
-        // to them is alive: commands do not call scripts. All that `call_with_args` made is dropped when it
-        // returns.
+        // SAFETY: `with_calls` borrows the `RedisCalls` exclusively while the pointer is set, and no other
+        // reference to it is alive, because commands do not call scripts. Everything that `call_with_args`
+        // creates is dropped when that function returns.
         let calls = unsafe { &mut *calls };
         (call_with_args(state, calls), calls.output())
     };
     // SAFETY: from here on only slices are alive, and none of them is in Lua's memory.
     unsafe {
-        // The arguments are not needed any more. With thousands of them there would be no room for the reply.
+        // Clear the stack, because the arguments are no longer needed. With thousands of arguments there
+        // would be no room for the reply.
         ffi::lua_settop(state, 0);
         if is_done {
             push_reply(state, &mut EncodedReply(output));
@@ -310,7 +316,7 @@ impl<'b> EncodedReply<'b> {
 /// The stack must have room for three values, plus those that `push_value` needs. An error skips the caller's
 /// destructors.
 unsafe fn push_field(state: *mut lua_State, name: &[u8], push_value: impl FnOnce(*mut lua_State)) {
-    // SAFETY: as the caller promises.
+    // SAFETY: the caller guarantees that the stack has enough room.
     unsafe {
         ffi::lua_createtable(state, 0, 1);
         push_string(state, name);
@@ -325,8 +331,9 @@ unsafe fn push_field(state: *mut lua_State, name: &[u8], push_value: impl FnOnce
 /// An error skips the caller's destructors.
 unsafe fn push_reply(state: *mut lua_State, reply: &mut EncodedReply<'_>) {
     if reply.0.is_empty() {
-        // SAFETY: only a running script has a reply, so `CALLS` is set. This frees the previous piece, which
-        // no caller reads again: each has parsed its count before it pushes its first element.
+        // SAFETY: only a running script has a reply, so `CALLS` is set. This call frees the previous piece of
+        // the reply. No caller reads that piece again, because each caller has parsed its element count
+        // before it pushes its first element.
         reply.0 = unsafe { &mut *CALLS.get() }.next_piece();
     }
     let line = reply.line();
@@ -354,7 +361,7 @@ unsafe fn push_reply(state: *mut lua_State, reply: &mut EncodedReply<'_>) {
                 push_field(state, b"double", |state| ffi::lua_pushnumber(state, number.unwrap_or(f64::NAN)));
             }
             b'(' => push_field(state, b"big_number", |state| push_string(state, line)),
-            // Attributes have no place in Lua: they are read and dropped.
+            // RESP3 attributes have no representation in Lua, so they are read and dropped.
             b'|' => {
                 for _ in 0..2 * number() {
                     push_reply(state, reply);
@@ -378,7 +385,8 @@ unsafe fn push_reply(state: *mut lua_State, reply: &mut EncodedReply<'_>) {
                 // on how the table has grown.
                 ffi::lua_createtable(state, 0, 0);
                 for index in 1..=number() {
-                    // With keys that collide, this loop is quadratic.
+                    // Check whether the script must end, because with colliding keys this loop takes
+                    // quadratic time.
                     check_end(index);
                     push_reply(state, reply);
                     match kind {

@@ -81,7 +81,8 @@ pub fn changes_scripts(call: &Call<'_>) -> bool {
     matches!(call.spec.name, "script|load" | "script|flush")
 }
 
-/// The flags of the script or function that a request runs; `None`: it has none, or is not known.
+/// The flags of the script or function that a request runs. Returns `None` if the script has no flags, or is
+/// not known.
 fn flags_of(node: &Node, command: ScriptCommand, request: Arguments<'_>) -> Option<ScriptFlags> {
     let name = request.get(1).copied().unwrap_or_default();
     let of_text = |text: &[u8]| ScriptFlags::from_script(text).ok().and_then(|(flags, _)| flags);

@@ -15,9 +15,10 @@ use super::lua_calls;
 /// Adds `random` and `randomseed` to the table `host`.
 ///
 /// # Errors
-/// When Lua has no memory for them.
+/// When Lua has no memory for the functions.
 pub fn add_to(lua: &Lua, host: &Table) -> mlua::Result<()> {
-    // SAFETY: they keep to the rules of a C function: arguments on the stack, the number of results returned.
+    // SAFETY: these functions follow Lua's rules for C functions: they take their arguments from the stack,
+    // and return the number of results.
     unsafe {
         host.raw_set("random", lua.create_c_function(random)?)?;
         host.raw_set("randomseed", lua.create_c_function(randomseed)?)
@@ -37,7 +38,8 @@ unsafe extern "C-unwind" fn random(state: *mut lua_State) -> c_int {
     let fraction = lua_calls::of_running_script(|calls| next_fraction(calls.random_state()));
     let fraction = fraction.unwrap_or_default();
     const EMPTY: &CStr = c"interval is empty";
-    // SAFETY: Lua calls this with a valid state and has room for the result. Nothing here needs dropping.
+    // SAFETY: Lua calls this function with a valid state that has room for the result. No value here has a
+    // destructor that a Lua error could skip.
     unsafe {
         let count = ffi::lua_gettop(state);
         let (low, high) = match count {
@@ -59,7 +61,8 @@ unsafe extern "C-unwind" fn random(state: *mut lua_State) -> c_int {
 
 /// `math.randomseed (x)`
 unsafe extern "C-unwind" fn randomseed(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this with a valid state. Nothing here needs dropping.
+    // SAFETY: Lua calls this function with a valid state. No value here has a destructor that a Lua error
+    // could skip.
     let seed = unsafe { low_bits(state, 1) }.cast_unsigned();
     // As `srand48`.
     lua_calls::of_running_script(|calls| *calls.random_state() = u64::from(seed) << 16 | 0x330E);
@@ -71,6 +74,6 @@ unsafe extern "C-unwind" fn randomseed(state: *mut lua_State) -> c_int {
 /// # Safety
 /// Called by a function that Lua has called. An error skips the callers' destructors.
 unsafe fn low_bits(state: *mut lua_State, index: c_int) -> i32 {
-    // SAFETY: as the caller promises.
+    // SAFETY: the caller guarantees that Lua has called it, so the state is valid.
     values::truncated(unsafe { ffi::luaL_checknumber(state, index) }) as i32
 }

@@ -29,20 +29,22 @@ use crate::config::Config;
 use crate::node::Node;
 use crate::node::permission::{self, Place};
 
-/// Most bytes that one script publishes. Its messages stay in memory until it is done.
+/// Maximum number of bytes that one script may publish. The messages stay in memory until the script is done.
 const PUBLISHED_BYTES_MAX: usize = 512 << 20;
 
-/// Most bytes of a reply to a script while there is no `maxmemory`. It would not fit into Lua's memory.
+/// Maximum size of a command's reply to a script when there is no `maxmemory`, in bytes. A larger reply would
+/// not fit into Lua's memory.
 const REPLY_BYTES_MAX: usize = 1 << 30;
 
-/// How much more of the node's margin scripts may take than new data, which also need buffers for the log.
+/// Scripts may take this many bytes more of the node's memory margin than new data may, because new data also
+/// need buffers for the log.
 const MARGIN_BYTES: usize = 24 << 20;
 /// A script's memory outside Lua is counted in steps of this size.
 const COUNTED_BYTES: usize = 1 << 20;
-/// With `maxmemory`, a longer reply with several elements is given to Lua in pieces.
+/// With `maxmemory`, a reply that has several elements and is longer than this is given to Lua in pieces.
 const WHOLE_BYTES_MAX: usize = 16 << 20;
 
-/// Most bytes in the arguments of one command.
+/// Maximum total size of the arguments of one command, in bytes.
 pub const ARGUMENT_BYTES_MAX: usize = 512 << 20;
 
 const NOT_FROM_SCRIPT: &str = "ERR This Redis command is not allowed from script";
@@ -52,10 +54,11 @@ const NOT_FROM_SCRIPT: &str = "ERR This Redis command is not allowed from script
 pub struct Permissions {
     /// They may write.
     pub change: bool,
-    /// They may allocate memory. `false` if the node was out of memory when the script began, and the script
-    /// lacks the flag `allow-oom`.
+    /// The script's commands may allocate memory. This is `false` if the node was out of memory when the
+    /// script began, and the script lacks the flag `allow-oom`.
     pub use_memory: bool,
-    /// In a cluster they may use keys of several slots, as long as this node serves them all.
+    /// In a cluster, the script's commands may use keys of several slots, as long as this node serves all of
+    /// these slots.
     pub use_several_slots: bool,
 }
 
@@ -77,7 +80,7 @@ pub struct RedisCalls<'r, 'c, 's> {
     outside_bytes: usize,
     earned: EarnedTime,
     limit: GroupLimit,
-    /// Earlier commands of its transaction have changed something.
+    /// Earlier commands of the script's transaction have changed something.
     follows_changes: bool,
     /// The protocol that the script has chosen with `redis.setresp`.
     pub protocol: Protocol,
@@ -127,8 +130,8 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         }
     }
 
-    /// Lets the script use the memory that the data leave of the node's margin. Data that it removes make no
-    /// room, because a checkpoint may keep them.
+    /// Lets the script use the part of the node's memory margin that the data leave free. Data that the
+    /// script removes free no memory for it, because a checkpoint may keep those data.
     pub fn limit_memory(&self) {
         if self.config.maxmemory > 0 {
             // `memory_left` follows the process's `maxmemory`, which another thread may have just set to 0.
@@ -155,7 +158,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         &self.output
     }
 
-    /// Frees the output once Lua has it, unless it is small.
+    /// Frees the output once Lua has copied it, unless the output is small.
     pub fn drop_large_output(&mut self) {
         if self.output.len() >= COUNTED_BYTES {
             self.output = Vec::new();
@@ -163,10 +166,11 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         }
     }
 
-    /// Runs a command. [`Self::output`] has its encoded reply then, which may be an error that the command
-    /// wrote itself. `false`: the command was refused or failed, and the output has the text of the error.
+    /// Runs a command. Afterwards [`Self::output`] holds the encoded reply, which may be an error that the
+    /// command wrote itself. Returns `false` if the command was refused or failed, in which case the output
+    /// holds the text of the error.
     pub fn call(&mut self, args: Arguments<'_>) -> bool {
-        // Pieces are left if Lua had no memory for the last reply.
+        // Pieces of the previous reply are left over if Lua had no memory for that reply.
         self.is_called = false;
         self.pieces = ReplyPieces::default();
         let running = self.running;
@@ -190,8 +194,8 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         false
     }
 
-    /// Ends the script at a limit that Redis does not have, if it or its transaction has changed something.
-    /// Otherwise the script gets an ordinary error.
+    /// Handles a limit that Redis does not have. If the script or its transaction has changed something, the
+    /// script is aborted. Otherwise the script gets an ordinary error.
     pub fn abort_if_changed(&self, why: &str) {
         if self.follows_changes || self.running.has_written() {
             self.running.abort(why.to_owned());
@@ -226,7 +230,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         self.random_state.get_or_insert_with(|| self.rng.u64(..))
     }
 
-    /// Makes `text` the output. Always `false`, as [`Self::call`] for an error.
+    /// Makes `text` the output. Always returns `false`, as [`Self::call`] does for an error.
     pub fn refuse(&mut self, text: &str) -> bool {
         self.output.clear();
         self.output.extend_from_slice(text.as_bytes());
@@ -285,8 +289,8 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         if !self.may.change && (spec.has(Flag::Write) || is_unflagged_write(id)) {
             return Err(text("ERR Write commands are not allowed from read-only scripts."));
         }
-        // A script that has changed something runs to its end, whatever happens to the disk or to the
-        // replicas, as in Redis. Only one that takes too much memory or disk space itself is rolled back.
+        // As in Redis, a script that has changed something runs to its end, whatever happens to the disk or
+        // to the replicas. Only a script that itself takes too much memory or disk space is rolled back.
         if spec.has(Flag::Write) && !self.running.has_written() {
             match check_writable_with_slots(self.node, self.data, spec, self.config) {
                 // There was memory when the script began, or the script has the flag `allow-oom`. Such a
@@ -300,7 +304,8 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             self.running.begin_to_write();
         }
         self.limit.check(self.node, self.data, spec, self.config)?;
-        // Lua has a string only once, however often it is among the arguments.
+        // Check the size of the arguments here, because Lua stores a string only once, however often it
+        // occurs among the arguments.
         if spec.has(Flag::DenyOom) && self.config.maxmemory > 0 && !self.data.has_memory_for(call.bytes()) {
             let text = "OOM the arguments of a script's command do not fit into memory";
             return Err(CommandError::OwnLimit(text.into()));
@@ -357,7 +362,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
             let slot = route::single_slot(slots).map_err(|_| not_here())?;
             return slot.map_or(Ok(()), |slot| self.hold_in_cluster(slot, spec));
         }
-        // CLUSTER FLUSHSLOT changes a slot that is not that of a key.
+        // CLUSTER FLUSHSLOT changes a slot without naming a key in that slot.
         let changes_any = matches!(handler, Handler::NodeSlotBySlot(_)) && spec.has(Flag::Write);
         let all = changes_any.then(SlotId::all);
         for slot in all.into_iter().flatten().chain(slots) {
@@ -396,7 +401,7 @@ impl<'r, 'c, 's> RedisCalls<'r, 'c, 's> {
         let reads_replica = node.is_replica() && request.readonly_client;
         let reason = match self.data.hold_if(slot, || check().is_ok()) {
             Ok(()) if self.data.may_change() || reads_replica => return Ok(()),
-            // The slot is being handed over to another master, or has been just before it was locked.
+            // The slot is migrating to another master, or has migrated just before it was locked.
             Ok(()) | Err(NotHeld::NotServed) => RunAgain::OwnerUnsettled,
             Err(NotHeld::Busy) => {
                 // On its next run, the script takes the multi-slot lock at its start.

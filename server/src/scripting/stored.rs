@@ -54,9 +54,10 @@ pub fn refresh(node: &Node) {
     });
 }
 
-/// Locks the slot with the scripts. `false`: this node stores nothing.
+/// Locks the slot in which the scripts are stored. Returns `false` if this node does not store scripts now.
 fn hold(node: &Node, session: &Session, data: &mut LockedSlots<'_>) -> CommandResult<bool> {
-    // A master that is cut off could not answer. On `service-port` the request waits for the next one.
+    // A master that is cut off could not commit the record, and so could not answer. On `service-port` the
+    // request waits for the next master.
     let serves = |cluster: &holdfast_replication::Handle| {
         let view = cluster.view();
         view.registry.serves_slots(view.routes.me) && cluster.has_lease()
@@ -103,7 +104,7 @@ pub fn load(
         let stored = scripts(data.slot(SlotId::default()).keyspace(DatabaseId::SYSTEM));
         let (count, bytes) = stored.map_or((0, 0), |stored| (stored.len(), stored.memory_bytes()));
         if stored.is_some_and(|stored| stored.contains(name.as_bytes())) {
-            // The reply still waits for the record that has stored it.
+            // The script is already stored. The reply still waits for the record that has stored it.
         } else if count < COUNT_MAX && bytes + text.len() <= BYTES_MAX {
             let pairs = SmallList::one((name.as_bytes().into(), text.into()));
             change(node, data, &Mutation::HashSet { key: SCRIPTS.into(), pairs })?;

@@ -27,12 +27,12 @@ use super::random;
 use super::redis_call::RedisCalls;
 use crate::node::Node;
 
-/// A Lua state that keeps more than this after a script is replaced.
+/// A Lua state that still uses more than this many bytes after a script is replaced by a new state.
 const KEPT_BYTES_MAX: usize = 64 << 20;
 /// Longest line that a script can log, in bytes, as in Redis.
 const LOG_BYTES_MAX: usize = 1024;
-/// Most scripts, and most libraries, that one Lua state keeps compiled. Above that, the state is replaced by
-/// a new one.
+/// Maximum number of scripts, and of libraries, that one Lua state keeps compiled. Above this number, the
+/// state is replaced by a new one.
 const COMPILED_MAX: usize = 1000;
 /// EVAL scripts longer than this are not cached by their text, so their SHA1 is computed on every call.
 const KNOWN_TEXT_BYTES_MAX: usize = 16 << 10;
@@ -80,8 +80,8 @@ pub struct Vm {
 
 struct Evaluated {
     sha: Sha,
-    /// The generation of the node's `Scripts` when this script was added. While that is unchanged, the script
-    /// is still there.
+    /// The generation of the node's `Scripts` when this script was added. While the generation is unchanged,
+    /// `Scripts` still contains the script.
     generation: u64,
 }
 
@@ -90,8 +90,8 @@ impl Vm {
         let libraries = StdLib::STRING | StdLib::TABLE | StdLib::MATH | StdLib::OS;
         let lua = Lua::new_with(
             libraries,
-            // A panic ends the process, so mlua need not catch it. Lua's own `pcall` remains then, which
-            // limits how deeply calls are nested.
+            // A panic ends the process, so mlua need not catch panics. mlua then leaves Lua's own `pcall` in
+            // place, which limits how deeply calls are nested.
             LuaOptions::new().catch_rust_panics(false),
         )?;
         let json_settings = Rc::default();
@@ -375,7 +375,8 @@ fn host(lua: &Lua, json_settings: &Rc<Cell<JsonSettings>>, version: &str) -> mlu
     let ended = |lua: &Lua, error| check_caught(&error).and_then(|()| as_raised(lua, error));
     coroutines::prepare(lua, lua.create_function(ended)?)?;
     host.raw_set("on_error", lua.create_function(|lua, error| error_for_script(lua, error, true))?)?;
-    // For functions that take long without running an instruction of the script.
+    // Lets functions that run for a long time without executing an instruction of the script check whether
+    // the script must end.
     let check_end = lua.create_function(|_, (): ()| end_check::check())?;
     lua.set_named_registry_value(holdfast_lua::CHECK_END, &check_end)?;
     host.raw_set("check_end", check_end)?;
@@ -451,7 +452,7 @@ fn host(lua: &Lua, json_settings: &Rc<Cell<JsonSettings>>, version: &str) -> mlu
     Ok(host)
 }
 
-/// The argument of a function of `redis` that takes exactly one.
+/// Returns the argument of a `redis.*` function that takes exactly one argument.
 fn only_argument(function: &str, args: MultiValue) -> mlua::Result<Value> {
     let refusal = |_| Error::external(Refused(format!("ERR redis.{function}() requires one argument.")));
     <[Value; 1]>::try_from(args.into_vec()).map(|[word]| word).map_err(refusal)

@@ -34,7 +34,7 @@ impl Counter {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// Back to 0 (CONFIG RESETSTAT).
+    /// Resets the counter to 0 (CONFIG RESETSTAT).
     pub fn reset(&self) {
         self.set(0);
     }
@@ -56,7 +56,7 @@ impl Rate {
         self.sampled_total.set(total);
     }
 
-    /// The growth in a second, between the last two samples.
+    /// The growth per second between the last two samples.
     pub fn per_second(&self) -> u64 {
         self.per_second.get()
     }
@@ -82,7 +82,8 @@ pub struct Rates {
 }
 
 impl Rates {
-    /// The time that 99 % of the commands between the last two samples did not exceed; `None` without any.
+    /// The duration that 99 % of the commands between the last two samples did not exceed. `None` if there
+    /// were no commands.
     pub fn p99(&self) -> Option<DurationBucket> {
         let all: u64 = self.timed.iter().map(Rate::per_second).sum();
         let mut left = all - all / 100;
@@ -261,12 +262,14 @@ pub struct Stats {
     pub undone_elements: Counter,
     /// Scripts and transactions that a limit or SCRIPT KILL has rolled back.
     pub rollbacks: Counter,
-    /// See [`Self::recent_rollbacks`]; and when the last one was, monotonic clock, ms.
+    /// `rollbacks_in_series` is the count for [`Self::recent_rollbacks`]. `last_rollback_ms` is the time of
+    /// the last rollback (monotonic clock, ms).
     rollbacks_in_series: Counter,
     last_rollback_ms: Counter,
     /// Elements in flight that have returned to their lists.
     pub redelivered_elements: Counter,
-    /// Elements that count as received because each of their last receivers has reset its connection.
+    /// Elements that count as received because each of the last clients that popped them has reset its
+    /// connection.
     pub reset_elements: Counter,
     /// Keys that were evicted because memory was needed.
     pub evicted_keys: Counter,
@@ -291,7 +294,7 @@ impl Stats {
         self.last_rollback_ms.set(now_ms);
     }
 
-    /// The number of rollbacks since the last ten minutes without one.
+    /// The number of rollbacks since the last period of ten minutes without any rollback.
     pub fn recent_rollbacks(&self, now_ms: u64) -> u64 {
         if now_ms < self.last_rollback_ms.get() + 600_000 { self.rollbacks_in_series.get() } else { 0 }
     }
@@ -309,7 +312,7 @@ impl Stats {
         }
     }
 
-    /// Counts a wait at the reply gate.
+    /// Counts a reply that has waited for replicas or the disk.
     pub fn count_commit_wait(&self, nanoseconds: u64) {
         self.commit_waits.nanoseconds.add(nanoseconds);
         self.commit_waits.add_timed(DurationBucket::of(nanoseconds), 1);

@@ -11,7 +11,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::cost::Cost;
 use crate::platform;
 
-/// The most keys that a ranking holds. A key with more than 2 / `CANDIDATES_MAX` of the total stays in it.
+/// Maximum number of keys in a ranking. A key with more than 2 / `CANDIDATES_MAX` of the total weight always
+/// stays in the ranking.
 const CANDIDATES_MAX: usize = 2048;
 /// Bytes that are kept of a key's name.
 const NAME_BYTES_MAX: usize = 1024;
@@ -68,7 +69,7 @@ pub struct Options {
     pub duration_ms: Option<u64>,
     /// One in this many commands is sampled, at random.
     pub sample_ratio: u32,
-    /// The slots whose keys are ranked, ascending; all if it is empty.
+    /// The slots whose keys are ranked, in ascending order. An empty list means all slots.
     pub slots: Vec<SlotId>,
 }
 
@@ -109,13 +110,13 @@ impl Clocks {
 
 /// One search for hot keys. Only commands with keys count.
 pub struct Search {
-    /// What it was asked for.
+    /// The options with which the search was started.
     pub options: Options,
-    /// When it began, wall clock, ms.
+    /// When the search began (wall clock, ms).
     pub began_at_ms: u64,
-    /// The clocks when it began.
+    /// The clocks when the search began.
     pub began: Clocks,
-    /// The clocks when it ended; `None` while it runs.
+    /// The clocks when the search ended, or `None` while it runs.
     pub ended: Option<Clocks>,
     /// The commands of all slots.
     pub all: Total,

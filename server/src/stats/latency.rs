@@ -24,9 +24,9 @@ pub struct LatestSample {
     pub name: &'static str,
     /// When, wall clock, seconds.
     pub at_seconds: u64,
-    /// How long the latest took.
+    /// How long the latest event took.
     pub last_ms: u64,
-    /// How long the longest took.
+    /// How long the longest event took.
     pub max_ms: u64,
 }
 

@@ -23,7 +23,7 @@ pub struct SlotCost {
 #[derive(Default)]
 pub struct SlotCosts {
     is_on: AtomicBool,
-    /// By slot. It takes memory only once it is used.
+    /// The costs, indexed by slot. The array is allocated when it is first used.
     slots: OnceLock<Box<[SlotCost]>>,
 }
 

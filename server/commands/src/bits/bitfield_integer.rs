@@ -102,7 +102,7 @@ pub struct Field {
 }
 
 impl Field {
-    /// The bytes of the string that contain the integer, nine at most.
+    /// The range of bytes of the string that contain the integer. These are at most nine bytes.
     pub fn bytes(self) -> Range<u64> {
         self.offset / 8..(self.offset + u64::from(self.kind.bits)).div_ceil(8)
     }

@@ -11,7 +11,7 @@ use crate::context::{CommandResult, DataContext, TypedValues};
 use crate::distinct::{distinct, first_and_distinct};
 use crate::results::{PIECE_BYTES, check_memory, releasing};
 
-/// A longer result is stored in pieces.
+/// A result that is longer than this is stored in pieces.
 const WHOLE_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -20,13 +20,13 @@ enum Operation {
     Or,
     Xor,
     Not,
-    /// The bits of the first source that no other has.
+    /// The bits that are set in the first source and in no other source.
     Diff,
-    /// The bits of the other sources that the first lacks.
+    /// The bits that are set in any other source, but not in the first source.
     Diff1,
-    /// The bits of the first source that some other has.
+    /// The bits that are set in the first source and in at least one other source.
     AndOr,
-    /// The bits that exactly one source has.
+    /// The bits that are set in exactly one source.
     One,
 }
 

@@ -125,7 +125,7 @@ fn first(bytes: &[u8], range: Range<usize>, wanted: bool) -> Option<usize> {
         .or_else(|| tail.find(is_wanted))
 }
 
-/// Length of the whole blocks of `N` bytes at the front that consist of `fill`.
+/// The length of the longest prefix that consists of whole blocks of `N` bytes that are all equal to `fill`.
 fn filled_len<const N: usize>(bytes: &[u8], fill: u8) -> usize {
     let (blocks, _) = bytes.as_chunks::<N>();
     if blocks.is_empty() {

@@ -95,10 +95,12 @@ pub fn reply_position(reply: &mut ReplyWriter<'_>, position: GeoPosition) {
     }
 }
 
-/// As `format!("{degrees:.17}")`, which computes with numbers of a thousand bits. `degrees` is at most 180.
+/// Gives the same result as `format!("{degrees:.17}")`, but avoids its slow arithmetic on numbers of a
+/// thousand bits. `degrees` is at most 180.
 fn with_17_decimals(degrees: f64) -> String {
     const SCALE: u128 = 10u128.pow(17);
-    // The magnitude is `mantissa / 2^shift`. With a greater shift it rounds to 0 all the same.
+    // The magnitude is `mantissa / 2^shift`. The shift can be capped, because with a greater shift the result
+    // rounds to 0 anyway.
     let bits = degrees.abs().to_bits();
     let mantissa = bits & ((1 << 52) - 1) | 1 << 52;
     let shift = (1075 - (bits >> 52)).min(120);

@@ -7,7 +7,7 @@ use super::cell::{Area, GeoPosition};
 #[derive(Clone, Debug)]
 pub struct Polygon {
     vertices: Vec<GeoPosition>,
-    /// The smallest rectangle around it.
+    /// The smallest rectangle around the polygon.
     pub bounds: Area,
 }
 

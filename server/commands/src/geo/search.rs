@@ -89,8 +89,8 @@ fn candidates<'s>(set: &'s SortedSet, shape: &Shape) -> impl Iterator<Item = (&'
     })
 }
 
-/// Refuses a search that would hold its slot for too long: each member near a polygon is compared with each
-/// of its sides.
+/// Rejects a search that would lock its slot for too long. The work can be large, because each member near a
+/// polygon is compared with each side of the polygon.
 fn check_work(set: &SortedSet, shape: &Shape) -> CommandResult {
     const COMPARISONS_MAX: usize = 1 << 30;
     let Form::Polygon(polygon) = &shape.form else { return Ok(()) };

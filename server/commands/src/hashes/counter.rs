@@ -11,7 +11,7 @@ use holdfast_storage::types::ValueRef;
 use super::expired_fields::delete_expired_of;
 use crate::context::{CommandResult, DataContext, TypedValues};
 
-/// Sets the field. It keeps its expiry time.
+/// Sets the field's value. The field keeps its expiry time.
 fn store(data: &mut LockedSlots<'_>, key: &[u8], field: &[u8], value: &[u8]) -> Result<(), Refusal> {
     let hash = data.keyspace(key).peek(key, data.now_ms());
     let hash =

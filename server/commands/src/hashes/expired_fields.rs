@@ -38,8 +38,8 @@ pub fn delete_expired_of<'f>(
         return Ok(());
     }
     if hash.at(now_ms).is_none() {
-        // The key no longer exists, because all of its fields have expired. The command creates a new one,
-        // which must not have the old one's expiry time.
+        // The key no longer exists, because all of its fields have expired. The command creates a new key,
+        // which must not inherit the old key's expiry time.
         data.mutate(&Mutation::Delete { key: key.into(), reason: DeleteReason::Command })?;
         return Ok(());
     }

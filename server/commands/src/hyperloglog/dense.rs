@@ -14,7 +14,8 @@ fn joined([low, middle, high]: [u8; 3]) -> u32 {
     u32::from_le_bytes([low, middle, high, 0])
 }
 
-/// The four ranks of three bytes. They are moved within one word, which the compiler can vectorise.
+/// Decodes the four ranks that are packed into three bytes. The bits are shifted within one word, so that the
+/// compiler can vectorise the code.
 #[inline(always)]
 fn of_group(group: [u8; 3]) -> [u8; 4] {
     let word = joined(group);

@@ -11,7 +11,8 @@ pub type Histogram = [u32; 64];
 
 /// The estimated count for these registers.
 pub fn of_registers(registers: &Registers) -> u64 {
-    // Most registers have one of a few ranks. With a single histogram each increment would wait for the last.
+    // Use several histograms, because most registers have one of a few ranks. With a single histogram, each
+    // increment would have to wait for the previous one.
     let mut parts = [[0; 64]; 4];
     for ranks in registers.as_chunks::<4>().0 {
         parts.iter_mut().zip(ranks).for_each(|(part, rank)| part[usize::from(rank % 64)] += 1);

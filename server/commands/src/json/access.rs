@@ -9,16 +9,18 @@ use holdfast_storage::types::ValueRef;
 
 use crate::context::{CommandResult, DataContext};
 
-/// Clients of the JSON module look for its own words, and others for the code.
+/// The message contains both the WRONGTYPE code and the wording of Redis's JSON module, because some clients
+/// look for the wording and others for the code.
 const WRONG_TYPE: &str = "WRONGTYPE Existing key has wrong Redis type";
-/// What a path stands for if it is left out.
+/// The path that is used if a command omits the path.
 pub(super) const ROOT: &[u8] = b".";
 
 pub(super) fn no_key() -> CommandError {
     CommandError::err("could not perform this operation on a key that doesn't exist")
 }
 
-/// The error for a path in the older form that names no value, or none that is `wanted`.
+/// The error for a path in the legacy syntax (without `$`) that selects no value, or no value of the `wanted`
+/// type.
 pub(super) fn no_value(path: &[u8], wanted: &str) -> CommandError {
     let path = String::from_utf8_lossy(&path[..path.len().min(128)]);
     let or = if wanted.is_empty() { "" } else { " or " };
@@ -29,7 +31,7 @@ pub(super) fn path(text: &[u8]) -> CommandResult<Path> {
     Path::parse(text).map_err(CommandError::err)
 }
 
-/// The path among the arguments of a command whose last argument it may be.
+/// Returns the path of a command whose optional last argument is a path.
 pub(super) fn last_path<'a>(arguments: &[&'a [u8]]) -> CommandResult<&'a [u8]> {
     match arguments {
         [_, _] => Ok(ROOT),
@@ -51,7 +53,7 @@ pub(super) fn document<'d>(data: &'d LockedSlots<'_>, key: &[u8]) -> CommandResu
     }
 }
 
-/// What a command may spend on paths into this document.
+/// The budget of work that a command may spend on evaluating paths in this document.
 pub(super) fn budget_for(root: JsonRef<'_>) -> Budget {
     let mut budget = Budget::default();
     budget.grant(root);
@@ -62,7 +64,7 @@ pub(super) fn values<'d>(path: &'d Path, root: JsonRef<'d>) -> CommandResult<Vec
     path.values(root, &mut budget_for(root)).map_err(CommandError::err)
 }
 
-/// Writes an answer for each value, and a null where there is none.
+/// Writes an answer for each selected value, and a null for each value that has no answer.
 pub(super) fn write_each<R>(
     reply: &mut ReplyWriter<'_>,
     answers: impl ExactSizeIterator<Item = Option<R>>,
@@ -80,14 +82,16 @@ pub(super) fn write_each<R>(
 /// How a command reads the values of one type.
 pub(super) struct Reading<'a> {
     pub path: &'a [u8],
-    /// Ends the error for another type.
+    /// The description of the expected type, which ends the error message for a value of another type.
     pub wanted: &'static str,
-    /// A path in the older form that names nothing gives a null instead of an error.
+    /// If set, a path in the legacy syntax (without `$`) that selects nothing gives a null instead of an
+    /// error.
     pub may_be_missing: bool,
 }
 
 impl Reading<'_> {
-    /// Answers about the document at the command's key. `write` gets only values that are `wanted`.
+    /// Replies with information about the document at the command's key. `write` receives only values of the
+    /// `wanted` type.
     pub fn reply(
         self,
         context: &mut DataContext<'_, '_>,
@@ -101,7 +105,7 @@ impl Reading<'_> {
         };
         let values = values(&path, root)?;
         if !path.is_legacy {
-            // A path can name one large value many times.
+            // Charge the values to the budget, because a path can select one large value many times.
             budget_for(root).spend_on(&values).map_err(CommandError::err)?;
             write_each(reply, values.into_iter().map(|value| is_wanted(value).then_some(value)), write);
             return Ok(());

@@ -1,5 +1,5 @@
 //! Collects a command's changes to one document, and checks all limits before the first change is made. The
-//! checks come first because a mutation that does not fit its document would terminate the process.
+//! checks come first because a mutation that cannot be applied to its document would terminate the process.
 
 use holdfast_json::{BYTES_MAX, DEPTH_MAX, Edit, Json, JsonRef, Match, Path, Place, Step};
 use holdfast_protocol::command_table::errors::CommandError;
@@ -14,11 +14,12 @@ use crate::results::check_memory;
 #[derive(Default)]
 pub(super) struct Changes<'t> {
     edits: Vec<(Place, Edit<'t>)>,
-    /// At most how long the document's text becomes.
+    /// An upper bound on the length of the document's text after the changes.
     text_bytes: usize,
     /// Bytes of the new texts.
     added_bytes: usize,
-    /// Bytes of the places. Each repeats the names of the containers around it.
+    /// The size in bytes of the locations of the changes. Each location repeats the names of the containers
+    /// around it.
     place_bytes: usize,
 }
 
@@ -27,8 +28,8 @@ impl<'t> Changes<'t> {
         Self { text_bytes: root.map_or(0, JsonRef::text_bytes), ..Self::default() }
     }
 
-    /// Adds a change of the value `old`, or a new member. Values that are replaced or removed must not be
-    /// within each other.
+    /// Adds a change of the value `old`, or the addition of a new member. Values that are replaced or removed
+    /// must not be nested in each other.
     pub fn add(&mut self, steps: &[Step<'_>], old: Option<JsonRef<'_>>, edit: Edit<'t>) -> CommandResult {
         if !edit.fits_at_depth(steps.len()) {
             return Err(CommandError::err(format_args!("a document can be nested at most {DEPTH_MAX} deep")));
@@ -41,7 +42,7 @@ impl<'t> Changes<'t> {
         let (added, removed) = match &edit {
             Edit::Put(text) => (name_bytes + text.as_str().len(), old_bytes),
             Edit::Remove => (0, old_bytes),
-            // Without the brackets or quotes.
+            // The enclosing brackets or quotes are not added to the document, so they are not counted.
             Edit::Splice { values: text, .. } | Edit::Append(text) => (text.as_str().len() - 2, 0),
         };
         let comma = usize::from(added > 0 && matches!(edit, Edit::Splice { .. }));
@@ -66,8 +67,9 @@ impl<'t> Changes<'t> {
         }
     }
 
-    /// Whether these changes exist, and are the same after the earlier ones: no place is within another, and
-    /// all fit into the document.
+    /// Whether there are changes here, and they have the same effect after the `earlier` changes. This is the
+    /// case if no changed location is nested in another one, and all changes together fit into the document's
+    /// size limit.
     pub fn is_apart_from<'e>(&self, earlier: impl Iterator<Item = &'e Changes<'e>> + Clone) -> bool {
         let is_within = |inner: &Place, outer: &Place| {
             inner.as_str().starts_with(outer.as_str().strip_suffix(']').expect("it is an array"))
@@ -86,7 +88,7 @@ impl<'t> Changes<'t> {
         }
     }
 
-    /// Makes the changes without a check.
+    /// Applies the changes without checking any limit.
     pub fn make(&self, data: &mut LockedSlots<'_>, key: &[u8]) -> Result<(), Refusal> {
         if !self.is_empty() {
             data.edit_json(key, &self.edits)?;
@@ -101,7 +103,7 @@ impl<'t> Changes<'t> {
     }
 }
 
-/// Checks the memory that a command's changes take before they are made, besides its request.
+/// Checks the memory that a command's changes take before they are applied, not counting the request itself.
 pub(super) fn check_total(bytes: usize) -> CommandResult {
     const MOST: usize = 2 * BYTES_MAX;
     if bytes > MOST {
@@ -115,8 +117,8 @@ pub(super) fn matches<'d>(path: &'d Path, root: JsonRef<'d>) -> CommandResult<Ve
     path.matches(root, &mut budget_for(root)).map_err(CommandError::err)
 }
 
-/// Each place once, without those that are within another one. The last comes first, so that a removal moves
-/// none of the others.
+/// Removes duplicate matches, and matches that are nested in another match. The result is in reverse document
+/// order, so that removing one value does not shift the others.
 pub(super) fn outermost(mut matches: Vec<Match<'_>>) -> Vec<Match<'_>> {
     matches.sort_unstable_by(|one, other| one.steps.cmp(&other.steps));
     matches.dedup_by(|later, earlier| later.steps.starts_with(&earlier.steps));
@@ -124,15 +126,16 @@ pub(super) fn outermost(mut matches: Vec<Match<'_>>) -> Vec<Match<'_>> {
     matches
 }
 
-/// A command's answers for the values that its path names. A value of another type has none.
+/// A command's answers for the values that its path selects. A value of the wrong type has no answer.
 pub(super) struct Answers<'a, R> {
     pub each: Vec<Option<R>>,
     pub is_legacy: bool,
     path: &'a [u8],
 }
 
-/// Changes the values at `text`, a path, in the document at the command's key. For a value of the right type,
-/// `change` gives the answer and the edits. Those must not replace a container.
+/// Changes the values that the path `text` selects in the document at the command's key. For each value of
+/// the right type, `change` returns the answer and the edits. The edits must not replace an array or an
+/// object.
 pub(super) fn change_each<'a, 't, R>(
     context: &mut DataContext<'_, '_>,
     text: &'a [u8],
@@ -154,7 +157,7 @@ pub(super) fn change_each<'a, 't, R>(
         each.push(answer);
         edits.extend(own.map(|own| (found, own)));
     }
-    // What is within an array changes before the array's elements move.
+    // Sort the edits so that values inside an array are changed before the array's elements are shifted.
     edits.sort_by(|(one, _), (other, _)| other.steps.cmp(&one.steps));
     edits.dedup_by(|(one, _), (other, _)| one.steps == other.steps);
     let mut changes = Changes::of(Some(root));
@@ -166,12 +169,13 @@ pub(super) fn change_each<'a, 't, R>(
 }
 
 impl<R> Answers<'_, R> {
-    /// The answer for a path in the older form. `wanted` ends the error if there is none.
+    /// The single answer for a path in the legacy syntax (without `$`). If there is no answer, the error
+    /// message ends with `wanted`.
     pub fn last(self, wanted: &str) -> CommandResult<R> {
         self.each.into_iter().flatten().next_back().ok_or_else(|| no_value(self.path, wanted))
     }
 
-    /// Writes them as the form of the path demands.
+    /// Writes the answers in the form that the syntax of the path requires.
     pub fn write(
         self,
         reply: &mut ReplyWriter<'_>,

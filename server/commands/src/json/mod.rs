@@ -1,7 +1,7 @@
 //! JSON documents, with the commands of Redis's JSON module.
 //!
-//! A path that begins with `$` gets one answer for each value that it names, and a null for a value of the
-//! wrong type. A path in the older form gets a single answer, or an error.
+//! A path that begins with `$` gets one answer for each value that it selects, and a null for a value of the
+//! wrong type. A path in the legacy syntax (without `$`) gets a single answer, or an error.
 
 /// Finds a command's document and the values that it names.
 mod access;

@@ -11,10 +11,12 @@ use super::access::{Reading, budget_for, document, last_path, no_value, path, va
 use crate::context::{CommandResult, DataContext};
 use crate::results::check_memory;
 
-/// Most bytes of one text in a reply. A path can name a value many times.
+/// The maximum size in bytes of one text in a reply. A limit is needed because a path can select a value many
+/// times.
 const TEXT_BYTES_MAX: usize = 512 << 20;
 
-/// Most bytes of all paths of JSON.GET. In memory a path takes twenty times its text.
+/// The maximum total size in bytes of the paths of one JSON.GET. A parsed path takes twenty times as much
+/// memory as its text.
 const PATH_BYTES_MAX: usize = 1 << 20;
 
 /// A text for a reply, in pieces.
@@ -28,7 +30,8 @@ enum Piece<'d> {
 }
 
 impl<'d> Pieces<'d> {
-    /// Adds the first value, or an array of all. `false` if the first is missing.
+    /// Adds the first of `values` if `only_first` is set, and otherwise an array of all values. Returns
+    /// `false` if the first value is needed and missing.
     fn add(&mut self, values: Vec<JsonRef<'d>>, only_first: bool) -> bool {
         if only_first {
             self.0.extend(values.first().copied().map(Piece::Value));
@@ -103,7 +106,8 @@ pub fn get(context: &mut DataContext<'_, '_>) -> CommandResult {
         } else if options.is("SPACE") {
             layout.space = options.value()?
         } else if options.is("NOESCAPE") {
-            // Older versions of the module escaped more.
+            // NOESCAPE is accepted and ignored. It exists because older versions of Redis's JSON module
+            // escaped more characters.
         } else if (options.is("STRING") || options.is("EXPAND"))
             && paths.last().is_some_and(|(last, _)| is(last, "FORMAT"))
         {

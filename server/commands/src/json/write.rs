@@ -22,7 +22,8 @@ enum Only {
     Existing,
 }
 
-/// The changes that put `value` at `path`. There are none if `only` forbids it, or the parent is missing.
+/// The changes that put `value` at `path`. There are no changes if `only` forbids the write, or if the parent
+/// of `path` is missing.
 fn putting<'t>(
     root: Option<JsonRef<'_>>,
     path: &Path,
@@ -91,7 +92,7 @@ pub fn set(context: &mut DataContext<'_, '_>) -> CommandResult {
 
 /// JSON.MSET key path value [key path value …]
 pub fn mset(context: &mut DataContext<'_, '_>) -> CommandResult {
-    /// Most earlier changes of a document with which a change is compared.
+    /// The maximum number of earlier changes to a document with which a new change is compared.
     const COMPARED_MAX: usize = 64;
     let DataContext { arguments, data, reply, .. } = context;
     let (triples, []) = arguments[1..].as_chunks::<3>() else {
@@ -100,8 +101,9 @@ pub fn mset(context: &mut DataContext<'_, '_>) -> CommandResult {
     let values: Vec<Text> = triples.iter().map(|[.., value]| text(value)).collect::<Result<_, _>>()?;
     let mut budget = Budget::default();
     let request_bytes = arguments.iter().map(|word| word.len()).sum();
-    // A later path into the same document sees the earlier changes. They are made in a draft only if it may
-    // meet one, because that copies the large containers on their way.
+    // A later path into the same document must see the earlier changes. These changes are applied to a draft
+    // copy only if the path may touch one of them, because applying them copies the large containers that
+    // enclose them.
     let (mut drafts, mut bytes) = (HashMap::<&[u8], Json>::default(), 0);
     let (mut all, mut undrafted) =
         (Vec::<(&[u8], Changes<'_>)>::new(), HashMap::<&[u8], Vec<usize>>::default());
@@ -146,7 +148,7 @@ pub fn mset(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// What a patch makes of a value that is no object (RFC 7396).
+/// The result of merging `patch` into a value that is not an object (RFC 7396).
 fn without_nulls(patch: JsonRef<'_>) -> Cow<'static, Text> {
     fn write(patch: JsonRef<'_>, out: &mut String) {
         if patch.kind() != Kind::Object {
@@ -268,8 +270,8 @@ pub fn del(context: &mut DataContext<'_, '_>) -> CommandResult {
     changes.check_and_make(data, key)
 }
 
-/// The smallest container around these sorted matches, if writing it anew costs less than removing each. A
-/// removal rewrites a block, and renumbers those after it.
+/// The smallest container that encloses all of these sorted matches, if rewriting that container is cheaper
+/// than removing each match. Each removal rewrites a block, and renumbers the blocks after it.
 fn densely_matched<'m, 'd>(
     root: JsonRef<'d>,
     found: &'m [Match<'d>],
@@ -283,7 +285,8 @@ fn densely_matched<'m, 'd>(
     (found.len() >= MATCHES_MIN.max(container.text_bytes() / BYTES_PER_MATCH)).then_some((steps, container))
 }
 
-/// Writes a value that is `depth` steps from the root, without these matches within it. They descend.
+/// Writes a value that is `depth` steps from the root, leaving out the `removed` matches inside it. The
+/// matches are in descending order.
 fn write_without(value: JsonRef<'_>, removed: &[Match<'_>], depth: usize, out: &mut String) {
     if removed.is_empty() {
         return value.write(&mut |piece| out.push_str(piece));

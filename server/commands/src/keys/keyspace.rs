@@ -74,13 +74,13 @@ fn slots_of(pattern: Option<&[u8]>) -> Range<u16> {
     pattern.and_then(glob::only_slot).map_or(0..SLOT_COUNT, |slot| slot.number()..slot.number() + 1)
 }
 
-/// Those of `slots` that may have keys in the command's database. The caller reads up to `count` keys.
+/// The slots among `slots` that may have keys in the command's database. The caller reads up to `count` keys.
 fn slots_with_keys<'d>(
     data: &'d LockedSlots<'_>,
     mut slots: Range<u16>,
     count: usize,
 ) -> impl Iterator<Item = SlotId> + 'd {
-    /// For fewer keys, most of what is prefetched would not be read.
+    /// If the caller reads fewer keys than this, most of the prefetched data would not be used.
     const PREFETCHED_COUNT_MIN: usize = 100;
     let mut prefetch_at =
         if count >= PREFETCHED_COUNT_MIN && slots.len() > 1 { slots.start } else { SLOT_COUNT };
@@ -133,7 +133,7 @@ pub fn randomkey(context: &mut DataContext<'_, '_>) -> CommandResult {
     };
     let drawn = (0..RANDOM_KEY_TRIES).find_map(|_| key_in(data, data.slot_of_random_key(rng)?, rng));
     let found = drawn.or_else(|| {
-        // The only key may be moving from slot to slot.
+        // Lock out other commands, because the only key may be moving from slot to slot during the search.
         data.exclude_others();
         slots_with_keys(data, 0..SLOT_COUNT, 1).find_map(|slot| key_in(data, slot, rng))
     });

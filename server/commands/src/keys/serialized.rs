@@ -66,7 +66,7 @@ pub fn restore(context: &mut DataContext<'_, '_>) -> CommandResult {
         return Err(CommandError::Text("BUSYKEY Target key name already exists.".into()));
     }
     let ttl_ms = up_to(integer(arguments[2])?, u64::MAX, "ERR Invalid TTL value, must be >= 0")?;
-    // The payload is in memory, too.
+    // Subtract the payload, because it also occupies memory.
     let room = data.memory_left().saturating_sub(arguments[3].len());
     let value = rdb::read_within(arguments[3], room).map_err(|fault| match fault {
         rdb::PayloadFault::TooLarge => CommandError::Oom,

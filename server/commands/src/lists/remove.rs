@@ -111,7 +111,8 @@ pub fn ltrim(context: &mut DataContext<'_, '_>) -> CommandResult {
             data.report_needless(&Mutation::ListTrim { key, start: 0, length: length as u64 });
         }
     } else if (0..start).contains(&stop) {
-        // This empties a list of any length, and is a common way to purge a queue.
+        // Such a range empties a list of any length, which is a common way to purge a queue. So earlier pops
+        // from this key become final and are no longer undone.
         data.make_pops_final(key)?;
     }
     reply.ok();
@@ -120,7 +121,8 @@ pub fn ltrim(context: &mut DataContext<'_, '_>) -> CommandResult {
 
 /// LREM key count element
 pub fn lrem(context: &mut DataContext<'_, '_>) -> CommandResult {
-    /// Up to this many elements are logged by their indexes, which spares a replica the search.
+    /// Up to this many removed elements are logged by their indexes, so that a replica need not search for
+    /// them.
     const NAMED_MAX: usize = 64;
     let DataContext { arguments, data, reply, .. } = context;
     let key = arguments[1];

@@ -102,7 +102,7 @@ fn combine(data: &LockedSlots<'_>, keys: &[&[u8]], operation: Operation) -> Comm
     match operation {
         Operation::Intersection => Gathered::of(data, Collection::Set, intersection(sets)),
         Operation::Union => {
-            // A set with more members than this is its own table.
+            // The largest set serves as its own lookup table if it has more members than this.
             const FEW: usize = 1024;
             let mut others: Vec<&Set> = sets.iter().flatten().copied().collect();
             let place =

@@ -59,7 +59,8 @@ pub fn spop(context: &mut DataContext<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// Pops `wanted` of a set's `unseen` members in one scan, piece by piece. Every choice is equally likely.
+/// Pops `wanted` members in one scan over a set that has `unseen` members, piece by piece. Every choice of
+/// members is equally likely.
 fn pop_many(context: &mut DataContext<'_, '_>, mut wanted: usize, mut unseen: usize) -> CommandResult {
     let DataContext { arguments, data, reply, rng, .. } = context;
     let key = arguments[1];

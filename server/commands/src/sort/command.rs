@@ -89,8 +89,8 @@ fn wanted(data: &mut LockedSlots<'_>, key: &[u8], query: &mut SortQuery<'_>) -> 
     sorted(data, elements_of(value, &integers, query)?, query)
 }
 
-/// All elements if they must be sorted, otherwise those that remain after LIMIT, in the requested order.
-/// `integers` has the members of a set that stores no text of them.
+/// Returns all elements if they must be sorted, and otherwise only those that remain after LIMIT, in the
+/// requested order. `integers` holds the text of the members of a set that stores its members as integers.
 fn elements_of<'d>(
     value: ValueRef<'d>,
     integers: &'d [Vec<u8>],

@@ -19,7 +19,7 @@ pub struct SortQuery<'a> {
     offset: i64,
     /// A negative number means no limit.
     limit: i64,
-    /// Empty: the elements themselves are returned.
+    /// The GET patterns. If there are none, the elements themselves are returned.
     pub gets: Vec<Pattern<'a>>,
     /// The key that receives the result.
     pub store: Option<&'a [u8]>,

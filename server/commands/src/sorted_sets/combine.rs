@@ -300,7 +300,7 @@ impl<'s> CombineQuery<'s> {
         Share::all(data, self.sources.iter().map(Source::len).sum())
     }
 
-    /// One share of the combined set.
+    /// Computes one share of the combined set, which is the members whose hashes belong to `share`.
     fn combine(&self, operation: Operation, share: Share) -> Vec<(f64, Bin<'s>)> {
         match operation {
             Operation::Union => self.union(share),

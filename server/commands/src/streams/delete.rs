@@ -21,7 +21,7 @@ use crate::context::{CommandResult, DataContext, TypedValues};
 pub(super) enum References {
     /// KEEPREF: they stay.
     Keep,
-    /// DELREF: they are removed, too.
+    /// DELREF: the groups' references are removed together with the entry.
     Delete,
     /// ACKED: the entry is deleted only when every group has read and acknowledged it.
     Acknowledged,
@@ -87,8 +87,8 @@ fn reply_all_missing(reply: &mut ReplyWriter<'_>, ids: Arguments<'_>) {
 /// IDs of pending entries, by the name of their group.
 type PendingIds = Vec<(Vec<u8>, Vec<StreamId>)>;
 
-/// For each group, those of `ids` that are pending in it. The time depends on the number of `ids` or of
-/// pending entries, whichever is smaller.
+/// For each group, the IDs among `ids` that are pending in that group. The time depends on the number of
+/// `ids` or of pending entries, whichever is smaller.
 fn pending_of(stream: &Stream, ids: &BTreeSet<StreamId>) -> PendingIds {
     let (Some(&first), Some(&last)) = (ids.first(), ids.last()) else { return Vec::new() };
     let mut groups = Vec::new();
@@ -158,8 +158,8 @@ fn forget(data: &mut LockedSlots<'_>, key: &[u8], pending: PendingIds) -> Result
 #[derive(Clone, Copy)]
 pub(super) struct Trim {
     pub(super) keep: Keep,
-    /// With `~`: removes at most this many entries; 0 for any number. With KEEPREF only whole nodes are
-    /// removed then.
+    /// With `~`, at most this many entries are removed, and 0 means no limit. With KEEPREF, only whole nodes
+    /// are then removed.
     pub(super) limit: Option<u64>,
     pub(super) references: References,
 }
@@ -229,7 +229,8 @@ fn first_reference(stream: &Stream) -> Option<StreamId> {
 /// earlier: Redis 8.2 keeps references to them when it trims, which its developers call a bug
 /// (<https://github.com/redis/redis/pull/15581>).
 fn forgetting_before_first_entry<'k>(key: &'k [u8], stream: &Stream) -> Vec<Mutation<'k>> {
-    /// Up to this many are logged by their IDs, so that a replica knows that they take no time.
+    /// Up to this many references are logged by their IDs, so that a replica knows that the change is quick
+    /// to apply.
     const NAMED_MAX: usize = 16;
     let first = if stream.is_empty() { StreamId::MAX } else { stream.first_entry_id() };
     let groups = stream.groups().filter_map(|(name, group)| {

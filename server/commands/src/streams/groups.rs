@@ -16,7 +16,7 @@ const NAME_BYTES_MAX: usize = 64 << 10;
 /// Checks the length of names of groups and consumers.
 ///
 /// # Errors
-/// When one is too long.
+/// When a name is too long.
 pub fn check_names(names: &[&[u8]]) -> CommandResult {
     if names.iter().any(|name| name.len() > NAME_BYTES_MAX) {
         Err(CommandError::too_long("the name of a group or consumer", NAME_BYTES_MAX))

@@ -240,8 +240,8 @@ fn read(
     Ok(true)
 }
 
-/// Refuses to deliver more entries than can be pending. A pending entry may take several times the memory of
-/// the entry itself.
+/// Refuses to deliver more entries than fit into memory as pending entries. A pending entry may take several
+/// times the memory of the entry itself.
 fn check_pending_fit(
     data: &LockedSlots<'_>,
     wanted: &[(&[u8], ReadFrom)],

@@ -64,13 +64,13 @@ pub fn digest(string: StringRef<'_>) -> String {
 /// A condition for a key's current value.
 #[derive(Clone, Copy)]
 pub enum ValueCondition<'a> {
-    /// IFEQ: it is this value.
+    /// IFEQ: the key's value is equal to this value.
     Equal(&'a [u8]),
-    /// IFNE: it is another value, or the key is missing.
+    /// IFNE: the key's value differs from this value, or the key is missing.
     NotEqual(&'a [u8]),
-    /// IFDEQ: it has this digest.
+    /// IFDEQ: the key's value has this digest.
     DigestEqual(&'a [u8]),
-    /// IFDNE: it has another digest, or the key is missing.
+    /// IFDNE: the key's value has a different digest, or the key is missing.
     DigestNotEqual(&'a [u8]),
 }
 

@@ -99,8 +99,8 @@ impl Value<'_> {
 #[derive(Clone, Copy)]
 pub struct Table<'s>(c_int, PhantomData<&'s ()>);
 
-/// The arguments of a call, and the values that it has pushed. Those that are left at its end are its
-/// results. The arguments stay on the stack during `'c`.
+/// The arguments of a call, and the values that the call has pushed onto Lua's stack. The pushed values that
+/// remain when the call ends are its results. The arguments stay on the stack during `'c`.
 pub struct Call<'c> {
     state: *mut lua_State,
     arguments: c_int,
@@ -116,7 +116,8 @@ where
 {
     let run = Rc::new(run);
     let upvalues = (LightUserData(Rc::as_ptr(&run).cast_mut().cast()), lua.create_any_userdata(run)?);
-    // SAFETY: both upvalues are on the stack. The second keeps alive what the first points to.
+    // SAFETY: both upvalues are on the stack. The second upvalue keeps alive the data that the first one
+    // points to.
     let push = |state| unsafe { ffi::lua_pushcclosure(state, enter::<F>, 2) };
     // SAFETY: the closure uses the state only while it runs, and has nothing to drop.
     library.raw_set(name, unsafe { lua.exec_raw::<mlua::Function>(upvalues, push) }?)
@@ -126,7 +127,8 @@ where
 /// middle of a library function.
 pub fn free_large_buffer() {
     const KEPT_BYTES: usize = 64 << 10;
-    // SAFETY: the only other reference is made by `enter`, whose functions never call this one.
+    // SAFETY: the only other reference to the buffer is created by `enter`, and the library functions that it
+    // runs never call this function.
     let buffer = unsafe { &mut *BUFFER.with(UnsafeCell::get) };
     if buffer.capacity() > KEPT_BYTES {
         *buffer = Vec::new();
@@ -201,8 +203,8 @@ impl<'c> Call<'c> {
     /// An argument that is a string or a number. Otherwise raises Lua's own error.
     pub fn text(&self, number: usize) -> &'c [u8] {
         let mut length = 0;
-        // SAFETY: the position is within the stack. A number is replaced there by its text, and Lua does not
-        // move strings.
+        // SAFETY: the position is within the stack. If the value is a number, Lua replaces it on the stack
+        // with its text. Lua does not move strings in memory.
         unsafe {
             let bytes = ffi::luaL_checklstring(self.state, self.position(number), &raw mut length);
             std::slice::from_raw_parts(bytes.cast(), length)
@@ -228,20 +230,23 @@ impl<'c> Call<'c> {
         }
     }
 
-    /// Raises an error if the stack cannot take this many more values. It takes 8000 in all.
+    /// Raises an error if the stack has no room for this many more values. The stack holds at most 8000
+    /// values in total.
     fn make_room(&self, values: c_int) {
         const WHY: &CStr = c"stack overflow (too many results to unpack)";
-        // SAFETY: the state is the running one. Lua keeps a few places beyond the limit for an error.
+        // SAFETY: `self.state` is the running Lua state. Lua reserves a few stack slots beyond the limit for
+        // raising an error.
         unsafe {
-            // mlua's `luaL_checkstack` would ask for twenty more.
+            // mlua's `luaL_checkstack` is not used, because it would ask for twenty more stack slots than
+            // needed.
             if ffi::lua_checkstack(self.state, values) == 0 {
                 ffi::luaL_error(self.state, WHY.as_ptr());
             }
         }
     }
 
-    /// Counts a step of a loop that can take long. Now and then raises an error if the script must end. Each
-    /// value that is read from a table or pushed counts by itself.
+    /// Counts a step of a loop that can take long. Checks periodically whether the script must end, and
+    /// raises an error if so. Each value that is read from a table or pushed is counted automatically.
     #[inline]
     pub fn step(&self) {
         self.steps.set(self.steps.get().wrapping_add(1));
@@ -252,23 +257,25 @@ impl<'c> Call<'c> {
 
     #[cold]
     fn check_end(&self) {
-        // SAFETY: the state is the running one, and a library function owns nothing that needs dropping.
+        // SAFETY: `self.state` is the running Lua state, and a library function owns nothing that needs to be
+        // dropped.
         unsafe { raise_if_ended(self.state) }
     }
 
-    /// Calls `visit` with each key of a table and its value, until it breaks.
+    /// Calls `visit` with each key of a table and its value, until `visit` returns a break.
     pub fn pairs(
         &self,
         table: Table<'_>,
         mut visit: impl FnMut(Value<'_>, Value<'_>) -> Outcome<ControlFlow<()>>,
     ) -> Outcome {
-        // A table that was large once takes long to walk, however few pairs it has left.
+        // Check for an interrupt, because iterating over a table that was once large takes long, however few
+        // pairs it has left.
         if interrupt::is_pending() {
             self.check_end();
         }
         self.make_room(2);
-        // SAFETY: there is room for key and value. They stay during `visit`, which cannot change the stack
-        // below them or a table, because that takes `&mut self`.
+        // SAFETY: the stack has room for a key and a value. Both stay on the stack during `visit`, which can
+        // change neither the stack below them nor a table, because that would need `&mut self`.
         unsafe {
             let top = ffi::lua_gettop(self.state);
             let mut flow = Ok(ControlFlow::Continue(()));
@@ -307,11 +314,11 @@ impl<'c> Call<'c> {
     /// Pushes a value.
     ///
     /// # Panics
-    /// For a table or `Other`.
+    /// If `value` is a table or `Other`.
     #[inline]
     pub fn push(&mut self, value: Value<'_>) {
         self.begin_push();
-        // SAFETY: there is room for it.
+        // SAFETY: the stack has room for the value.
         unsafe {
             match value {
                 Value::Nil => ffi::lua_pushnil(self.state),
@@ -327,21 +334,23 @@ impl<'c> Call<'c> {
     /// Pushes an empty table.
     pub fn push_table(&mut self) {
         self.begin_push();
-        // SAFETY: there is room for it.
+        // SAFETY: the stack has room for the new table.
         unsafe { ffi::lua_createtable(self.state, 0, 0) }
     }
 
     #[inline]
     fn begin_push(&mut self) {
         self.step();
-        // Lua gives every C function this much room.
+        // Lua guarantees every C function this many free stack slots, so no check is needed below that
+        // number.
         if self.pushed >= ffi::LUA_MINSTACK {
             self.make_room(1);
         }
         self.pushed += 1;
     }
 
-    /// Takes `values` off the count of pushed values, after a check that a pushed table lies below them.
+    /// Checks that a pushed table lies below the top `values` values, and subtracts `values` from the count
+    /// of pushed values.
     fn take_for_table(&mut self, values: c_int) {
         // SAFETY: the position is among the pushed values.
         let is_table = self.pushed > values && unsafe { ffi::lua_istable(self.state, -values - 1) } != 0;
@@ -352,14 +361,14 @@ impl<'c> Call<'c> {
     /// Moves the last pushed value into the table that was pushed before it.
     pub fn set_element(&mut self, index: c_int) {
         self.take_for_table(1);
-        // SAFETY: the table and the value are there.
+        // SAFETY: the table and the value are on top of the stack.
         unsafe { ffi::lua_rawseti(self.state, -2, index.into()) }
     }
 
     /// Moves the last two pushed values, a key and its value, into the table that was pushed before them.
     pub fn set_field(&mut self) {
         self.take_for_table(2);
-        // SAFETY: the table and both values are there.
+        // SAFETY: the table, the key and the value are on top of the stack.
         unsafe { ffi::lua_rawset(self.state, -3) }
     }
 
@@ -369,7 +378,7 @@ impl<'c> Call<'c> {
             return None;
         }
         self.pushed -= 1;
-        // SAFETY: the value is there, and is not an argument.
+        // SAFETY: the stack has a value on top, and that value is not an argument.
         unsafe {
             let number = (ffi::lua_isnumber(self.state, -1) != 0).then(|| ffi::lua_tonumber(self.state, -1));
             ffi::lua_pop(self.state, 1);

@@ -20,7 +20,7 @@ pub use json::Settings as JsonSettings;
 /// script.
 ///
 /// # Errors
-/// When Lua has no memory for them.
+/// When Lua runs out of memory.
 pub fn add_to(lua: &Lua, host: &Table, json_settings: &Rc<Cell<JsonSettings>>) -> mlua::Result<()> {
     host.raw_set("cjson", json::library(lua, json_settings)?)?;
     host.raw_set("cmsgpack", msgpack::library(lua)?)?;

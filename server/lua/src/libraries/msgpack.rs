@@ -217,9 +217,10 @@ impl<'b> Reader<'b> {
     }
 
     fn push_list(&mut self, call: &mut Call<'_>, count: u64, depth: usize) -> Outcome {
-        // No room is reserved: with nil among the elements, that would change the table's length.
+        // The table is not preallocated, because that would change its length if some elements are nil.
         call.push_table();
-        // A string has fewer bytes than this, so a greater count fails for lack of bytes.
+        // A string has fewer than `i32::MAX` bytes, so a greater count fails anyway because the input runs
+        // out.
         for index in 1..=i32::try_from(count).unwrap_or(i32::MAX) {
             self.push_value(call, depth + 1)?;
             call.set_element(index);
@@ -228,7 +229,8 @@ impl<'b> Reader<'b> {
     }
 
     fn push_map(&mut self, call: &mut Call<'_>, count: u64, depth: usize) -> Outcome {
-        // No room is reserved: that would change the order of the keys, which scripts see in Redis.
+        // The table is not preallocated, because that would change the order of the keys from the order that
+        // scripts see in Redis.
         call.push_table();
         for _ in 0..count {
             self.push_value(call, depth + 1)?;

@@ -98,8 +98,8 @@ pub enum CommandError {
     ClusterDownUnbound,
     /// This server does not run in cluster mode.
     ClusterDisabled,
-    /// The slots have refused a change. The server replaces this error by [`Self::refused`] when the handler
-    /// has returned.
+    /// The storage layer has refused a change. The server replaces this error with the result of
+    /// [`Self::refused`] when the handler has returned.
     Refused(Refusal),
     /// A write was sent to a replica.
     ReadOnly,
@@ -133,7 +133,7 @@ pub enum RunAgain {
     LibrariesChanged,
     /// A search index is still being built, or contains changes that are not committed yet.
     IndexNotReady,
-    /// The data changed during each attempt of a search to read them at one point in time.
+    /// The data changed during every attempt of a search to read it as of a single point in time.
     DataChanged,
     /// A search needs more steps than a worker may spend on it. It has to run on another thread.
     SearchTooLong,
@@ -202,9 +202,9 @@ impl CommandError {
     /// the client speaks HTTP.
     pub fn unknown_command(arguments: Arguments<'_>) -> Self {
         const SHOWN: usize = 128;
-        // Any web page can make a browser on this machine send an HTTP request to this port. The lines of its
-        // body would run as inline commands. So the connection is closed at the first line that only HTTP
-        // has.
+        // Any web page can make a browser on this machine send an HTTP request to this port, and the lines of
+        // the request's body would run as inline commands. So the connection is closed at the first line that
+        // can only come from HTTP.
         let is_http =
             |name: &&[u8]| name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:");
         if arguments.first().is_some_and(is_http) {

@@ -75,7 +75,7 @@ pub struct KeyIndexes<'a> {
     range: IndexRange,
     /// Index of the key that the command stores into, if [`store_key`] finds one.
     destination: Option<usize>,
-    /// For a command within another command: number of arguments before the inner one.
+    /// For a command that is nested in another command, the number of arguments before the inner command.
     skipped: usize,
 }
 
@@ -108,7 +108,7 @@ pub fn command_within<'a>(spec: &KeySpec, arguments: Arguments<'a>) -> Option<(u
     let Begin::Index(index) = spec.begin else { return None };
     let start = usize::try_from(index).ok().filter(|_| spec.find == Find::Command)?;
     let inner = arguments.get(start..)?;
-    // HF.FENCED within HF.FENCED is refused, so its keys do not matter.
+    // HF.FENCED nested in HF.FENCED is refused, so the keys of the inner command do not matter.
     let is_nested = inner.first().and_then(|name| CommandId::lookup(name)) == Some(CommandId::HfFenced);
     Some((start, if is_nested { &[] } else { inner }))
 }
@@ -205,7 +205,7 @@ fn streams_position(arguments: Arguments<'_>) -> Option<usize> {
 /// A key of a command, and what the command does with it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KeyUse {
-    /// Its index among the arguments.
+    /// The key's index among the arguments.
     pub index: usize,
     /// What the command does with the key.
     pub flags: &'static [KeyFlag],

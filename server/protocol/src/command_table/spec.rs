@@ -9,7 +9,7 @@ macro_rules! named {
         pub enum $kind { $($member,)* }
 
         impl $kind {
-            /// All of them, in the order in which Redis lists them.
+            /// All members of the enum, in the order in which Redis lists them.
             pub const ALL: &[Self] = &[$(Self::$member,)*];
 
             /// The name that clients see.
@@ -66,7 +66,7 @@ pub enum Begin {
     Keyword {
         /// The word.
         keyword: &'static str,
-        /// The argument at which the search for the word begins; from the end, when negative.
+        /// The argument at which the search for the keyword begins. A negative number counts from the end.
         from: i32,
     },
     /// The keys cannot be found from the positions of the arguments.
@@ -78,13 +78,13 @@ pub enum Begin {
 pub enum Find {
     /// A range of arguments.
     Range {
-        /// The last key, counted from the beginning of the search; from the end of the arguments, when
-        /// negative.
+        /// The position of the last key, counted from where the search begins. A negative number counts from
+        /// the end of the arguments.
         last: i32,
-        /// Arguments from one key to the next.
+        /// The distance from one key to the next, in arguments.
         step: i32,
-        /// Only with `last` -1: 2 for the first half of the remaining arguments, 3 for the first third, 0 and
-        /// 1 for all of them.
+        /// Limits the keys to a part of the remaining arguments, and applies only if `last` is -1. 2 means
+        /// the first half, 3 means the first third, and 0 and 1 mean all of them.
         limit: i32,
     },
     /// As many keys as an argument says.
@@ -93,7 +93,7 @@ pub enum Find {
         number: i32,
         /// The first key, counted from the beginning of the search.
         first: i32,
-        /// Arguments from one key to the next.
+        /// The distance from one key to the next, in arguments.
         step: i32,
     },
     /// A complete command begins here. Its keys are keys of the outer command.
@@ -109,7 +109,7 @@ pub struct KeySpec {
     pub flags: &'static [KeyFlag],
     /// Where the search for the keys begins.
     pub begin: Begin,
-    /// How the keys are found from there.
+    /// How the keys are found, starting from the position that `begin` gives.
     pub find: Find,
 }
 
@@ -124,25 +124,26 @@ impl KeySpec {
 /// One command, or one subcommand of a container.
 #[derive(Debug)]
 pub struct CommandSpec {
-    /// In lower case. A subcommand's name contains that of its container: `config|get`.
+    /// The command's name in lower case. A subcommand's name contains the name of its container, as in
+    /// `config|get`.
     pub name: &'static str,
     /// Number of arguments, including the name. A negative number is a minimum.
     pub arity: i32,
-    /// The bits of its [`Flag`]s.
+    /// The command's [`Flag`]s, as a bit set.
     pub(super) flags: u32,
     /// Index of the first key. 0 when there is no key, or when only [`Self::key_specs`] can find the keys.
     pub first_key: i32,
     /// Index of the last key; from the end, when negative.
     pub last_key: i32,
-    /// Arguments from one key to the next.
+    /// The distance from one key to the next, in arguments.
     pub key_step: i32,
-    /// The bits of its [`Category`]s.
+    /// The command's ACL categories ([`Category`]), as a bit set.
     pub(super) categories: u32,
     /// Hints for proxies and cluster clients.
     pub tips: &'static [&'static str],
     /// Where the keys are.
     pub key_specs: &'static [KeySpec],
-    /// What COMMAND DOCS says about it.
+    /// What COMMAND DOCS says about the command.
     pub documentation: &'static Documentation,
     /// A container's subcommands, by name.
     pub subcommands: &'static [CommandSpec],
@@ -155,7 +156,7 @@ pub struct Documentation {
     pub summary: &'static str,
     /// The Redis version that introduced the command; for holdfast's own commands, the holdfast version.
     pub since: &'static str,
-    /// The group of commands that it belongs to.
+    /// The group of commands that the command belongs to.
     pub group: &'static str,
     /// For example `deprecated`.
     pub flags: &'static [&'static str],
@@ -163,17 +164,17 @@ pub struct Documentation {
     pub deprecated_since: Option<&'static str>,
     /// What to use instead.
     pub replaced_by: Option<&'static str>,
-    /// What its cost may grow with, besides its request: the `value` of a key, or the node's `keys` or
-    /// `clients`. What is named twice counts squared. A test checks it.
+    /// What the command's cost may grow with, besides the size of its request: the `value` of a key, or the
+    /// node's `keys` or `clients`. A name that is listed twice means quadratic growth. A test checks this.
     pub grows_with: &'static [&'static str],
-    /// Its arguments after the name.
+    /// The command's arguments after its name.
     pub arguments: &'static [ArgumentSpec],
 }
 
 /// One argument of a command, or several that belong together.
 #[derive(Debug)]
 pub struct ArgumentSpec {
-    /// Its name in the documentation.
+    /// The argument's name in the documentation.
     pub name: &'static str,
     /// `string`, `integer`, `key` …; `block` for a sequence, `oneof` for a choice, `pure-token` for a
     /// keyword.

@@ -40,7 +40,8 @@ impl CommandId {
     }
 }
 
-/// Large enough that an early seed has no collisions. With 4096 buckets, 260 names take thousands of tries.
+/// The number of buckets. It is large enough that a seed without collisions is found quickly. With 4096
+/// buckets, 260 names would need thousands of attempts.
 const BUCKETS: usize = 16_384;
 
 /// A perfect hash table from name to row. At compile time, seeds are tried until no two names collide.

@@ -1,6 +1,6 @@
 //! A request as a client may send it: its arguments, and their limits.
 
-/// Most arguments in a request of a client that has not authenticated.
+/// The maximum number of arguments in a request from a client that has not authenticated.
 pub(super) const UNAUTHENTICATED_ARGUMENTS_MAX: usize = 10;
 
 /// A request's arguments, the command's name first; never empty.

@@ -157,7 +157,7 @@ impl<'a> ReplyWriter<'a> {
     /// several times the size of a large reply.
     pub fn reserve_bulks(&mut self, lengths: impl Iterator<Item = usize>) {
         let bytes = lengths.map(|length| length + BULK_FRAME_BYTES).sum::<usize>();
-        // If the system refuses so much at once, the buffer grows step by step after all.
+        // If the system refuses to allocate this much at once, the buffer grows step by step instead.
         self.out.try_reserve(bytes.min(self.bytes_max.saturating_sub(self.out.len()))).ok();
     }
 
@@ -168,7 +168,7 @@ impl<'a> ReplyWriter<'a> {
         }
         self.out.reserve(bytes.len() + BULK_FRAME_BYTES);
         match bytes.len() {
-            // Most strings are this short. The compiler knows the size of their header.
+            // A fast path: most strings are this short, and the compiler then knows the size of their header.
             length @ 10..=99 => {
                 let (tens, ones) = (b'0' + (length / 10) as u8, b'0' + (length % 10) as u8);
                 self.out.extend_from_slice(&[b'$', tens, ones, b'\r', b'\n']);
@@ -295,7 +295,7 @@ impl<'a> ReplyWriter<'a> {
 
     /// Writes a bulk string of `length` bytes, which `write` appends to the output.
     pub fn bulk_in_place(&mut self, length: usize, write: impl FnOnce(&mut Vec<u8>)) {
-        /// Short replies that follow must not make the buffer move.
+        /// Extra capacity, so that short replies that follow do not cause the buffer to be reallocated.
         const SPARE_BYTES: usize = 1024;
         if self.out.len() < self.room_bytes || self.finds_room() {
             self.out.reserve(length + SPARE_BYTES);

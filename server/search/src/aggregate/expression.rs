@@ -14,11 +14,12 @@ use crate::options::shown;
 use crate::query::{Settings, Work};
 use crate::words::is_in_word;
 
-/// Most values, signs and parentheses in one expression. That bounds its depth, too.
+/// The maximum number of values, signs and parentheses in one expression. This also limits the depth of the
+/// expression.
 const PARTS_MAX: usize = 128;
-/// Each use of a parameter is a copy.
+/// A limit on the size of parameters in an expression, because each use of a parameter copies it.
 const PARAMETER_BYTES_MAX: usize = 64 << 10;
-/// From those that bind least to those that bind most.
+/// The binary operators, from the lowest precedence to the highest.
 const OPERATORS: [&[&str]; 6] =
     [&["||"], &["&&"], &["==", "!=", "<=", ">=", "<", ">"], &["+", "-"], &["*", "/", "%"], &["^"]];
 
@@ -123,7 +124,7 @@ impl<'a> Reader<'_, 'a> {
         let Some(signs) = OPERATORS.get(level) else { return self.operand() };
         let mut left = self.binary(level + 1)?;
         while let Some(sign) = signs.iter().find(|sign| self.read(sign.as_bytes()).is_some()) {
-            // A power groups from the right.
+            // The power operator is right-associative.
             left =
                 Expression::Binary(sign, Box::new([left, self.binary(level + usize::from(*sign != "^"))?]));
         }

@@ -3,7 +3,7 @@
 
 /// The expressions of APPLY and FILTER.
 mod expression;
-/// What is done with the rows.
+/// The steps of an aggregation, which process the rows.
 mod steps;
 /// Reads the arguments.
 mod plan;
@@ -28,7 +28,7 @@ use crate::search::check_growth;
 use plan::{Plan, WithCursor};
 use steps::Step;
 
-/// A cursor with so many bytes of rows is kept also when `maxmemory` is used up.
+/// A cursor with at most this many bytes of rows is kept even if `maxmemory` is used up.
 const SMALL_CURSOR_BYTES: u64 = 64 << 10;
 
 /// FT.AGGREGATE index query [steps and options]
@@ -67,7 +67,8 @@ pub fn aggregate(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     if bytes as u64 > context.free_bytes.max(SMALL_CURSOR_BYTES) {
         return Err(CommandError::Oom);
     }
-    // Numbers that JavaScript keeps exact. They are random, so that a new master does not know an old cursor.
+    // Cursor ids stay below 2^53, so that JavaScript represents them exactly. They are random, so that a new
+    // master does not mistake an old cursor for one of its own.
     let number = context.call.rng.i64(1..1 << 53);
     let now_ms = context.call.data.now_ms();
     let cursor = Cursor {
@@ -83,17 +84,17 @@ pub fn aggregate(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// Reads the arguments of an FT.CREATE after the name, and those of an FT.AGGREGATE from the query on. So a
-/// fuzzer reaches all parsers without slots.
+/// Parses the arguments of an FT.CREATE after the name, and those of an FT.AGGREGATE from the query on. This
+/// lets a fuzzer reach all parsers without any stored data.
 ///
 /// # Errors
-/// What a node would answer.
+/// The error that a node would reply with.
 pub fn check_aggregation(definition: &[&[u8]], arguments: &[&[u8]]) -> CommandResult {
     let mut options = OptionReader::new(arguments);
     Plan::parse(options.value_of("FT.AGGREGATE")?, options, &Schema::parse("", definition)?).map(drop)
 }
 
-/// Number of matches, and the rows for the first `wanted`.
+/// Returns the number of matches, and the rows for the first `wanted` matches.
 fn load(
     plan: &Plan<'_>,
     wanted: usize,
@@ -138,7 +139,8 @@ fn load(
 
 /// FT.CURSOR READ index cursor [COUNT count], and FT.CURSOR DEL index cursor
 ///
-/// It reads no slot, and must not be run twice: it takes the rows that it writes.
+/// This command reads no slot. It must not be run twice, because it removes from the cursor the rows that it
+/// replies with.
 pub fn cursor(context: &mut SearchContext<'_, '_, '_>) -> CommandResult {
     let arguments = context.call.arguments;
     let now_ms = context.call.data.now_ms();

@@ -15,7 +15,8 @@ const STEPS_MAX: usize = 64;
 /// A sort without MAX, LIMIT or a cursor keeps this many rows, as in the search module.
 const SORTED_ROWS: usize = 10;
 
-/// A step as it is given. It can be understood only after the query and its parameters, which may come later.
+/// A step as the client gave it. It can be interpreted only after the query and its parameters are known, and
+/// the parameters may come later in the request.
 enum Given<'a> {
     Load(OptionReader<'a>),
     Apply(&'a [u8], &'a [u8]),
@@ -36,7 +37,7 @@ pub(super) struct Plan<'a> {
     pub steps: Vec<Step>,
     /// The names of the columns after the last step.
     pub columns: Vec<Vec<u8>>,
-    /// The most columns at any step.
+    /// The highest number of columns at any step.
     pub width: usize,
     pub is_grouped: bool,
     pub cursor: Option<WithCursor>,
@@ -59,8 +60,8 @@ fn without_at(name: &[u8]) -> &[u8] {
     name.strip_prefix(b"@").unwrap_or(name)
 }
 
-/// As in the search module, a SORTBY and a LIMIT beside it are one step: it sorts first, and the later of MAX
-/// and LIMIT counts.
+/// As in Redis's search module, a SORTBY and an adjacent LIMIT form one step. That step sorts first, and
+/// whichever of MAX and LIMIT comes later applies.
 fn merge_sorts_and_limits(given: &mut [Given<'_>]) {
     for at in (1..given.len()).rev() {
         match &mut given[at - 1..=at] {
@@ -172,8 +173,9 @@ impl<'a> Plan<'a> {
         Ok(column)
     }
 
-    /// A field as the key has it, but the numbers of a hash as numbers. As in the search module, a sortable
-    /// field of a hash that LOAD does not name is in lower case.
+    /// Determines how a field's value is read. The value is used as the key stores it, except that the
+    /// numeric fields of a hash are read as numbers. As in Redis's search module, a sortable field of a hash
+    /// is in lower case unless LOAD names it.
     fn property(&self, name: &[u8], is_loaded: bool) -> CommandResult<Property> {
         let is_of_hash = !self.schema.is_of_json;
         match self.schema.field(name).map(|number| (number, &self.schema.fields[number])) {
@@ -204,7 +206,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// `is_limited`: a LIMIT follows, or there is a cursor.
+    /// Adds a step to the plan. `is_limited` says that a LIMIT follows, or that the client asked for a
+    /// cursor.
     fn add(&mut self, given: Given<'_>, settings: &Settings<'_>, is_limited: bool) -> CommandResult {
         let step = match given {
             Given::Load(_) if self.is_grouped => {

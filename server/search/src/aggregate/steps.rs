@@ -9,13 +9,13 @@ use crate::cell::Cell;
 use crate::cursors::Row;
 use crate::query::Work;
 
-/// Columns are given by their numbers.
+/// One step of an aggregation. Columns are identified by their numbers.
 pub(super) enum Step {
     Apply(Expression, usize),
     Filter(Expression),
-    /// The new rows have the cells of these columns, then those of the reducers.
+    /// Groups the rows. Each new row has the cells of these columns, followed by the results of the reducers.
     Group(Vec<usize>, Vec<Reducer>),
-    /// Each column with whether its greatest value comes first.
+    /// Sorts the rows by these columns. The flag of each column says whether the order is descending.
     Sort(Vec<(usize, bool)>),
     /// How many rows are skipped, and how many are kept.
     Limit(usize, usize),
@@ -32,7 +32,7 @@ pub(super) enum Reducer {
 }
 
 impl Reducer {
-    /// The column that it reads; COUNT has none that exists.
+    /// The column that the reducer reads. COUNT reads no column, so it returns a number that no column has.
     fn column(self) -> usize {
         match self {
             Self::Count => usize::MAX,
@@ -65,7 +65,7 @@ impl Reducer {
 }
 
 impl Step {
-    /// New rows get `width` cells.
+    /// Runs this step on `rows`. Rows that the step creates get `width` cells.
     pub fn run(&self, mut rows: Vec<Row>, width: usize, work: &Work<'_>) -> CommandResult<Vec<Row>> {
         let compared: Vec<usize> = match self {
             Self::Group(columns, reducers) => {

@@ -12,20 +12,22 @@ use super::postings::{ENTRY_STEPS, Postings, cost_of};
 use crate::query::{Condition, Pattern, Words, Work};
 use crate::schema::{Flag, Schema};
 
-/// So few documents are tested one by one, instead of walking through a range of the index.
+/// Up to this many documents are tested one by one, instead of scanning a range of the index.
 const FEW: u64 = if cfg!(test) { 4 } else { 256 };
 /// A degree of latitude is at least this long.
 const DEGREE_M: f64 = 110_000.0;
 
-/// All documents that meet a condition, and maybe others.
+/// A set that contains all documents that meet a condition, and possibly some that do not.
 #[derive(Default)]
 pub(crate) struct Candidates<'c> {
     pub numbers: RoaringBitmap,
-    /// The others fail one of these parts of the condition. It is empty if there are no others.
+    /// The parts of the condition that must still be tested on each candidate. This is empty if all
+    /// candidates meet the condition.
     pub unchecked: Vec<&'c Condition>,
 }
 
-/// Whether the index answers the condition with a few lookups, or has to count its documents anyway.
+/// Whether the condition should be evaluated first. That is the case if the index answers it with a few
+/// lookups, or has to count the condition's documents anyway.
 fn comes_first(condition: &Condition) -> bool {
     match condition {
         Condition::Any(parts) | Condition::All(parts) => {
@@ -36,10 +38,11 @@ fn comes_first(condition: &Condition) -> bool {
     }
 }
 
-/// Calls a function with the index, under its lock; not at all if the index is gone.
+/// Calls a function with the index while holding the index's lock. The function is not called if the index no
+/// longer exists.
 pub(crate) type Access<'a> = &'a dyn Fn(&mut dyn FnMut(&Index));
 
-/// Reads an index that had documents at the start.
+/// Finds the candidates for a condition in an index that had documents when the search started.
 pub(crate) struct Finder<'f> {
     pub schema: &'f Schema,
     pub access: Access<'f>,
@@ -100,7 +103,8 @@ impl Finder<'_> {
                 _ => all(false),
             },
             Condition::Optional(inner) => {
-                // Only for the frequencies of its words.
+                // An optional condition excludes no document. It is evaluated only to count the frequencies
+                // of its words.
                 of(inner);
                 all(true)
             }

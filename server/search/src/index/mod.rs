@@ -23,7 +23,7 @@ pub(crate) use candidates::{Candidates, Finder};
 use postings::Postings;
 pub(crate) use table::{Shared, Table};
 
-/// The keys are spread over this many tables, so that none takes long to grow.
+/// The keys are spread over this many hash tables, so that no single table takes long to resize.
 const KEY_TABLES: usize = 256;
 
 /// The contents of an index. Documents are numbered in the order in which their keys came in.
@@ -40,7 +40,8 @@ pub(crate) struct Index {
     fields: Vec<Postings>,
     words: usize,
     document_bytes: usize,
-    /// For each search that looks for candidates: the documents that have changed meanwhile.
+    /// For each search that is looking for candidates, the documents that have changed since that search
+    /// began.
     watches: Mutex<Vec<Weak<Watch>>>,
 }
 
@@ -48,7 +49,7 @@ pub(crate) struct Index {
 pub(crate) type Watch = Mutex<RoaringBitmap>;
 
 impl Index {
-    /// Whether the numbers are used up, so that the index has to be built again.
+    /// Whether the document numbers are used up, so that the index has to be rebuilt.
     pub fn is_exhausted(&self) -> bool {
         self.next_number == u32::MAX
     }
@@ -61,8 +62,9 @@ impl Index {
         watch
     }
 
-    /// Corrects candidates that were found since the watch began. Returns those among them that have to be
-    /// tested against the whole condition: they have changed, or something in them has expired.
+    /// Corrects the candidates that were found since `watch` began. Returns the candidates that must be
+    /// tested against the whole condition, because they have changed or because the key or one of its fields
+    /// has expired.
     pub fn settle(&self, candidates: &mut RoaringBitmap, watch: &Watch, now_ms: u64) -> RoaringBitmap {
         let changed = std::mem::take(&mut *watch.lock());
         *candidates -= &changed;
@@ -71,7 +73,7 @@ impl Index {
         doubtful
     }
 
-    /// Replaces what the index has of `key`.
+    /// Replaces the document that the index holds for `key`.
     pub fn put(&mut self, schema: &Schema, key: &[u8], mut new: Option<Document>) {
         self.numbers.resize_with(KEY_TABLES, HashMap::default);
         self.fields.resize_with(schema.fields.len(), Postings::default);
@@ -122,7 +124,7 @@ impl Index {
             (self.words + new.words, self.document_bytes + new.memory_bytes());
     }
 
-    /// The documents that have expired, or of which a field has.
+    /// The documents that have expired, or that have an expired field.
     pub fn due(&self, now_ms: u64) -> RoaringBitmap {
         self.expiries.range(..=(now_ms, u32::MAX)).map(|(_, number)| *number).collect()
     }
@@ -139,7 +141,7 @@ impl Index {
         )
     }
 
-    /// About how many bytes of memory the documents take, and the rest.
+    /// About how many bytes of memory the documents take, and how many bytes the rest of the index takes.
     pub fn memory_parts(&self) -> [usize; 2] {
         [self.document_bytes, self.fields.iter().map(Postings::memory_bytes).sum()]
     }

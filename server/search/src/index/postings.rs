@@ -11,15 +11,16 @@ use crate::document::{Term, Value};
 use crate::query::{Pattern, Work, ordered};
 use crate::schema::{Field, Flag};
 
-/// A search holds the index's lock for about so many steps of [`Work`]. Writers wait meanwhile.
+/// A search holds the index's lock for about this many steps of [`Work`] at a time. Writers wait meanwhile.
 const STEPS_AT_ONCE: usize = if cfg!(test) { 8 } else { 10_000 };
-/// The steps for one number in a range.
+/// The steps of work that are counted for each entry in a numeric range.
 pub(super) const ENTRY_STEPS: usize = 4;
 
 /// Most documents in [`Numbers::Few`].
 const FEW_MAX: usize = if cfg!(test) { 4 } else { 64 };
 
-/// Most terms are in a few documents only, and a bitmap would allocate for each of them.
+/// The numbers of the documents that contain one term. Most terms are in only a few documents, and a bitmap
+/// would need an allocation for each such term.
 enum Numbers {
     /// Ascending.
     Few(SmallVec<[u32; 4]>),
@@ -39,7 +40,7 @@ pub(super) struct Postings {
     pub terms: Terms,
     /// The stems that differ from their words.
     pub stems: Terms,
-    /// Each number or latitude as [`ordered`] gives it, with its document.
+    /// Each numeric value or latitude, in the encoding of [`ordered`], with the number of its document.
     numbers: BTreeSet<(u64, u32)>,
     pub missing: RoaringBitmap,
     /// Number of pairs of a value and a document.
@@ -96,7 +97,8 @@ impl Terms {
         }
     }
 
-    /// The same for some of the terms that match, after the term `last`. Returns where to go on.
+    /// Adds to `found` the documents of some of the matching terms, starting after the term `last`. Returns
+    /// where to continue.
     pub fn find_some(
         &self,
         pattern: &Pattern,
@@ -134,7 +136,7 @@ impl Numbers {
             Self::Few(few) if work.spend(4 * few.len()) => {
                 few.iter().for_each(|number| _ = found.insert(*number))
             }
-            // A union walks both sides.
+            // Computing a union iterates over both bitmaps, so both count towards the cost.
             Self::Many(many) if work.spend(cost_of(many) + cost_of(found)) => *found |= &**many,
             Self::Few(_) | Self::Many(_) => {}
         }
@@ -143,7 +145,8 @@ impl Numbers {
 
 /// The steps of [`Work`] for a walk through a bitmap.
 pub(super) fn cost_of(bitmap: &RoaringBitmap) -> usize {
-    // A container has two bytes for each number, or a bit for each that it could have.
+    // A container of a roaring bitmap has either two bytes for each number in it, or one bit for each number
+    // that it could contain.
     let span = bitmap.max().zip(bitmap.min()).map_or(0, |(last, first)| u64::from(last - first));
     1 + ((2 * bitmap.len()).min(span / 8) / 32 + bitmap.len().min(span >> 16)) as usize
 }
@@ -177,8 +180,8 @@ impl Postings {
         self.entries = if adds { self.entries + changed } else { self.entries - changed };
     }
 
-    /// Adds some of the documents with a number, or a latitude, in this range, from the entry `next` on.
-    /// Returns where to go on.
+    /// Adds some of the documents whose numeric value or latitude is in this range, starting at the entry
+    /// `next`. Returns where to continue.
     pub fn some_within(
         &self,
         (from, to): (Bound<f64>, Bound<f64>),

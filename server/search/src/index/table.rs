@@ -9,22 +9,24 @@ use roaring::RoaringBitmap;
 
 use crate::document::Document;
 
-/// A chunk has the numbers that differ only in so many of their lowest bits.
+/// A chunk holds the documents whose numbers differ only in this many of their lowest bits.
 const CHUNK_BITS: u32 = if cfg!(test) { 2 } else { 6 };
 const PAGE_BITS: u32 = 2 * CHUNK_BITS;
 
-/// In the order of the numbers.
+/// Items with their numbers, sorted by number.
 type Chunk<T> = Vec<(u32, Arc<T>)>;
-/// A chunk's number is that of its documents without [`CHUNK_BITS`].
+/// A page is a chunk of chunks. A chunk's number is the number of its documents without the lowest
+/// [`CHUNK_BITS`] bits.
 type Page = Chunk<Chunk<Document>>;
 
 #[derive(Default)]
 pub(crate) struct Table(BTreeMap<u32, Arc<Page>>);
 
-/// Some pages of a table in their order, which no later write changes.
+/// A snapshot of some pages of a table, in order. Later writes do not change it.
 pub(crate) struct Shared(Vec<(u32, Arc<Page>)>);
 
-/// As a binary search, but most chunks have no gaps.
+/// Finds `number` in the chunk, with the same result as a binary search. It first tries the position that the
+/// number has if the chunk has no gaps, which is usually the case.
 fn place_in<T>(chunk: &Chunk<T>, number: u32) -> Result<usize, usize> {
     let usual = number as usize % (1 << CHUNK_BITS);
     match chunk.get(usual) {
@@ -61,7 +63,8 @@ impl Shared {
         self.chunks(numbers).map(|(number, chunk)| (number, item_in(chunk, number)))
     }
 
-    /// The same in two short loops, so that their misses of the cache overlap.
+    /// Returns the documents with these numbers. It uses two short loops instead of one, so that the cache
+    /// misses overlap.
     pub fn all_documents(&self, numbers: &RoaringBitmap) -> Vec<&Document> {
         let chunks = Vec::from_iter(self.chunks(numbers.iter()));
         chunks.into_iter().map(|(number, chunk)| item_in(chunk, number)).collect()
@@ -94,11 +97,11 @@ impl Table {
         old
     }
 
-    /// The pages with at least the first `count` of these documents.
+    /// Returns a snapshot of the pages that contain at least the first `count` of these documents.
     pub fn share(&self, numbers: &RoaringBitmap, count: usize) -> Shared {
         let mut pages = Vec::new();
         let mut numbers = numbers.iter();
-        // Each page has at least one of them.
+        // Each page contains at least one of the documents, so `count` pages are enough.
         while let Some(number) = numbers.next().filter(|_| pages.len() < count) {
             pages.push((number >> PAGE_BITS, self.0[&(number >> PAGE_BITS)].clone()));
             numbers.advance_to((number | ((1 << PAGE_BITS) - 1)).saturating_add(1));

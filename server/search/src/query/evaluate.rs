@@ -24,25 +24,26 @@ pub(crate) struct Work<'w> {
 pub enum Limit<'l> {
     /// Never.
     Usual,
-    /// After so many steps of about 10 ns: the search then fails with [`RunAgain::SearchTooLong`].
+    /// After this many steps of about 10 ns each, the search fails with [`RunAgain::SearchTooLong`].
     Brief(usize),
-    /// It runs on a thread of its own.
+    /// The search runs on a thread of its own.
     Apart {
-        /// Set when its client has left.
+        /// Set when the client of the search has disconnected.
         has_left: &'l AtomicBool,
-        /// Called before it keeps all other commands out.
+        /// Called before the search locks out all other commands.
         before_excluding: &'l dyn Fn(),
     },
 }
 
 impl<'w> Work<'w> {
-    /// Usually enough for some dozen walks through this many bytes of memory.
+    /// Creates a budget that is usually enough for a few dozen passes over `bytes` bytes of memory.
     pub fn new(limit: Limit<'w>, bytes: usize) -> Self {
         let steps = if let Limit::Brief(steps) = limit { steps } else { 100_000_000 + 2 * bytes };
         Self { left: Cell::new(Some(steps)), limit }
     }
 
-    /// `false` if nothing is left. Whatever is computed from then on is wrong, until [`Self::check`] says so.
+    /// Spends `steps` of the budget, and returns `false` if the budget is used up. Anything computed after
+    /// that is wrong, and [`Self::check`] reports the error.
     pub fn spend(&self, steps: usize) -> bool {
         let is_wanted = !matches!(self.limit, Limit::Apart { has_left, .. } if has_left.load(Relaxed));
         self.left.update(|left| left.filter(|_| is_wanted)?.checked_sub(steps));
@@ -68,7 +69,7 @@ impl<'w> Work<'w> {
     }
 }
 
-/// What scores need to know of all documents.
+/// The statistics about all documents that are needed to compute scores.
 #[derive(Clone, Copy)]
 pub(crate) struct Statistics {
     pub documents: u64,
@@ -191,7 +192,8 @@ impl Evaluator<'_> {
                     Kind::Text { weight } => weight * self.count(*field, words, document) as f64,
                     _ => 0.0,
                 };
-                // Documents may have gone since the count. A negative rarity would reverse the order.
+                // Documents may have been deleted since they were counted. A negative inverse document
+                // frequency would reverse the order of the scores.
                 let with_words = frequency.get().min(all.documents) as f64;
                 let count: f64 = fields.iter().map(weighted).sum();
                 let rarity = (1.0 + (all.documents as f64 - with_words + 0.5) / (with_words + 0.5)).ln();

@@ -13,7 +13,7 @@ use crate::vector::Vector;
 /// A distance as [`ordered`] gives it, and the position of its document.
 type Ranked = (u64, usize);
 
-/// Bits that are in the same order as the numbers.
+/// Converts a float to an integer that sorts in the same order as the float.
 pub(crate) fn ordered(number: f64) -> u64 {
     // The sum turns -0 into 0.
     let bits = (number + 0.0).to_bits();
@@ -25,8 +25,8 @@ impl Evaluator<'_> {
     pub fn nearest<'d>(self, documents: &[&'d Document], count: usize, probe: &Probe) -> Vec<&'d Document> {
         let bounds = self.least_distances(documents, probe);
         let mut found = BinaryHeap::new();
-        // The likeliest come first, and then rule out nearly all others. If they do not, the others are still
-        // read in their order, which is that of their memory.
+        // The likeliest candidates are tested first, and usually rule out nearly all others. Any remaining
+        // documents are read in their original order, which is their order in memory.
         let mut ranked = bounds.clone();
         let likely = count.saturating_mul(2);
         let limit = (likely < ranked.len()).then(|| *ranked.select_nth_unstable(likely).1);
@@ -53,7 +53,7 @@ impl Evaluator<'_> {
         found.into_sorted_vec().into_iter().map(|(_, at)| documents[at]).collect()
     }
 
-    /// For each document with a vector, a distance that it has at least.
+    /// Returns a lower bound on the distance of each document that has a vector.
     fn least_distances(self, documents: &[&Document], probe: &Probe) -> Vec<Ranked> {
         let Kind::Vector(space) = &self.schema.fields[probe.field].kind else { return Vec::new() };
         let query = probe.vector.query_sketch();
@@ -73,8 +73,8 @@ impl Evaluator<'_> {
     }
 }
 
-/// Returns the vectors and sketches of the document that is `steps` ahead. They are two pointers away, so it
-/// also fetches what later calls will need.
+/// Returns the vectors and sketches of the document that is `steps` ahead. Reaching them takes two pointer
+/// dereferences, so this function also prefetches what later calls will need.
 #[inline(always)]
 fn fetch_ahead<'d>(
     ahead: impl Fn(usize) -> Option<&'d Document>,

@@ -20,9 +20,9 @@ use crate::options::{SearchOptions, shown, unsupported};
 use crate::schema::{Flag, Kind, Schema};
 use crate::words::{is_in_word, lower_case, stem, words};
 
-/// Most parentheses, fields and signs around one word.
+/// Maximum nesting depth of parentheses, fields and signs around one word.
 const DEPTH_MAX: usize = 64;
-/// Most bytes of a query, with each parameter counted as often as it is used.
+/// Maximum size of a query in bytes, with each parameter counted as often as it is used.
 const BYTES_MAX: usize = 4 << 20;
 
 /// The options of FT.SEARCH and FT.AGGREGATE that concern the query.
@@ -36,7 +36,7 @@ pub(crate) struct Settings<'a> {
     other_scorer: Option<&'a [u8]>,
     /// Further conditions: each is a field's name, and what the query would have in brackets.
     pub filters: Vec<&'a [&'a [u8]]>,
-    /// Words without a field are searched only in these, if there are any.
+    /// If this list is not empty, words without a field are searched only in these fields.
     pub text_fields: &'a [&'a [u8]],
 }
 
@@ -201,7 +201,7 @@ impl<'a> Parser<'_, 'a> {
         fields.filter(|field| !self.schema.fields[*field].has(Flag::NoIndex)).collect()
     }
 
-    /// Skips what means nothing. `false` if no further condition follows.
+    /// Skips characters that have no meaning. Returns `false` if no further condition follows.
     fn has_more(&mut self) -> bool {
         self.tokens.skip_all_but(if self.settings.is_dialect_2 {
             b"()|@\"-~*%{}[]:'$"
@@ -258,7 +258,8 @@ impl<'a> Parser<'_, 'a> {
         Ok(parsed)
     }
 
-    /// Reads `=>{$name: value; …}`, if it follows. The distances from number `first` on are the atom's.
+    /// Reads `=>{$name: value; …}`, if it follows. The distances with index `first` and higher belong to
+    /// `atom`.
     fn with_attributes(&mut self, atom: Option<Condition>, first: usize) -> Parsed {
         let before = self.tokens.0;
         if !(self.tokens.takes("=>") && self.tokens.takes("{")) {
@@ -371,7 +372,8 @@ impl<'a> Parser<'_, 'a> {
         (0..distance).try_for_each(|_| self.expect("%"))?;
         let text = String::from_utf8_lossy(&word).into_owned();
         Ok(if distance > 0 && text.len() > 256 {
-            // Comparing two words takes the product of their lengths, under the index's lock.
+            // Comparing two words takes time in proportion to the product of their lengths, and happens under
+            // the index's lock.
             return Err(self.syntax("a fuzzy term (%word%) may have at most 256 bytes"));
         } else if distance > 0 {
             self.text(Words::One(Pattern::Fuzzy(text, distance)))
@@ -485,7 +487,7 @@ impl<'a> Parser<'_, 'a> {
         Ok((before, if is_parameter { self.value(tag)?.to_vec() } else { unescaped(tag) }, after))
     }
 
-    /// `@field == 1`, and the other five.
+    /// Parses `@field == 1`, or one of the other five comparison operators.
     fn comparison(&mut self, field: Option<usize>) -> Parsed {
         let sign = ["==", "!=", "<=", ">=", "<", ">"].into_iter().find(|sign| self.tokens.takes(sign));
         let (sign, word) = sign.zip(self.tokens.number()).ok_or_else(|| self.syntax("':' is missing"))?;

@@ -10,7 +10,8 @@ use crate::vector::Vector;
 
 pub(crate) struct Query {
     pub condition: Condition,
-    /// Of the documents that meet the condition, only so many of the nearest match.
+    /// For a KNN query: of the documents that meet the condition, only this many match, namely those nearest
+    /// to the probe.
     pub nearest: Option<(usize, Rc<Probe>)>,
     /// The distances that a command can return, by name.
     pub distances: Vec<(Vec<u8>, Rc<Probe>)>,
@@ -23,23 +24,23 @@ pub(crate) struct Probe {
 }
 
 pub(crate) enum Condition {
-    /// All documents meet it if it is empty.
+    /// All of these conditions must hold. If the list is empty, every document matches.
     All(Vec<Condition>),
-    /// No document meets it if it is empty.
+    /// At least one of these conditions must hold. If the list is empty, no document matches.
     Any(Vec<Condition>),
     Not(Box<Condition>),
-    /// All documents meet it, but those that meet the inner one get its score.
+    /// Every document matches, but only documents that meet the inner condition get that condition's score.
     Optional(Box<Condition>),
     Weighted(f64, Box<Condition>),
     Text {
         fields: Rc<[usize]>,
         words: Words,
-        /// About how many documents meet it. The index fills that in.
+        /// The approximate number of documents that meet this condition. The index fills in this number.
         frequency: Cell<u64>,
     },
     Tag(usize, Pattern),
     Range(usize, (Bound<f64>, Bound<f64>)),
-    /// With the radius in metres.
+    /// A circle around a position. The radius is in metres.
     Circle(usize, GeoPosition, f64),
     /// With the greatest distance.
     Near(Rc<Probe>, f64),

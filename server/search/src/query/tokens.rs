@@ -62,8 +62,8 @@ impl<'q> Tokens<'q> {
         self.read(preceded(multispace0, repeat::<_, _, (), _, _>(0.., piece).take())).unwrap_or_default()
     }
 
-    /// The words up to `end`, which space, commas, colons or semicolons divide. A `(` belongs to the next
-    /// one.
+    /// Reads the words up to `end`. Words are separated by whitespace, commas, colons or semicolons. A `(`
+    /// belongs to the word that follows it.
     pub fn words_until(&mut self, end: u8) -> Option<Vec<&'q [u8]>> {
         let is_between = |byte: u8| byte.is_ascii_whitespace() || b",:;".contains(&byte);
         let between = move || take_till(0.., move |byte| !is_between(byte));

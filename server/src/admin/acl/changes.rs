@@ -47,12 +47,13 @@ pub fn set_user(context: &NodeContext<'_, '_, '_>, name: &[u8], rules: Arguments
     let edit = move |all: &mut UserRules| {
         let has_all_channels = config.new_users_have_all_channels();
         let user = match all.get(&name) {
-            // The stored rules may be of a later version.
+            // Do not parse the stored rules before a `reset`, because a later version may have written them.
             Some(_) if rules.first().is_some_and(|rule| rule.eq_ignore_ascii_case(b"reset")) => {
                 User::new(&name, has_all_channels)
             }
             Some(text) => User::from_text(&name, text).map_err(CommandError::err)?,
-            // Stored rules would either end the old password at once, or keep it for ever.
+            // Storing rules for `default` now would either revoke the previous password at once, or keep it
+            // valid for ever.
             None if name == DEFAULT
                 && !config.requirepass_previous.is_empty()
                 && !rules.iter().any(|rule| rule.eq_ignore_ascii_case(b"resetpass")) =>
@@ -103,7 +104,8 @@ pub fn load(context: &NodeContext<'_, '_, '_>) -> CommandResult<Next> {
             .map_err(CommandError::err)?;
         let mut rules = read.map_err(|why| CommandError::err(format!("{why}. No user was changed")))?;
         let is_open = |text: &String| text.split(' ').any(|rule| rule == "nopass");
-        // Redis writes such a line by itself, and it must not switch `requirepass` off.
+        // Redis writes a line for `default` without a password by itself, and such a line must not disable
+        // `requirepass`.
         if let Some(text) = rules.get_mut(DEFAULT).filter(|text| is_open(text) && !requirepass.is_empty()) {
             *text = node.users.without_retired(DEFAULT, text.clone());
         }

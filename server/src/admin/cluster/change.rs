@@ -54,7 +54,7 @@ pub fn change(
             propose(handle, Change::FlushSlots { node: me })
         }
         (b"set-config-epoch", [epoch]) => match integer(epoch) {
-            // A higher one would put fencing tokens above 2^53.
+            // A higher epoch would put fencing tokens above 2^53.
             Ok(epoch @ 0..=0x10_0000) => {
                 propose(handle, Change::SetConfigEpoch { node: me, epoch: Epoch(epoch as u64) })
             }

@@ -76,8 +76,8 @@ pub fn cluster(context: &mut NodeContext<'_, '_, '_>) -> CommandResult<Next> {
     Ok(Next::Reply)
 }
 
-/// `CLUSTER FLUSHSLOT slot [ASYNC|SYNC]`: deletes the keys that this node has in the slot. It runs under the
-/// locks of all slots.
+/// `CLUSTER FLUSHSLOT slot [ASYNC|SYNC]`: deletes the keys that this node has in the slot. The command runs
+/// under the locks of all slots.
 fn flush_slot(context: &mut NodeContext<'_, '_, '_>, slot: &[u8], how: &[&[u8]]) -> CommandResult {
     let slot = slot_number(slot)?;
     if !how.iter().all(|word| is(word, "ASYNC") || is(word, "SYNC")) {

@@ -43,7 +43,7 @@ pub fn info(view: &View, handle: &Handle) -> String {
     }
     field("cluster_stats_messages_received", &stats.received.total());
     field("total_cluster_links_buffer_limit_exceeded", &0);
-    // Unlike Redis, holdfast tells why it serves nothing, also while it only holds requests.
+    // Unlike Redis, holdfast reports why it is not serving, even while it only delays requests.
     if let Some(down) = view.routes.why_not_serving() {
         field("cluster_down_reason", &down.name());
     }
@@ -57,7 +57,8 @@ pub fn info(view: &View, handle: &Handle) -> String {
     let ids: Vec<String> = voters.iter().map(|node| node.record.id.to_string()).collect();
     field("cluster_metadata_voters", &ids.join(","));
     field("cluster_metadata_voter_zones", &zones.len());
-    // Until Raft's voters and the registry's agree, a failover needs a majority of each.
+    // Until Raft's set of voters and the registry's set of voters agree, a failover needs a majority of both
+    // sets.
     let are_moving = *voting != view.registry.voters || !view.registry.former_voters.is_empty();
     field("cluster_votes_moving", &u8::from(are_moving));
     if let Some(myself) = view.nodes.iter().find(|node| node.myself) {

@@ -13,7 +13,7 @@ use holdfast_protocol::resp::Arguments;
 use crate::admin::context::NodeContext;
 use crate::cluster::route::is_of_own_shard;
 
-/// The stats of a slot. Without `cluster-slot-stats-enabled` only the first is available.
+/// The statistics of a slot. Without `cluster-slot-stats-enabled` only `key-count` is available.
 const METRICS: [&str; 5] = ["key-count", "memory-bytes", "cpu-usec", "network-bytes-in", "network-bytes-out"];
 
 /// The sort order of the slots, and how many are shown.

@@ -7,8 +7,8 @@
 //!    the client is told so. The client is also told if a key was deleted since then, because that key now
 //!    exists again on the other server.
 //!
-//! If this node stops or its client disconnects in between, both servers may hold the same key, as after a
-//! network error in Redis.
+//! If this node stops or its client disconnects while MIGRATE runs, both servers may hold the same key, as
+//! after a network error in Redis.
 
 /// The connection to the other server.
 mod target;
@@ -40,13 +40,13 @@ use target::{Address, Target};
 
 /// The timeout when the client gives none above 0, as in Redis.
 const TIMEOUT_MS: u64 = 1000;
-/// Replies are read when this many keys were sent, or this many bytes.
+/// The target's replies are read each time this many keys, or `SENT_BYTES` bytes, have been sent.
 const SENT_KEYS: usize = 100;
 const SENT_BYTES: usize = 1 << 20;
 
 /// Limit on the total payload bytes of all running MIGRATEs. A MIGRATE may exceed it if it is the only one.
 const BYTES_MAX: usize = 512 << 20;
-/// The payloads of several keys take at most `maxmemory` and this many bytes.
+/// The payloads of a MIGRATE with several keys may take at most `maxmemory` plus this many bytes.
 const MARGIN_BYTES: usize = 32 << 20;
 
 /// The client's request, without its keys.
@@ -114,11 +114,11 @@ struct Migration {
     /// The database of the keys on this node.
     database: DatabaseId,
     entries: Vec<KeyToSend>,
-    /// The log position that the payloads reflect: the LSN, and how often the log had been truncated by then.
+    /// The log position that the payloads reflect: the LSN, and the reply period in which they were read.
     shown: ReplyPoint,
     /// Bytes of all payloads when they were made.
     bytes: usize,
-    /// [`Self::finish`] has deleted the keys that were taken.
+    /// [`Self::finish`] has deleted the keys that the other server has accepted.
     is_finished: bool,
 }
 
@@ -209,8 +209,8 @@ pub fn command(
 }
 
 /// If the key's slot is migrating to the target node (CLUSTER SETSLOT … MIGRATING), migrates the whole slot,
-/// so that it is never in two places. `redis-cli --cluster reshard` then finds no more keys in it, even if
-/// the migration is only queued. `None`: the slot is not in that state.
+/// so that the slot is never in two places. `redis-cli --cluster reshard` then finds no more keys in the
+/// slot, even if the migration is only queued. Returns `None` if the slot is not migrating to the target.
 fn move_migrating_slot(
     node: &Arc<Node>,
     session: &Session,
@@ -287,7 +287,7 @@ impl Migration {
         const CHECK_PERIOD_MS: u64 = 1;
         let log = self.node.store.log();
         let ReplyPoint { lsn, reply_period } = self.shown;
-        // If this fails, the position does not move, and the wait below times out.
+        // If submitting fails, the committed position does not advance, and the wait below times out.
         let _tried = log.submit(lsn);
         let is_reached = platform::wait_until(CHECK_PERIOD_MS, || {
             log.positions().reached(self.node.ack_level()) >= lsn
@@ -302,7 +302,8 @@ impl Migration {
         Ok(())
     }
 
-    /// Queues the RESTORE request for the key at `index` on `target`; `false`: the key has expired meanwhile.
+    /// Queues the RESTORE request for the key at `index` on `target`. Returns `false` if the key has expired
+    /// in the meantime.
     fn add_restore(&mut self, index: usize, target: &mut Target) -> bool {
         let entry = &mut self.entries[index];
         let ttl_ms = match entry.expires_at_ms {
@@ -353,8 +354,8 @@ impl Migration {
     }
 
     /// Deletes a key that the other server has accepted, and returns the LSN that the answer must wait for.
-    /// `None`: nothing is deleted, because a client has changed or deleted the key since it was sent, or
-    /// because this node may no longer change it.
+    /// Returns `None` if nothing is deleted, because a client has changed or deleted the key since it was
+    /// sent, or because this node may no longer change the key.
     fn delete(&self, entry: &KeyToSend, scratch: &mut Scratch) -> Result<Option<Lsn>, AppendError> {
         let node = &self.node;
         let now_ms = platform::wall_clock_ms();

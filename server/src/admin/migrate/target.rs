@@ -48,7 +48,8 @@ impl Target {
     /// Connects to the other server.
     ///
     /// # Errors
-    /// IOERR in Redis's words when that fails or takes too long. The other steps fail in the same way.
+    /// IOERR, with Redis's text, when connecting fails or takes too long. The other steps fail in the same
+    /// way.
     pub async fn connect(address: &Address) -> CommandResult<Self> {
         let timeout_ms = address.timeout_ms;
         let connected = match address.port {
@@ -84,7 +85,7 @@ impl Target {
     /// Sends the buffered requests.
     ///
     /// # Errors
-    /// IOERR when that fails or takes too long.
+    /// IOERR when sending fails or takes too long.
     pub async fn send(&mut self) -> CommandResult {
         for unsent in std::mem::take(&mut self.unsent) {
             for piece in unsent.chunks(PIECE_BYTES) {
@@ -130,7 +131,7 @@ impl Target {
     /// Sends a request and waits for its reply.
     ///
     /// # Errors
-    /// IOERR when that fails or takes too long, or the server's own error.
+    /// IOERR when the exchange fails or takes too long, or else the error with which the server replies.
     pub async fn call(&mut self, args: &[&[u8]]) -> CommandResult {
         self.add(args.iter().map(|word| word.to_vec()).collect());
         self.send().await?;

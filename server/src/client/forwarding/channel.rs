@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use super::messages::{CREDIT_BYTES, HEADER_BYTES, Kind, Message, WINDOW_BYTES};
 use crate::client::clients::ClientInfo;
 
-/// A frame takes no further message above this size, bytes.
+/// Once a frame has this many bytes, no further message is added to it.
 const FRAME_BYTES: usize = 256 << 10;
 
 /// The messages of all channels that wait for their link.
@@ -31,7 +31,8 @@ pub struct Outbox {
     filled: Notify,
     /// On the master: whether the other member is in the in-sync set.
     in_sync: Option<Arc<AtomicBool>>,
-    /// A pop was taken back, and the member has answered no probe since.
+    /// A pop was undone because the member did not answer a probe, and the member has answered no probe
+    /// since.
     is_silent: Cell<bool>,
 }
 
@@ -81,7 +82,7 @@ pub enum Last {
     Close,
 }
 
-/// One end of a channel. Only one task may wait for it.
+/// One end of a channel. Only one task may wait on the channel.
 pub struct Channel {
     /// The client's entry on this node.
     pub client: Arc<ClientInfo>,
@@ -91,8 +92,8 @@ pub struct Channel {
     pub is_probed: Cell<bool>,
     /// The client's last input was SCRIPT KILL or FUNCTION KILL, and the master has not answered it.
     pub asks_to_kill: Cell<Option<KillTarget>>,
-    /// Input was forwarded since the master's last reply. More input may then be a part of a value, or follow
-    /// an AUTH or a MULTI that the master has not read.
+    /// Input has been forwarded since the master's last reply. Further input may then be part of a value, or
+    /// may follow an AUTH or a MULTI that the master has not read yet.
     pub awaits_reply: Cell<bool>,
     number: u64,
     outbox: Rc<Outbox>,
@@ -102,7 +103,7 @@ pub struct Channel {
 /// Data that have arrived, and are not taken yet.
 #[derive(Default)]
 struct Received {
-    /// The oldest, if they are most of a long frame. They are not copied out of it.
+    /// The oldest bytes, if they make up most of a long frame. They are not copied out of the frame.
     in_frame: Bytes,
     copied: VecDeque<u8>,
 }
@@ -113,7 +114,7 @@ impl Received {
     }
 
     fn push(&mut self, bytes: &[u8], frame: &Bytes) {
-        // A slow client keeps at most one frame in memory, and an unauthenticated one none.
+        // A slow client keeps at most one frame in memory, and an unauthenticated client keeps none.
         if self.len() == 0 && bytes.len() > CREDIT_BYTES.max(frame.len() / 2) {
             self.in_frame = frame.slice_ref(bytes);
         } else {
@@ -147,11 +148,11 @@ struct State {
     /// Bytes that may be sent.
     credit: usize,
     is_widened: bool,
-    /// The end of the released output when the unanswered [`Kind::Probe`] was sent, and when the last
-    /// answered one was.
+    /// `probing` is the end of the released output at the time when the unanswered [`Kind::Probe`] was sent.
+    /// `probed` is the same position for the last probe that was answered.
     probing: Option<u64>,
     probed: u64,
-    /// For how long a pop has waited for that answer.
+    /// How long a pop has waited for the answer to the probe, ms.
     probing_ms: Option<u64>,
     last: Option<Last>,
     waiting: Option<Waker>,
@@ -197,7 +198,7 @@ impl Channel {
         })
     }
 
-    /// Its number on its link.
+    /// The number of the channel on its link.
     pub fn number(&self) -> u64 {
         self.number
     }
@@ -207,8 +208,9 @@ impl Channel {
         self.outbox.put(Message { kind, channel: self.number, body });
     }
 
-    /// Sends a message that has a session in it. `false`: it does not fit into a frame, and was not sent. An
-    /// oversized frame would end the link, and with it the connections of all other clients.
+    /// Sends a message that contains a session. Returns `false` if the message does not fit into a frame, and
+    /// was not sent. An oversized frame would close the link, and with it the connections of all other
+    /// clients.
     #[must_use]
     pub fn send_session(&self, kind: Kind, body: &[u8]) -> bool {
         let fits = HEADER_BYTES + body.len() <= FrameKind::Clients.body_max();
@@ -220,7 +222,8 @@ impl Channel {
 
     // ---- for the link ----
 
-    /// Data have arrived, as a part of `frame`. `false`: the other side has sent more than it may.
+    /// Called when data have arrived as a part of `frame`. Returns `false` if the other side has sent more
+    /// than its credit allows.
     pub fn on_data(&self, bytes: &[u8], frame: &Bytes) -> bool {
         let mut state = self.state.borrow_mut();
         self.asks_to_kill.set(None);
@@ -245,20 +248,21 @@ impl Channel {
         state.wake();
     }
 
-    /// Notes that `ms` have passed. Returns for about how long a pop has waited for a [`Kind::Probe`].
+    /// Records that `ms` have passed. Returns roughly how long a pop has waited for the answer to a
+    /// [`Kind::Probe`].
     pub fn age_probe(&self, ms: u64) -> Option<u64> {
         let mut state = self.state.borrow_mut();
         *state.probing_ms.as_mut()? += ms;
         state.probing.and(state.probing_ms)
     }
 
-    /// Notes that the pop that waited for a probe was taken back.
+    /// Records that the pop that waited for a probe was undone.
     pub fn on_pop_undone(&self) {
         self.state.borrow_mut().probing_ms = None;
         self.outbox.is_silent.set(true);
     }
 
-    /// Whether the member is outside the in-sync set, but seems to live.
+    /// Whether the member is outside the in-sync set, but seems to be alive.
     pub fn only_lags(&self) -> bool {
         self.is_out_of_sync() && !self.outbox.is_silent.get()
     }
@@ -271,7 +275,8 @@ impl Channel {
     /// survives a later failure of the link.
     pub fn on_last(&self, last: Last) {
         let mut state = self.state.borrow_mut();
-        // The client may have given up. The probe is repeated, so that its session notices that first.
+        // The client may have disconnected. Repeat the probe, so that the client's session notices the
+        // disconnect before it sends popped elements.
         state.probing = state.probing.and(Some(state.probed));
         if !matches!(state.last, Some(Last::Return(_))) {
             state.last = Some(last);
@@ -341,10 +346,10 @@ impl Channel {
         [&in_frame[..], copied.make_contiguous()].concat()
     }
 
-    /// How much of the output up to `released` has to wait for a sign of life from the member. `pops` are the
-    /// positions of the replies with popped elements, ascending. A pop whose reply is not sent can be undone;
-    /// one that goes to a silent member may be lost. A member in sync has just acknowledged the pop. Any
-    /// other is asked.
+    /// Returns how much of the output up to `released` must wait until the member has shown that it is alive.
+    /// `pops` are the positions of the replies with popped elements, in ascending order. A pop whose reply
+    /// has not been sent can be undone, but a reply that is sent to a silent member may be lost. A member in
+    /// the in-sync set has just acknowledged the pop, so it is alive. Any other member is sent a probe.
     pub fn held_for_probe(&self, mut pops: impl Iterator<Item = u64>, released: u64) -> usize {
         let mut state = self.state.borrow_mut();
         let first = pops
@@ -372,7 +377,8 @@ impl Channel {
     /// Sends as much of `bytes` as the other side has room for, and returns how much that was.
     ///
     /// # Errors
-    /// `WouldBlock` when it has no room, and `BrokenPipe` when the bytes would not reach the client.
+    /// `WouldBlock` when the other side has no room, and `BrokenPipe` when the bytes would not reach the
+    /// client.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         let mut state = self.state.borrow_mut();
         if state.last == Some(Last::Close) {

@@ -30,13 +30,13 @@ pub const CREDIT_BYTES: usize = WINDOW_BYTES / 8;
 pub enum Kind {
     /// To the master: a channel begins. The body is an [`Opening`].
     Open = 1,
-    /// Bytes from the client, or for it.
+    /// Bytes from the client, or for the client.
     Data = 2,
     /// The receiver has room for [`CREDIT_BYTES`] more.
     Credit = 3,
     /// To the master: the client has closed its side.
     End = 4,
-    /// To the master: no more data follow, and the session is wanted back.
+    /// To the master: no more data follow, and the forwarding member asks for the session back.
     Recall = 5,
     /// The answer to `Recall`, sent after the last reply. The body is a [`Carried`]. The channel has ended.
     Return = 6,
@@ -50,26 +50,30 @@ pub enum Kind {
     Handover = 10,
     /// The link still works. Both sides send it from time to time while the link has channels.
     Alive = 11,
-    /// The first answer to [`Kind::Recall`] if the client has logged in: its further input may be read and
-    /// kept for the next master. An unauthenticated client gets no memory for that.
+    /// The first answer to [`Kind::Recall`] if the client has logged in. It allows the forwarding member to
+    /// read the client's further input, and to keep that input for the next master. An unauthenticated client
+    /// gets no memory for this purpose.
     ReadAhead = 12,
-    /// To the master: the forwarding member stops. The client's blocking commands must take no more elements.
-    /// The master sends it back when it runs commands, and the last element is on its way to the client.
+    /// To the master: the forwarding member is stopping, so the client's blocking commands must take no more
+    /// elements. The master echoes this message once it is running commands and the last popped element is on
+    /// its way to the client.
     Stopping = 13,
-    /// To the master: the forwarding member wants to close the connection. The master sends it back when the
-    /// client has no transaction open, and runs no request of the client after that.
+    /// To the master: the forwarding member wants to close the connection. The master echoes this message
+    /// when the client has no open transaction, and runs no request of the client after that.
     Closing = 14,
-    /// From the master: the data so far complete a reply with elements in flight. The body is their `Ticket`.
+    /// From the master: the data sent so far complete a reply that contains elements in flight. The body is
+    /// the `Ticket` of these elements.
     Ticket = 15,
     /// To a master, from any node: the body is a `Fate` and a `Ticket`.
     Fate = 16,
-    /// From the master, which holds popped elements back until the member has sent this back.
+    /// From the master: a check that the member is alive. The master holds popped elements back until the
+    /// member has echoed this message.
     Probe = 17,
-    /// From a master, again and again while a script runs long: it may not read the present links. The body
-    /// is a number that is different for each such script.
+    /// From a master, repeatedly while a long script runs: the master may not be reading its existing links.
+    /// The body is a number that is different for each such script.
     Busy = 18,
-    /// To a busy master, on a new link: a client has sent SCRIPT KILL or FUNCTION KILL on an older one. The
-    /// body is its CLIENT ID, and `true` for FUNCTION KILL.
+    /// To a busy master, on a new link: a client has sent SCRIPT KILL or FUNCTION KILL on an older link. The
+    /// body is the client's id, and `true` for FUNCTION KILL.
     Kill = 19,
 }
 
@@ -94,7 +98,8 @@ impl<'a> Message<'a> {
         frame.extend_from_slice(self.body);
     }
 
-    /// Takes the first message off a frame's body. `None`: it is cut short, or of an unknown kind.
+    /// Removes the first message from a frame's body and returns it. Returns `None` if the message is
+    /// truncated or of an unknown kind.
     pub fn read(frame: &mut &'a [u8]) -> Option<Self> {
         use Kind::*;
         const KINDS: [Kind; 19] = [
@@ -133,17 +138,17 @@ impl<'a> Message<'a> {
 pub struct Opening {
     /// Its CLIENT ID.
     pub id: u64,
-    /// Where it has connected from.
+    /// The address that the client has connected from.
     pub address: SocketAddr,
-    /// The address that it has connected to.
+    /// The address that the client has connected to.
     pub local_address: SocketAddr,
-    /// When it connected, wall clock, ms.
+    /// When the client connected (wall clock, ms).
     pub connected_at_ms: u64,
     /// The epoch in which the forwarding member believes the receiver to be master.
     pub epoch: u64,
     /// How its session begins.
     pub start: Start,
-    /// The forwarding process, as tickets name it.
+    /// The number by which tickets identify the forwarding process.
     #[serde(default)]
     pub holder: u32,
 }
@@ -162,8 +167,8 @@ pub enum Start {
 pub struct Carried {
     /// Its session.
     pub start: Start,
-    /// Received bytes of requests that have not run yet. There is no other copy of it, so no request can run
-    /// twice.
+    /// Received bytes of requests that have not run yet. There is no other copy of these bytes, so no request
+    /// can run twice.
     #[serde(with = "serde_bytes")]
     pub unread: Vec<u8>,
 }
@@ -171,9 +176,9 @@ pub struct Carried {
 /// A session between two commands.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct MovedSession {
-    /// The epoch of the master that it has left.
+    /// The epoch of the master that the session has left.
     pub epoch: u64,
-    /// `None`: it has not logged in.
+    /// The client's login, or `None` if the client has not logged in.
     pub login: Option<MovedLogin>,
     /// It speaks RESP3.
     pub is_resp3: bool,
@@ -197,18 +202,19 @@ pub struct MovedSession {
     pub subscriptions: [Vec<ByteBuf>; 3],
     /// Set if the first request in `Carried::unread` was blocked when the session moved.
     pub blocked: Option<MovedWait>,
-    /// What the client is to be told of; `None`: nothing but its subscriptions.
+    /// The state of the client's WATCH, CLIENT TRACKING and MONITOR, or `None` if the client uses none of
+    /// them.
     pub observed: Option<MovedObservations>,
 }
 
 /// WATCH, CLIENT TRACKING and MONITOR.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct MovedObservations {
-    /// Each watched key with its database, and the sequence of its slot up to which it was watched.
+    /// Each watched key, with its database and the slot sequence up to which the key was watched.
     pub watched: Vec<(u8, ByteBuf, u64)>,
     /// `None`: the client has no cache.
     pub tracking: Option<MovedTracking>,
-    /// It gets another client's invalidations.
+    /// The client receives another client's invalidations (CLIENT TRACKING … REDIRECT).
     pub is_redirect_target: bool,
     /// It runs MONITOR.
     pub is_monitor: bool,
@@ -217,7 +223,7 @@ pub struct MovedObservations {
 /// CLIENT TRACKING
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MovedTracking {
-    /// 0 keys that are read, 1 OPTIN, 2 OPTOUT, 3 BCAST.
+    /// The tracking mode: 0 for the keys that the client reads, 1 for OPTIN, 2 for OPTOUT, 3 for BCAST.
     pub mode: u8,
     /// NOLOOP
     pub no_loop: bool,
@@ -253,21 +259,21 @@ pub struct MovedTransaction {
 /// The wait of a blocked request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MovedWait {
-    /// What is left of its timeout; `None`: it has none.
+    /// The remaining time of the request's timeout, or `None` if the request has no timeout.
     pub left_ms: Option<u64>,
-    /// Its arguments, if they were fixed when it began to wait (XREAD from `$` on).
+    /// The request's arguments, if they were resolved when the request began to wait (XREAD with `$`).
     pub arguments: Option<Vec<ByteBuf>>,
-    /// Its place among the blocked clients.
+    /// The request's position among the blocked clients.
     pub number: u64,
 }
 
-/// The last message of a master that hands over. It runs no command after this.
+/// The last message of a master during a handover. The master runs no command after sending it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Handover {
     /// Its epoch.
     pub epoch: u64,
-    /// How many sessions are going to move that the successor has to wait for. The message is sent again when
-    /// one of them disconnects.
+    /// The number of moving sessions that the successor has to wait for. The message is sent again when one
+    /// of these clients disconnects.
     pub subscribers: u64,
 }
 

@@ -13,8 +13,8 @@ pub(super) enum Misses {
     Unreported,
     /// Each lookup.
     All,
-    /// Each key once. The set holds the keys to skip: the destination, and keys that were already reported. A
-    /// write may look a key up again when it changes it.
+    /// Each key is reported once. The set holds the keys to skip: the destination, and keys that were already
+    /// reported. A write may look a key up again when it changes the key.
     Except(HashSet<Box<[u8]>>),
 }
 

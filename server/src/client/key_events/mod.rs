@@ -59,15 +59,15 @@ struct State {
 }
 
 impl Recorder {
-    /// `None`: the configuration asks for no such messages.
+    /// Returns `None` if the configuration enables no keyspace notifications.
     #[inline]
     pub fn new(config: &Config) -> Option<Self> {
         let wanted = config.notify_keyspace_events;
         wanted.are_sent().then(|| Self { wanted, state: RefCell::default() })
     }
 
-    /// As [`Self::new`], in memory that is kept for many requests. Nearly always the configuration asks for
-    /// no messages, and then there is nothing to create and to drop.
+    /// Like [`Self::new`], but reuses a recorder across requests. Keyspace notifications are nearly always
+    /// disabled, and then nothing has to be created or dropped.
     #[inline]
     pub fn for_next_request(&mut self, config: &Config) -> Option<&Self> {
         *self = Self::new(config)?;
@@ -79,7 +79,8 @@ impl Recorder {
         self.take_with(Vec::new())
     }
 
-    /// As [`Self::take`], with the messages that the request has `published`, each in its place.
+    /// Like [`Self::take`], but also includes the messages that the request has `published`, in their order
+    /// among the events.
     pub fn take_with(&self, published: Vec<Publication>) -> Vec<Publication> {
         let mut published = published.into_iter();
         let state = &mut *self.state.borrow_mut();
@@ -194,7 +195,8 @@ impl Recorder {
             Mutation::Rename { to, .. } | Mutation::Copy { to, .. } => {
                 self.note(state, 'n', "new", database, to);
             }
-            // The same for RESTORE, and for another slot, where the source's deletion has come first.
+            // Redis also sends `new` for RESTORE, and for a rename or copy to another slot. In a rename to
+            // another slot, the source's deletion has come first.
             Mutation::Restore { .. }
                 if matches!(
                     command,
@@ -337,7 +339,7 @@ impl Recorder {
 }
 
 /// Whether the command deletes its key only when it is given a time in the past. Valkey 9 then sends the
-/// event `expired`, and Redis 8 sends `del`. For RESTORE both send `del`.
+/// event `expired`, and Redis 8 sends `del`. For RESTORE both servers send `del`.
 fn deletes_by_past_time(id: CommandId) -> bool {
     use CommandId as Id;
     matches!(id, Id::Expire | Id::Pexpire | Id::Expireat | Id::Pexpireat | Id::Set | Id::Getex | Id::Msetex)

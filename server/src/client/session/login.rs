@@ -43,7 +43,7 @@ pub struct Login {
     /// The credential of a login that was accepted while this node's users may have been stale. It must match
     /// the newer users, too.
     on_trial: Option<Proof>,
-    /// None of the fields above requires a check before a command.
+    /// True if none of the fields above requires a check before a command.
     needs_no_check: bool,
     /// The user was deleted, or may no longer receive what the client listens to. The connection must be
     /// closed.
@@ -57,7 +57,8 @@ impl Login {
         Self::of(USER.clone(), 0, true)
     }
 
-    /// The login of a client that has just connected. `is_sure`: this node's users are known to be current.
+    /// The login of a client that has just connected. `is_sure` says whether this node's users are known to
+    /// be up to date.
     pub fn for_new_client(users: &Users, is_sure: bool) -> Self {
         let table = users.table();
         let is_open = table.default_user().is_open();
@@ -123,8 +124,8 @@ impl Session {
         self.writer = Grant::default();
     }
 
-    /// Updates the login to the user's newest permissions. `false`: the connection is to be closed, and gets
-    /// no more messages.
+    /// Updates the login to the user's newest permissions. Returns `false` if the connection must be closed,
+    /// in which case it gets no more messages.
     #[inline]
     pub fn follow_users(&mut self, users: &Users) -> bool {
         if self.login.version != users.version() {

@@ -219,7 +219,7 @@ pub struct GroupState {
 pub struct DueMail {
     /// The size of these messages. [`Session::send_mail_first`] sets it.
     pub bytes: usize,
-    /// How many of the due mail bytes were already in the mailbox before the request ran.
+    /// How many of `mail_bytes_due` were already in the mailbox before the request ran.
     pub earlier_bytes: usize,
 }
 

@@ -28,13 +28,13 @@ const CHANNEL: &[u8] = b"__redis__:invalidate";
 /// For which keys a client is notified.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TrackingMode {
-    /// Keys that it has read.
+    /// The keys that the client has read.
     Read,
-    /// Keys that it has read right after CLIENT CACHING YES.
+    /// The keys that the client has read right after CLIENT CACHING YES.
     OptIn,
-    /// Keys that it has read, except right after CLIENT CACHING NO.
+    /// The keys that the client has read, except right after CLIENT CACHING NO.
     OptOut,
-    /// All keys that begin with one of its prefixes.
+    /// All keys that begin with one of the client's prefixes.
     Broadcast,
 }
 
@@ -55,20 +55,21 @@ pub enum Caching {
 pub struct Tracker {
     /// The client.
     pub client: Arc<ClientInfo>,
-    /// For which keys it is notified.
+    /// For which keys the client is notified.
     pub mode: TrackingMode,
-    /// It is not notified of its own changes.
+    /// The client is not notified of its own changes (NOLOOP).
     pub no_loop: bool,
-    /// The client that gets the notifications in its place.
+    /// The client that gets the notifications instead of this client (REDIRECT).
     pub redirect: Option<Arc<ClientInfo>>,
-    /// For [`TrackingMode::Broadcast`]: ascending, and none begins with another one. Empty: all keys.
+    /// The prefixes for [`TrackingMode::Broadcast`], in ascending order. No prefix begins with another one.
+    /// An empty list means all keys.
     pub prefixes: Vec<Box<[u8]>>,
     /// The node's users. In broadcast mode a client is notified only of keys that its user may read.
     pub users: Arc<Users>,
 }
 
 impl Tracker {
-    /// Whether the client that gets the notifications in its place has disconnected.
+    /// Whether the client's REDIRECT target has disconnected.
     pub fn is_broken(&self) -> bool {
         self.redirect.as_ref().is_some_and(|other| other.killed.load(Ordering::Relaxed))
     }
@@ -103,7 +104,7 @@ struct State {
 pub struct Sizes {
     /// Clients that are notified of changes.
     pub clients: usize,
-    /// Keys that at least one of them has read.
+    /// The number of keys that at least one tracking client has read.
     pub keys: usize,
     /// Keys that were read, each counted once per reader.
     pub items: usize,
@@ -114,8 +115,8 @@ pub struct Sizes {
 thread_local! {
     /// The client whose request this worker runs, and the request's number.
     static ACTOR: Cell<Request> = const { Cell::new((0, 0)) };
-    /// Keys that the present command has changed, and of which clients of [`TrackingMode::Broadcast`] are not
-    /// notified yet, each with the client that changed it.
+    /// The keys that the current command has changed, each with the client that changed it. Clients in
+    /// [`TrackingMode::Broadcast`] have not been notified of these keys yet.
     static CHANGED: RefCell<Vec<(Box<[u8]>, u64)>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -126,7 +127,7 @@ pub struct Tracking {
     state: Mutex<State>,
     /// `tracking-table-max-keys`; 0: any number.
     keys_max: AtomicUsize,
-    /// The most bytes that a client may leave unread; 0: any number.
+    /// The maximum number of bytes that a client may leave unread. 0 means no limit.
     hard_bytes: AtomicUsize,
 }
 
@@ -206,7 +207,7 @@ impl Tracking {
         work()
     }
 
-    /// What a client has asked for; `None`: it has no cache.
+    /// Returns a client's tracking options, or `None` if the client has not enabled tracking.
     pub fn of(&self, client: u64) -> Option<Tracker> {
         self.state.lock().trackers.get(&client).cloned()
     }
@@ -322,8 +323,8 @@ impl Tracking {
         send_to_clients([to], message, self.hard_bytes.load(Ordering::Relaxed));
     }
 
-    /// FLUSHALL or FLUSHDB: everything that clients have cached is void, even if there was nothing to delete.
-    /// They are told once per request.
+    /// Called for FLUSHALL or FLUSHDB. Everything that clients have cached is invalid, even if there was
+    /// nothing to delete. Clients are notified once per request.
     pub fn on_flush(&self) {
         let request = ACTOR.get();
         if self.is_on() && self.state.lock().emptied.is_none_or(|(before, _)| before != request) {

@@ -28,8 +28,8 @@ pub struct ReadKeys {
     weight: usize,
 }
 
-/// A key's weight against `tracking-table-max-keys`: one, and one more for each KB of its name. Clients may
-/// read any number of long names, even if there are no such keys.
+/// How much a key counts towards `tracking-table-max-keys`: 1, plus 1 for each KB of its name. Clients may
+/// read any number of long names, even if no such keys exist.
 fn weight_of(key: &[u8]) -> usize {
     1 + key.len() / 1024
 }
@@ -71,8 +71,8 @@ impl ReadKeys {
             return;
         }
         if readers.len() == readers.capacity() {
-            // Without this, a key that never changes would collect the ids of all clients that ever
-            // connected.
+            // Remove readers that no longer track. Otherwise a key that never changes would collect the ids
+            // of all clients that ever connected.
             let before = readers.len();
             readers.retain(|reader| is_tracker(*reader));
             self.reader_count -= before - readers.len();

@@ -8,10 +8,11 @@ const CLUSTER_SECRET: &str = "nodes authenticate with cluster-secret";
 const MODULES: &str = "no module can be loaded; JSON and search are built in";
 
 directives! {
-    /// The password of the user `default`, unless that has rules of its own; empty for none.
+    /// The password of the user `default`, unless that user has ACL rules of its own. An empty value means no
+    /// password.
     requirepass: String = text("requirepass", "").secret()
         .note("Only users who may run `ACL SETUSER` can get or set this directive and `masterauth`."),
-    /// The password that is being replaced; it is valid beside `requirepass`.
+    /// The password that is being replaced. It is valid in addition to `requirepass`.
     requirepass_previous: String = text("requirepass-previous", "").hidden()
         .note("Only in holdfast. Set it while you change the password. See \
             [secret.md](../operations/secret.md#change-the-secret-or-the-password)."),
@@ -22,10 +23,10 @@ directives! {
     aclfile: String = text("aclfile", "").fixed()
         .note("You can put `user` lines in the configuration file instead. Both apply only until users are \
             stored in the cluster. See [users.md](users.md#files)."),
-    /// This node goes by the users in its own files, and not by the stored ones.
+    /// Whether this node uses the users in its own files instead of the stored users.
     users_from_file: bool = flag("users-from-file", "no").fixed()
         .note("Only in holdfast. Use it when [no password is known](../operations/runbook/locked-out.md)."),
-    /// Most entries of ACL LOG.
+    /// Maximum number of entries in ACL LOG.
     acllog_max_len: usize = integer("acllog-max-len", 0, i64::MAX, "128"),
     /// Whether a new user may use all channels, or none.
     acl_pubsub_default: String =

@@ -16,13 +16,13 @@ directives! {
     replica_set: String = row("replica-set", ValueKind::Text, "").fixed()
         .note("Only in holdfast. See [replica sets](../concepts/layouts.md#a-replica-set). You do not need \
             to set `cluster-enabled` as well."),
-    /// In a replica set: port for clients that forwards to the master, on every member; 0 for none.
+    /// In a replica set, the client port that forwards to the master from every member. 0 disables the port.
     service_port: u16 = row("service-port", ValueKind::PortOrDistance, "0").fixed()
         .note("Only in holdfast. `+100` means 100 above `port`."),
-    /// In a replica set: port that answers as a Sentinel; 0 for none.
+    /// In a replica set, the port that answers as a Sentinel. 0 disables the port.
     sentinel_port: u16 = row("sentinel-port", ValueKind::PortOrDistance, "0").fixed()
         .note("Only in holdfast. `+100` means 100 above `port`."),
-    /// Questions on `sentinel-port` need a user's login.
+    /// Whether clients of `sentinel-port` must log in as a user.
     sentinel_auth: bool = flag("sentinel-auth", "no").note("Only in holdfast."),
     /// This member of a replica set votes and holds no data.
     witness: bool = flag("witness", "no").fixed().note("Only in holdfast."),
@@ -31,30 +31,32 @@ directives! {
 
     /// Whether this is a cluster node.
     cluster_enabled: bool = flag("cluster-enabled", "no").fixed(),
-    /// Port of the bus; 0 for 10000 above `port`.
+    /// The port of the cluster bus. 0 means `port` plus 10000.
     cluster_port: u16 = integer("cluster-port", 0, 65535, "0").fixed(),
-    /// Address told to others, or a host name that they look up; empty for the one that they see.
+    /// The IP address or host name that this node announces to others. If it is empty, other nodes use the
+    /// address that they see this node connect from.
     cluster_announce_ip: String = row("cluster-announce-ip", ValueKind::Host, "")
         .note("When a node does not answer, the other members resolve its host name again. See \
             [addresses.md](../operations/addresses.md)."),
-    /// Port told to others; 0 for `port`.
+    /// The client port that this node announces to others. 0 means `port`.
     cluster_announce_port: u16 = integer("cluster-announce-port", 0, 65535, "0"),
-    /// Port of the bus told to others; 0 for the real one.
+    /// The bus port that this node announces to others. 0 means the port that the bus listens on.
     cluster_announce_bus_port: u16 = integer("cluster-announce-bus-port", 0, 65535, "0"),
-    /// TLS port told to others; 0 for `tls-port`.
+    /// The TLS port that this node announces to others. 0 means `tls-port`.
     cluster_announce_tls_port: u16 = integer("cluster-announce-tls-port", 0, 65535, "0"),
-    /// Host name told to others; empty for none.
+    /// The host name that this node announces to others. An empty value announces none.
     cluster_announce_hostname: String = row("cluster-announce-hostname", ValueKind::Host, ""),
     text("cluster-announce-client-ipv4", "").unsupported(ONE_ADDRESS),
     text("cluster-announce-client-ipv6", "").unsupported(ONE_ADDRESS),
     integer("cluster-announce-client-port", 0, 65535, "0").unsupported(ONE_ADDRESS),
     integer("cluster-announce-client-tls-port", 0, 65535, "0").unsupported(ONE_ADDRESS),
     text("cluster-announce-human-nodename", "").not_needed("log messages always identify nodes by id and address"),
-    /// How clients are told an address: IP address, host name, or the one they know.
+    /// How a node's address is given to clients: as an IP address, as a host name, or not at all, so that
+    /// clients use the host that they already know.
     cluster_preferred_endpoint_type: EndpointType =
         row("cluster-preferred-endpoint-type", ValueKind::OneOf(EndpointType::NAMES), "ip"),
-    /// Hosts, each with a client port if it is not this node's own, that are asked where the members are when
-    /// they have other addresses.
+    /// Hosts that this node asks for the members' addresses when those addresses have changed. Add the client
+    /// port to a host if it differs from this node's own port.
     cluster_seeds: Vec<String> = row("cluster-seeds", ValueKind::Hosts, "")
         .note("Only in holdfast. It lets nodes find each other after they restart with different addresses. \
             See [addresses.md](../operations/addresses.md). A host name may resolve to several addresses."),
@@ -69,11 +71,12 @@ directives! {
             only on this machine, and a node that is configured to be reached from other machines does not \
             start. [Without a secret](../operations/secret.md), nodes join by using the password of \
             `default`."),
-    /// The secret that is being replaced, `none` where there was none; nodes that still have it are let in.
+    /// The secret that is being replaced, or `none` if there was no secret. Nodes that still use the previous
+    /// secret are accepted.
     cluster_secret_previous: String = text("cluster-secret-previous", "").hidden()
         .note("Only in holdfast. Set it while you change the secret. See \
             [secret.md](../operations/secret.md#change-the-secret-or-the-password)."),
-    /// The machine or rack of this node; empty for its address.
+    /// The machine or rack of this node. If it is empty, the node's address is used.
     cluster_zone: String = text("cluster-zone", "").fixed()
         .note("Only in holdfast. The voters, which are the nodes that decide who is master, are spread over \
             the zones."),
@@ -83,28 +86,29 @@ directives! {
     cluster_node_timeout: u64 = integer("cluster-node-timeout", 1000, i32::MAX as i64, "4000")
         .note("The whole cluster uses one value: the longest that any node is configured with. A master \
             whose process has exited is replaced after about a second, regardless of this timeout."),
-    /// Milliseconds for which the voters let a master serve at a time.
+    /// The length in milliseconds of a lease, during which the voters allow a master to serve.
     cluster_lease_time: u64 = integer("cluster-lease-time", 100, 60_000, "900")
         .note("Only in holdfast. The whole cluster uses one value: the longest that any node is configured \
             with, but at most 0.8 times the node timeout. A killed master's slots are unavailable for a \
             little longer than this time. A master that has not heard from a majority of the voters for this \
             long stops serving until it hears from them again."),
-    /// Whether all slots must have an owner and a living master for any to be served.
+    /// Whether the cluster stops serving all slots when any slot has no owner or no live master.
     cluster_require_full_coverage: bool = flag("cluster-require-full-coverage", "yes"),
     /// Whether reads go on while the cluster is down because slots of other masters are not served.
     cluster_allow_reads_when_down: bool = flag("cluster-allow-reads-when-down", "no")
         .note("A master that cannot reach a majority of the voters does not answer reads, because another \
             master may have replaced it. Replicas in that situation do answer clients that have sent \
             READONLY."),
-    /// Node timeouts after which a replica without its master is too old to be promoted; 0 for never.
-    /// Only the time before the master failed counts.
+    /// A replica that has been without its master for more than this many node timeouts is too stale to be
+    /// promoted. 0 means no limit. Only the time before the master failed counts.
     cluster_replica_validity_factor: u64 = count("cluster-replica-validity-factor", "10")
         .alias("cluster-slave-validity-factor"),
-    /// Whether this node is promoted only by `CLUSTER FAILOVER`, or when it alone has writes that were
-    /// acknowledged. A change is in force when `CLUSTER NODES` shows `nofailover`.
+    /// Whether this node is promoted only by `CLUSTER FAILOVER`, or when no other node has all acknowledged
+    /// writes. A change has taken effect when `CLUSTER NODES` shows `nofailover`.
     cluster_replica_no_failover: bool = flag("cluster-replica-no-failover", "no")
         .alias("cluster-slave-no-failover"),
-    /// Replicas that a master keeps when one migrates away.
+    /// The minimum number of replicas that a master must keep when one of its replicas migrates to another
+    /// master.
     cluster_migration_barrier: u64 = count("cluster-migration-barrier", "1"),
     /// Whether replicas migrate to masters that have none.
     cluster_allow_replica_migration: bool = flag("cluster-allow-replica-migration", "yes")
@@ -123,7 +127,8 @@ directives! {
             and neither does a shard with fewer copies than the slots' current shard. The setting on the \
             leader of the metadata group applies. See \
             [cluster-nodes.md](../operations/cluster-nodes.md#move-slots-by-hand)."),
-    /// Seconds for which all must have been well before slots move by themselves.
+    /// The number of seconds for which the cluster must have been healthy before slots are rebalanced
+    /// automatically.
     cluster_rebalance_slots_delay: u64 = integer("cluster-rebalance-slots-delay", 1, i32::MAX as i64, "600")
         .note("Only in holdfast."),
     /// Whether a replica that may lack acknowledged writes is promoted when no other is left.
@@ -151,7 +156,7 @@ directives! {
 
     // Replicas.
 
-    /// What a write must have reached before it is acknowledged.
+    /// Which logs must contain a write before the write is acknowledged.
     write_ack: WriteAck = row("write-ack", ValueKind::OneOf(WriteAck::NAMES), "in-sync")
         .note("Only in holdfast. With `in-sync`, a write must reach two machines, or the master's disk if \
             the master is the only in-sync member. A shard without replicas waits only for its own log. A \
@@ -163,21 +168,24 @@ directives! {
     replica_lag_max: u64 = count("replica-lag-max", "2000")
         .note("Only in holdfast. A shard's only replica is dropped from the in-sync set only if it makes no \
             progress for this long and [is at fault](guarantees.md#when-a-write-is-on-one-machine-only)."),
-    /// Milliseconds that writes wait for a replica while another one in sync keeps up.
+    /// The number of milliseconds for which writes wait for a slow replica while another in-sync replica
+    /// keeps up.
     slow_replica_wait: u64 = count("slow-replica-wait", "50")
         .note("Only in holdfast. In addition to this time, the slow replica is allowed two of its round \
             trips, plus the time that the other replica took."),
-    /// Milliseconds that writes wait for a second copy before a master with several replicas goes on alone.
+    /// The number of milliseconds for which writes wait for a second copy before a master with several
+    /// replicas continues without any replica.
     last_replica_wait: u64 = count("last-replica-wait", "10000")
         .note("Only in holdfast. An in-sync replica is allowed `replica-lag-max` instead if that is longer. \
             The master continues alone only if all replicas [are at \
             fault](guarantees.md#when-a-write-is-on-one-machine-only), unless the value is 0."),
-    /// Replicas without which writes are refused.
+    /// The minimum number of replicas. With fewer replicas, writes are refused.
     min_replicas_to_write: usize = count("min-replicas-to-write", "0").alias("min-slaves-to-write")
         .note("With `write-ack in-sync` in a cluster, only replicas in the in-sync set count, and a write is \
             not acknowledged until at least this many of them have received it. min_slaves_good_slaves in \
             INFO shows the current number of such replicas."),
-    /// Seconds within which these replicas must have been heard.
+    /// A replica counts for `min-replicas-to-write` only if the master has heard from it within this many
+    /// seconds.
     min_replicas_max_lag: u64 = count("min-replicas-max-lag", "10").alias("min-slaves-max-lag"),
     row("replicaof", ValueKind::Words, "").alias("slaveof")
         .unsupported("for copies and failover use a replica set (docs/start/replica-set.md); to follow a Redis or Valkey \
@@ -214,6 +222,7 @@ directives! {
         "disabled").not_needed(STREAMED),
     integer("repl-ping-replica-period", 1, i32::MAX as i64, "10").alias("repl-ping-slave-period")
         .not_needed(STREAMED),
-    /// Seconds after which a Redis server that follows this node, and takes nothing, is disconnected.
+    /// A Redis server that replicates this node is disconnected when it has accepted no data for this many
+    /// seconds.
     repl_timeout: u64 = integer("repl-timeout", 1, i32::MAX as i64, "60"),
 }

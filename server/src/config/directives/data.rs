@@ -26,7 +26,8 @@ directives! {
     wal_segment_size: u64 =
         row("wal-segment-size", ValueKind::Memory { min: 1 << 20, max: 4 << 30 }, "67108864")
         .note("Only in holdfast."),
-    /// Bytes of log kept for replicas that are behind, and as much again of what was quarantined.
+    /// The number of bytes of log that are kept for replicas that are behind. The same amount of quarantined
+    /// data is kept in addition.
     wal_retain_size: u64 = memory("wal-retain-size", "1073741824").protected()
         .note("Only in holdfast. It replaces `repl-backlog-size`, and the backlog is kept on disk."),
     /// Bytes of log after which a checkpoint is taken.
@@ -35,14 +36,15 @@ directives! {
         .note("Only in holdfast. It replaces `save` and `auto-aof-rewrite-*`. If the data on disk are more \
             than twice this size, the threshold is half the size of the data instead. A checkpoint therefore \
             writes at most two bytes for each byte logged."),
-    /// Bytes per second of log and slot snapshots that are looked through for damage; 0 for none.
+    /// How many bytes of the log and the slot snapshots are checked for damage per second. 0 disables the
+    /// check.
     scrub_rate: u64 = memory("scrub-rate", "10485760")
         .note("Only in holdfast. Sealed log segments and slot snapshots are read back and verified in the \
             background at this many bytes per second. 0 disables the scrub. Passes begin no more often than \
             if each had 10 GB to read, but changing the rate also begins a pass. Damaged slot snapshots are \
             rewritten from memory. A damaged part of the log is repaired with a verified copy of the same \
             bytes from another member of the shard. See INFO persistence."),
-    /// The URL of the archive; empty for none.
+    /// The URL of the archive. An empty value disables the archive.
     archive: String = row("archive", ValueKind::ArchiveUrl, "").protected()
         .note("Only in holdfast. Masters copy their log and slot snapshots to this location, so that you can \
             restore any past point in time ([archive.md](../operations/archive.md)). Use the same value on \
@@ -50,20 +52,21 @@ directives! {
     /// Seconds that the archive may be behind.
     archive_delay: u64 = row("archive-delay", ValueKind::Integer { min: 1, max: 3600 }, "10").protected()
         .note("Only in holdfast. It is the number of seconds by which the archive may lag behind."),
-    /// Days back to which the archive can restore; 0: it deletes nothing.
+    /// The number of days back to which the archive can restore. 0 means that nothing is deleted from the
+    /// archive.
     archive_keep: u64 = row("archive-keep", ValueKind::Integer { min: 0, max: 36_500 }, "14").protected()
         .note("Only in holdfast. Every point in time within this number of days can be restored. 0 means \
             that nothing is deleted."),
-    /// The most log that is kept for the archive.
+    /// The maximum amount of log that is kept for the archive.
     archive_backlog: MemoryShare = row("archive-backlog", ValueKind::MemoryOrPercent, "25%").protected()
         .note("Only in holdfast. It is the maximum amount of log that a node keeps while the archive is not \
             responding. A percentage refers to the node's disk. The node discards this log before it would \
             have to slow writers down."),
-    /// The file with the keys that encrypt the archive; empty for none.
+    /// The file with the keys that encrypt the archive. An empty value means no encryption.
     archive_key_file: String = text("archive-key-file", "").protected()
         .note("Only in holdfast. The file contains one key per line. The first key is used to encrypt, and \
             all keys are used to decrypt ([archive.md](archive.md#encryption))."),
-    /// The most log that is kept for a standby.
+    /// The maximum amount of log that is kept for a standby.
     standby_backlog: MemoryShare = row("standby-backlog", ValueKind::MemoryOrPercent, "25%")
         .note("Only in holdfast. It is the maximum amount of log that a node keeps for a \
             [standby](../operations/standby.md) that is lagging. A percentage refers to the node's disk. The \
@@ -84,15 +87,17 @@ directives! {
         .not_needed("a checkpoint is taken when the log has grown by checkpoint-log-size"),
     text("dbfilename", "dump.rdb").fixed().not_needed(LOG_INSTEAD),
     flag("stop-writes-on-bgsave-error", "yes").not_needed("writes stop when they cannot be logged"),
-    /// Patterns of the lists whose elements return if their receipt is not confirmed.
+    /// Key patterns of the lists whose popped elements return to the list if the client's receipt is not
+    /// confirmed.
     at_least_once_keys: Vec<String> = row("at-least-once-keys", ValueKind::Words, "")
         .note("Only in holdfast. One value applies to all nodes. See [job \
             queues](../applications/job-queues.md)."),
-    /// Milliseconds after which a client that has such an element and stays connected has confirmed it; 0 for
-    /// never.
+    /// A client that stays connected for this many milliseconds after it got an element of
+    /// `at-least-once-keys` has confirmed the receipt. 0 means that time alone never confirms a receipt.
     at_least_once_confirm_time: u64 = count("at-least-once-confirm-time", "250")
         .note("Only in holdfast. One value applies to all nodes. A replica set adds 750 ms to it."),
-    /// Which servers can read what `redis-cli --rdb` gets, if fields of hashes expire. Otherwise all can.
+    /// Which servers can read the RDB file that `redis-cli --rdb` gets, if the data contain hash fields with
+    /// expiry times. Without such fields, all servers can read the file.
     rdb_format: RdbFormat = row("rdb-format", ValueKind::OneOf(RdbFormat::NAMES), "redis")
         .note("Only in holdfast."),
     flag("rdbcompression", "yes").not_needed(LOG_INSTEAD),
@@ -105,7 +110,7 @@ directives! {
 
     // Memory.
 
-    /// Most memory for data, bytes; 0 for no limit.
+    /// Maximum memory for data, in bytes. 0 means no limit.
     maxmemory: u64 = memory("maxmemory", "0"),
     /// Which keys are evicted when `maxmemory` is exceeded.
     maxmemory_policy: MaxmemoryPolicy =
@@ -114,9 +119,11 @@ directives! {
             as `…-lru`, and the node logs a line about it."),
     integer("maxmemory-samples", 1, i32::MAX as i64, "5").not_needed(EVICTION),
     integer("maxmemory-eviction-tenacity", 0, 100, "10").not_needed(EVICTION),
-    /// With an `lfu` policy: the greater, the more uses it takes until a key counts as used often.
+    /// With an `lfu` policy, a greater value means that more accesses are needed before a key counts as
+    /// frequently used.
     lfu_log_factor: i64 = count("lfu-log-factor", "10"),
-    /// With an `lfu` policy: minutes without a use after which a key counts as used less often; 0 for never.
+    /// With an `lfu` policy, the number of minutes without an access after which a key's access counter
+    /// decreases. 0 means that the counter never decreases.
     lfu_decay_time: i64 = count("lfu-decay-time", "1"),
     integer("active-expire-effort", 1, 10, "1").not_needed("expiry adapts itself"),
     flag("lazyfree-lazy-eviction", "no").not_needed(NO_LAZY),
@@ -124,43 +131,45 @@ directives! {
     flag("lazyfree-lazy-server-del", "no").not_needed(NO_LAZY),
     flag("lazyfree-lazy-user-del", "no").not_needed(NO_LAZY),
     flag("lazyfree-lazy-user-flush", "no").not_needed(NO_LAZY),
-    /// Fields of a hash that is kept as one piece of memory, at most.
+    /// Maximum number of fields of a hash in the compact encoding.
     hash_max_listpack_entries: i64 = integer("hash-max-listpack-entries", 0, i64::MAX, "512")
         .alias("hash-max-ziplist-entries"),
-    /// Longest field or value of such a hash, bytes.
+    /// Maximum length of a field or value of a hash in the compact encoding, in bytes.
     hash_max_listpack_value: i64 =
         row("hash-max-listpack-value", ValueKind::Memory { min: 0, max: i64::MAX as u64 }, "64")
         .alias("hash-max-ziplist-value"),
-    /// Elements of a piece of a list, or -1 to -5 for 4 to 64 KB.
+    /// Maximum number of elements in a list node. The values -1 to -5 instead limit the node's size to
+    /// between 4 and 64 KB.
     list_max_listpack_size: i64 = integer("list-max-listpack-size", i32::MIN as i64, i32::MAX as i64, "-2")
         .alias("list-max-ziplist-size"),
     count("list-compress-depth", "0").not_needed(OWN_LAYOUT),
-    /// Members of a set of integers that is kept as one piece of memory, at most.
+    /// Maximum number of members of a set of integers in the compact encoding.
     set_max_intset_entries: i64 = integer("set-max-intset-entries", 0, i64::MAX, "512"),
-    /// Members of any other set that is kept as one piece of memory, at most.
+    /// Maximum number of members of any other set in the compact encoding.
     set_max_listpack_entries: i64 = integer("set-max-listpack-entries", 0, i64::MAX, "128"),
-    /// Longest member of such a set, bytes.
+    /// Maximum length of a member of a set in the compact encoding, in bytes.
     set_max_listpack_value: i64 =
         row("set-max-listpack-value", ValueKind::Memory { min: 0, max: i64::MAX as u64 }, "64"),
-    /// Members of a sorted set that is kept as one piece of memory, at most.
+    /// Maximum number of members of a sorted set in the compact encoding.
     zset_max_listpack_entries: i64 = integer("zset-max-listpack-entries", 0, i64::MAX, "128")
         .alias("zset-max-ziplist-entries"),
-    /// Longest member of such a sorted set, bytes.
+    /// Maximum length of a member of a sorted set in the compact encoding, in bytes.
     zset_max_listpack_value: i64 =
         row("zset-max-listpack-value", ValueKind::Memory { min: 0, max: i64::MAX as u64 }, "64")
         .alias("zset-max-ziplist-value"),
-    /// Bytes of a HyperLogLog with few elements, at most; larger ones take 12 KB.
+    /// Maximum size of a HyperLogLog in the sparse encoding, in bytes. Larger ones take 12 KB.
     hll_sparse_max_bytes: i64 =
         row("hll-sparse-max-bytes", ValueKind::Memory { min: 0, max: i64::MAX as u64 }, "3000"),
-    /// Bytes of a piece of a stream; 0 for any.
+    /// Maximum size of a stream node, in bytes. 0 means no limit.
     stream_node_max_bytes: i64 =
         row("stream-node-max-bytes", ValueKind::Memory { min: 0, max: i64::MAX as u64 }, "4096"),
-    /// Entries of a piece of a stream; 0 for any.
+    /// Maximum number of entries in a stream node. 0 means no limit.
     stream_node_max_entries: i64 = integer("stream-node-max-entries", 0, i64::MAX, "100"),
-    /// Seconds for which a stream remembers a message of XADD … IDMP. A stream keeps the value of its first
-    /// such message, or of XCFGSET.
+    /// The number of seconds for which a stream remembers a message of XADD … IDMP. Each stream keeps the
+    /// value that applied at its first such message, unless XCFGSET sets another value.
     stream_idmp_duration: i64 = integer("stream-idmp-duration", 1, Retention::MAX.duration_s as i64, "100"),
-    /// Most messages of one producer that a stream remembers. A stream keeps this value in the same way.
+    /// Maximum number of messages of one producer that a stream remembers. Each stream keeps its own value,
+    /// as for `stream-idmp-duration`.
     stream_idmp_maxsize: i64 = integer("stream-idmp-maxsize", 1, Retention::MAX.names_max as i64, "100"),
     count("array-slice-size", "4096").not_needed(ARRAYS),
     count("array-sparse-kmax", "10").not_needed(ARRAYS),
@@ -168,7 +177,8 @@ directives! {
     text("hash-seed", "").fixed().not_needed(OWN_LAYOUT),
     flag("key-memory-histograms", "no").not_needed("INFO has no histograms of keys"),
     flag("activerehashing", "yes").not_needed(OWN_LAYOUT),
-    /// Whether keys are moved in the background when the process takes much more memory than they do.
+    /// Whether keys are defragmented in the background when the process uses much more memory than the keys
+    /// need.
     activedefrag: bool = flag("activedefrag", "yes")
         .note("A pass begins when resident memory exceeds 1.5 times `used_memory` by 32 MB, and uses up to a \
             fifth of a core. It moves keys, strings and small collections. Redis's default is `no`."),

@@ -39,11 +39,12 @@ pub(super) use directives;
 pub enum Status {
     /// It controls holdfast.
     Used,
-    /// Redis has it, but holdfast does not need it, for this reason. It is accepted, logged once and has no
-    /// effect.
+    /// Redis has the directive, but holdfast does not need it, for the given reason. The directive is
+    /// accepted and logged once, and has no effect.
     NotNeeded(&'static str),
-    /// Redis has it, but holdfast cannot do what it asks for, for this reason. Only its default is accepted:
-    /// with any other value the operator would rely on something that does not happen.
+    /// Redis has the directive, but holdfast does not support it, for the given reason. Only the default
+    /// value is accepted, because with any other value the operator would rely on something that does not
+    /// happen.
     Unsupported(&'static str),
 }
 
@@ -52,10 +53,10 @@ pub enum Status {
 pub enum Secrecy {
     /// Every client that may run CONFIG GET, and the log.
     Public,
-    /// A password, or the name that goes with one. It gives all permissions, so only users who may run ACL
-    /// SETUSER see it and set it.
+    /// A password, or the user name that belongs to one. A password gives all permissions, so only users who
+    /// may run ACL SETUSER can see and set the value.
     Password,
-    /// No command shows it, tests it, or writes it to a file.
+    /// No command shows the value, compares it, or writes it to a file.
     Hidden,
 }
 
@@ -64,7 +65,7 @@ pub enum Secrecy {
 pub struct Directive {
     /// Its name in lower case.
     pub name: &'static str,
-    /// Another name of it, if Redis or Valkey has one.
+    /// Another name of the directive, if Redis or Valkey has one.
     pub alias: Option<&'static str>,
     /// What it holds.
     pub kind: ValueKind,
@@ -77,11 +78,11 @@ pub struct Directive {
     /// The directive says where data are stored, can shorten their retention, or says who can connect.
     /// `enable-protected-configs` says who may change it.
     pub is_protected: bool,
-    /// What holdfast does with it.
+    /// Whether holdfast uses, ignores or rejects the directive.
     pub status: Status,
     /// The doc comment of its field in `Config`, for the manual. Empty if the directive has no field.
     pub meaning: &'static str,
-    /// How it differs from Redis, for the manual. Empty if there is no difference.
+    /// How the directive differs from Redis, for the manual. Empty if there is no difference.
     pub note: &'static str,
 }
 
@@ -132,8 +133,8 @@ impl Directive {
         self
     }
 
-    /// Whether one value can be stored for all nodes. Addresses, files, secrets and a node's part in
-    /// elections are its own. So are protected directives, which each machine guards by itself.
+    /// Whether one value can be stored for all nodes. Addresses, files, secrets and a node's role in
+    /// elections are specific to each node. So are protected directives, which each machine guards by itself.
     pub fn can_be_stored(&self) -> bool {
         const OWN: [&str; 6] =
             ["bind", "tls-", "cluster-announce", "cluster-seeds", "replica-priority", "cluster-replica-no-"];

@@ -15,12 +15,12 @@ directives! {
         .not_needed("holdfast stays in the foreground, under systemd or `holdfast up --detach`"),
     row("supervised", ValueKind::OneOf(&["upstart", "systemd", "auto", "no"]), "no").fixed()
         .not_needed(SYSTEMD),
-    /// File for the process id; empty for none.
+    /// The file to which the process id is written. An empty value means no file.
     pidfile: String = text("pidfile", "").fixed(),
     /// How much is logged.
     loglevel: LogLevel = row("loglevel", ValueKind::OneOf(LogLevel::NAMES), "notice")
         .note("`verbose` logs the same as `notice`."),
-    /// File to log to; empty for standard output.
+    /// The file to log to. An empty value means standard output.
     logfile: String = text("logfile", "").fixed(),
     /// What log lines look like.
     log_format: LogFormat = row("log-format", ValueKind::OneOf(LogFormat::NAMES), "text")
@@ -51,7 +51,7 @@ directives! {
     databases: u16 = integer("databases", 1, DATABASE_COUNT_MAX as i64, "16").fixed(),
     /// Databases in a cluster.
     cluster_databases: u16 = integer("cluster-databases", 1, DATABASE_COUNT_MAX as i64, "1").fixed(),
-    /// Workers; 0 for one per core.
+    /// The number of worker threads. 0 means one per core.
     io_threads: usize = integer("io-threads", 0, 512, "0").fixed()
         .note("In holdfast, every worker thread reads requests, runs them and writes the replies. In Redis, \
             the default is 1, and one thread runs all commands."),

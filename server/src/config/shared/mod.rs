@@ -20,7 +20,7 @@ use crate::platform;
 pub struct SharedConfig {
     current: Arc<ArcSwap<Config>>,
     values: Mutex<Values>,
-    /// What the node was started with, or has written by CONFIG REWRITE.
+    /// The values that the node was started with, or that it has last written with CONFIG REWRITE.
     first: ArcSwap<Values>,
     /// The directives that had a line at the start.
     given: Vec<&'static str>,
@@ -32,9 +32,10 @@ pub struct SharedConfig {
 /// What a client of CONFIG GET or SET may do, beyond running the command.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller {
-    /// Its user may run ACL SETUSER, so seeing a password gives it no extra access.
+    /// The client's user may run ACL SETUSER, so seeing a password gives the client no extra access.
     pub manages_users: bool,
-    /// `enable-protected-configs` allows its address, and this node cannot have missed changes of the users.
+    /// `enable-protected-configs` allows the client's address, and this node cannot have missed changes of
+    /// the users.
     pub may_set_protected: bool,
 }
 
@@ -193,7 +194,7 @@ impl SharedConfig {
         Some(self.first.load().text(find(name)?).to_owned())
     }
 
-    /// Whether `text` is a valid value of the directive, and not the one that it has.
+    /// Whether `text` is a valid value of the directive, and differs from the current value.
     pub fn would_change(&self, name: &str, text: &[u8]) -> bool {
         let mut values = self.values.lock().clone();
         str::from_utf8(text).is_ok_and(|text| matches!(values.set(name, text), Ok((_, true))))
@@ -225,8 +226,8 @@ impl SharedConfig {
         self.set_if(pairs, caller, |_, _| Ok(()))
     }
 
-    /// As [`Self::set`], if `accepts` agrees. It gets the old and the new configuration, only if they differ,
-    /// and no other change can come between its answer and this one.
+    /// Like [`Self::set`], but only if `accepts` agrees. `accepts` is called with the old and the new
+    /// configuration, and only if they differ. No other change can happen between that call and this change.
     ///
     /// # Errors
     /// As [`Self::set`], and the refusal of `accepts`.
@@ -283,8 +284,8 @@ impl SharedConfig {
     /// `aclfile`. If the machine stops meanwhile, either the old or the new file is there.
     ///
     /// # Errors
-    /// When there is no file, or when it cannot be written: then the error names the lines that a person has
-    /// to change.
+    /// When there is no file, or when the file cannot be written. In the second case the error names the
+    /// lines that the operator has to change by hand.
     pub fn rewrite(&self, users: &str) -> io::Result<()> {
         let Some(path) = self.file() else {
             return Err(io::Error::new(

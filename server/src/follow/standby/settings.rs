@@ -13,11 +13,12 @@ use crate::node::Node;
 use crate::node::shared_settings::{OF_APPLICATIONS, OF_CLUSTER, Storing, VALUE_BYTES_MAX, removal};
 use crate::node::user_changes::Changed;
 
-/// Replies with their names and values.
+/// Replies with the names and values of the settings that a standby copies.
 pub fn list(node: &Node, reply: &mut ReplyWriter<'_>) {
     let stored = node.stored_settings();
     let value = |name: &'static str| {
-        // A lone source may have even these only in its file, or from CONFIG SET.
+        // A source that is a lone node may have even the `OF_CLUSTER` settings only in its file, or from
+        // CONFIG SET.
         let own = node.config.value(name).filter(|own| {
             let is_set = node.config.configured_value(name).is_some()
                 || node.config.value_at_start(name).as_ref() != Some(own);
@@ -30,7 +31,8 @@ pub fn list(node: &Node, reply: &mut ReplyWriter<'_>) {
     words.iter().for_each(|word| reply.bulk(word.as_bytes()));
 }
 
-/// REPLACE name value …: a standby stores these, and removes the stored values of the others.
+/// REPLACE name value …: the standby stores the given settings, and removes the stored values of the other
+/// settings that it copies.
 pub fn replace(node: &Arc<Node>, protocol: Protocol, words: &[&[u8]]) -> CommandResult<Next> {
     check_following(&node.standby_notes())?;
     let stored = node.stored_settings();
@@ -39,7 +41,7 @@ pub fn replace(node: &Arc<Node>, protocol: Protocol, words: &[&[u8]]) -> Command
     for name in OF_CLUSTER.into_iter().chain(OF_APPLICATIONS) {
         let wanted =
             words.as_chunks::<2>().0.iter().find(|pair| pair[0] == name.as_bytes()).map(|pair| pair[1]);
-        // The standby's own file has stored it.
+        // Whether the stored value comes from the standby's own file. Such a value is not removed.
         let is_own =
             OF_CLUSTER.contains(&name) && node.config.configured_value(name).as_ref() == stored.get(name);
         match wanted {

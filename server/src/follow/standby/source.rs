@@ -37,14 +37,14 @@ const WAIT_MS: u64 = 250;
 /// Polling intervals while the log has nothing new, and while its end is not committed.
 const IDLE_MS: u64 = 10;
 const COMMIT_MS: u64 = 2;
-/// About the most bytes in an answer. One answer travels in each round trip.
+/// The approximate maximum size of an answer, in bytes. One answer is sent per round trip.
 const ANSWER_BYTES: usize = 8 << 20;
 /// A copy ends when its client has not fetched an answer for this long.
 const FETCH_MS_MAX: u64 = 60_000;
-/// What a standby needs is logged after this time, or after it has advanced by this many bytes.
+/// The log position that a standby needs is logged after this time, or after it has advanced by `NOTE_BYTES`.
 const NOTE_MS: u64 = 10_000;
 const NOTE_BYTES: u64 = 1 << 20;
-/// How long the highest fencing token is reused. Finding it takes a look at every slot.
+/// How long the highest fencing token is cached. Finding that token requires visiting every slot.
 const TOKENS_MS: u64 = 2000;
 
 fn later<T: Serialize>(protocol: Protocol, work: impl Future<Output = CommandResult<T>> + 'static) -> Next {
@@ -82,7 +82,7 @@ async fn wait(period_ms: u64, is_over: impl Fn() -> bool) {
     platform::wait_until(period_ms, move || is_over() || platform::monotonic_ms() >= until_ms).await;
 }
 
-/// Checks that what was read under this version of the log's history is still part of it.
+/// Checks that records which were read under `history_version` are still part of the log.
 fn check_history(node: &Node, history_version: u64) -> CommandResult {
     if node.store.log().positions().history_version() == history_version {
         Ok(())
@@ -110,19 +110,21 @@ pub fn read(node: &Arc<Node>, session: &Session, read: Read) -> CommandResult<Ne
         }
         let began_ms = platform::monotonic_ms();
         wait(IDLE_MS, || !read.waits || log.positions().written_lsn() > from).await;
-        // Before the end of the log is read, so that the answer's records reach the digests.
+        // Compute the digests before reading the end of the log, so that the answer's records extend to the
+        // state that the digests describe.
         let digests = match read.digests {
             Some(wanted) => off_worker(&node, move |node| Ok(digests(node, wanted))).await?,
             None => Vec::new(),
         };
         let waited_ms = platform::monotonic_ms() - began_ms;
-        // In this order: with the lease, no other master had acknowledged anything by that time.
+        // Read the time before checking the lease. If the lease is then valid, no other master had
+        // acknowledged anything by that time.
         let now_ms = platform::wall_clock_ms();
         let slots = slots_as_master(&node)?;
         let end = log.positions().written_lsn();
         let libraries_version = node.store.slots().system_version();
         let users_version = node.users.version() + node.standby.setup_changes();
-        // After the slots, so that it includes whatever has given them to this shard.
+        // Read this after the slots, so that it includes the change that has given the slots to this shard.
         let loss_epoch =
             node.cluster.as_ref().map_or(0, |cluster| cluster.view().registry.token_base.epoch.0);
         wait(COMMIT_MS, || safe_lsn(&*node) >= end).await;
@@ -184,13 +186,14 @@ fn highest_token(node: &Node) -> i64 {
     if now_ms < until_ms {
         return known;
     }
-    // A long command must not hold up the standby. The slot that it holds counts the next time.
+    // A long command must not delay the standby. A slot that such a command has locked is included the next
+    // time.
     let found = survey(node, &Default::default(), |id, look| node.store.slots().with_if_unlocked(id, look));
     *node.standby.tokens.lock() = (known.max(found.tokens), now_ms + TOKENS_MS);
     known.max(found.tokens)
 }
 
-/// Logs from where on the standby needs the log, so that all members of the shard keep it.
+/// Logs the position from which the standby needs the log, so that all members of the shard retain that part.
 fn note_needs(node: &Node, Read { standby, needed_lsn: lsn, format_level, .. }: Read) -> CommandResult {
     let (heard_ms, slot, known) =
         (platform::wall_clock_ms(), [SlotId::default()], node.standby.notes.lock().clone());
@@ -222,7 +225,8 @@ fn note_needs(node: &Node, Read { standby, needed_lsn: lsn, format_level, .. }: 
             "ERR This cluster has {STANDBYS_MAX} standbys, which is the maximum: remove one with HF.STANDBY FORGET"
         )));
     }
-    // A late request of the former standby must not make a new standby keep log.
+    // A late request of the former standby must not make this node retain log after it has become a standby
+    // itself.
     if notes.role.standing.takes_writes() {
         if set_needs(&mut data, standby, Some(Needs { lsn, heard_ms, format_level })).is_err() {
             // A handover has begun since the check above. Nothing is noted, and a later request tries again.
@@ -237,7 +241,7 @@ fn note_needs(node: &Node, Read { standby, needed_lsn: lsn, format_level, .. }: 
     Ok(())
 }
 
-/// HF.STANDBY FORGET cluster-id: keeps no more log for this standby. Answers whether it was known.
+/// HF.STANDBY FORGET cluster-id: stops retaining log for this standby. Answers whether the standby was known.
 pub fn forget(node: &Node, context: &mut DataContext<'_, '_>, standby: &[u8]) -> CommandResult {
     let standby = String::from_utf8_lossy(standby).parse::<ShardId>().map_err(CommandError::err)?;
     let was_known = under_locks(node, context.data, &[SlotId::default()], |data| {
@@ -275,8 +279,8 @@ pub fn copy(node: &Arc<Node>, session: &mut Session, slots: Vec<u16>) -> Command
     copy_more(node, session)
 }
 
-/// Hands snapshots to `send` until they fill an answer. Only a larger slot takes several answers. `send`
-/// returns whether more is wanted. After an error the last answer is missing.
+/// Passes slot snapshots to `send` until they fill an answer. Only a slot that is larger than an answer takes
+/// several answers. `send` returns whether more is wanted. After an error the last answer is not sent.
 fn make_snapshots(node: &Node, slots: &[SlotId], send: &dyn Fn(Copied) -> bool) {
     let store = &node.store;
     let mut builder = SlotSnapshotBuilder::new(Compression::Lz4);
@@ -307,7 +311,8 @@ fn make_snapshots(node: &Node, slots: &[SlotId], send: &dyn Fn(Copied) -> bool) 
         if empty_at_lsn.is_none() && store.send_snapshot(id, &mut builder, &mut add).is_err() {
             return;
         }
-        // If the slot has left meanwhile, the snapshot may show it after its keys were deleted here.
+        // If the slot has migrated away in the meantime, the snapshot may show the slot after its keys were
+        // deleted on this node.
         if owns(node, id) {
             pieces.push(Piece::End { slot: id.number(), token, empty_at_lsn });
             node.stats.standby_slots_sent.add(1);
@@ -341,8 +346,8 @@ pub fn copy_more(node: &Arc<Node>, session: &Session) -> CommandResult<Next> {
     }))
 }
 
-/// HF.STANDBY KEEP positions: quarantines the writes that any of them lacks. Answers with the path, which is
-/// empty if there are none.
+/// HF.STANDBY KEEP positions: quarantines the writes that a standby at any of these positions lacks. Answers
+/// with the path of the quarantine, which is empty if there are no such writes.
 pub fn keep(node: &Arc<Node>, session: &Session, positions: Vec<Position>) -> CommandResult<Next> {
     if !node.store.slots().is_import_target() {
         return Err(CommandError::text("ERR This node takes writes"));
@@ -352,7 +357,7 @@ pub fn keep(node: &Arc<Node>, session: &Session, positions: Vec<Position>) -> Co
     let node = node.clone();
     let request = (positions, node.store.log().end());
     Ok(later(session.protocol, async move {
-        // Both services ask at the same moment, and get the same quarantine.
+        // Two standby services may ask at the same time. Both get the same quarantine.
         let mut last = node.standby.kept.clone().lock_owned().await;
         off_worker(&node, move |node| {
             if let Some((_, kept)) = last.as_ref().filter(|(known, _)| *known == request)

@@ -49,7 +49,8 @@ pub fn slots_as_master(node: &Node) -> CommandResult<SlotList> {
     slots.filter(|_| is_master).ok_or(CommandError::text("TRYAGAIN This node is not the master of its shard"))
 }
 
-/// A cluster that a recovered one has replaced lacks writes and takes none, so it is neither side of a pair.
+/// A cluster that was replaced by a recovered cluster lacks writes and accepts no new ones, so it can be
+/// neither a source nor a standby.
 fn check_not_replaced(node: &Node) -> CommandResult {
     let refusal = |at| {
         Err(CommandError::text(format!("TRYAGAIN This cluster is fenced, because it was recovered at {at}")))
@@ -103,11 +104,12 @@ pub fn look(node: &Node, request: &mut LockedSlots<'_>, is_full: bool) -> Comman
     Ok(State { survey, memory_bytes: state.memory_bytes.saturating_sub(notes_bytes as u64), ..state })
 }
 
-/// Looks at all slots, which `with` locks or holds.
+/// Inspects all slots. `with` gives access to a slot, either by locking the slot or because it is already
+/// locked.
 pub fn survey(node: &Node, own: &SlotList, with: impl Fn(SlotId, &mut dyn FnMut(&Slot))) -> Survey {
     let mut survey = Survey::default();
     let mut own = own.slots().peekable();
-    // A successor's base will have the time at which it begins.
+    // The token base of this master's successor will include the time at which the successor begins.
     let base = node.store.log().token_base().at(crate::platform::wall_clock_ms());
     for id in SlotId::all() {
         let is_own = own.next_if_eq(&id).is_some();

@@ -28,7 +28,8 @@ use crate::{platform, scripting};
 
 /// Upper bound for the fencing tokens of a role, which leaves them room to grow without overflow.
 const TOKENS_MAX: i64 = 1 << 62;
-/// Every fencing token is above this, because it includes the time. A lower number is a client's own.
+/// Every fencing token is above this number, because a token includes the time. A lower number was chosen by
+/// a client itself.
 const TOKENS_MIN: i64 = 1 << 44;
 
 /// As [`under_locks`], but all or nothing, and not while writes are held back: during a handover the log must
@@ -83,13 +84,13 @@ fn check_change(node: &Node, data: &mut LockedSlots<'_>, from: &Role, to: &Role)
 /// What a change of the role means for a master's data and clients.
 #[derive(PartialEq, Eq)]
 enum Transition {
-    /// It begins to take writes, with all data of its source.
+    /// The master begins to accept writes, and has all data of its source.
     Switch,
-    /// It begins to take writes, and may lack the newest ones of its source.
+    /// The master begins to accept writes, and may lack the newest writes of its source.
     Promotion,
-    /// It has taken writes already, and goes on in a newer term.
+    /// The master already accepts writes, and continues in a newer term.
     NextTerm,
-    /// It is fenced, or becomes a standby.
+    /// The master stops accepting writes, because its cluster is superseded or becomes a standby.
     Closing,
     /// Only the role's note changes.
     Other,
@@ -146,7 +147,7 @@ pub fn change(
         check_change(node, data, from, to)?;
         match Transition::between(was, is) {
             Transition::Switch => {
-                // The old source continues from here.
+                // The old source, as the new standby, continues from this position of the log.
                 let needs = Needs {
                     lsn: note_opening(node, data, was, &slots)?,
                     heard_ms: data.now_ms(),
@@ -156,7 +157,8 @@ pub fn change(
                 raise_tokens(data, &slots, to)?;
             }
             Transition::Promotion => {
-                // The old source is copied anew, and may have given tokens that never arrived here.
+                // The old source will be copied again from scratch. It may have issued fencing tokens that
+                // this cluster never received.
                 note_opening(node, data, was, &slots)?;
                 steps::set_needs(data, to.peer, None)?;
                 raise_tokens(data, &slots, to)?;
@@ -180,7 +182,7 @@ pub fn change(
         tracing::warn!(from = ?was, to = ?is, peer = to.peer_name, "this shard's role in its pair of clusters has changed");
     }
     if Transition::between(was, is) == Transition::Closing {
-        // These clients would wait here for ever. The others get READONLY when they write.
+        // Clients that are waiting would wait here forever. The other clients get READONLY when they write.
         let mut waiting = node.clients.all();
         waiting.retain(|client| client.is_subscriber() || client.wait.blocked.lock().is_some());
         waiting.iter().for_each(|client| client.kill());
@@ -222,8 +224,9 @@ async fn register(node: Arc<Node>, role: Option<PairRole>) -> Result<(), String>
     cluster.propose(Change::SetPairRole { role }).await.map(drop)
 }
 
-/// Makes this master's note and the cluster's role agree. The registry keeps clients from writing in any
-/// case. The note tells the service that this master has not followed, and may have data of its own.
+/// Makes the role in this master's note agree with the cluster's role in the registry. The registry keeps
+/// clients from writing in any case. The note tells the standby service that this master has not followed the
+/// source, and may have data of its own.
 pub fn follow_registry(node: &Arc<Node>) {
     let Some(cluster) = &node.cluster else { return };
     let notes = node.standby_notes();
@@ -289,7 +292,7 @@ pub fn attach(node: &Node, session: &Session, context: &mut DataContext<'_, '_>)
 }
 
 /// Runs `work` if the batch with this number is the next one of the attached connection. Batches are
-/// pipelined, so none may be applied after one that has failed.
+/// pipelined, so no batch may be applied after one that has failed.
 fn as_next_batch<T>(
     node: &Node,
     session: &Session,
@@ -344,7 +347,8 @@ pub fn apply(
         answer(&mut context.reply, comparisons.differing(node.store.slots()));
         return Ok(Next::Reply);
     }
-    // Also after an error, because the slots save old data until their digests are done.
+    // Finish the digests even after an error, because the slots keep copies of old data until their digests
+    // are done.
     let comparing = node.clone();
     let comparing = platform::spawn_blocking(move || comparisons.differing(comparing.store.slots()));
     let point = ReplyPoint { lsn: node.store.log().end().lsn, reply_period: applied? };
@@ -360,8 +364,8 @@ pub fn apply(
     }))
 }
 
-/// HF.STANDBY FUNCTIONS number dump: replaces all libraries. If they are refused, the next batch may follow
-/// all the same: no key depends on them.
+/// HF.STANDBY FUNCTIONS number dump: replaces all libraries. Even if the libraries are refused, the next
+/// batch may follow, because no key depends on them.
 pub fn functions(
     node: &Arc<Node>,
     session: &Session,

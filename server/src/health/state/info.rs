@@ -16,24 +16,24 @@ pub(super) struct Info {
     pub hangs: bool,
     /// Why its log accepts no records.
     pub log_fault: Option<ReportedCause>,
-    /// Its log may lack writes that its shard has acknowledged.
+    /// The node's log may lack writes that its shard has acknowledged.
     pub may_lack_writes: bool,
     pub after_power_cut: Option<AfterPowerCut>,
-    /// Why it does not serve.
+    /// Why the node does not serve.
     pub down_reason: Option<ReportedCause>,
-    /// It rejects other nodes on the bus, or they reject it.
+    /// The node rejects other nodes on the bus, or other nodes reject this node.
     pub is_refused_on_bus: bool,
     pub can_vote: bool,
-    /// The ID of the node that it takes for the metadata leader.
+    /// The ID of the node that this node believes to be the metadata leader.
     pub metadata_leader: Option<String>,
-    /// The state that `CLIENT PAUSE` has put it in.
+    /// The state that results from `CLIENT PAUSE`, if the node is paused.
     pub pause: Option<NodeState>,
     pub longest_script_ms: u64,
     /// It has fewer replicas than `min-replicas-to-write`.
     pub lacks_replicas: bool,
     /// The address of the source, while it is the target of a live import.
     pub import_source: Option<String>,
-    /// The state that its cluster's role in a pair of clusters puts it in.
+    /// The state that results from the role of the node's cluster in a source/standby pair.
     pub pair_state: Option<NodeState>,
     /// It has `write-ack local`, so its shard keeps no in-sync set.
     pub acknowledges_locally: bool,

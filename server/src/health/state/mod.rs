@@ -29,8 +29,8 @@ pub struct ClusterState {
     pub problems: Vec<Problem>,
     /// The copies of each shard that has slots.
     pub shards: Vec<Shard>,
-    /// How many machines may fail at once, whichever they are, so that all slots are served again after a
-    /// moment.
+    /// How many arbitrary machines may fail at once, so that all slots are still served after a short
+    /// failover.
     pub machines_that_may_fail: usize,
     /// Why the cluster, or a part of it, does not serve; `None` when it does.
     pub down_reason: Option<String>,

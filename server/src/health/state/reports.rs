@@ -13,15 +13,15 @@ const SCRIPT_MS_MAX: u64 = 2000;
 /// Why there is no report of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NoAnswer {
-    /// It cannot be reached, or takes too long.
+    /// The node cannot be reached, or takes too long to answer.
     Silent,
     /// Its machine refuses the connection.
     NotListening,
-    /// The node at its address refuses the password. That may be another node.
+    /// The process at the node's address refuses the password. That process may be a different node.
     OtherPassword,
-    /// It cannot be reached from here, but other nodes hear it.
+    /// The node cannot be reached from here, but other nodes can reach it.
     CutOff,
-    /// Another node answers at its address.
+    /// Another node answers at the node's address.
     AnotherNode,
 }
 

@@ -256,7 +256,7 @@ fn safety(all: &mut Families, view: &View, write_ack: WriteAck) {
     let reasons = DownReason::ALL.map(DownReason::name);
     all.gauge("redis_cluster_state", "Whether this node says cluster_state:ok")
         .set(&[], view.cluster_is_up());
-    // With `cluster-require-full-coverage no` an empty node that is alone says ok, too.
+    // With `cluster-require-full-coverage no`, an empty node that is alone also reports the state `ok`.
     all.gauge("holdfast_serves", "Whether this node serves, in a cluster that has slots")
         .set(&[], view.routes.why_not_serving().is_none() && view.stats.slots_assigned > 0);
     all.gauge("holdfast_cluster_down", "Why this node serves nothing").one_of(
@@ -343,7 +343,7 @@ fn replicas(all: &mut Families, view: &View, cluster: &Handle, write_ack: WriteA
         "holdfast_slow_writes_ratio",
         "Share of the last 20 s in which writes waited, if that is a problem",
     );
-    // All replicas share one name, so any id will do.
+    // Every replica has the same name as a culprit, so any node id will do.
     let culprits = [
         Culprit::OwnProcess,
         Culprit::OwnDisk,

@@ -1,16 +1,16 @@
 //! Slows a pipelining client down to the rate that the replicas can handle.
 //!
-//! Such a client's socket is not read while it waits, so TCP slows the client down, too. Reading ahead would
-//! fill `client-query-buffer-limit` during a long bulk load. No deadlock can follow, because the wait ends
-//! when the log is committed, whether or not the client reads its replies.
+//! The socket of such a client is not read while the client waits, so TCP slows the client down, too. Reading
+//! ahead would fill `client-query-buffer-limit` during a long bulk load. This cannot deadlock, because the
+//! wait ends when the log is committed, whether or not the client reads its replies.
 
 use std::io;
 
 use super::Connection;
 use crate::platform;
 
-/// The least and the most time between two checks of the backlog, in ms. In between it is a tenth of the time
-/// waited so far.
+/// The minimum and maximum time between two checks of the backlog, in ms. Within these bounds, the pause is a
+/// tenth of the time waited so far.
 const CHECK_AGAIN_MS: (u64, u64) = (1, 50);
 
 impl Connection {

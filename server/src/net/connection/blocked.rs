@@ -22,8 +22,8 @@ use crate::{delivery, platform};
 const AGAIN_MS: u64 = 20;
 
 impl Connection {
-    /// Waits for the answer to a request of `length` bytes. `None`: go on with the unread requests, which may
-    /// begin with this one again.
+    /// Waits for the answer to a request of `length` bytes. Returns `None` if the caller should continue with
+    /// the unread requests, which may begin with this request again.
     pub(super) async fn wait_until_served(
         &mut self,
         mut waiting: Box<BlockedRequest>,
@@ -56,7 +56,7 @@ impl Connection {
         Ok(None)
     }
 
-    /// Puts the answer in the output. Returns whether it has a pop that can be undone.
+    /// Puts the answer in the output. Returns whether the answer contains a pop that can be undone.
     fn reply(&self, answer: &Answer, waiting: &BlockedRequest) -> io::Result<bool> {
         // Checked here once. The gate itself notices later truncations of the log.
         if self.worker.node.store.log().positions().has_dropped(answer.point) {
@@ -80,10 +80,11 @@ impl Connection {
         Ok(has_pop)
     }
 
-    /// Waits until a reply of `length` bytes is sent, or its member is late. Returns whether its pop is
-    /// undone.
+    /// Waits until a reply of `length` bytes is sent, or until the member that forwards the client fails to
+    /// respond in time. Returns whether the reply's pop was undone.
     async fn undo_pop_if_silent(&mut self, channel: Rc<Channel>, length: usize) -> io::Result<bool> {
-        // A member that is dropped while this pop waits has had its time.
+        // A member that is dropped from the in-sync set while this pop waits has already had time to respond,
+        // so it gets no extra time.
         let gets_time = channel.only_lags();
         let info = self.session.info.clone();
         self.submit();

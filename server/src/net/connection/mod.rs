@@ -106,8 +106,8 @@ pub async fn accept(
     Some((FromClient::Socket(input), Outlet::new(ToClient::Socket(output), info.clone()), start))
 }
 
-/// Runs the client's requests on this node. Returns the state to carry to the next master if the session was
-/// recalled, and `None` if the connection has ended.
+/// Runs the client's requests on this node. If the session was recalled for a handover, returns the state to
+/// carry to the next master. Returns `None` if the connection has ended.
 pub async fn run_session(
     worker: Rc<Worker>,
     input: FromClient,
@@ -208,7 +208,7 @@ impl Connection {
         while !self.input_is_over {
             let unread = self.unread.len();
             self.take_in_mail().await?;
-            // `take_in_mail` may have read input, and `event` would not return for it.
+            // `take_in_mail` may have read input already, and `event` would not wake up for that input.
             let event = if self.unread.len() > unread { Event::Woken } else { self.event().await? };
             let count = match event {
                 Event::Read(0) => {
@@ -441,8 +441,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Moves some messages into the output. `false`: there were none, or the client must take some of its
-    /// output first.
+    /// Moves some messages into the output. Returns `false` if there were none, or if the client must first
+    /// read some of its output.
     fn take_some_mail(&mut self) -> bool {
         const MAIL_BYTES: usize = 64 << 10;
         if self.session.info.mail.bytes() == 0
@@ -462,8 +462,8 @@ impl Connection {
         true
     }
 
-    /// Whether the client may stay. Kills it if a change of the ACL users requires that, or if it may have
-    /// missed such a change.
+    /// Whether the client may stay connected. Kills the client if a change of the ACL users requires that, or
+    /// if the client may have missed such a change.
     fn may_stay(&mut self) -> bool {
         let node = &self.worker.node;
         let knows_users =
@@ -512,12 +512,12 @@ enum StopReason {
     Close,
     /// The connection has used up its turn: the worker's other clients are served first.
     EndOfTurn,
-    /// No more is run until some output was sent.
+    /// No more requests are run until some output has been sent.
     OutputIsFull,
     /// The client subscribes to a message that it has just published, and must get it before the next reply.
     OwnMessage,
-    /// The reply comes later. With `Some(length)` in bytes, the request stays in the input until then, and
-    /// may run again on another master. With `None` it is already consumed.
+    /// The reply comes later. With `Some(length)` in bytes, the request stays in the input until the reply is
+    /// ready, and may run again on another master. With `None` the request is already consumed.
     Later(LaterReply, Option<usize>),
     /// The next request, of this length in bytes, blocks until data arrive (BLPOP …). It stays in the input
     /// until it has its answer.

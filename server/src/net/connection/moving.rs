@@ -50,8 +50,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Ends the session on this node, between two commands, when the client has all replies and messages.
-    /// `None`: it cannot move, and its connection is closed.
+    /// Ends the session on this node between two commands, once the client has all replies and messages.
+    /// Returns `None` if the session cannot move, in which case its connection is closed.
     pub(super) async fn leave(&mut self) -> io::Result<Option<Box<Carried>>> {
         let node = self.worker.node.clone();
         let info = self.session.info.clone();
@@ -187,7 +187,7 @@ async fn resume(node: &Node, session: &mut Session, moved: MovedSession) -> Resu
     if is_late && info.is_subscriber() && !sabotage::is_on(Switch::ArrivalsNotAwaited) {
         return Err("the subscriber may have missed a message");
     }
-    // The keys that a client has read do not move.
+    // The table of keys that a client has read is not moved to the next master.
     if let Some(tracker) =
         node.tracking.of(info.id).filter(|tracker| is_late || tracker.mode != TrackingMode::Broadcast)
     {

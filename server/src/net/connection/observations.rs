@@ -17,12 +17,13 @@ use crate::platform;
 /// In the order of their numbers in [`MovedTracking::mode`].
 const MODES: [TrackingMode; 4] =
     [TrackingMode::Read, TrackingMode::OptIn, TrackingMode::OptOut, TrackingMode::Broadcast];
-/// How long a session waits for the one that gets its invalidations, and how often it looks, ms.
+/// How long a session waits for its REDIRECT target to arrive, and how often it checks, ms.
 const REDIRECT_MS_MAX: u64 = 5000;
 const CHECK_PERIOD_MS: u64 = 1;
 
-/// Ends the session's tracking and MONITOR on this node, and returns all that it observes. Read the flag of
-/// its watched keys after this. `None`: the client that gets its invalidations does not move.
+/// Ends the session's tracking and MONITOR on this node, and returns its WATCH, tracking and MONITOR state.
+/// Read the flag of the watched keys only after this call. Returns `None` if the session's REDIRECT target
+/// does not move.
 pub(super) fn take(node: &Node, session: &mut Session) -> Option<MovedObservations> {
     let info = session.info.clone();
     let watched = session.watching.keys.iter().map(|(database, key)| {
@@ -52,7 +53,8 @@ pub(super) fn take(node: &Node, session: &mut Session) -> Option<MovedObservatio
     Some(observed)
 }
 
-/// Lets a session observe again. Its protocol and its subscriptions must be restored already.
+/// Restores a session's WATCH, CLIENT TRACKING and MONITOR state. The session's protocol and subscriptions
+/// must have been restored already.
 pub(super) async fn resume(
     node: &Node,
     session: &mut Session,
@@ -72,7 +74,8 @@ pub(super) async fn resume(
         info.is_monitor.store(true, Relaxed);
     }
     if observed.is_redirect_target {
-        // The client whose invalidations it gets may never arrive.
+        // This client is the REDIRECT target of another client, which may never arrive. So invalidate
+        // everything.
         let client = info.clone();
         let redirect = Some(info.clone());
         let users = node.users.clone();

@@ -37,7 +37,7 @@ struct PsyncConnection<'c> {
     psync_replica: PsyncReplica,
     /// Positions that were sent, and that the psync replica has not reached yet.
     sent: VecDeque<Place>,
-    /// The log's reply period when the connection began. Nothing more is sent once it changes.
+    /// The log's reply period when the connection began. Nothing more is sent once the reply period changes.
     reply_period: u64,
 }
 
@@ -113,7 +113,8 @@ impl PsyncConnection<'_> {
         let options = self.connection.session.transfers.psync_replica.clone();
         let is_file_only = options.is_file_only;
         let has_psync = options.continues_at.is_some();
-        // Nothing may ever be committed again, and this memory may have the only copy of all that was.
+        // After the log's files were deleted, nothing may ever be committed again, and this node's memory may
+        // hold the only copy of the committed data.
         let is_rescue = |node: &Node| is_file_only && node.store.log().health() == LogHealth::Deleted;
         if node.standby_notes().is_partial_copy() && !is_rescue(&node) {
             return self.refuse(PARTIAL_COPY).await.map(|()| None);

@@ -121,7 +121,7 @@ fn prefetch_batch(worker: &Worker, batch: &Batch<'_>, scratch: &mut RunScratch) 
     let mut is_one_key = true;
     let mut members = Members::new();
     for args in batch.all() {
-        // Most commands have their (first) key here.
+        // Most commands have their first key as the first argument.
         let [_, key, arguments @ ..] = args else { continue };
         if last_key != Some(*key) {
             is_one_key &= last_key.is_none();

@@ -40,7 +40,8 @@ impl Unread {
 
     /// Adds bytes that were read into another buffer.
     pub fn keep(&mut self, bytes: &[u8]) {
-        // So much is the beginning of a long request. With room for more, it takes fewer reads and copies.
+        // This many bytes are taken to be the beginning of a long request. Reserving room for more saves
+        // reads and copies.
         const LONG_BYTES: usize = 32 << 10;
         if self.bytes.is_empty() && bytes.len() >= LONG_BYTES {
             self.bytes.reserve(4 * bytes.len());

@@ -22,14 +22,16 @@ const LAST_OUTPUT_TIMEOUT_MS: u64 = 5000;
 /// A client that closes its side within this many ms of a pop may still be reading, as `nc` is. One that does
 /// so later has given up waiting.
 const HALF_CLOSE_MS: u64 = 50;
-/// How long the reply to such an early pop may be held before its client is taken to have left, too.
+/// If a client has closed its side right after a pop, the reply may be held back for this long. After that,
+/// the client is assumed to have left.
 const HALF_CLOSED_POP_MS: u64 = 1000;
 
 impl Connection {
     /// Call this when the client has closed its side.
     ///
     /// # Errors
-    /// When it has given up waiting for a pop. A reply would still be sent, and its elements would be lost.
+    /// When the client has given up waiting for a pop. Otherwise a reply would still be sent, and the popped
+    /// elements would be lost.
     pub(super) fn on_end_of_input(&mut self) -> io::Result<()> {
         self.input_is_over = true;
         self.has_closed_its_side = true;
@@ -39,9 +41,10 @@ impl Connection {
         }
     }
 
-    /// Whether a client that closes its side now has given up a request that has been retried since this
-    /// time. One that has closed it earlier may still be reading replies, and the wait is bounded. The same
-    /// goes for one that closes it at once, as `nc` does, and only waits for a script.
+    /// Whether a client that closes its side now has given up on a request that has been retried since
+    /// `since_ms`. A client that closed its side earlier has not given up: it may still be reading replies,
+    /// and the wait is bounded. Neither has a client that closes its side right after the request, as `nc`
+    /// does, and only waits for a script.
     pub(super) fn does_close_end_retries(&self, since_ms: u64) -> bool {
         let is_early = platform::monotonic_ms() - since_ms < HALF_CLOSE_MS
             && self.session.retry.deadline_ms.is_some()
@@ -49,8 +52,8 @@ impl Connection {
         !self.input_is_over && !is_early
     }
 
-    /// Whether a client that has just closed its side still wants its long search: it has closed at once, or
-    /// has sent further requests.
+    /// Whether a client that has just closed its side still wants the result of its long search. It does if
+    /// it closed its side right after the request, or if it has sent further requests.
     fn awaits_search(&self, began_ms: u64) -> bool {
         platform::monotonic_ms() - began_ms < HALF_CLOSE_MS
             || self
@@ -142,8 +145,9 @@ impl Connection {
     /// When the client has disconnected or sends too much.
     async fn next_while_waiting(&mut self) -> io::Result<()> {
         let is_blocked = self.outlet.output.borrow().is_blocked;
-        // The request that waits may be the login, and what follows it is not a stranger's. It stays in the
-        // socket for now. `login-timeout` ends the wait at the latest.
+        // The waiting request may be the login, so the input after it must not be treated as that of an
+        // unauthenticated client. That input stays in the socket for now. `login-timeout` ends the wait at
+        // the latest.
         let may_log_in =
             !self.session.login.is_authenticated && self.session.info.wait.is_waiting.load(Ordering::Relaxed);
         let reads =

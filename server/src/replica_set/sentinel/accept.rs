@@ -57,8 +57,8 @@ impl Connections {
         Some(task)
     }
 
-    /// Closes the oldest connection of the host with the most connections. So idle connections cannot keep a
-    /// request out, and one host cannot push out the subscribers of another.
+    /// Closes the oldest connection of the host with the most connections. So idle connections cannot lock
+    /// out a request, and one host cannot displace the subscribers of another host.
     fn close_one(&mut self) {
         let most = self.of_host.iter().max_by_key(|(_, connections)| connections.len());
         let oldest = most.and_then(|(host, connections)| Some((*host, *connections.keys().next()?)));

@@ -43,7 +43,7 @@ const HELP: [&str; 8] = [
     "MYID: this member's id",
 ];
 
-/// What becomes of the connection after a command.
+/// What happens to the connection after a command.
 #[derive(PartialEq, Eq)]
 pub enum After {
     /// The connection stays open.
@@ -68,7 +68,7 @@ pub struct Client {
     proof: Proof,
     /// Kept outside the session, because a user's channel permissions do not apply to Sentinel events.
     subscriptions: Subscriptions,
-    /// It has used the name of [`Topology::for_readers`].
+    /// The client has asked for the replica set under its second name, which [`Topology::for_readers`] uses.
     is_reader: bool,
 }
 
@@ -181,8 +181,8 @@ impl Client {
         Ok(After::Continue)
     }
 
-    /// Stores the credentials, and checks them at once only with `sentinel-auth`: some applications always
-    /// send a password, possibly that of their former Sentinels.
+    /// Stores the credentials. They are checked at once only with `sentinel-auth`, because some applications
+    /// always send a password, possibly that of their former Sentinels.
     fn auth(&mut self, user: Option<&[u8]>, password: &[u8]) -> CommandResult {
         self.unchecked = Some((user.map(<[u8]>::to_vec), password.to_vec()));
         if self.node.config.snapshot().sentinel_auth { self.demand_login() } else { Ok(()) }
@@ -325,7 +325,8 @@ impl Client {
             (b"get-master-addr-by-name", Some(replies)) => replies.address(reply),
             (b"get-master-addr-by-name", None) => reply.null_array(),
             (b"masters", replies) => {
-                // redis-py looks here when no replica is left. Tools and monitors see one master.
+                // redis-py looks for the readers' name in this list when no replica is left. Tools and
+                // monitors never use that name, so they see one master.
                 let replies = Vec::from_iter(
                     replies.into_iter().chain(self.replies(&for_readers).filter(|_| self.is_reader)),
                 );
@@ -346,8 +347,8 @@ impl Client {
         Ok(After::Continue)
     }
 
-    /// Whether this member may have been replaced as master without knowing it. After a pause of the process
-    /// the topology is still the old one.
+    /// Whether this member may have been replaced as master without knowing it. Right after the process was
+    /// paused, the topology is still the old one.
     fn names_itself_without_lease(&self) -> bool {
         let (topology, me) = (self.topology.borrow(), self.node.store.node_id());
         topology.master.as_ref().is_some_and(|master| master.id == me && !master.is_down)
@@ -431,7 +432,8 @@ impl Client {
         reply.count(self.subscriptions.count());
     }
 
-    /// Writes the events that the client has subscribed to. A subscriber that has lost its login is closed.
+    /// Writes the events that the client has subscribed to. The connection of a subscriber that has lost its
+    /// login is closed.
     pub fn tell(&mut self, events: impl FnOnce() -> Vec<Event>, reply: &mut ReplyWriter<'_>) -> After {
         if !self.is_subscribed() {
             return After::Continue;

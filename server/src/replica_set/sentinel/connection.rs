@@ -1,6 +1,7 @@
-//! One connection to `sentinel-port`. Its client may be unauthenticated, so it gets little memory: one short
-//! request, and one reply, which is sent before the next request runs. Events need no queue. A subscriber is
-//! told the difference between the state that it knows and the newest one.
+//! One connection to `sentinel-port`. The client may be unauthenticated, so the connection gets little
+//! memory: one short request, and one reply, which is sent before the next request runs. Events need no
+//! queue, because a subscriber is sent the difference between the state that it last saw and the newest
+//! state.
 
 use std::io;
 use std::sync::Arc;
@@ -99,7 +100,7 @@ async fn until_login_is_late(timeout_s: u64) {
     }
 }
 
-/// Runs the first request of `unread`, and removes it. `None`: it is incomplete.
+/// Runs the first request of `unread`, and removes it. Returns `None` if the request is incomplete.
 async fn run_next(
     client: &mut Client,
     parser: &mut RequestParser,

@@ -97,7 +97,7 @@ impl<'t> Replies<'t> {
         role: &str,
         more: &[(&str, String)],
     ) {
-        // Predis reads the first five by their position.
+        // Predis reads the first five fields by their position.
         let mut common = vec![
             ("name", name.to_owned()),
             ("ip", it.host.clone()),
@@ -107,8 +107,8 @@ impl<'t> Replies<'t> {
             ("down-after-milliseconds", self.topology.down_after_ms.to_string()),
         ];
         if role == "slave" && it.port != it.own_port {
-            // By default Predis reads from a replica, and fails if ROLE there says `master`. It takes this
-            // for the flags, and then reads from the master.
+            // By default Predis reads from a replica, and fails if ROLE on that replica says `master`. Predis
+            // mistakes this field for the flags, sees `disconnected`, and then reads from the master.
             common.insert(4, ("replica-reads", "disconnected".to_owned()));
         }
         reply.map(common.len() + more.len());

@@ -28,7 +28,8 @@ pub struct Instance {
     pub host: String,
     /// The port for this role.
     pub port: u16,
-    /// The member's own `port`, where it answers as what it is.
+    /// The member's own `port`, on which the member answers in its true role instead of forwarding to the
+    /// master.
     pub own_port: u16,
     /// Whether clients should avoid this instance (`s_down`).
     pub is_down: bool,
@@ -43,7 +44,8 @@ pub struct Topology {
     pub name: String,
     /// How far the other fields can be trusted.
     pub standing: Standing,
-    /// `None` until the replica set is formed. During an election it is the old master, which is down.
+    /// The master, or `None` until the replica set is formed. During an election this is the old master,
+    /// marked as down.
     pub master: Option<Instance>,
     /// The master's epoch.
     pub epoch: u64,
@@ -85,8 +87,9 @@ impl Topology {
             may_be_master: !node.record.no_failover,
         };
         let route = route_of_set(&view.routes);
-        // A member has one address in both roles. It still forwards to the master when an answer is outdated,
-        // and shows no cluster. StackExchange.Redis needs all of that.
+        // A member is announced with the same address as master and as replica: its `service-port`. That port
+        // still forwards to the master when a Sentinel answer is outdated, and does not reveal a cluster.
+        // StackExchange.Redis needs all of these properties.
         let server = |node: &NodeView, is_down: bool| {
             let port = Some(announced(node).service_port).filter(|port| *port != 0);
             instance(node, port.unwrap_or(node.record.address.port), is_down)

@@ -26,7 +26,7 @@ use crate::node::service_state::ServiceTarget;
 use crate::platform::{self, ClientStream};
 use crate::request::reply_gate::Outlet;
 
-/// A client waits for a master for `cluster-node-timeout` and this much longer.
+/// A client waits for a master for `cluster-node-timeout` plus this many ms.
 pub(super) const ELECTION_MS_MAX: u64 = 5000;
 /// Maximum bytes per read. Also limits the input buffered for a client that waits for a master.
 const READ_BYTES: usize = 64 << 10;
@@ -77,8 +77,8 @@ pub async fn serve(worker: Rc<Worker>, links: Rc<Links>, stream: ClientStream, c
 }
 
 /// Waits for a master, and binds the session to that master's epoch (the *session epoch*). Returns the epoch,
-/// and the link to the master unless this node is the master. `None`: no master came in time, or the client
-/// has left; its pending requests do not run.
+/// and the link to the master unless this node is the master. Returns `None` if no master appeared in time,
+/// or if the client has left. The client's pending requests do not run in that case.
 async fn find_master(
     worker: &Worker,
     links: &Rc<Links>,
@@ -90,7 +90,7 @@ async fn find_master(
     let mut service_route = node.service.service_route.subscribe();
     let mut timeout = pin!(platform::sleep_ms(node.config.snapshot().cluster_node_timeout + ELECTION_MS_MAX));
     // A client may send its commands, half-close, and then read the replies. But a client that half-closes
-    // and has had to wait is taken to have given up.
+    // after it has had to wait is assumed to have given up.
     let mut has_hung_up = false;
     let mut has_waited = matches!(&carried.start, Start::Moved(session) if session.blocked.is_some());
     loop {
@@ -114,7 +114,7 @@ async fn find_master(
                     // `timeout` must not close a subscriber or a blocked client before its session is
                     // restored.
                     info.note_activity();
-                    // A later change of the target finds this session epoch, and recalls the session.
+                    // Record the epoch, so that a later change of master finds the session and recalls it.
                     info.service.session_epoch.set(Some(epoch));
                     if service_route.borrow().target == target {
                         return Some((epoch, link));
@@ -172,10 +172,12 @@ async fn forward(
     };
     let killed_or_sent = poll_fn(|context| {
         let killed = requests.poll_send(context);
-        // After the client's input, so that the master first learns if the client has left.
+        // Answer the probe only after forwarding the client's input, so that the master first learns whether
+        // the client has left.
         if killed.is_pending() && channel.is_probed.take() {
             if requests.is_over {
-                // After a recall only the end of the channel can tell that.
+                // After a recall, closing the channel is the only way to tell the master that the client has
+                // left.
                 return Poll::Ready(());
             }
             channel.send(Kind::Probe, &[]);
@@ -201,11 +203,12 @@ struct Requests<'a> {
     worker: &'a Worker,
     input: &'a mut FromClient,
     channel: &'a Channel,
-    /// Input that was read before this session epoch.
+    /// Input that was read before the session was attached to this master.
     unsent: Bytes,
-    /// Input that was read after the recall, for the next session epoch.
+    /// Input that was read after the recall. It is kept for the next master.
     ahead: Vec<u8>,
-    /// The end of the input was read after the recall. The next session epoch reads it again.
+    /// The end of the input was read after the recall. It is read again once the session is on the next
+    /// master.
     is_over: bool,
     /// Whether [`Kind::Stopping`] has been sent.
     has_told_of_stop: bool,
@@ -252,7 +255,8 @@ impl Requests<'_> {
             if !shared.is_empty() {
                 let is_next = !channel.awaits_reply.replace(true);
                 channel.asks_to_kill.set(KillTarget::of_input(&shared).filter(|_| is_next));
-                // Before the request, so that its pop can settle them.
+                // Send the confirmed tickets before the request, so that the request's pop can delete their
+                // elements in the same record.
                 for ticket in Deliveries::take_confirmed(client) {
                     channel.send_value(Kind::Fate, &(Fate::Received, ticket));
                 }
@@ -267,8 +271,9 @@ impl Requests<'_> {
         self.poll_read_ahead(context)
     }
 
-    /// Buffers the client's input after a recall. The session leaves only when the client has read its
-    /// replies, and many clients read none until they have sent their whole pipeline. Never ready.
+    /// Buffers the client's input after a recall. This is needed because the session leaves only when the
+    /// client has read its replies, and many clients read none until they have sent their whole pipeline.
+    /// This function never returns `Ready`.
     fn poll_read_ahead(&mut self, context: &mut Context<'_>) -> Poll<()> {
         while self.channel.may_read_ahead.get() && !self.is_over {
             let bytes = self.unsent.len() + self.ahead.len();

@@ -16,13 +16,15 @@ use crate::client::message_queue::Publication;
 use crate::node::Node;
 use crate::platform;
 
-/// Applications may put a prefix before it.
+/// The library's configuration channel. The pattern begins with `*`, because applications may add a prefix to
+/// the name.
 const CHANNELS: &[u8] = b"*__Booksleeve_MasterChanged";
-/// The client drops messages while it is looking. So they are repeated at this interval, and for this long.
+/// The library drops messages while it is probing the members. So the message is repeated at this interval,
+/// for a limited time.
 const PERIOD_MS: u64 = 250;
 const LASTS_MS: u64 = 15_000;
 
-/// Runs on a new master. Only a node with such clients publishes anything.
+/// Runs on a new master. The node publishes something only if it has StackExchange.Redis clients.
 pub(super) async fn announce_master(node: Arc<Node>) {
     for _ in 0..LASTS_MS / PERIOD_MS {
         platform::sleep_ms(PERIOD_MS).await;

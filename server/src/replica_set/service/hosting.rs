@@ -21,10 +21,11 @@ use crate::platform;
 use crate::request::reply_gate::Outlet;
 use crate::scripting;
 
-/// Interval between two checks whether a client has its last job, ms.
+/// Interval between two checks whether the last popped element has been sent to a client, ms.
 const CHECK_PERIOD_MS: u64 = 10;
-/// How long jobs are held after [`Kind::Stopping`] was answered, ms. The member closes an idle connection
-/// within 400 ms; the rest is for the worker to notice.
+/// How long no elements are popped for any client after [`Kind::Stopping`] was answered, ms. The stopping
+/// member closes an idle connection within 400 ms. The rest of the time lets the application's job worker
+/// notice the close.
 const JOBS_HELD_MS: u64 = 1000;
 
 /// Serves a link that another member has opened, until it ends.
@@ -123,8 +124,8 @@ async fn end_transaction(channel: Rc<Channel>) {
 }
 
 /// Answers [`Kind::Stopping`], and gives no job to any client until the member has closed this connection and
-/// its owner has noticed. A balancer spreads a Celery worker's connections over the members, and the worker
-/// drops all of them when one closes.
+/// the application has noticed that. A load balancer spreads a Celery worker's connections over the members,
+/// and the worker drops all of its connections when one closes.
 async fn hold_jobs(node: Arc<Node>, channel: Rc<Channel>) {
     if node.service.job_holds.fetch_add(1, Ordering::SeqCst) == 0 {
         for client in node.clients.all().iter().filter(|client| client.via_service_port) {
@@ -138,8 +139,9 @@ async fn hold_jobs(node: Arc<Node>, channel: Rc<Channel>) {
     node.service.job_holds.fetch_sub(1, Ordering::SeqCst);
 }
 
-/// Waits until this master runs the client's commands, and has released the reply with its last job. The
-/// client must get no more jobs. Returns early if its session ends or leaves.
+/// Waits until this master runs the client's commands, and has released the reply with the client's last
+/// popped job. The caller must ensure that the client gets no more jobs. Returns early if the client's
+/// session ends or moves away.
 pub(super) async fn wait_for_last_job(node: &Node, client: &ClientInfo) {
     let log = node.store.log();
     let mut last_lsn = None;

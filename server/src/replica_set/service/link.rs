@@ -32,7 +32,8 @@ const ASK_AFTER_MS: u64 = 1500;
 pub(super) struct Link {
     pub outbox: Rc<Outbox>,
     pub channels: RefCell<BTreeMap<u64, Rc<Channel>>>,
-    /// How long the link has had clients and received nothing, since the other member was last busy.
+    /// For how long the link has had clients but has received nothing, counted since the other member was
+    /// last busy.
     silent_ms: Cell<u64>,
 }
 
@@ -61,7 +62,7 @@ impl Link {
         why
     }
 
-    /// The channel that a message is for; `None`: it has ended on this side.
+    /// The channel that a message is for, or `None` if the channel has ended on this side.
     pub fn channel_of(&self, message: Message<'_>) -> Option<Rc<Channel>> {
         self.channels.borrow().get(&message.channel).cloned()
     }
@@ -81,8 +82,9 @@ impl Link {
         }
     }
 
-    /// Sends `Alive`; call once per period. `false`: the link is dead, although its member may still answer
-    /// on other links. That happens when a firewall forgets a connection, and TCP takes minutes to notice.
+    /// Sends `Alive`. Call this once per period. Returns `false` if the link is dead, although its member may
+    /// still answer on other links. That happens when a firewall forgets a connection, and TCP takes minutes
+    /// to notice.
     fn keep_alive(&self, node: &Node, has_received: bool) -> bool {
         if has_received {
             self.silent_ms.set(0);
@@ -90,7 +92,8 @@ impl Link {
         if self.channels.borrow().is_empty() {
             return true;
         }
-        // Only this master can undo a pop that it holds, so it does not wait until the member is given up.
+        // Only this master can undo a pop whose reply it holds back, so it does not wait until the member is
+        // declared failed.
         let probe_ms_max = node.config.snapshot().replica_lag_max.max(2 * ALIVE_PERIOD_MS);
         for channel in self.channels.borrow().values() {
             if channel.age_probe(ALIVE_PERIOD_MS) >= Some(probe_ms_max) && !node.is_replica() {
@@ -174,14 +177,15 @@ impl Link {
     }
 }
 
-/// Asks `member` whether one of its workers is busy. Its bus answers, so no command can delay the answer.
+/// Asks `member` whether one of its workers is busy. The member's bus answers, not a worker, so no command
+/// can delay the answer.
 async fn is_busy(node: &Node, member: NodeId) -> Option<bool> {
     let mut connection = node.replica_set()?.dial_server(member, FrameKind::NodeStats).await.ok()?;
     Some(member_stats::ask(&mut connection).await?.contains_key(WorkerBeats::BUSY_FIELD))
 }
 
-/// Returns when the member stops answering. First waits until it counts as answering, because a member that
-/// has just come back may still count as silent although its link works.
+/// Returns when the member stops answering. It first waits until the member counts as answering, because a
+/// member that has just come back may still count as silent although its link works.
 async fn falls_silent(node: &Node, member: NodeId) {
     let mut service_route = node.service.service_route.subscribe();
     for is_silent in [false, true] {

@@ -42,7 +42,7 @@ pub struct Links {
 /// A link that this worker has dialed.
 pub(super) struct Dialed {
     link: Link,
-    /// The newest long script that was announced when it was dialed.
+    /// The number of the newest long script that had been announced when the link was dialed.
     long_script: u64,
     /// Whether the link is up. `None` while it is being dialed.
     is_up: watch::Sender<Option<bool>>,
@@ -71,7 +71,7 @@ impl Links {
         if worker.node.config.snapshot().service_port != 0 {
             tokio::task::spawn_local(links.clone().dial_successors());
         }
-        // No simulated command takes time.
+        // In a simulation commands take no time, so no worker is ever busy.
         if worker.node.replica_set().is_some() || holdfast_storage::platform::threads::are_real() {
             tokio::task::spawn_local(beat(worker.node.clone()));
         }
@@ -88,7 +88,7 @@ impl Links {
         }
     }
 
-    /// The link to this member, once it is up; `None`: it could not be dialed.
+    /// The link to this member, once the link is up. Returns `None` if the member could not be dialed.
     pub(super) async fn to(self: &Rc<Self>, member: NodeId) -> Option<Rc<Dialed>> {
         let dialed = self.dialed(member);
         let is_up = *dialed.is_up.subscribe().wait_for(Option::is_some).await.ok()?;
@@ -126,8 +126,8 @@ impl Links {
         by_member.entry(member).or_insert_with(dial).clone()
     }
 
-    /// Returns when a long script was announced and the link has no more clients. Until then it passes their
-    /// SCRIPT KILL to the master on a new link.
+    /// Returns when a long script was announced and the link has no more clients. Until then, this function
+    /// passes a SCRIPT KILL from the link's clients to the master on a new link.
     async fn until_needless(self: &Rc<Self>, member: NodeId, old: &Rc<Dialed>) {
         let mut announced = self.node.service.long_script.subscribe();
         // Cannot fail: the node owns the sender.
@@ -149,7 +149,7 @@ impl Links {
             }
             // Each client that uses the link, or waits for it, has a reference.
             if Rc::strong_count(old) == 1 {
-                // The last messages are sent meanwhile.
+                // Wait, so that the link's last messages can be sent.
                 return platform::sleep_ms(CHECK_PERIOD_MS).await;
             }
         }

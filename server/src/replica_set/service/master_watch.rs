@@ -24,16 +24,17 @@ use crate::node::service_state::{ServiceRoute, ServiceTarget};
 use crate::platform;
 use crate::platform::sabotage::{self, Switch};
 
-/// If only this member cannot reach the master, it closes the port after this many ms. If no member reaches
-/// the master, it is declared failed before that.
+/// If only this member cannot reach the master, this member closes its `service-port` after this many ms. If
+/// no member reaches the master, the master is declared failed before then.
 const SUSPECTED_MS_MAX: u64 = 2000;
 /// A new master waits for its predecessor's scripts and subscribers, and for `min-replicas-to-write`, until
 /// no session has arrived for this many ms.
 const ARRIVAL_MS_MAX: u64 = 1000;
-/// It waits this much longer for each missing subscriber. A busy member recalls thousands of sessions
-/// before it sends the first one on.
+/// The new master waits this much longer for each missing subscriber, because a busy member recalls thousands
+/// of sessions before it forwards the first one.
 const MS_PER_SUBSCRIBER: u64 = 5;
-/// A member that stops waits this long for its clients' last jobs, and as long again for their last replies.
+/// A stopping member waits this long for its clients' last popped jobs, and then as long again for their last
+/// replies.
 const STOP_MS_MAX: u64 = 5000;
 /// A stopping member closes a connection after it has been idle for this time. Some applications, such as
 /// RQ's workers, exit if the connection closes between the commands of one job. If it closes while they are
@@ -45,8 +46,8 @@ const QUIET_HALVING_MS: u64 = 400;
 /// A stopping member waits this long for sessions that are moving, and as long again for connections to go
 /// idle.
 const QUIET_TIMEOUT_MS: u64 = 2000;
-/// After that, it waits this long for transactions to end. JuiceFS stands still for half a minute if its
-/// connection is closed between WATCH and EXEC.
+/// After waiting for idle connections, a stopping member waits this long for transactions to end. JuiceFS
+/// stalls for half a minute if its connection is closed between WATCH and EXEC.
 const TRANSACTION_MS_MAX: u64 = 2000;
 /// Interval between two checks of a time limit.
 const CHECK_PERIOD_MS: u64 = 100;
@@ -62,7 +63,7 @@ pub async fn watch_master(node: Arc<Node>) {
         opening: JoinSet::new(),
     };
     loop {
-        // Before a new master runs commands.
+        // Apply the stored settings before a new master runs commands.
         node.follow_shared_settings();
         watch.follow(&set.view());
         let is_waiting = node.service.service_route.borrow().target == ServiceTarget::Waiting;
@@ -78,7 +79,7 @@ struct Watch {
     node: Arc<Node>,
     /// When this member lost its master, in ms on the monotonic clock. `None` while it has one.
     lacking_since_ms: Option<u64>,
-    /// The task that briefs the successor of the latest handover.
+    /// The task that tells the successor in the latest handover which scripts and sessions to expect.
     briefing: JoinSet<()>,
     /// The tasks of a new master. One waits for the previous master's sessions before it serves requests.
     opening: JoinSet<()>,
@@ -156,8 +157,8 @@ impl Watch {
     }
 }
 
-/// The successor that `me` must brief now, and the epoch that it takes over from. The other arguments
-/// describe the shard. A busy node may first learn of a handover when it is over.
+/// Returns the successor that `me` must inform now, and the epoch that the successor takes over from. The
+/// other arguments describe the shard. A busy node may learn of a handover only when the handover is over.
 fn to_brief(
     me: NodeId,
     before: &ServiceRoute,
@@ -284,10 +285,10 @@ pub async fn close_clients(node: &Node) {
     node.service.service_route.send_modify(|service_route| service_route.target = ServiceTarget::STOPPING);
     // After a handover, do not close forwarded sessions: the members that forward them recall them.
     let is_to_close = |client: &Arc<ClientInfo>| client.socket.get().is_some() || !node.is_replica();
-    // When one connection of a Celery worker closes, it drops the others, and with them a job that BRPOP has
-    // just delivered. So before any close, withhold new jobs and leave time to confirm the last ones. That
-    // time counts only once the master answers: it can hold a job for its replicas, and all requests after a
-    // handover.
+    // When one connection of a Celery worker closes, the worker drops its other connections, and with them a
+    // job that BRPOP has just delivered. So before closing any connection, withhold new jobs and leave time
+    // to confirm the last ones. That time starts only when the master answers, because the master can hold a
+    // job back for its replicas, and holds all requests back after a handover.
     if of_service_port().filter(is_to_close).inspect(|client| client.withhold_jobs()).count() > 0 {
         let awaits_master = |client: Arc<ClientInfo>| {
             client.service.is_forwarded.load(Ordering::Relaxed)

@@ -24,8 +24,8 @@ const RECOUNT_PERIOD_MS: u64 = 10;
 /// A recalled session that has not left after this many ms is closed: its client is not reading replies.
 pub(super) const MOVE_MS_MAX: u64 = 10_000;
 
-/// Briefs the successor in the handover that ends `epoch`. If this fails, the successor begins after a
-/// timeout.
+/// Sends the scripts and the number of moving sessions to the successor in the handover that ends `epoch`. If
+/// this fails, the successor begins after a timeout.
 pub(super) async fn brief(node: Arc<Node>, successor: NodeId, epoch: Epoch) {
     if let Err(why) = try_to_brief(&node, successor, epoch).await {
         tracing::warn!(%successor, why, "the successor has not received the scripts: clients may get NOSCRIPT");
@@ -40,8 +40,9 @@ async fn try_to_brief(node: &Node, successor: NodeId, epoch: Epoch) -> Result<()
         let mut connection = set.dial_server(successor, FrameKind::Clients).await?;
         send_scripts(node, &mut connection.writer, &mut sent).await.map(|()| connection)
     };
-    // Count subscribers as soon as commands stop. They leave as soon as the successor is master, which on a
-    // busy node can be earlier. So look at those that are here first, and then at those that have left.
+    // Count subscribers as soon as commands stop. Subscribers leave as soon as the successor is master, which
+    // on a busy node can happen before they are counted. So first count those that are still here, and then
+    // those that have left.
     let count = async {
         platform::wait_until(CHECK_PERIOD_MS, || !node.store.slots().are_open_to_commands()).await;
         awaited_sessions(node, epoch).await
@@ -111,7 +112,8 @@ pub(super) async fn send(writer: &mut BusWriter, kind: Kind, body: &[u8]) -> Res
     writer.send(&frame).await.map_err(|error| error.to_string())
 }
 
-/// How many of the sessions that the successor waits for have left, and those that are still here.
+/// Of the sessions that the successor waits for, returns how many have left this node, and those that are
+/// still here.
 async fn awaited_sessions(node: &Node, epoch: Epoch) -> (usize, Vec<Arc<ClientInfo>>) {
     // A request that is still running may subscribe.
     node.turns.outlast().await;

@@ -23,7 +23,7 @@ pub use output::{Outlet, Output};
 
 struct HeldOutlet {
     lsn: Lsn,
-    /// When the outlet began to wait for `lsn` (monotonic, ns).
+    /// When the connection's output began to wait for `lsn` (monotonic, ns).
     since_ns: u64,
     outlet: Rc<Outlet>,
 }
@@ -48,14 +48,15 @@ impl Ord for HeldOutlet {
 /// Holds back the replies of one worker's connections.
 pub struct ReplyGate {
     sender: RefCell<BatchSender>,
-    /// Outlets whose output is sent in this turn. Empty between turns.
+    /// The connections whose output is sent in this turn. Empty between turns.
     due: RefCell<Vec<Rc<Outlet>>>,
     /// Set while messages of this worker's clients may be in the node's queue. The next turn writes the log
     /// up to this LSN.
     messages_lsn: Cell<Option<Lsn>>,
     submitted: RefCell<Vec<Rc<Outlet>>>,
     held_outlets: RefCell<BinaryHeap<Reverse<HeldOutlet>>>,
-    /// How many connections have ended with held replies since such outlets were last removed.
+    /// The number of connections that have ended with held replies since the ended connections were last
+    /// removed from the queue.
     ended_while_held: Cell<usize>,
     /// Notified by the worker's connections when they submit output, and by the log when a position moves.
     wake: Arc<Notify>,
@@ -133,8 +134,8 @@ impl ReplyGate {
         submitted.push(outlet.clone());
     }
 
-    /// As [`Self::submit`], but the output is sent before what was submitted earlier. As in Redis, a blocked
-    /// client gets its element before the client that added it gets its reply.
+    /// Like [`Self::submit`], but the output is sent before the output that was submitted earlier. As in
+    /// Redis, a blocked client gets its element before the client that added the element gets its reply.
     pub fn submit_first(&self, outlet: &Rc<Outlet>) {
         self.submit(outlet);
         let mut submitted = self.submitted.borrow_mut();
@@ -305,8 +306,8 @@ impl ReplyGate {
     /// Notes that the connection of `outlet` has ended, and its output was dropped. If the gate kept such
     /// outlets until the log reaches their LSN, clients that time out and reconnect would use up all sockets.
     pub fn on_connection_end(&self, outlet: &Outlet) {
-        /// Removing one outlet takes as long as removing many. So ended outlets are kept until they reach
-        /// this fraction of all held outlets.
+        /// Removing one ended connection from the queue takes as long as removing many. So ended connections
+        /// are kept until they reach this fraction of all connections with held replies.
         const ENDED_ONE_IN: usize = 16;
         if !outlet.output.borrow().is_held {
             return;

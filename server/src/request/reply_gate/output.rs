@@ -38,7 +38,8 @@ impl Position {
 
 /// One connection's output: encoded replies, and how far they may be sent.
 ///
-/// `freed <= sent <= open <=` the ends of the gates, and none of the three ever decreases.
+/// Invariant: `freed <= sent <= open`, and `open` is at most the end position of each entry in `gates`. None
+/// of these three positions ever decreases.
 #[derive(Default)]
 pub struct Output {
     /// Encoded replies not yet sent. A request appends to them. An index into this buffer is valid only until
@@ -48,13 +49,14 @@ pub struct Output {
     freed: Position,
     /// The bytes before this position have been sent.
     sent: Position,
-    /// No gate holds back the bytes before this position.
+    /// The bytes before this position no longer wait for the log.
     open: Position,
-    /// `(end, lsn)`: the bytes before `end` wait for `lsn`. Both values ascend along the queue. The gate of a
-    /// reply that the client did not want (CLIENT REPLY) has no bytes of its own, so it can outlast the whole
-    /// buffer.
+    /// The held replies as `(end, lsn)`, each called a gate: the bytes before `end` wait for `lsn`. Both
+    /// values ascend along the queue. The gate of a reply that the client did not want (CLIENT REPLY) has no
+    /// bytes of its own, so that gate can remain after the whole buffer was sent.
     gates: VecDeque<(Position, Lsn)>,
-    /// The log's written LSN when the connection's turn began. One log write covers everything above it.
+    /// The log's written LSN when the connection's turn began. One log write covers everything above this
+    /// LSN.
     written: Lsn,
     /// The socket's send buffer is full. The connection's task waits until it is writable.
     pub is_blocked: bool,
@@ -62,7 +64,7 @@ pub struct Output {
     pub is_broken: bool,
     /// The connection's task is woken after every send.
     pub wake_when_sent: bool,
-    /// The outlet is in the gate's queue of outlets with held replies.
+    /// The connection is in the reply gate's queue of connections with held replies.
     pub(super) is_held: bool,
     /// The outlet's output is sent in this turn.
     pub(super) is_due: bool,
@@ -79,7 +81,7 @@ pub struct Output {
     /// The end position of each unsent reply with elements in flight. Their tickets are in the client's
     /// receipts.
     ticket_ends: VecDeque<Position>,
-    /// The time of the newest of these pops (wall clock, ms), or 0 if the client was blocked.
+    /// The time of the newest pop whose reply is unsent (wall clock, ms), or 0 if the client was blocked.
     popped_at_ms: u64,
     probe: SocketProbe,
 }
@@ -159,7 +161,8 @@ impl Output {
         is_undone
     }
 
-    /// Returns `at_ms` of the newest [`Self::carry`] if a reply with popped elements is being held back.
+    /// If a reply with popped elements is being held back, returns the `at_ms` of the newest call of
+    /// [`Self::carry`].
     pub fn held_pop_ms(&self) -> Option<u64> {
         let is_held = self.pops.back().is_some_and(|(start, _)| *start >= self.open || self.awaits_member)
             || self.ticket_ends.back().is_some_and(|end| *end > self.open);
@@ -172,8 +175,9 @@ impl Output {
         self.gate(Lsn::ZERO);
     }
 
-    /// Holds back messages from the mailbox until `log` is safe up to `point`. Closes the connection if they
-    /// may report a change that was rolled back. Skipping them would hide a loss from the subscriber.
+    /// Holds back messages from the mailbox until `log` is safe up to `point`. Closes the connection if the
+    /// messages may report a change that was rolled back, because skipping them would hide a loss from the
+    /// subscriber.
     pub fn gate_mail(&mut self, point: Option<ReplyPoint>, log: &Log, level: AckLevel) {
         let Some(point) = point else { return self.gate_in_order() };
         // Without this call, each message of a steady stream would delay the messages before it.
@@ -207,7 +211,8 @@ impl Output {
         self.end().bytes_since(self.sent)
     }
 
-    /// The length of `bytes` at which more than `hard_limit` bytes are unsent. A limit of 0 means none.
+    /// The length of `bytes` at which more than `hard_limit` bytes are unsent. A `hard_limit` of 0 means no
+    /// limit.
     pub fn bytes_max(&self, hard_limit: usize) -> usize {
         match hard_limit {
             0 => usize::MAX,

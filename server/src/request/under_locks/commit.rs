@@ -30,10 +30,10 @@ pub(super) struct Answered {
     /// The handler's result.
     pub next: CommandResult<Next>,
     pub reply: ReplyPlace,
-    /// The newest record of the request's slots.
+    /// The log position of the newest record of the request's slots.
     pub point: ReplyPoint,
-    /// For a plain read: the newest record of its keys. Its reply need not wait for the other keys of its
-    /// slots.
+    /// For a plain read: the LSN of the newest record of its keys. The reply need not wait for changes of
+    /// other keys in the same slots.
     pub keys_lsn: Option<Lsn>,
     /// The reply also waits for this node's own disk.
     pub waits_for_disk: bool,
@@ -122,8 +122,8 @@ impl Run<'_> {
     }
 }
 
-/// Gives the records of a long command, script or transaction the time of its end. With the time of its
-/// start, a restore to a moment in between would take the log's clock to have stepped back.
+/// Gives the records of a long command, script or transaction the time at which it ended. If they had its
+/// start time, a restore to a time in between would conclude that the log's clock had stepped back.
 #[inline(never)]
 fn date_at_end(data: &mut LockedSlots<'_>, turn: &mut Turn) {
     const LONG_MS: u64 = 1000;

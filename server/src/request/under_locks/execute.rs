@@ -1,5 +1,5 @@
-//! Step 3 of a request: calls the handler, and decides whether its result stands. After this step the request
-//! is never run again.
+//! Step 3 of a request: calls the handler, and decides whether the result is kept or rolled back. After this
+//! step the request is never run again.
 
 use holdfast_commands::context::DataContext;
 use holdfast_ids::DatabaseId;
@@ -197,9 +197,9 @@ fn has_read(data: &LockedSlots<'_>, reads: Reads) -> bool {
 }
 
 /// Retries a read on a master whose lease ended before the read did, because another master may have
-/// acknowledged newer data. The read is refused if the lease does not come back. A write needs no lease,
-/// because it is not acknowledged once its epoch is over. A message on `service-port` needs one: its
-/// subscribers have gone to the new master.
+/// acknowledged newer data. The read is refused if the lease is not renewed. A write needs no lease, because
+/// it is not acknowledged once its epoch is over. Publishing a message on `service-port` does need a lease,
+/// because the subscribers may have moved to the new master.
 #[inline(always)]
 fn check_lease(
     node: &Node,
@@ -215,7 +215,8 @@ fn check_lease(
     } else if data.may_change() {
         !cluster.had_lease_at(turn.clock.read())
     } else {
-        // A replica needs no lease. But step 2 could not know that a script without keys would read.
+        // A replica needs no lease. But the validation in step 2 could not know that a script without keys
+        // would read.
         reads == Reads::Nothing && !node.is_replica()
     };
     if is_stale && !sabotage::is_on(Switch::LeaseIgnored) { Err(Stop::TryAgain) } else { Ok(()) }

@@ -21,10 +21,10 @@ use crate::request::outcome::{LaterReply, Outcome, Stop};
 use crate::request::reply_gate::Output;
 
 impl Run<'_> {
-    /// Gates the reply, and returns what the connection does next.
+    /// Marks the reply with the LSN that it must wait for, and returns what the connection does next.
     ///
     /// # Errors
-    /// The handler's error. The caller writes and gates it.
+    /// The handler's error. The caller writes the error reply, and makes it wait for the log.
     #[inline(always)]
     pub(super) fn gate(&mut self, committed: Committed) -> Result<Outcome, Stop> {
         let Answered { next, reply, point, keys_lsn, waits_for_disk, as_master } = match committed {

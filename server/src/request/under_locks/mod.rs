@@ -1,5 +1,6 @@
-//! The path of every admitted request, from locking its slots to gating its reply. One command, EXEC and
-//! WATCH differ only in their `work`. A script is the work of EVAL. Modules in layer order, lowest first.
+//! The path of every admitted request, from locking its slots to passing its reply to the reply gate. A
+//! single command, EXEC and WATCH differ only in their `work`. A script is the `work` of EVAL. Modules in
+//! layer order, lowest first.
 
 /// What the steps share.
 mod run;

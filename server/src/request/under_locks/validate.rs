@@ -33,10 +33,10 @@ impl Run<'_> {
 }
 
 /// Makes the request wait while this node changes its role. Until the change is complete, a new master does
-/// not even serve reads: it may lack the end of the log, and the missing records have no LSN here that a
-/// reply could wait for. In a sharded cluster a replica serves only reads of clients that said READONLY: any
-/// other client was routed here when this node was still the master. On `service-port` a replica serves
-/// nothing.
+/// not even serve reads, because it may lack the end of the log, and the missing records have no LSN on this
+/// node that a reply could wait for. In a sharded cluster a replica serves only reads of clients that sent
+/// READONLY; any other client was routed here while this node was still the master. On `service-port` a
+/// replica serves nothing.
 #[inline]
 fn check_role(node: &Node, session: &Session, data: &LockedSlots<'_>, needs: Needs) -> Result<(), Stop> {
     if data.may_change() {

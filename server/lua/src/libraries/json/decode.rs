@@ -187,10 +187,11 @@ impl Reader<'_> {
         char::decode_utf16(both).next()?.ok().map(|letter| (letter, 12))
     }
 
-    /// Reads a value and pushes it. The open lists and objects are on Lua's stack and not on the worker's, so
-    /// their nesting cannot exhaust the latter.
+    /// Reads a value and pushes it. Unfinished lists and objects are kept on Lua's stack and not on the
+    /// thread's stack, so deep nesting cannot overflow the thread's stack.
     fn push_value(&mut self, call: &mut Call<'_>) -> Outcome {
-        /// Stands in `next_indexes` for an object. The name of its next field is on Lua's stack.
+        /// The value in `next_indexes` that marks an object instead of a list. The name of the object's next
+        /// field is on Lua's stack.
         const OBJECT: i32 = 0;
         // For each open list, the index of its next element.
         let mut next_indexes = [OBJECT; DEPTH_MAX];

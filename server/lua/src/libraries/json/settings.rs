@@ -21,7 +21,7 @@ pub struct Settings {
     pub(super) decode_depth_max: i64,
     /// Maximum number of significant digits in an encoded number.
     pub(super) digits: i64,
-    /// Has no effect here. It exists because scripts may set it.
+    /// This setting has no effect in holdfast. It exists because scripts may set it.
     pub(super) keeps_buffer: bool,
     pub(super) encode_invalid: Invalid,
     /// Whether the decoder accepts numbers that are not valid JSON: `nan`, `inf`, and hexadecimal numbers.
