@@ -27,7 +27,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The kind of this mutation; `None` unless a client removes data with it.
+    /// The kind of removal that this mutation is; `None` unless it is a client's removal of data.
     pub fn of(database: DatabaseId, mutation: &Mutation<'_>) -> Option<Self> {
         match mutation {
             Mutation::FlushSlot if database.is_selectable() || database == DatabaseId::INDEXES => {

@@ -14,7 +14,8 @@ use crate::print::print_line;
 use crate::restore_point::connect_to_masters;
 use crate::wait::{NO_TIMEOUT, wait_until};
 
-/// How long a master may report an error, or not be master. It retries every few seconds.
+/// How long this command tolerates that a master reports an error, or is no longer master. The master retries
+/// every few seconds.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Arguments of `holdfast archive`.

@@ -96,7 +96,8 @@ fn parse_occurrence(text: &str) -> Result<Occurrence, &'static str> {
     }
 }
 
-/// Advice for the operator on a shard that has forked into these heads.
+/// Advice for the operator about a shard whose archived history has forked. `heads` are the last timelines of
+/// its branches.
 pub fn fork_advice(heads: &[TimelineId]) -> String {
     let without: Vec<String> =
         heads.iter().map(|head| format!("--without {}/{}", head.shard, head.number)).collect();
@@ -191,16 +192,17 @@ pub struct Archive {
 }
 
 impl ArchiveOptions {
-    /// The login at the nodes.
+    /// The credentials for connecting to the nodes.
     pub fn login(&self) -> &Login {
         &self.node.login
     }
 
-    /// Makes `--into` a plain address, and takes the login from it if it is a URL. It is also the node that
-    /// is asked, unless the command line names another: HOLDFAST_NODE must not choose whose data are copied.
+    /// Turns `--into` into a plain address, and takes the login from it if it is a URL. The target also
+    /// becomes the node that is asked for the archive, unless the command line names another node.
+    /// `HOLDFAST_NODE` is ignored, because it must not decide whose data is copied.
     ///
     /// # Errors
-    /// When it names no node.
+    /// When `into` does not name a node.
     pub fn note_target(&mut self, into: &mut String) -> Result<()> {
         let target = NamedNode::parse(into, self.login().clone()).context("--into")?;
         for node in [&target, &self.node].into_iter().filter(|node| node.is_typed) {
@@ -231,7 +233,7 @@ impl ArchiveOptions {
         let asked = self.node.data_address().and_then(|found| {
             address = found;
             let own = ask(NodeClient::at(&address, login)?)?;
-            // A witness has no archive, so ask its master.
+            // A witness (a member that only votes) has no archive, so ask the master of its replica set.
             Ok(match own.text("url") {
                 "" => connect_for_writes(&address, login).and_then(ask).unwrap_or(own),
                 _ => own,
@@ -288,7 +290,8 @@ impl ArchiveOptions {
 }
 
 impl Archive {
-    /// The only cluster, or the running one.
+    /// Returns the catalog of the archive's only cluster or, if there are several, that of the running
+    /// cluster.
     ///
     /// # Errors
     /// When several clusters match, or a shard has forked.
@@ -335,7 +338,7 @@ impl Archive {
         format!("{} has several clusters: choose one with --cluster ID\n\n{}", self.url, self.contents())
     }
 
-    /// Which points in time each shard has, and the restore points.
+    /// Describes which points in time can be restored for each shard, and lists the restore points.
     pub fn contents(&self) -> String {
         self.catalogs.iter().map(contents).collect::<Vec<_>>().join("\n\n")
     }
@@ -356,7 +359,8 @@ pub fn short(shard: ShardId) -> String {
     shard.to_string()[..8].to_owned()
 }
 
-/// How the operator names a loss: its shard, and when its log ends.
+/// The name by which the operator refers to writes that a failover has lost: the shard, and the time at which
+/// the lost log ends.
 pub fn loss_name(loss: &Loss<'_>) -> String {
     format!("{}-{}", short(loss.timeline.id.shard), loss.at_ms)
 }
@@ -426,8 +430,8 @@ fn contents(catalog: &Catalog) -> String {
     lines.join("\n")
 }
 
-/// Checks that the newest point in time and each backup can be restored, with their users. A listing does not
-/// show what is gone as a whole, such as a shard. Planning a restore does.
+/// Checks that the newest point in time and each backup can be restored, with their users. Listing the
+/// archive does not reveal something that is missing entirely, such as a shard, but planning a restore does.
 pub(crate) fn check_restorable(catalog: &Catalog) -> Result<()> {
     let mut points_in_time = Vec::from_iter(catalog.is_continuous().then_some(PointInTime::Newest));
     let mut newest_ms = 0;

@@ -90,7 +90,8 @@ pub fn config(arguments: &ConfigArguments) -> Result<()> {
     }
 }
 
-/// Does `first` at each member, and reads its settings. Also returns why other members are missing.
+/// Runs `first` at each member, and then reads the member's settings. Also returns the errors for the members
+/// that could not be asked.
 fn ask_all(
     node: &NamedNode,
     first: impl Fn(&mut NodeClient) -> Result<()> + Sync,
@@ -144,8 +145,9 @@ fn change(node: &NamedNode, verb: &str, name: &str, value: &[&[u8]]) -> Result<(
         member.call_with::<()>(&["HF.CONFIG", verb, name], value)
     };
     send(&mut node.connect()?)?;
-    // Each member notes which value of its file is overridden, and answers once it has the change. One after
-    // the other, or their notes would replace each other.
+    // Each member records which value of its configuration file is overridden, and answers once it has the
+    // change. The members are asked one after the other, because otherwise their records would overwrite each
+    // other.
     let turn = parking_lot::Mutex::new(());
     let (members, errors) = ask_all(node, |member| (turn.lock(), send(member)).1)?;
     print_line(text(&members, &[name.to_owned()].into()));
@@ -157,7 +159,7 @@ fn change(node: &NamedNode, verb: &str, name: &str, value: &[&[u8]]) -> Result<(
     Ok(())
 }
 
-/// A row for each value that a directive has somewhere.
+/// Formats a table with one row for each distinct value that a directive has on any member.
 fn text(members: &Members, names: &BTreeSet<String>) -> String {
     let shown = |value: &str| if value.is_empty() { "\"\"".to_owned() } else { value.to_owned() };
     let mut rows = Vec::new();

@@ -34,7 +34,8 @@ use crate::wal::dump::json;
 
 /// How often the archive is listed, and the positions are saved.
 const PERIOD: Duration = Duration::from_secs(2);
-/// How long to wait for a shard without slots. It may have been switched off.
+/// How long to wait for further uploads of a shard that has no slots any more. Its nodes may have been
+/// switched off.
 const GONE_TIMEOUT_MS: u64 = 120_000;
 
 /// Arguments of `holdfast feed`.
@@ -61,7 +62,8 @@ type Position = (u64, u64, u64);
 struct ShardReader {
     /// The position up to which changes have been printed.
     position: Option<Position>,
-    /// The next LSN to read, once known. It starts before `position`, to pick up the writers' notes.
+    /// The next LSN to read, once it is known. Reading starts before `position`, to pick up the log entries
+    /// that identify the writing clients.
     read: Option<Lsn>,
     records: Option<Records>,
     changes: ChangeReader,
@@ -74,8 +76,8 @@ struct ShardReader {
 /// Prints the changes.
 ///
 /// # Errors
-/// When a key of the archive is wrong, or the output is closed. It waits for a storage that does not answer,
-/// and prints a gap for log that is missing or damaged.
+/// When an encryption key of the archive is wrong, or the output is closed. Other problems are not errors:
+/// the feed waits for a storage that does not answer, and prints a gap for log that is missing or damaged.
 pub fn feed(arguments: &FeedArguments, out: &mut dyn Write) -> Result<()> {
     let mut shard_readers = arguments.resume.as_deref().map(read_positions).transpose()?.unwrap_or_default();
     let mut archive = arguments.from.open()?;
@@ -272,7 +274,8 @@ impl ShardReader {
             gap(&format!("the changes from LSN {} to {lsn} cannot be read: {why}", position.1))?;
             *position = (position.0, lsn.0, 0);
         }
-        // Reset the reader: the skipped records may have had newer writers' notes.
+        // Reset the reader, because the skipped records may have contained newer information about the
+        // writing clients.
         (self.read, self.changes) = (Some(lsn), ChangeReader::default());
         Ok(())
     }
@@ -365,7 +368,8 @@ impl ShardReader {
         };
         self.read = read;
         if !is_whole {
-            // An object of a long group is missing or damaged. `head` meets it next, and reports the gap.
+            // An archive object that holds part of a long group of records is missing or damaged. `head` runs
+            // into it next, and reports the gap.
             self.records = None;
         }
         if let Some(mut last) = held {

@@ -18,8 +18,8 @@ pub fn keep_new_files_private() {
     FIRST.get_or_init(|| umask(Mode::RWXG | Mode::RWXO));
 }
 
-/// Runs `work` under the user's original umask. `work` must create no file with data, and no other thread may
-/// create a file meanwhile.
+/// Runs `work` under the user's original umask. `work` must not create a file that contains data, and no
+/// other thread may create a file meanwhile.
 pub fn as_started<T>(work: impl FnOnce() -> T) -> T {
     let Some(&first) = FIRST.get() else { return work() };
     let private = umask(first);

@@ -13,7 +13,8 @@ pub fn confirm(yes: bool, input: &mut dyn BufRead, out: &mut dyn Write) -> Resul
     confirm_by("yes", yes, input, out)
 }
 
-/// As [`confirm`], with another answer: for a question that must not be answered from habit.
+/// As [`confirm`], but the operator has to type `answer`. This is for a question that must not be answered
+/// out of habit.
 pub fn confirm_by(answer: &str, yes: bool, input: &mut dyn BufRead, out: &mut dyn Write) -> Result<()> {
     if yes {
         return Ok(());

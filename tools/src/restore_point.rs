@@ -52,8 +52,8 @@ pub(crate) fn connect_to_masters(node: &NamedNode) -> Result<Vec<NodeClient>> {
     all.iter().map(|(host, port)| NodeClient::connect(host, *port, login)).collect()
 }
 
-/// The masters, the first master's answer, and their archive. Checks that the restore point's name is free
-/// there.
+/// Returns the masters, the first master's answer, and their archive. Checks that the restore point's name is
+/// not in use in that archive.
 pub(crate) fn prepare(
     arguments: &RestorePointArguments,
 ) -> Result<(Vec<NodeClient>, Position, std::sync::Arc<dyn Objects>)> {
@@ -71,8 +71,9 @@ pub(crate) fn prepare(
         "{} has no archive. To save the current data without an archive, use `holdfast backup URL`",
         masters[0].address
     );
-    // Upload first: users are not in the log, so a point in time has only those uploaded before it. This also
-    // waits for the node to create the archive's folder. Errors are ignored, as a lasting one recurs later.
+    // Upload first, because users are not in the log, so a point in time has only the users that were
+    // uploaded before it. This also waits for the node to create the archive's folder. Errors are ignored,
+    // because a permanent error will occur again later.
     bring_up_to_date(&mut masters, own_url);
     let objects =
         arguments.keys.open(arguments.archive.as_deref().unwrap_or(own_url), false, Some(&first))?;

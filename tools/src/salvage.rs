@@ -226,7 +226,7 @@ fn repair_from_member(dir: &Path, other: &Path, out: &mut dyn Write) -> Result<(
     for kept in &repaired.kept {
         writeln!(out, "The damaged file is kept: {}", kept.display())?;
     }
-    // The other log repairs neither slot snapshots nor a missing end.
+    // The other member's log cannot repair damaged slot snapshots, or a missing end of this log.
     ensure!(
         Salvage::examine(dir, threads(), RecordsAfterGap::LeaveOut)?.losses().need_no_salvage(),
         "there is damage that --with does not repair. `holdfast salvage {}`, without --with, shows it",

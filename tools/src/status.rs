@@ -29,8 +29,8 @@ const PROBLEMS_SHOWN: usize = 10;
 const SLOTS_COLUMN: usize = 2;
 /// How long a node may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a node may take at the second attempt, which it gets unless the other nodes suspect it. Its link
-/// may merely be full.
+/// How long a node may take to answer at the second attempt. A node gets a second attempt unless the other
+/// nodes suspect that it has failed, because its link may merely be congested.
 const SECOND_ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 /// For how long replicas that are reconnecting are asked again, before they count as a problem.
 const SETTLING_MAX: Duration = Duration::from_millis(1500);
@@ -149,7 +149,7 @@ fn fields_of(timeout: Duration, line: &NodeLine, login: &Login) -> Result<Answer
     Ok(Ok(all))
 }
 
-/// Whether all that is wrong with the nodes may be the reconnecting that follows a planned failover.
+/// Whether all problems of the nodes may be caused by the reconnecting that follows a planned failover.
 fn is_settling(cluster: &ClusterState) -> bool {
     cluster.nodes.iter().any(|node| node.state.may_be_reconnecting())
         && cluster.nodes.iter().all(|node| node.stats.is_some())
@@ -321,9 +321,9 @@ fn stats(nodes: &[Node]) -> impl Iterator<Item = (&Node, &NodeStats)> {
     nodes.iter().filter_map(|node| Some((node, node.stats.as_ref()?)))
 }
 
-/// Each member's version, if they differ, if an upgrade is not finished, or if `wide`.
+/// Lists each member's version if the versions differ, if an upgrade is not finished, or if `wide` is set.
 fn versions(cluster: &ClusterState, wide: bool) -> String {
-    // An empty node keeps the first level until it is in a cluster.
+    // An empty node keeps the lowest format level until it has joined a cluster.
     let nodes = &cluster.nodes;
     let is_formed = cluster.slots_assigned > 0 || cluster.nodes.len() > 1;
     let (mut programs, mut is_unfinished) = (BTreeMap::<_, Vec<&str>>::new(), false);
@@ -362,7 +362,8 @@ fn memory(nodes: &[Node]) -> Option<String> {
     })
 }
 
-/// The first node whose `maxmemory` does not fit its memory limit. That is no problem yet.
+/// A warning about the first node whose `maxmemory` is too high for its memory limit. This does not count as
+/// a problem yet.
 fn memory_warning(nodes: &[Node]) -> Option<String> {
     let mut all = stats(nodes).filter(|(node, _)| !node.is_witness).filter_map(|(node, stats)| {
         Some(format!("{} has {}", node.address, memory_limit::warning(stats.memory_limit, stats.maxmemory)?))

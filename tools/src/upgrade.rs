@@ -11,7 +11,7 @@ use crate::print::{confirm, print_line};
 use crate::status;
 use crate::wait::wait_until;
 
-/// The node asks each member, and then the metadata group.
+/// The timeout is long because the node asks each member, and then the metadata group.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Arguments of `holdfast upgrade`.
@@ -56,7 +56,8 @@ pub fn upgrade(
 ) -> Result<()> {
     let members = levels(node)?;
     let wanted = members.iter().map(|member| member.2).max().unwrap_or_default();
-    // A node with the older program would find nothing to do.
+    // Check the versions here, because a node that runs the older version would report that there is nothing
+    // to do.
     if let Some((address, ..)) = members.iter().find(|member| member.2 < wanted) {
         bail!("{address} runs an older holdfast: upgrade it first. Nothing was changed");
     }

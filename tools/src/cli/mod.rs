@@ -41,7 +41,8 @@ const WITH_MESSAGES: [&str; 4] = ["subscribe", "psubscribe", "ssubscribe", "moni
 
 /// Commands that get one reply for each argument.
 const WITH_REPLY_FOR_EACH: [&str; 3] = ["unsubscribe", "punsubscribe", "sunsubscribe"];
-/// Options that choose where a command runs. Behind the command they would be data for the default node.
+/// Options that choose where a command runs. If they came after the command, they would be sent to the
+/// default node as arguments of the command.
 const CHOOSING_OPTIONS: [&str; 8] = ["--node", "--host", "--port", "--database", "-u", "-h", "-p", "-n"];
 
 /// Arguments of `holdfast cli`.
@@ -160,7 +161,7 @@ fn begins_with(words: &[Vec<u8>], commands: &[&str]) -> bool {
     })
 }
 
-/// Runs one command and prints its reply. Returns `false` if that is an error.
+/// Runs one command and prints its reply. Returns `false` if the reply is an error.
 fn run(session: &mut Session, words: &[Vec<u8>], is_raw: bool) -> Result<bool> {
     if words.is_empty() {
         return Ok(true);
@@ -193,7 +194,7 @@ fn run(session: &mut Session, words: &[Vec<u8>], is_raw: bool) -> Result<bool> {
             return Ok(false);
         }
         if further == 0 {
-            // EXEC has its errors among its elements.
+            // The reply to EXEC may contain errors among its elements.
             return Ok(reply.extract_error().is_ok());
         }
         further -= 1;

@@ -19,9 +19,11 @@ pub(super) struct Session {
     /// MOVED changes its host and port, SELECT changes its database, and AUTH changes its login.
     node: NamedNode,
     client: Option<NodeClient>,
-    /// Between MULTI and EXEC. Another node would run the commands at once, so no redirection is followed.
+    /// Whether the session is between MULTI and EXEC. No redirection is followed then, because another node
+    /// would run the commands at once.
     in_transaction: bool,
-    /// After WATCH. On another connection EXEC would not notice changes.
+    /// Whether WATCH is in effect. If the session changed to another connection, EXEC would not notice
+    /// changes of the watched keys.
     is_watching: bool,
     /// The commands since MULTI. They change the connection only at EXEC.
     queued: Vec<Vec<Vec<u8>>>,
@@ -109,7 +111,7 @@ impl Session {
         let Value::ServerError(error) = reply else { return None };
         let is_moved = ["ASK", "MOVED"].into_iter().position(|code| code == error.code())? == 1;
         let (host, port) = parse_address(error.details()?.split(' ').nth(1)?).ok()?;
-        // An empty host stands for the one that was asked.
+        // An empty host means the host of the node that sent the redirection.
         Some((is_moved, if host.is_empty() { self.node.host.clone() } else { host }, port))
     }
 

@@ -52,7 +52,8 @@ impl Link {
                  a node, and by `cluster-databases` for a cluster)"
             )
         };
-        // The cluster's client would report a refused database like a node that is down.
+        // Check the database first, because the cluster client would report a refused database in the same
+        // way as a node that is down.
         if database != 0 {
             node.call::<()>(&["SELECT", &database.to_string()]).with_context(cannot)?;
         }
@@ -74,7 +75,7 @@ fn failed(error: RedisError) -> anyhow::Error {
     Failure::from(&error).saying(describe(&error))
 }
 
-/// The error for a refusal that ends the tool.
+/// Converts a server's error reply into an error that ends the tool.
 pub(crate) fn refused(answer: ServerError) -> anyhow::Error {
     anyhow!(text_of(&answer))
         .context("the target refused a command; keys that were copied earlier remain in the target")
@@ -111,7 +112,8 @@ impl Connection<'_> {
         self.run(commands)?.map_err(refused)
     }
 
-    /// Runs the commands as one batch. After an outer error, it is unknown whether they have run.
+    /// Runs the commands as one batch, without retrying. If the outer `Result` is an error, it is unknown
+    /// whether the commands have run.
     pub(crate) fn run_once(&mut self, commands: &[Cmd]) -> Result<Answers> {
         let mut link = self.link.take().map_or_else(|| Link::connect(self.servers, self.database), Ok)?;
         let bytes = commands.iter().map(bytes_of).sum::<usize>();
@@ -150,15 +152,15 @@ impl Connection<'_> {
 pub(crate) struct Limits {
     /// The longest argument.
     pub(crate) longest: usize,
-    /// How much is sent at once. A larger value is sent in pieces.
+    /// Maximum number of bytes that are sent at once. A larger value is sent in pieces.
     pub(crate) batch: usize,
 }
 
 impl Limits {
     /// Asks all members, because any of them may become a master.
     pub(crate) fn of(servers: &Servers) -> Self {
-        /// The fallback: Redis's default for the longest argument, and half of the lowest limit that a node
-        /// can have.
+        /// The fallback limits. `longest` is Redis's default for the longest argument, and `batch` is half of
+        /// the lowest request size limit that a node can have.
         const UNKNOWN: Limits = Limits { longest: 512 << 20, batch: 512 << 10 };
         const BATCH_BYTES_MAX: usize = 4 << 20;
         let of_node = |address: &String| {

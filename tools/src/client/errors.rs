@@ -39,8 +39,8 @@ impl Failure {
         matches!(self, Self::Reply { code, .. } if codes.contains(&code.as_str()))
     }
 
-    /// Whether the node has answered with `ERR`, and with these words. Only their text distinguishes such
-    /// replies.
+    /// Whether the node has answered with an `ERR` reply that contains these words. Such replies can be told
+    /// apart only by their text.
     pub fn is_err_with(&self, words: &str) -> bool {
         matches!(self, Self::Reply { code, details } if code == "ERR" && details.contains(words))
     }

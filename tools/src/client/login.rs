@@ -112,8 +112,8 @@ impl Login {
     /// # Errors
     /// When the address is not valid, or a certificate cannot be read.
     pub fn client(&self, address: &str) -> Result<redis::Client> {
-        // Skips the client library's first command. With a node that hangs, that command would use up the
-        // timeout, and the first real request would use it up again.
+        // Disable the command that the client library sends on connecting. With a node that hangs, that
+        // command would wait for the whole timeout, and the first real request would then wait for it again.
         let wanted =
             self.info(address)?.set_redis_settings(RedisConnectionInfo::default().set_skip_set_lib_name());
         match self.certificates()? {

@@ -128,8 +128,8 @@ impl NamedNode {
         NodeClient::connect(&self.host, self.port, &self.login)?.at_own_port(&self.login)
     }
 
-    /// The address for commands about data. A `service-port` is kept, as it may be the only port that this
-    /// machine reaches. A `sentinel-port` is replaced by the member's own port.
+    /// The address to use for commands about data. A `service-port` is kept, because it may be the only port
+    /// that this machine can reach. A `sentinel-port` is replaced by the member's own data port.
     ///
     /// # Errors
     /// When the node does not answer.

@@ -157,7 +157,7 @@ impl NodeClient {
         Ok(self.fields(&["INFO", "cluster"])?.remove("replica_set"))
     }
 
-    /// The member's own port, if this is its `sentinel-port`.
+    /// If this connection goes to a member's `sentinel-port`, returns that member's own data port.
     pub fn port_behind_sentinel(&mut self) -> Result<Option<u16>> {
         Ok(self.server_fields()?.get("member_port").and_then(|port| port.parse().ok()))
     }
@@ -171,7 +171,7 @@ impl NodeClient {
     }
 
     /// Returns this connection, unless it goes to a `sentinel-port` or a `service-port`. In that case,
-    /// returns a new connection to the own port of the member that answers there.
+    /// returns a new connection to the own data port of the member that answered.
     pub fn at_own_port(mut self, login: &Login) -> Result<Self> {
         let fields = self.server_fields()?;
         let (host, port) = match (fields.get("member_port"), fields.get("member_address")) {
@@ -185,10 +185,11 @@ impl NodeClient {
         })
     }
 
-    /// Checks that this is a member's own port, for arguments that mean one specific member.
+    /// Checks that this connection goes to a member's own data port. This is needed for arguments that mean
+    /// one specific member.
     ///
     /// # Errors
-    /// When this is a `service-port` or a `sentinel-port`, and as [`Self::call`].
+    /// When the connection goes to a `service-port` or a `sentinel-port`, and as [`Self::call`].
     pub fn check_own_port(&mut self) -> Result<()> {
         ensure!(
             self.fields(&["INFO", "server"])?.get("redis_mode").is_none_or(|mode| mode != "sentinel"),

@@ -16,8 +16,8 @@ use super::connections::{Connection, Source, Target, command, text_of};
 /// The number of members that are copied at once.
 pub(crate) const AT_ONCE: usize = 500;
 
-/// The directory of the partitioned sorted set at key `name` in a backup; `None` if the key holds something
-/// else, or the source is not holdfast.
+/// The directory (the description of the parts) of the partitioned sorted set at key `name` in a backup.
+/// Returns `None` if the key holds something else, or the source is not holdfast.
 pub(crate) fn directory_of(source: &mut Source, name: &[u8]) -> Result<Option<Vec<u8>>> {
     let answer = source.ask_each(&[cmd("HF.ZPARTS").arg("FIND").arg(name).clone()])?.pop();
     let directory = answer.and_then(Result::ok).map(redis::from_redis_value::<Option<Vec<u8>>>);
@@ -34,7 +34,8 @@ pub(crate) fn restore_key(
     let restore = [command("HF.ZRESTORE", name).arg("DIRECTORY").arg(directory).clone()];
     let mut refusal = target.run(&restore)?.err();
     if replace && refusal.as_ref().is_some_and(|answer| is_occupied(&text_of(answer))) {
-        // The key holds another value: the target would not have refused if it held this set.
+        // The key holds a different value, because the target would not have refused the request if the key
+        // held this set.
         target.demand(&[command("DEL", name)])?;
         refusal = target.run(&restore)?.err();
     }
@@ -55,7 +56,8 @@ pub(crate) struct Listed {
     pub(crate) parts: BTreeMap<Vec<u8>, u64>,
 }
 
-/// A page of HF.ZPARTS LIST: the next cursor; databases, keys and directories; keys and numbers of members.
+/// A page of the reply to HF.ZPARTS LIST. It consists of the next cursor, a list with the database, key and
+/// directory of each set, and a list with the key and member count of each part.
 type Page = (u64, Vec<Vec<u8>>, Vec<Vec<u8>>);
 
 impl Listed {

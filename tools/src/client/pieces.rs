@@ -26,7 +26,8 @@ pub(crate) fn large_value(payload: &[u8], limits: Limits) -> Option<Value> {
 
 /// Whether a value with a payload of this length should be sent in pieces.
 pub(crate) fn is_large(value: ValueRef<'_>, payload_bytes: usize, limits: Limits) -> bool {
-    // A longer RESTORE is logged in parts, which a later undo would mistake for a client's write.
+    // A longer RESTORE would be logged in parts, which a later `holdfast undo` would mistake for a client's
+    // write.
     let whole_bytes_max = limits.batch.min(LogConfig::default().record_size / 2);
     payload_bytes > limits.batch || value_format::encoded_len(value) >= whole_bytes_max as u64
 }
@@ -79,7 +80,7 @@ pub(crate) fn restore(
             answers.map(Result::err).transpose().map_or(Ok(()), Err)
         };
         refusal = for_each_piece(value, &mut send).and_then(|()| send(end)).err().transpose()?;
-        // If the target refuses this, the rest of the transfer expires.
+        // If the target refuses to drop the transfer, its remains expire by themselves.
         send(Piece::Drop).err().transpose()?;
         if refusal.as_ref().is_none_or(|answer| answer.code() != "STALE") {
             break;

@@ -24,7 +24,8 @@ pub(crate) fn is_passing(error: &ServerError) -> bool {
 
 fn passes(failure: &Failure) -> bool {
     match failure {
-        // A standby, a superseded node and the target of an import stay closed until an operator acts.
+        // A standby, a superseded node and the target of an import keep rejecting writes until an operator
+        // acts, so retrying does not help.
         Failure::Reply { code, details } if code == "READONLY" => {
             !details.starts_with(frozen_texts::CLOSED_BY_OPERATOR)
         }

@@ -128,7 +128,8 @@ impl Servers {
             let mut named = this.connect(&this.addresses()[0]).ok()?;
             let process = run_id(&mut named)?;
             let mut own = named.at_own_port(&this.login).ok()?;
-            // Behind a tunnel to a `service-port`, a member's own address may point to another server.
+            // If the connection goes through a tunnel to a `service-port`, the member's own address may lead
+            // to a different server from here, so compare the run ids.
             let is_member = run_id(&mut own)? == process && own.is_in_cluster_mode().ok()?;
             is_member.then(|| own.cluster_nodes().ok())?
         };
@@ -199,8 +200,8 @@ impl Servers {
         })
     }
 
-    /// Returns the first answer that any server gives. Along with the answer, `ask` returns the addresses of
-    /// all nodes if that server is in a cluster.
+    /// Returns the first answer that any server gives. If that server is in a cluster, `ask` also returns the
+    /// addresses of all nodes of the cluster.
     fn ask_any<T>(&self, ask: impl Fn(&str) -> Result<(T, Vec<String>)>) -> Result<T> {
         let known = self.addresses();
         let mut first_error = None;

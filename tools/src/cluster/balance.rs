@@ -194,8 +194,8 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
         // slot has migrated.
         if !is_replica_set && new.replica_set()?.is_none() {
             match copy_functions(&mut known, &mut new) {
-                // With `min-replicas-to-write`, the node takes no write until it has replicas. It gets the
-                // functions before its first slots.
+                // With `min-replicas-to-write`, the node accepts no write until it has replicas. The
+                // functions are then copied later, before the node gets its first slots.
                 Err(error) if Failure::of(&error).has_code(&["NOREPLICAS"]) => {}
                 copied => copied?,
             }
@@ -224,7 +224,8 @@ pub fn add(arguments: &AddArguments, out: &mut dyn Write) -> Result<()> {
         )?);
     }
     if is_replica || is_replica_set {
-        // A repeated command must not take a replica away from its master, which may have no other.
+        // If this command is repeated, it must not move the node away from its current master, which may have
+        // no other replica.
         let own = new.cluster_nodes()?.into_iter().find(|line| line.id == id);
         if let Some(present) = own.and_then(|line| line.master).filter(|_| has_joined) {
             ensure!(
@@ -279,7 +280,8 @@ fn follow_a_master(
     let own = with_id(id).context("the new node has left the cluster again; its log says why")?;
     let master = named.map_or_else(|| master_for(&nodes, own), with_id).context("no master answers")?;
     new.call::<()>(&["CLUSTER", "REPLICATE", &master.id])?;
-    // The operator's next command asks the named node, which must not take the replica for an empty master.
+    // Wait until the node named on the command line knows about the new replica. The operator's next command
+    // will ask that node, which must not mistake the replica for an empty master.
     retry(JOIN_TIMEOUT, || {
         let lines = cluster.connect()?.cluster_nodes()?;
         ensure!(

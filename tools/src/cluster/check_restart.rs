@@ -71,10 +71,12 @@ pub(super) struct Survey {
 pub(super) const NONE_RUNS: &str =
     "none of these nodes runs: each refuses connections, or its name does not exist";
 
-/// Prints that the restarts take no copy and no vote that the cluster needs.
+/// Checks that the restarts remove no copy of the data and no vote that the cluster needs, and prints the
+/// result.
 ///
 /// # Errors
-/// When they would, when a member that runs is not named, or when that cannot be found out.
+/// When the restarts would remove a needed copy or vote, when a running member is not named, or when this
+/// cannot be determined.
 pub fn check_restart(arguments: &CheckRestartArguments, out: &mut dyn Write) -> Result<()> {
     let CheckRestartArguments { nodes: addresses, for_recovery, logins } = arguments;
     let login = &logins.for_nodes(addresses);
@@ -103,7 +105,8 @@ pub fn check_restart(arguments: &CheckRestartArguments, out: &mut dyn Write) -> 
     Ok(writeln!(out, "these nodes may be restarted in this order")?)
 }
 
-/// A node that keeps its data beside a recovered one may have newer writes, or go on as the old cluster.
+/// Checks that only the first node has data. Another node that keeps its data while the first is recovered
+/// may have newer writes, or may continue as the old cluster.
 fn check_only_survivor(addresses: &[String], login: &Login) -> Result<()> {
     for (at, address) in addresses.iter().enumerate() {
         let (host, port) = parse_address(address)?;
@@ -122,10 +125,10 @@ fn check_only_survivor(addresses: &[String], login: &Login) -> Result<()> {
     Ok(())
 }
 
-/// Asks all these nodes. `None`: none of them runs.
+/// Asks all these nodes about their cluster. Returns `None` if none of them is running.
 ///
 /// # Errors
-/// When none tells the state of its cluster, although one may run.
+/// When no node reports the state of its cluster, although one of them may be running.
 pub(super) fn survey(addresses: &[String], login: &Login) -> Result<Option<Survey>> {
     let places = addresses.iter().map(|address| parse_address(address)).collect::<Result<Vec<_>>>()?;
     let ids = runtime::in_parallel(&places, |(host, port)| {
@@ -194,7 +197,8 @@ fn judge(cluster: &ClusterState, named: &[(&str, Option<&str>)]) -> Result<()> {
         );
     }
     let Some(first) = named.iter().position(|(_, id)| is_well(*id)) else { return Ok(()) };
-    // The nodes before the first well one are restarted first, and may be the members that do not answer.
+    // The nodes listed before the first healthy node are restarted first, and they may be the members that do
+    // not answer.
     let silent_before = named[..first].iter().filter(|(_, id)| id.is_none()).count();
     let later = named[first..].iter().find(|(_, id)| !is_well(*id)).map(|(address, _)| *address);
     match later.or_else(|| unnamed().nth(silent_before).map(|node| node.address.as_str())) {

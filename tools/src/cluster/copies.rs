@@ -37,9 +37,9 @@ pub(super) struct Shortfall {
 /// Why the target's shard has too few copies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Cause {
-    /// It needs more replicas, or replicas on other machines.
+    /// The shard needs more replicas, or replicas on other machines.
     TooFewMembers,
-    /// A member of one of the two shards does not answer or is not in sync. That may end by itself.
+    /// A member of one of the two shards does not answer or is not in sync. This may resolve by itself.
     MemberNotWell,
 }
 

@@ -82,7 +82,8 @@ pub fn create(arguments: &CreateArguments, out: &mut dyn Write) -> Result<()> {
     Ok(writeln!(out, "the cluster serves; copies: {}", summary::copies(&cluster))?)
 }
 
-/// Whether the nodes are one cluster with all slots. Refuses nodes that are in a cluster with others.
+/// Whether the nodes already form one cluster in which all slots are assigned. Fails if the nodes are in a
+/// cluster with nodes that were not named.
 fn is_formed(nodes: &[NodeToJoin]) -> Result<bool> {
     let has_all = |node: &&NodeToJoin| {
         node.members.iter().map(NodeLine::slot_count).sum::<u32>() == u32::from(SLOT_COUNT)
@@ -114,8 +115,8 @@ fn check_shard(nodes: &[NodeToJoin], members: &[usize], (first, last): (u32, u32
     Ok(())
 }
 
-/// The members of each shard, the master first, as indexes into `machines`. The nodes are lined up machine by
-/// machine, and dealt to the shards in turn: so a machine has two copies of a shard only if it has more nodes
+/// The members of each shard, the master first, as indexes into `machines`. The nodes are sorted by machine
+/// and assigned to the shards round-robin. So a machine has two copies of a shard only if it has more nodes
 /// than there are shards.
 fn plan(machines: &[&str], copies: usize) -> Vec<Vec<usize>> {
     let count = machines.len() / copies;

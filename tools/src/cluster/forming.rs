@@ -26,12 +26,12 @@ const VOTERS_FIELD: &str = "cluster_metadata_voters";
 pub(crate) struct NodeToJoin {
     pub client: NodeClient,
     pub own: NodeLine,
-    /// The members of its cluster.
+    /// The members of the node's current cluster.
     pub members: Vec<NodeLine>,
     pub machine: String,
     /// Its `replica-set`.
     pub replica_set: Option<String>,
-    /// Why it does not join by itself.
+    /// Why the node does not join a cluster automatically.
     obstacle: Option<Obstacle>,
 }
 
@@ -146,7 +146,8 @@ fn meet_master(nodes: &mut [NodeToJoin]) -> Result<()> {
         let apart = &apart.client.address;
         bail!("{master} and {apart} are in two replica sets: run CLUSTER RESET on {apart}");
     }
-    // The node that sends MEET is the one that joins. So the master keeps its registry, and the users in it.
+    // The node that sends MEET is the one that joins the other's cluster. So the other members send it, and
+    // the master keeps its cluster metadata, including the users.
     for other in others.iter_mut().filter(|other| other.members.len() == 1) {
         other.client.meet(&mut master.client)?;
     }
@@ -163,7 +164,8 @@ pub(super) fn check_distinct(nodes: &[NodeToJoin]) -> Result<()> {
     Ok(())
 }
 
-/// Refuses to make a second cluster of nodes that have lost their disks, and wait to join the first.
+/// Refuses to form a second cluster from nodes that have lost their disks and are waiting to rejoin their
+/// original cluster.
 pub(super) fn check_none_waits(nodes: &[NodeToJoin]) -> Result<()> {
     let has_slots = nodes.iter().flat_map(|node| &node.members).any(|line| !line.slots.is_empty());
     for node in nodes.iter().filter(|_| !has_slots) {
@@ -205,7 +207,7 @@ fn wait_until_all_are_known(nodes: &mut [NodeToJoin]) -> Result<()> {
     Ok(())
 }
 
-/// How many nodes of a reply to CLUSTER NODES a client can be sent to.
+/// Counts the nodes in a reply to CLUSTER NODES to which a client can be redirected.
 fn count_known(nodes: &str) -> usize {
     parse_nodes(nodes).iter().filter(|line| line.has("myself") || !line.host.is_empty()).count()
 }
@@ -225,9 +227,9 @@ fn state_of(nodes: &mut [NodeToJoin]) -> Result<ClusterState> {
     Ok(ClusterState::of(&info, lines, answers.into_iter().map(Ok).collect()))
 }
 
-/// The ids of the voters that each of these replies to CLUSTER INFO names. The leader names new voters as
-/// soon as it has logged the change. The other nodes need that entry too. Without it, they cannot elect a new
-/// leader when this one fails.
+/// The ids of the voters that every one of these replies to CLUSTER INFO lists. The metadata leader lists new
+/// voters as soon as it has logged the change, but the other nodes need that log entry too. Without it, they
+/// cannot elect a new leader when the current one fails.
 pub(crate) fn voters_known_to_all(infos: &[Fields]) -> Vec<&str> {
     let mut lists = infos.iter().map(|info| info.get(VOTERS_FIELD).map_or("", String::as_str));
     let mut voters: Vec<&str> = lists.next().unwrap_or_default().split_terminator(',').collect();

@@ -196,7 +196,8 @@ fn surviving(registry: &Registry, me: NodeId, arguments: &RecoverArguments) -> R
 
 fn is_named(node: &NodeRecord, name: &str) -> bool {
     let own = &node.address;
-    // Under `tls-cluster` the registry has the TLS port, and the bus port shows the plain one.
+    // Under `tls-cluster`, the registry stores the TLS port, and the plain port can be derived from the bus
+    // port.
     let ports = [own.port, own.bus_port.saturating_sub(BUS_PORT_OFFSET)];
     name == show::address(node)
         || parse_address(name)

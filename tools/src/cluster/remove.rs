@@ -11,7 +11,8 @@ use holdfast_server::health::waits;
 use crate::client::named_node::NamedNode;
 use crate::client::nodes::{NodeClient, NodeLine};
 
-/// How long the nodes may take to decide. A vote may have to move first, and that waits for a node timeout.
+/// How long the nodes may take to decide. The member's vote may first have to move to another node, and that
+/// waits for a node timeout.
 pub(super) const FORGET_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Arguments of `holdfast cluster remove`.
@@ -27,7 +28,7 @@ pub struct RemoveArguments {
 /// Removes the member.
 ///
 /// # Errors
-/// When it is not found, is the master of slots, or the others refuse.
+/// When the member is not found or is a master with slots, or when the other nodes refuse to remove it.
 pub fn remove(arguments: &RemoveArguments, out: &mut dyn Write) -> Result<()> {
     let RemoveArguments { cluster, node } = arguments;
     let mut known = cluster.connect()?;
@@ -94,7 +95,8 @@ fn find<'l>(lines: &'l [NodeLine], node: &str) -> Result<&'l NodeLine> {
     match lines.iter().filter(is_it).collect::<Vec<_>>()[..] {
         [] => bail!("{node} is not a member; `holdfast status --wide` lists the members"),
         [line] => Ok(line),
-        // For example a member that has lost its disk, and its replacement at the same address.
+        // Several members match, for example a member that has lost its disk and its replacement at the same
+        // address.
         ref all => {
             let shown =
                 |line: &&NodeLine| format!("{}{}", line.id, if line.has("fail") { " (failed)" } else { "" });

@@ -25,7 +25,8 @@ pub struct ShrinkArguments {
 /// Lets a named member take over if the master is not named, and removes the others.
 ///
 /// # Errors
-/// When a named node is not a member in sync, or the rest could not fail over. Nothing is changed then.
+/// When a named node is not a member that is in sync, or the remaining members could not fail over. Nothing
+/// is changed in these cases.
 pub fn shrink(arguments: &ShrinkArguments, out: &mut dyn Write) -> Result<()> {
     let ShrinkArguments { nodes: addresses, logins } = arguments;
     let login = &logins.for_nodes(addresses);
@@ -59,7 +60,8 @@ pub fn shrink(arguments: &ShrinkArguments, out: &mut dyn Write) -> Result<()> {
         clients[master].call::<()>(&["CLUSTER", "FORGET", &node.id])?;
         writeln!(out, "{} is no longer a member", node.address)?;
     }
-    // The removed members may be stopped next, so the others must not count on their votes.
+    // The removed members may be stopped next, so wait until the remaining members no longer depend on their
+    // votes.
     retry(FORGET_TIMEOUT, || {
         let infos =
             clients.iter_mut().map(|it| it.fields(&["CLUSTER", "INFO"])).collect::<Result<Vec<_>>>()?;
@@ -75,7 +77,7 @@ pub fn shrink(arguments: &ShrinkArguments, out: &mut dyn Write) -> Result<()> {
     })
 }
 
-/// The named members, in their order, if they are enough and all are well.
+/// The named members, in the given order. Fails unless there are enough of them and all are healthy.
 fn staying<'s>(survey: &'s Survey, addresses: &[String]) -> Result<Vec<&'s Node>> {
     ensure!(
         survey.cluster.replica_set.is_some(),

@@ -6,9 +6,10 @@
 //!          | id " " offset " " step " " database     within the stream with this id
 //! ```
 //!
-//! An item is a command of the stream, or a transaction. It becomes a fixed series of steps, each for one
-//! master. A master at a position has applied its steps of all items before `offset`. Of the item at
-//! `offset`, it has applied its steps before `step`. `database` is the one that is selected before this item.
+//! An item is a command of the source's replication stream, or a transaction. Each item is turned into a
+//! fixed series of steps, each for one master of the target. A master's position says that the master has
+//! applied its steps of all items before `offset`, and, of the item at `offset`, its steps before `step`.
+//! `database` is the database that is selected before that item.
 
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ use crate::client::pieces::Transfer;
 
 /// A batch is sent when it has this many bytes.
 const BATCH_BYTES: usize = 128 << 10;
-/// A master has a batch in memory several times, so a longer transaction is divided.
+/// A master holds several copies of a batch in memory, so a transaction longer than this is divided.
 const TRANSACTION_BYTES_MAX: usize = 16 << 20;
 
 /// A position within a stream.
@@ -35,7 +36,7 @@ pub(super) struct Position {
 }
 
 impl Position {
-    /// `None` for a position within a file.
+    /// Parses a position. Returns `None` for a position within a file.
     pub fn parse(text: &str) -> Option<Self> {
         let [id, offset, step, database] = text.split(' ').collect::<Vec<_>>()[..] else { return None };
         Some(Self {
@@ -63,7 +64,8 @@ struct Outlet {
     at: String,
     /// Steps before this one were applied by an earlier process.
     done: (u64, u64),
-    /// The arguments of the next batch as RESP, their number, and the database after them.
+    /// The arguments of the next batch, encoded as RESP. The following fields hold their number, and the
+    /// database that is selected after them.
     bytes: Vec<u8>,
     count: usize,
     database: u64,
@@ -130,14 +132,14 @@ impl Batches {
         self.position.iter_mut().for_each(|position| position.step += 1);
     }
 
-    /// Sends the master's batch if this command would make it longer than the master takes. Only then is a
-    /// transaction divided.
+    /// Sends the master's batch if adding this command would make it longer than the master accepts. This is
+    /// the only case in which a transaction is divided.
     pub fn make_room(&mut self, master: usize, args: &[&[u8]]) -> Result<()> {
         let bytes = self.outlets[master].bytes.len() + args.iter().map(|word| word.len()).sum::<usize>();
         if bytes > self.target.limits.longest.min(TRANSACTION_BYTES_MAX) { self.send(master) } else { Ok(()) }
     }
 
-    /// A step of one command.
+    /// Adds a step that consists of one command.
     pub fn step(&mut self, master: usize, args: &[&[u8]]) {
         if self.is_due(master) {
             self.add(master, args);
@@ -184,8 +186,8 @@ impl Batches {
         self.outlets[master].master.answer().map(drop)
     }
 
-    /// Waits until all masters have applied all steps so far. Masters without new steps are told the position
-    /// only with `tells_all`.
+    /// Waits until all masters have applied all steps so far. Masters without new steps are sent the new
+    /// position only if `tells_all` is set.
     pub fn settle_all(&mut self, tells_all: bool) -> Result<()> {
         for master in 0..self.masters() {
             if tells_all || self.outlets[master].count > 0 {
@@ -201,8 +203,8 @@ impl Batches {
             self.is_due(master),
             StartOver("a master of the target has lost writes that it had acknowledged".into())
         );
-        // The reads get their own batch: a batch that was applied before its answer was lost returns no
-        // replies when resent.
+        // The reads get a batch of their own. If a batch was applied but its answer was lost, resending it
+        // returns no replies.
         self.send(master)?;
         self.send_aside(master, commands)?;
         Ok(self.outlets[master].master.answer()?.into_sequence().unwrap_or_default())
@@ -222,7 +224,8 @@ impl Batches {
         Ok(transfer)
     }
 
-    /// Adds to the present step that the key gets the value of a transfer. `expiry_ms` 0: it does not expire.
+    /// Adds a command to the current step that stores the transferred value under its key. An `expiry_ms` of
+    /// 0 means that the key does not expire.
     pub fn add_end(&mut self, master: usize, mut transfer: Transfer<'_>, expiry_ms: u64) {
         for piece in [Piece::End { expiry_ms, replaces: true }, Piece::Drop] {
             transfer.request(piece, |args| self.add(master, args));

@@ -30,7 +30,7 @@ local renamed = redis.call(ARGV[1], KEYS[1], KEYS[2])
 if renamed == 0 then redis.call('DEL', KEYS[1]) end
 return renamed";
 
-/// The target cannot store this key. The other keys can still be copied.
+/// An error which means that the target cannot store one particular key. The other keys can still be copied.
 #[derive(Debug)]
 pub(super) struct Unfit(String);
 
@@ -47,9 +47,9 @@ pub(super) fn is_known(kind: &str) -> bool {
     matches!(kind, "string" | "list" | "hash" | "set" | "zset" | "ReJSON-RL")
 }
 
-/// Copies a key. With `replace` it takes the place of the target's
-/// old value. `false` when nothing was copied: the source has no such key any more, or, without `replace`,
-/// the target has one of this name by now.
+/// Copies a key. With `replace`, the key overwrites the target's old value. Returns `false` when nothing was
+/// copied, either because the source no longer has the key, or because `replace` is not set and the target
+/// now has a key of this name.
 ///
 /// # Errors
 /// [`Unfit`] when only this key cannot be copied.
@@ -234,8 +234,8 @@ impl ChunkedCopy<'_, '_> {
         })
     }
 
-    /// Renames the temporary key to its final name. `false` when there are no chunks, or when the target has
-    /// a key of this name, which stays.
+    /// Renames the temporary key to its final name. Returns `false` when there are no chunks, or when the
+    /// target already has a key of this name that must not be replaced.
     fn take_name(&mut self, name: &[u8], ttl_ms: u64, replace: bool) -> Result<bool> {
         if self.waiting.is_empty() {
             return Ok(false);
@@ -255,9 +255,9 @@ impl ChunkedCopy<'_, '_> {
     }
 }
 
-/// A temporary name for this key. It is in the same slot, whatever braces the key has, so that it can be
-/// renamed. It begins with the key's name, because a user may be restricted to such keys. It differs between
-/// concurrent imports.
+/// A temporary name for this key. The name is in the same slot as the key, whatever braces the key has, so
+/// that the temporary key can be renamed. It begins with the key's name, because a user's permissions may be
+/// restricted to such keys. Concurrent imports get different names.
 fn name_beside(name: &[u8]) -> Vec<u8> {
     // The process id is not unique enough: in containers, every import may have the same one.
     let suffix = format!(":import-{:016x}", RandomState::new().build_hasher().finish());

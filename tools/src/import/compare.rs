@@ -28,9 +28,9 @@ const AT_ONCE: usize = 250;
 /// For values that take more memory than this, only type, length and expiry are compared, because DUMP would
 /// block the source's clients.
 const LARGE_BYTES: i64 = 1 << 20;
-/// As `LARGE_BYTES`, for the sample at the switch.
+/// As `LARGE_BYTES`, for the sample of keys that is compared when writes switch to the target.
 const SAMPLE_LARGE_BYTES: i64 = 16 << 10;
-/// Keys of each master in that sample.
+/// Number of keys of each master in the sample that is compared when writes switch to the target.
 const SAMPLE_KEYS: usize = 1000;
 /// A key that expires within this time counts as gone on both sides, because their clocks differ.
 const CLOCKS_MS: u64 = 5000;
@@ -126,7 +126,8 @@ pub(super) struct Comparison {
     sides: Option<Sides>,
     /// The masters whose cursors are in `left`.
     masters: Vec<String>,
-    /// The source has no PEXPIRETIME, and its replicas count times to live from their own arrival time.
+    /// Whether the source is so old that it has no PEXPIRETIME. Its replicas then count each time to live
+    /// from the moment at which they received the command.
     is_old: bool,
     /// The source has hash fields that expire. HLEN is then useless, as it counts expired fields too.
     has_expiring_fields: bool,
@@ -210,7 +211,7 @@ impl Comparison {
         Ok(parts)
     }
 
-    /// Compares a few more keys. `false`: there is nothing to do now.
+    /// Compares a few more keys. Returns `false` if there is nothing to do at the moment.
     pub fn step(&mut self, layout: &Layout) -> Result<bool> {
         self.with_sides(layout, |this, sides| {
             // A cursor is valid only on the server that returned it.
@@ -324,7 +325,8 @@ impl Comparison {
         Some(hashed((contents, expiry)))
     }
 
-    /// Chooses keys at random. Call it before the pause: RANDOMKEY may never return while keys cannot expire.
+    /// Chooses keys at random. Call this before the source's clients are paused, because RANDOMKEY may never
+    /// return while keys cannot expire.
     pub fn sample(&mut self, layout: &Layout) -> Result<Vec<(Part, Vec<Vec<u8>>)>> {
         // An open connection may lead to a master that has been replaced.
         self.sides = None;

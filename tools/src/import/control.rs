@@ -86,7 +86,7 @@ fn report_switch(target: &Arc<Target>, first: &mut Master) -> Result<()> {
         print_line(state.at(FINISHED));
         return Ok(());
     }
-    // The import may have been killed before it opened all masters.
+    // The import may have been killed before it opened all masters to writes.
     target.change_all(&["END", state.get("run"), state.get("summary")])?;
     print_line(format!("switched: {}", state.get("summary")));
     let unfinished =
@@ -94,8 +94,9 @@ fn report_switch(target: &Arc<Target>, first: &mut Master) -> Result<()> {
     bail!("{}", state.at(STREAM).strip_prefix(REFUSED).unwrap_or(unfinished))
 }
 
-/// Opens the target of an import whose source is lost. Returns `false` if it is no import target. `ask` gets
-/// whether the copy is complete, and fails unless the operator wants to go on.
+/// Opens the target of an import to writes when the import's source is lost. Returns `false` if the servers
+/// are not the target of an import. `ask` is told whether the copy is complete, and fails unless the operator
+/// wants to continue.
 pub(crate) fn open_without_source(servers: Servers, ask: impl FnOnce(bool) -> Result<()>) -> Result<bool> {
     let target = Target::new(servers)?;
     let states = target.change_all(&["STATE"])?;
@@ -135,7 +136,7 @@ pub(crate) fn open_without_source(servers: Servers, ask: impl FnOnce(bool) -> Re
     ask(is_complete)?;
     let summary = format!("the target was opened for writes without a switch from its source. {last}");
     target.change_all(&["END", run, &summary])?;
-    // Otherwise a restarted import would go on to run its hook.
+    // Mark the import as finished. Otherwise a restarted import would run its `--on-switch` hook.
     target.masters()[0].note(run, FINISHED, "", &summary)?;
     print_line(format!("promoted: {name} takes writes"));
     Ok(true)

@@ -18,7 +18,7 @@ use crate::client::retry::through_failovers;
 
 /// Number of key names requested at once.
 const AT_ONCE: usize = 500;
-/// Values that take more memory than this together are not copied at once.
+/// Maximum total memory, in bytes, of the values that are copied in one batch.
 const BATCH_BYTES: u64 = 8 << 20;
 
 /// How many keys were copied, and how many were not.
@@ -210,7 +210,8 @@ impl<'c, 's> Copier<'c, 's> {
         } else {
             match self.target.run(&[self.restore(dumped)])? {
                 Ok(_) => true,
-                // The target did not have the key a moment ago, so the failed batch has restored it.
+                // The target did not have the key a moment ago, so it must have been restored by the batch
+                // that partly failed.
                 Err(answer) if answer.code() == "BUSYKEY" => true,
                 // The target rejects this payload, or all payloads.
                 Err(answer) if matches!(answer.code(), "ERR" | "NOPERM") => {
@@ -235,7 +236,7 @@ impl<'c, 's> Copier<'c, 's> {
             None
         };
         if let Some(directory) = directory {
-            // The members of this set follow when all keys were copied.
+            // The members of this partitioned sorted set are copied after all keys have been copied.
             match partitioned::restore_key(self.target, name, &directory, self.replace)? {
                 None if ttl_ms == 0 => return Ok(true),
                 None => {

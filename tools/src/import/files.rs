@@ -54,7 +54,8 @@ fn files_of(path: &Path) -> Result<Vec<PathBuf>> {
     // A crash during a rewrite may leave a second base file, or an empty increment.
     for file in unnamed {
         let name = file.file_name().unwrap_or_default().to_string_lossy();
-        // The file of Redis 6 keeps its name when it becomes the base.
+        // When Redis upgrades an append-only file of Redis 6, that file becomes the base file but keeps its
+        // name.
         let is_base = name.contains(".base.") || file == manifest.with_extension("");
         let is_needed = name.ends_with(".incr.aof") || !has_base && is_base;
         ensure!(

@@ -26,7 +26,7 @@ use crate::print::{counted, grouped, human_bytes, print_line};
 const TICK: Duration = Duration::from_millis(100);
 /// Time between two lines about the progress, when they go to a file.
 const LINE_PERIOD: Duration = Duration::from_secs(5);
-/// How often the target's search indexes are made like the source's.
+/// How often the target's search indexes are updated to match the source's.
 const INDEX_PERIOD: Duration = Duration::from_secs(5);
 /// An idle master sends PING every 10 s. A longer silence is shown.
 const SILENCE: Duration = Duration::from_secs(11);
@@ -40,7 +40,7 @@ const STEADY: Duration = Duration::from_secs(3600);
 struct Screen {
     is_terminal: bool,
     shown: Instant,
-    /// The number of changes when it was shown.
+    /// The number of changes when the progress line was last shown.
     changes: u64,
 }
 
@@ -117,7 +117,7 @@ impl Follow {
                     Err(error) if error.is::<StartOver>() => error,
                     ended => return ended,
                 };
-                // Limit the restarts: each copy costs the source a snapshot.
+                // Limit the number of restarts, because the source has to make a snapshot for each new copy.
                 failures = if began.elapsed() > STEADY { 1 } else { failures + 1 };
                 ensure!(
                     failures <= COPIES_MAX,
@@ -239,7 +239,8 @@ impl Follow {
         Ok(all)
     }
 
-    /// Builds the source's indexes at the target. That takes time, in which the source may get others.
+    /// Builds the source's search indexes at the target. That takes time, during which the source's indexes
+    /// may change.
     fn prepare_indexes(&self, layout: &Layout, made: &mut BTreeSet<Vec<String>>) -> Result<()> {
         let wanted = self.indexes(layout)?;
         super::indexes::prepare(&self.target, &wanted, made)?;
@@ -360,7 +361,8 @@ impl Follow {
         let mut attempts = 0;
         let mut said = None;
         let mut indexes = BTreeSet::new();
-        // When the indexes were last made like the source's, and why that has failed.
+        // When the target's search indexes were last updated to match the source's, and the error if that has
+        // failed.
         let mut prepared: Option<(Instant, Option<String>)> = None;
         loop {
             live.tend(source)?;
@@ -377,7 +379,8 @@ impl Follow {
                     Err(error) => trouble = Some(format!("the comparison has failed: {error:#}")),
                 }
             }
-            // A rehearsal needs them, and so does a target whose source is lost.
+            // Keep the target's search indexes up to date before the switch, because a rehearsal needs them,
+            // and so does a target whose source is lost.
             let is_due = |(at, why): &(Instant, Option<_>)| {
                 at.elapsed() > if why.is_some() { 5 * TICK } else { INDEX_PERIOD }
             };

@@ -19,7 +19,7 @@ use crate::client::servers::Servers;
 /// The commands that make this server's indexes. Aliases are missing, because no command lists them.
 ///
 /// # Errors
-/// When the server does not tell, or an index has an option that holdfast lacks.
+/// When the server does not report its indexes, or an index has an option that holdfast does not support.
 pub(super) fn read(source: &mut NodeClient) -> Result<Vec<Command>> {
     let names = match source.call::<Vec<String>>(&["FT._LIST"]) {
         Err(error) if has_no_search(Failure::of(&error)) => return Ok(Vec::new()),
@@ -36,7 +36,8 @@ pub(super) fn read(source: &mut NodeClient) -> Result<Vec<Command>> {
     names.iter().map(read).collect()
 }
 
-/// The second reply is that of a sharded cluster of holdfast.
+/// Whether the server does not support search. The second of these replies comes from a sharded holdfast
+/// cluster.
 fn has_no_search(failure: &Failure) -> bool {
     failure.is_unknown_command() || failure.is_err_with(frozen_texts::NO_SEARCH)
 }
@@ -53,8 +54,9 @@ pub(super) fn with_advice(line: &str) -> String {
     format!("{line}. No command lists aliases: if the source has any, repeat its FT.ALIASADD")
 }
 
-/// Gives the closed target of a live import exactly the `wanted` indexes, and waits until they are built.
-/// `made` has those that this process has made there.
+/// Makes the target of a live import, which still rejects other writers, have exactly the `wanted` search
+/// indexes, and waits until they are built. `made` holds the indexes that this process has created at the
+/// target.
 pub(super) fn prepare(
     target: &Arc<Target>,
     wanted: &BTreeSet<Command>,
@@ -122,7 +124,8 @@ fn command(name: &str, info: &[Value]) -> Result<Command> {
                         ("key_type", [kind]) => vec!["ON".to_owned(), kind.clone()],
                         ("default_score", [score]) => vec!["SCORE".to_owned(), score.clone()],
                         ("default_language", [language]) => vec!["LANGUAGE".to_owned(), language.clone()],
-                        // Older servers name these also if the index does not.
+                        // Older servers report default names for these fields even if the index definition
+                        // does not set them.
                         ("language_field" | "score_field" | "payload_field", [name])
                             if name.starts_with("__") =>
                         {
@@ -157,7 +160,7 @@ fn field(described: &[String]) -> Result<Vec<String>> {
         words.extend(counted(algorithm, options));
     }
     ensure!(kind != "VECTOR" || words.len() > 4, "FT.INFO does not describe the vectors of {name}");
-    // The tags of a document have no separator unless the index names one.
+    // A tag field of a JSON document has no separator unless the index definition names one.
     let is_none = |at: usize| {
         rest[at].is_empty() || rest[at] == "SEPARATOR" && rest.get(at + 1).is_some_and(String::is_empty)
     };

@@ -15,9 +15,10 @@ use super::target::{StartOver, State, Target};
 use crate::client::nodes::NodeClient;
 use crate::client::servers::{Layout, Servers};
 
-/// The stream that notes which shard of the source has which slots.
+/// The name of the pseudo-stream whose position records which shard of the source has which slots.
 const SLOTS_STREAM: &str = "slots";
-/// How often the source is asked for its masters: normally, and while a master does not answer.
+/// How often the source is asked for its masters. One interval applies normally, and the other while a master
+/// does not answer.
 const LOOK: Duration = Duration::from_secs(2);
 const LOOK_IN_TROUBLE: Duration = Duration::from_millis(200);
 

@@ -6,8 +6,8 @@
 //! | files | as that server would load them | `files.rs` |
 //! | a server | key by key, each as it is when it is read, so no client should write meanwhile | `copy.rs` |
 //!
-//! The first two need an empty target, and close it to other writers until it is complete. The modules are
-//! listed in layer order, lowest first.
+//! The first two ways need an empty target, and make it reject other writers until the import is complete.
+//! The modules are listed in layer order, lowest first.
 
 /// Copies a key in chunks, for servers that do not read each other's payloads.
 mod chunked_copy;
@@ -297,7 +297,7 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
     if !libraries.is_empty() {
         let load =
             |mut master| crate::client::libraries::load_libraries(&mut master, &libraries, arguments.replace);
-        // A master that refuses must not keep the functions from the others.
+        // If one master refuses the functions, the other masters must still get them.
         let loaded: Result<()> =
             target.with_masters(|all| Vec::from_iter(all.into_iter().map(load)).into_iter().collect());
         problems.extend(loaded.err().map(|error| format!("functions were not copied: {error:#}")));
@@ -324,7 +324,7 @@ fn copy_keys(arguments: &ImportArguments, from_servers: &Servers, to_servers: &S
              {to} has other values under these names, those values stay unless --replace is given",
             parts.without_key
         );
-        // No error with a pattern: the operator may have left these sets out on purpose.
+        // With a pattern this is not an error, because the operator may have left these sets out on purpose.
         if arguments.pattern == "*" { problems.push(text) } else { print_line(text) }
     }
     if !counts.refused.is_empty() {

@@ -12,7 +12,8 @@ use crate::client::nodes::parse_address;
 
 /// A read returns after this time without bytes, so that the caller can do other things.
 const TICK: Duration = Duration::from_millis(100);
-/// A master sends something every 10 s. Its replicas give up after this time.
+/// A master sends something every 10 s. Redis replicas give up after this much silence, and so does the
+/// import.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Length of the marker that ends a file whose length the master did not know.

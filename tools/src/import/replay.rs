@@ -27,7 +27,7 @@ use crate::client::nodes::NodeClient;
 use crate::client::pieces::{is_large, large_value};
 use crate::client::servers::Layout;
 
-/// Bytes that the buffer for incomplete commands keeps in any case.
+/// Capacity in bytes that the buffer for incomplete commands always keeps.
 const BUFFER_BYTES: usize = 512 << 10;
 
 /// Counters shared by all streams, and what the streams may leave out.
@@ -78,18 +78,19 @@ impl Tally {
 
 /// Which keys a stream delivers.
 pub(super) enum Share {
-    /// All keys of the target.
+    /// The stream delivers all keys of the target.
     All,
-    /// The keys of the shard with this index.
+    /// The stream delivers the keys of the source's shard with this index.
     Shard(Layout, usize),
-    /// Some keys; other files have the rest. Holds this file's index.
+    /// The stream is one of several files, and delivers only some of the keys. Holds the file's index.
     Some(usize),
 }
 
 /// Replays one import stream.
 pub(super) struct Replay {
     pub batches: Batches,
-    /// Offsets of the stream, each with the time at which the bytes from there on came, ms since 1970.
+    /// Offsets in the stream, each with the time at which the bytes from that offset on arrived, in ms since
+    /// 1970.
     pub arrivals: VecDeque<(u64, u64)>,
     share: Share,
     tally: Arc<Tally>,
@@ -219,7 +220,8 @@ impl Replay {
         self.batches.next_item(0)
     }
 
-    /// A step of one command. If the command sets a large value, that goes in pieces.
+    /// Adds a step that consists of one command. If the command sets a large value, the value is sent in
+    /// pieces.
     fn step(&mut self, master: usize, id: CommandId, args: &[&[u8]]) -> Result<()> {
         let limits = self.batches.target.limits;
         let batches = &mut self.batches;
@@ -405,8 +407,9 @@ impl Replay {
     }
 }
 
-/// Redis before 7 replicates times to live as its clients gave them. They are counted from their arrival
-/// here, as on a Redis replica. `None`: the command has no such time.
+/// Converts a command's relative time to live into an absolute time. Redis before 7 replicates times to live
+/// as its clients gave them, so they are counted from the command's arrival, as on a Redis replica. Returns
+/// `None` if the command has no relative time.
 fn with_absolute_time(id: CommandId, args: &[&[u8]], now_ms: impl Fn() -> u64) -> Option<Vec<Vec<u8>>> {
     use CommandId as C;
     let at = |time: &[u8], unit_ms: i64| {

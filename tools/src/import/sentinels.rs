@@ -115,8 +115,8 @@ impl Sentinels {
     pub fn release(mut self) -> Result<Vec<String>> {
         let name = &self.name;
         let mut lines = Vec::new();
-        // The Sentinels that the operator named go last. After an interruption, the next run finds the rest
-        // through them.
+        // The Sentinels that the operator named are handled last, so that after an interruption the next run
+        // can still find the other Sentinels through them.
         for Sentinel { client, .. } in self.watching.iter_mut().rev() {
             client.call::<()>(&["SENTINEL", "REMOVE", name]).with_context(|| {
                 format!("the switch is done, but the Sentinels still name the old master: send each SENTINEL REMOVE {name}")

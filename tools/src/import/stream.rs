@@ -21,8 +21,8 @@ use crate::client::login::Login;
 
 /// Time between two acknowledgements to the source, and two attempts to reach it.
 const PAUSE: Duration = Duration::from_millis(200);
-/// How often a master of the target is told the position even if it gets no commands, so that a restarted
-/// import need not go far back.
+/// How often a master of the target is sent the stream's position even if it gets no commands, so that a
+/// restarted import does not have to go far back.
 const TELL_ALL: Duration = Duration::from_millis(100);
 
 /// How far a stream has come.
@@ -57,7 +57,7 @@ pub(super) struct ImportStream {
 }
 
 impl ImportStream {
-    /// Starts the threads. The stream goes on at the position of the replay's batches, if they have one.
+    /// Starts the threads. If the replay's batches have a position, the stream resumes at that position.
     pub fn start(address: &str, login: &Login, spool: &Path, replay: Replay) -> Arc<Self> {
         let mut status =
             Status { address: address.to_owned(), trouble: Some("connecting".into()), ..Status::default() };
@@ -110,7 +110,7 @@ impl ImportStream {
         Ok(())
     }
 
-    /// Receives until the connection ends. `Ok` holds an error that a reconnect may cure; `Err` is fatal.
+    /// Receives until the connection ends. `Ok` holds an error that reconnecting may fix; `Err` is fatal.
     fn receive_from(&self, address: &str, login: &Login) -> Result<Error> {
         let is_wanted = || !self.is_stopped.load(Relaxed) && self.status.lock().address == address;
         let Status { id, received, .. } = self.status.lock().clone();
@@ -192,7 +192,8 @@ impl ImportStream {
         while is_wanted() {
             let length = self.stream.take(&mut bytes, timeout)?.unwrap_or(0);
             let position = replay.batches.position.as_mut().expect("it is within the stream");
-            // Adopt the current id: it changes in a failover, and also covers the data received before.
+            // Use the stream's current replication id. The id changes in a failover, and the new id also
+            // covers the data that was received before.
             position.id.clone_from(&self.status.lock().id);
             replay.arrivals.extend(self.arrivals.lock().drain(..));
             replay.take(&bytes[..length])?;

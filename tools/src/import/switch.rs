@@ -24,7 +24,8 @@ use crate::client::nodes::{NodeClient, parse_address};
 use crate::client::servers::Servers;
 use crate::wait::wait_until;
 
-/// The requested pause is this much longer than its limit, to cover the write block and the hook.
+/// The pause that is requested from the source is this much longer than the configured maximum pause, to
+/// cover setting the write block and running the `--on-switch` hook.
 const PAUSE_MARGIN: Duration = Duration::from_secs(4);
 
 /// The stream that records that step 5 is done. Its position holds the text that was printed then.
@@ -36,7 +37,7 @@ pub(super) struct SwitchOptions {
     pub max_pause: Duration,
     pub hook: Option<String>,
     pub keeps_source: bool,
-    /// Nothing is left out, so both sides must have the same number of keys.
+    /// Whether no keys are left out, so that both sides must have the same number of keys.
     pub counts_keys: bool,
 }
 
@@ -44,7 +45,7 @@ pub(super) struct SwitchOptions {
 pub(super) enum Outcome {
     /// Lines for the operator, and any failure after the switch.
     Switched(Vec<String>, Result<()>),
-    /// Everything is as before, for this reason.
+    /// The switch was rolled back for this reason, and everything is as before.
     Undone(String),
 }
 
@@ -144,8 +145,9 @@ impl Switch<'_> {
         Ok(Outcome::Switched(lines, finished.map(drop)))
     }
 
-    /// Whether another process has switched, or is switching, while this one was stalled; its write block
-    /// must then stay. `false` if the target does not answer, so that the source does not stay write-blocked.
+    /// Whether another import process has switched, or is switching, while this process was stalled. In that
+    /// case the other process's write block must stay. Returns `false` if the target does not answer, so that
+    /// the source does not stay write-blocked.
     fn is_block_of_another(&self) -> bool {
         let is_of_another = |state: State| {
             state.get("run") != self.target.run
@@ -223,11 +225,12 @@ pub(super) fn leave_source(
     sentinels: Sentinels,
     note: &str,
 ) -> Result<String> {
-    // Done first, or disconnected clients would be sent to the source again.
+    // Release the Sentinels first. Otherwise they would send the disconnected clients back to the source.
     let released = sentinels.release();
     let left = (|| {
         for master in &mut *masters {
-            // Kill clients before the pause ends: one that got NOREPLICAS might keep the source's address.
+            // Kill the clients before the pause ends, because a client that gets NOREPLICAS might keep using
+            // the source's address.
             ["normal", "pubsub"]
                 .iter()
                 .try_for_each(|kind| master.call::<()>(&["CLIENT", "KILL", "TYPE", kind]))?;

@@ -109,7 +109,8 @@ impl Target {
         (0..self.layout.masters.len()).map(master).collect()
     }
 
-    /// Closes all masters to writers, or takes over from an earlier process. Returns their states.
+    /// Makes all masters reject other writers, or takes the import over from an earlier process. Returns the
+    /// masters' states.
     pub fn begin(self: &Arc<Self>, source: &str) -> Result<Vec<State>> {
         let mut masters = self.masters();
         let mut states = Vec::<State>::new();

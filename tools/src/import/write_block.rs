@@ -15,7 +15,8 @@ use crate::client::errors::Failure;
 use crate::client::nodes::{NodeClient, address_text};
 use crate::client::servers::{Layout, Servers};
 
-/// The import stream whose position stores the note.
+/// The name of the pseudo-stream whose position stores the note with the servers' settings from before the
+/// write block.
 pub(super) const STREAM: &str = "fence";
 const SETTINGS: [&str; 2] = ["min-replicas-to-write", "min-replicas-max-lag"];
 const RAISED: [&str; 2] = ["100000", "10"];
@@ -72,7 +73,8 @@ impl WriteBlock {
                 let (_, value): (String, u64) = node
                     .call(&["CONFIG", "GET", name])
                     .context("the switch needs the CONFIG command at the source")?;
-                // Refuse a write-blocked server: its noted "old" settings would be the write block itself.
+                // Refuse a server that is already write-blocked, because the settings recorded for restoring
+                // it later would be the write block itself.
                 ensure!(
                     value.to_string() != RAISED[0],
                     "{} is write-blocked by an earlier switch: to lift the block, send it CONFIG SET {name} 0",
@@ -138,7 +140,8 @@ pub(super) fn servers_in(note: &str) -> impl Iterator<Item = (&str, [&str; 2])> 
 /// Restores the settings of the servers in a note, and ends their pause.
 ///
 /// # Errors
-/// When servers cannot be reached. The message says what to do there by hand. The other servers are restored.
+/// When some servers cannot be reached. The message says what to do on those servers by hand. The other
+/// servers are restored.
 pub(super) fn lift(source: &Servers, note: &str) -> Result<()> {
     let lift = |(address, values): (&str, [&str; 2])| {
         let lifted = source.connect(address).and_then(|mut node| {

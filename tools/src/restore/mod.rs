@@ -18,7 +18,7 @@ mod setup;
 mod removed;
 /// `holdfast undo`.
 mod undo;
-/// Adds the jobs that only a quarantine has to live queues.
+/// Adds the jobs that exist only in quarantined data to live queues.
 mod queues;
 /// Reads quarantined data.
 mod quarantine;
@@ -182,7 +182,8 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
     if arguments.show_config {
         return setups.show();
     }
-    // Only --users asks for the users of the point in time, whose passwords may have been retired since.
+    // Restore the users as of the point in time only if `--users` asks for that, because their passwords may
+    // have been retired since. Otherwise use the newest users.
     let newest = Setups::newest(catalog);
     let reading = Reading {
         objects: chosen.catalog.objects.clone(),
@@ -209,7 +210,8 @@ pub fn restore(mut arguments: RestoreArguments) -> Result<()> {
                 raises_tokens: arguments.raise_tokens,
             };
             into_cluster::restore(&reading, servers, options, arguments.list_kept.as_deref())?;
-            // Restore users only into another cluster: in this one, they were deleted on purpose.
+            // Restore users only into a different cluster. If users are missing in the same cluster, they
+            // were deleted on purpose.
             let is_recovered = |into: &String| into_cluster::descends_from(into, login, catalog.cluster);
             if reading.is_all() && target != Some(catalog.cluster) && !arguments.into.iter().any(is_recovered)
             {

@@ -1,5 +1,5 @@
-//! `holdfast restore --quarantine`: turns quarantined data into keys again. They are read into memory as a
-//! whole.
+//! `holdfast restore --quarantine`: turns quarantined data into keys again. All of the data is read into
+//! memory.
 //!
 //! | quarantine | its keys |
 //! |---|---|
@@ -38,18 +38,19 @@ use crate::print::{counted, print_line, quoted};
 /// Number of keys that a message names.
 const EXAMPLES: usize = 3;
 
-/// How much of a key's value a log has.
+/// How much of a key's value a quarantined log contains.
 #[derive(Clone, Copy, PartialEq)]
 enum Known {
     Whole,
-    /// What was added to it, or its value without its expiry. That is all of it, if the key was new.
+    /// The log contains what was added to the key, or the key's value without its expiry. If the key was new,
+    /// that is the whole value.
     Additions,
-    /// Changes that make sense only with its earlier value.
+    /// The log contains only changes that make no sense without the key's earlier value.
     Nothing,
 }
 
 impl Known {
-    /// What follows from the first mutation of a key in a log.
+    /// How much of a key's value is known, judging by the key's first mutation in the log.
     fn after(first: &Mutation<'_>) -> Self {
         use Mutation::*;
         match first {
@@ -71,7 +72,8 @@ impl Known {
     }
 }
 
-/// Whether the mutation would hit other elements in a collection that lacks its older ones.
+/// Whether the mutation addresses elements by position, and so would affect the wrong elements in a
+/// collection that lacks its older elements.
 fn is_by_position(mutation: &Mutation<'_>) -> bool {
     use Mutation::*;
     matches!(
@@ -98,23 +100,23 @@ impl std::io::Read for InOrder {
 /// The keys of some quarantines.
 pub(super) struct Quarantine {
     slots: BTreeMap<SlotId, Slot>,
-    /// The keys that come from a log. All others are whole.
+    /// How much is known of each key that comes from a log. All other keys are complete.
     known: BTreeMap<(DatabaseId, Vec<u8>), Known>,
     /// The texts of the functions, by library. Empty unless all keys are wanted.
     libraries: BTreeMap<String, Vec<u8>>,
     wanted: Wanted,
-    /// Only keys of these databases are wanted; empty: of all.
+    /// Only keys of these databases are wanted. An empty list means all databases.
     databases: Vec<u8>,
     /// What could not be read.
     damage: Vec<String>,
-    /// The lists that come back job by job, and not as keys.
+    /// The lists that are restored job by job, and not as whole keys.
     pub queues: Queues,
 }
 
 /// The forms of a quarantine.
 enum Form {
     File,
-    /// A file, and the log of the writes that the other cluster lacks.
+    /// The writes that the other cluster of a standby pair lacks: an RDB file with their keys, and their log.
     Unsent,
     Directory,
     Log,
@@ -143,7 +145,8 @@ fn quarantines_at(path: &Path) -> Result<Vec<(PathBuf, Form)>> {
     let mut found = BTreeMap::new();
     for name in files::list(path)? {
         let inner = path.join(&name);
-        // Other logs are metadata, or copies from a repair. Their writes would bring deleted keys back.
+        // Other logs hold metadata, or are copies from a repair. Replaying their writes would bring deleted
+        // keys back.
         let has_lost_writes = |form: &Form| match form {
             Form::File => name.ends_with(".rdb"),
             Form::Log => first_lsn_of(&inner).is_some(),
@@ -165,7 +168,8 @@ fn quarantines_at(path: &Path) -> Result<Vec<(PathBuf, Form)>> {
     Ok(found.into_iter().map(|((_, path), form)| (path, form)).collect())
 }
 
-/// The folder of a log's tail is named by its first LSN. The records before that were never removed.
+/// The folder of a quarantined log tail is named after the tail's first LSN. The records before that LSN were
+/// never removed from the node's log.
 fn first_lsn_of(path: &Path) -> Option<Lsn> {
     let full = path.canonicalize().unwrap_or_else(|_| path.to_owned());
     full.file_name()?.to_str()?.split('.').next()?.parse().ok().map(Lsn)
@@ -262,7 +266,8 @@ impl Quarantine {
                 && Directory::for_member(member).is_some()
             {
                 let slot = self.slots.entry(SlotId::from_key(name)).or_default();
-                // 0 and -0 are equal, so the score has to change in between.
+                // 0 and -0 compare as equal, so set a different score first, or the change to -0 would be
+                // ignored.
                 for score in [1.0, DIRECTORY_SCORE] {
                     let entries = SmallList::one((score, member.into()));
                     slot.replay_mutation(database, &Mutation::SortedSetAdd { key: name.into(), entries })?;
@@ -351,7 +356,7 @@ impl Quarantine {
         }
         let mut changes = ChangeReader::default();
         let mut found = Queues::default();
-        // The queues that have got a whole value, as by RENAME.
+        // The queues whose whole value was replaced, for example by RENAME.
         let mut replaced = BTreeSet::new();
         let mut note = |record: &RecordView<'_>| -> Result<(), VisitError> {
             for (database, mutation) in changes.read(record)?.mutations {
@@ -407,7 +412,8 @@ impl Quarantine {
                 Some(_) => continue,
                 None => None,
             };
-            // Otherwise it is not known which jobs the pops have taken, and a job had better run twice.
+            // Drop popped jobs only if the whole list is known. Otherwise it is not known which jobs the pops
+            // have taken, and running a job twice is better than losing it.
             if is_whole {
                 let in_flight = in_flight::elements(slot, database, &key);
                 queue.keep_only(list.into_iter().flat_map(|list| list.iter()).chain(in_flight));
@@ -493,7 +499,7 @@ impl Quarantine {
         Ok(())
     }
 
-    /// Fails if a part of the quarantine has not become keys.
+    /// Fails if a part of the quarantined data could not be turned into keys.
     pub(super) fn check_whole(&self) -> Result<()> {
         let mut lacking = self.damage.clone();
         let mut sets = Vec::new();

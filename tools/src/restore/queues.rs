@@ -21,9 +21,9 @@ pub(super) type Job = (ListEnd, Vec<u8>);
 /// The jobs of one list.
 #[derive(Default)]
 pub(super) struct Queue {
-    /// Those that the quarantined writes have pushed, in that order.
+    /// The jobs that the quarantined writes have pushed, in the order of the pushes.
     pub unsent: Vec<Job>,
-    /// How often the list had each older one.
+    /// For each job that was in the list before the quarantined writes, how many times it occurred.
     pub older: HashMap<Vec<u8>, usize>,
 }
 
@@ -60,7 +60,8 @@ pub(super) fn patterns_of(servers: &Servers) -> Result<Vec<String>> {
 }
 
 impl Queues {
-    /// Pushes the unsent jobs, except, without `adds_equal`, those that wait in the live queue already.
+    /// Pushes the unsent jobs to the live queues. Unless `adds_equal` is set, a job is skipped if an equal
+    /// job is already waiting in the live queue.
     pub fn add_to(&self, servers: &Servers, adds_equal: bool, is_dry: bool) -> Result<()> {
         let mut target = Target::new(servers);
         for ((database, name), Queue { unsent, older }) in &self.0 {
@@ -74,7 +75,7 @@ impl Queues {
                     break;
                 }
             }
-            // An equal job that waits may be an older one.
+            // An equal job in the live queue may be an older job, and then does not count as a duplicate.
             waiting
                 .iter_mut()
                 .for_each(|(job, count)| *count -= older.get(job).map_or(0, |it| *it.min(count)));

@@ -86,9 +86,11 @@ pub(super) struct Key<'k> {
     pub name: &'k [u8],
     pub value: ValueRef<'k>,
     pub expiry_ms: Option<u64>,
-    /// A client has written the key since the accident. If it is missing now, it stays so.
+    /// Whether a client has written the key since the accident. If so, and the key is missing now, it is not
+    /// restored.
     pub is_written_since: bool,
-    /// The value may be only the newest changes of the key, so it never replaces another.
+    /// Whether the value may contain only the newest changes of the key. Such a value never replaces an
+    /// existing one.
     pub is_partial: bool,
 }
 
@@ -116,7 +118,8 @@ pub(super) fn for_each_key_of(slot: SlotId, data: &Slot, each: EachKey<'_>) -> R
     done
 }
 
-/// Puts the slot's elements in flight back into their lists. No worker confirms them to a copy.
+/// Puts the slot's in-flight elements (popped, but not yet confirmed) back into their lists, because no
+/// client would ever confirm them in a restored copy.
 pub(super) fn return_in_flight(slot: &mut Slot) -> Result<()> {
     for ((database, key), Returning { ends: [head, tail], expiry_ms }) in in_flight::returning(slot) {
         let is_list = slot.keyspace(database).peek(&key, 0).map(|value| matches!(value, ValueRef::List(_)));
@@ -166,12 +169,13 @@ pub(super) struct Reading {
     pub objects: Arc<dyn Objects>,
     pub cuts: Vec<Cut>,
     pub wanted: Wanted,
-    /// Only keys of these databases are wanted; empty: of all.
+    /// Only keys of these databases are wanted. An empty list means all databases.
     pub databases: Vec<u8>,
     /// How many databases the archived cluster's nodes had, if that is known.
     pub database_count: Option<u16>,
     pub memory_bytes: u64,
-    /// Reading has shown that the point in time is of a standby whose copy was not complete.
+    /// Set if reading has shown that the point in time belongs to a standby whose first copy was not
+    /// complete.
     pub is_partial_copy: Cell<bool>,
 }
 

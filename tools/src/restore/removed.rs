@@ -267,8 +267,9 @@ impl<'c> Accident<'c> {
         Ok(())
     }
 
-    /// Marks the keys that were written again after their removal: their old values are outdated. RESTORE
-    /// of the old value does not count, so that an undo can be repeated after an eviction or another flush.
+    /// Marks the keys that were written again after their removal, because their old values are outdated. A
+    /// RESTORE of the old value does not count as a write, so that an undo can be repeated after an eviction
+    /// or another flush.
     fn note_later_writes(&self, found: &mut BySlot) -> Result<()> {
         let points: Vec<Point> = found.values().flat_map(BTreeMap::values).map(|key| key.point).collect();
         let read = self.visit_later(&points, &mut |point, record, changes| {
@@ -315,8 +316,9 @@ impl<'c> Accident<'c> {
                 let Some((name, &ended)) = mutation.key().and_then(|name| parts.get_key_value(name)) else {
                     continue;
                 };
-                // A closing dated before the set's removal counts too, because clocks differ. It is dropped
-                // if the part was reopened before that removal: an earlier undo had then restored the set.
+                // A part's closing also counts if it is dated before the set's removal, because clocks
+                // differ. The closing is ignored if the part was reopened before that removal, because an
+                // earlier undo had then restored the set.
                 let is_settled =
                     |known: Point| known.is_after(ended) && !(point.is_after(ended) && known.is_after(point));
                 match mutation {

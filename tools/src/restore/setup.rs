@@ -31,8 +31,9 @@ impl Setups {
         Self(cuts.iter().filter(|cut| !cut.is_gone).map(|cut| (cut.timeline.shard, read(cut))).collect())
     }
 
-    /// Reads the last setup of each of the cluster's timelines. If that of the timeline which reaches
-    /// furthest cannot be read, the others are left out, because they may have a retired password.
+    /// Reads the last archived setup (users and configuration) of each of the cluster's timelines. If the
+    /// setup of the timeline that reaches furthest cannot be read, the other setups are left out too, because
+    /// they may contain a retired password.
     pub(super) fn newest(catalog: &Catalog) -> Self {
         let read = |it: &Timeline| (it.id.shard, setup::at(&*catalog.objects, it.id, None));
         let mut all = Vec::from_iter(catalog.timelines.iter().map(|it| (it.last_ms(), read(it))));
@@ -75,7 +76,7 @@ impl Setups {
 #[derive(Clone, Copy)]
 pub(super) struct Users<'u> {
     pub wanted: &'u Wanted,
-    /// Users that exist get their old rules, too.
+    /// Whether users that exist in the target also get their old rules back.
     pub replaces: bool,
     /// The operator has asked for users, and not only for keys.
     pub is_asked: bool,
@@ -102,7 +103,8 @@ impl Users<'_> {
         let mut node = target.connect(&target.masters()?.0)?;
         node.set_answer_timeout(TIMEOUT)?;
         let present = rules_of(node.call::<Vec<String>>(&["ACL", "LIST"])?.join("\n").as_bytes());
-        // Its deleted users may be among these, with passwords that have leaked.
+        // The archived users may include users that the target has deleted, for example because their
+        // passwords have leaked.
         if !self.is_asked
             && node.fields(&["INFO", "safety"])?.get("users_were_deleted").is_some_and(|it| it == "1")
         {

@@ -2,10 +2,10 @@
 //! replace them. In the simulation each thread is a job (`storage/src/platform/simulation/jobs.rs`), which
 //! must wait only through this module. While it waits, a job must not hold a lock that another thread takes.
 
-/// Those of the operating system.
+/// Threads, time, connections and output of the operating system.
 #[cfg(not(feature = "simulation"))]
 mod real;
-/// Those of a simulated world.
+/// Threads, time, connections and output of a simulation.
 #[cfg(feature = "simulation")]
 mod simulated;
 

@@ -67,7 +67,7 @@ fn check_standby(side: &Side) -> Result<()> {
     }
 }
 
-/// Prints how far the standby is. The exit code is 1 if it needs attention.
+/// Prints how far the standby is behind its source. The exit code is 1 if the standby needs attention.
 pub fn status(mut side: Side, is_json: bool) -> Result<ExitCode> {
     side.look();
     match side.check_whole().and_then(|()| check_standby(&side)) {
@@ -94,8 +94,8 @@ pub fn status(mut side: Side, is_json: bool) -> Result<ExitCode> {
     Ok(if lag.is_well { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Gives the masters that have a lower term this role. The first master comes first: it decides between a
-/// promotion and a switch.
+/// Gives the role `won` to the masters that have a lower term. The first master (the master of slot 0) is
+/// changed first, because it decides between a promotion and a switch.
 pub fn open(side: &mut Side, won: &Role) -> Result<()> {
     let began = Instant::now();
     loop {
@@ -175,7 +175,7 @@ pub fn switch(mut side: Side, max_pause: Duration) -> Result<()> {
                 return Ok(());
             }
             Phase::Open if is_silent => {
-                // Masters that were added since are open, and must not be opened again.
+                // Masters that were added since then already accept writes, and must not be opened again.
                 side.masters.retain(|it| it.standing().phase == Phase::Following);
                 open(&mut side, role)?;
                 bail!(

@@ -11,22 +11,22 @@ use serde::Serialize;
 use super::side::Side;
 use crate::print::{Colour, Painter, counted, human_bytes, table};
 
-/// A standby that is less far behind has a living source.
+/// If a standby is fewer than this many seconds behind, its source is considered alive.
 const ALIVE_S: f64 = 2.0;
-/// A service that cannot attach stores its reason about this often.
+/// A standby service that cannot attach to the masters stores the reason about this often.
 const REPORTED_MS: u64 = 5000;
 
-/// How far a standby has one shard of the source.
+/// How far a standby has replicated one shard of the source.
 #[derive(Serialize)]
 struct Shard {
     id: String,
     slots: u16,
-    /// It has every write that was acknowledged before this time, ms since 1970.
+    /// The standby has every write that was acknowledged before this time, in ms since 1970.
     moment_ms: Option<u64>,
     behind_bytes: u64,
 }
 
-/// How far a standby is.
+/// How far a standby is behind its source.
 #[derive(Serialize)]
 pub struct Lag {
     pub is_well: bool,
@@ -38,9 +38,9 @@ pub struct Lag {
     uncopied_slots: usize,
     /// Some slots have been copied again, and others have not yet.
     is_mixed: bool,
-    /// It has lost data, or differs from the source.
+    /// Whether the standby has lost data, or differs from the source.
     is_doubtful: bool,
-    /// Some of its masters have a transaction that others lack.
+    /// Whether some of the standby's masters have a transaction that other masters lack.
     pub is_torn: bool,
     /// Each slot was found equal to the source's after this time, ms since 1970.
     pub equal_ms: Option<u64>,

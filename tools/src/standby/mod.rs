@@ -23,7 +23,7 @@ mod pair;
 mod switch;
 /// `follow`: the service.
 mod service;
-/// How far a standby is.
+/// How far a standby is behind its source.
 mod lag;
 /// `status` and `switch`.
 mod control;
@@ -144,7 +144,7 @@ enum StandbyVerb {
 /// Runs the command.
 ///
 /// # Errors
-/// When it was not carried out. The text says what state the clusters are in.
+/// When the command was not carried out. The message says what state the clusters are in.
 pub fn standby(arguments: &StandbyArguments) -> Result<ExitCode> {
     match &arguments.verb {
         StandbyVerb::Follow { copy_again: false, both } => service::follow(both.sides()?, Task::Follow)?,

@@ -19,7 +19,7 @@ use crate::runtime::{JoinHandle, in_parallel, sleep, spawn};
 
 /// How long a master may take to quarantine its writes. They may be gigabytes.
 const KEEP_TIMEOUT: Duration = Duration::from_secs(3600);
-/// A standby whose clock is further ahead of its source's is not fit to take over.
+/// A standby whose clock is more than this many ms ahead of its source's clock is not fit to take over.
 const CLOCK_AHEAD_MS_MAX: u64 = 2000;
 
 /// An error after which waiting does not help. It holds the message.
@@ -41,8 +41,8 @@ pub struct Pair {
     keeping: BTreeMap<Id, JoinHandle<()>>,
 }
 
-/// Has a master quarantine the writes that any of these positions lacks, or without any all of them. Says
-/// where they are, and returns the path.
+/// Makes a master quarantine the writes that any of these positions lacks, or all its writes if there are no
+/// positions. Prints where the writes are kept, and returns that path.
 fn keep(address: &str, login: &Login, from: &[Position]) -> Result<String> {
     let path: String = ask(&mut connect(address, login, KEEP_TIMEOUT)?, "KEEP", &[&encode(&from)])?;
     if !path.is_empty() {
@@ -55,8 +55,9 @@ fn keep(address: &str, login: &Login, from: &[Position]) -> Result<String> {
     Ok(path)
 }
 
-/// For the master with this index, when the roles turn: the users that `source` had from its cluster. Those
-/// that `source` has deleted since are deleted there too.
+/// The list of copied users for the master with this index, when source and standby swap roles. These are the
+/// users that `source` once copied from that master's cluster. The users that `source` has deleted since then
+/// are deleted in that cluster too.
 fn copied_users(source: &Side, index: usize) -> Vec<String> {
     source.all().filter(|_| index == 0).flat_map(|it| it.state.role.users.clone()).collect()
 }
@@ -79,13 +80,13 @@ impl Pair {
         if side == 0 { (from, to) } else { (to, from) }
     }
 
-    /// Whether this master of `side` has its role because of the other cluster.
+    /// Whether this master of `side` got its role from being paired with the other cluster.
     pub fn is_paired(&self, side: usize, master: &Master) -> bool {
         let other = &self.sides[1 - side];
         other.cluster.is_some_and(|cluster| master.has_peer(cluster, &other.ancestors))
     }
 
-    /// The masters of `side` that have this phase because of the other cluster.
+    /// The masters of `side` that are in this phase as a result of being paired with the other cluster.
     pub fn in_phase(&self, side: usize, phase: Phase) -> impl Iterator<Item = &Master> {
         self.sides[side]
             .masters
@@ -147,9 +148,11 @@ impl Pair {
         changed
     }
 
-    /// Blocks the writes of a master of a standby that has got its slots by hand, and so takes writes.
+    /// Blocks writes at a master of a standby that was assigned its slots by hand, and therefore accepts
+    /// writes.
     pub fn block_stray(&mut self, side: usize) -> Result<()> {
-        // Before the first copy, such a master is one that another service is about to close.
+        // Do nothing before the first copy, because a master that accepts writes then is one that another
+        // service is about to close.
         let Some(model) =
             self.in_phase(side, Phase::Following).find(|it| !it.state.progress.shards.is_empty())
         else {
@@ -165,7 +168,8 @@ impl Pair {
         self.sides[side].change(changes, CHANGE_TIMEOUT)
     }
 
-    /// Ends the alarm at a promoted cluster, once all masters of the other one have given way to it.
+    /// Clears the warning at a promoted cluster that both clusters may accept writes, once all masters of the
+    /// other cluster have stopped accepting them.
     pub fn note_superseded(&mut self, side: usize) -> Result<()> {
         let other = &self.sides[1 - side];
         let has_given_way = |term| {
@@ -182,8 +186,9 @@ impl Pair {
         self.sides[side].change(changes, CHANGE_TIMEOUT)
     }
 
-    /// The steps with which a frozen master follows the cluster that has taken over in the switch `term`.
-    /// Both had the same data when that cluster opened. `None` while not all of its masters have.
+    /// The steps that make a frozen master (one that has stopped accepting writes for a switch) follow the
+    /// cluster that has taken over in the switch `term`. Both clusters had the same data when the new source
+    /// opened to writes. Returns `None` while not all masters of the new source have opened.
     fn turned(&self, side: usize, master: &Master, term: u64) -> Option<Vec<u8>> {
         let other = &self.sides[1 - side];
         other
@@ -216,7 +221,7 @@ impl Pair {
         Some(steps)
     }
 
-    /// Has the superseded masters of `side` quarantine the writes that the other cluster lacks, in the
+    /// Makes the superseded masters of `side` quarantine the writes that the other cluster lacks, in the
     /// background.
     pub fn keep_unsent(&mut self, side: usize) {
         self.keeping.retain(|_, thread| !thread.is_finished());
@@ -230,8 +235,8 @@ impl Pair {
             let had = other.all().map(|it| &it.state.progress).filter(|progress| progress.heard_ms > 0);
             let had = had
                 .map(|progress| progress.shards.get(&state.shard).map(|it| it.complete).unwrap_or_default());
-            // If the other cluster was no standby, this one was, and has from it all that it had when it
-            // opened.
+            // If the other cluster was not a standby, then this cluster was its standby. In that case,
+            // everything that this cluster had when it opened to writes came from the other cluster.
             let mut from = Vec::from_iter(had);
             from.extend(state.opened.map(|it| it.position).filter(|_| from.is_empty()));
             from.retain(|_| other.has_opened_whole());
@@ -248,7 +253,7 @@ impl Pair {
                         [encode(&role), encode(&Role { kept, kept_by: state.node, ..role }), Vec::new()];
                     client.call_with::<()>(&["HF.STANDBY", "CHANGE"], &args.each_ref().map(Vec::as_slice))
                 });
-                // STALE: the other service has done it.
+                // The error STALE means that another service has already made this change.
                 if let Some(error) = done.err().filter(|error| !Failure::of(error).has_code(&["STALE"])) {
                     print_line(format!(
                         "the writes that only {address} has are not quarantined yet: {error:#}"
@@ -260,11 +265,12 @@ impl Pair {
         }
     }
 
-    /// Makes the `--to` cluster a standby of the other: if it is empty, or superseded and has nothing that
-    /// the other lacks; or with `copies_again` if it takes no writes.
+    /// Makes the `--to` cluster a standby of the other cluster. This is allowed if the `--to` cluster is
+    /// empty, or if it is superseded and has nothing that the other cluster lacks. With `copies_again`, it is
+    /// also allowed if the cluster accepts no writes.
     ///
     /// # Errors
-    /// [`Refused`] if it is none of these, or does not fit the source.
+    /// [`Refused`] if none of these conditions holds, or the cluster is not compatible with the source.
     pub fn make_standby(&mut self, copies_again: bool) -> Result<()> {
         let [source, standby] = &self.sides;
         let from = &source.name;
@@ -298,7 +304,8 @@ impl Pair {
         let superseded =
             || standby.all().filter(is_superseded).map(|it| it.state.role.kept_at(it.state.node));
         ensure!(superseded().all(|kept| kept.is_some()), "{to} is quarantining the writes that only it has");
-        // Otherwise the source may have lost data that it had got from the superseded cluster.
+        // If the source was opened with an incomplete copy, it may lack data that it had received from the
+        // superseded cluster.
         let has_all = source.has_opened_whole();
         ensure!(
             copies_again
@@ -377,7 +384,7 @@ impl Pair {
         unfit.or_else(|| self.has_older_formats(side).then(|| older.to_owned()))
     }
 
-    /// Whether the other cluster may write what `side` does not take.
+    /// Whether the other cluster may write data formats that `side` does not support.
     pub fn has_older_formats(&self, side: usize) -> bool {
         let levels = |side: usize| self.sides[side].masters.iter().map(|it| it.state.format_level);
         levels(side).min().zip(levels(1 - side).max()).is_some_and(|(own, other)| own < other)
@@ -408,7 +415,8 @@ impl Pair {
 
     fn early_clock(&self, side: usize) -> Option<String> {
         let ahead_ms = |own: &Master, other: &Master| {
-            // The most that the other clock can have shown when this one was read.
+            // Compute the latest time that the other master's clock can have shown when this master's clock
+            // was read.
             let since = other.asked.start;
             let until = own.asked.end;
             let other_ms = (other.state.now_ms + (until - since).as_millis() as u64)
@@ -434,7 +442,7 @@ impl Pair {
         ))
     }
 
-    /// Says so if the other cluster has keys in a database that clients of `side` could not select.
+    /// Returns a message if the other cluster has keys in a database that clients of `side` could not select.
     fn missing_databases(&self, side: usize) -> Option<String> {
         let highest = self.sides[1 - side].masters.iter().map(|it| it.state.highest_database).max()?;
         let short = self.sides[side].masters.iter().find(|it| it.state.databases <= highest.into())?;

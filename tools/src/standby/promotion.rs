@@ -13,12 +13,13 @@ use crate::client::servers::Servers;
 use crate::import::control::open_without_source;
 use crate::print::{confirm, confirm_by, print_line};
 
-/// A promotion raises fencing tokens by this much above the highest one that is known. The source may have
-/// gone on for 8,192 failovers since, and 255 promotions stay below 2^53.
+/// A promotion raises fencing tokens by this much above the highest known token. The margin is enough for
+/// 8,192 further failovers of the source, and tokens still stay below 2^53 after 255 promotions.
 const TOKENS_MARGIN: i64 = 1 << 45;
 const _: () = assert!(200 * TOKENS_MARGIN < 1 << 53, "clients in Lua and JavaScript need exact tokens");
 /// While a switch is undecided, either cluster may be promoted without knowing of the other's promotion. The
-/// later one wins, so tokens are raised by this much more for each ms since the switch began; for two weeks.
+/// later promotion wins, so tokens are additionally raised by this much for each ms since the switch began,
+/// for up to two weeks.
 const TOKENS_PER_MS: i64 = 1 << 19;
 const UNDECIDED_MS_MAX: u64 = 1 << 30;
 
@@ -28,7 +29,8 @@ fn first_token(side: &Side) -> Result<i64> {
     let known = states().flat_map(|it| [it.progress.tokens, it.role.tokens]);
     let undecided_ms = |it: &State| {
         let Standing { term, switch, is_switching, .. } = it.role.standing;
-        // A standby that has heard its source well after the switch knows that it was given up there too.
+        // If the standby has heard from its source long after the switch began, it knows that the source has
+        // aborted the switch too.
         let is_unheard = it.progress.moment_ms().is_some_and(|ms| ms < switch + REQUEST_MS);
         (switch > term && (is_switching || is_unheard))
             .then(|| it.now_ms.saturating_sub(switch).min(UNDECIDED_MS_MAX))
@@ -37,8 +39,9 @@ fn first_token(side: &Side) -> Result<i64> {
     Ok(known.fold(side.survey(CHANGE_TIMEOUT)?.tokens, i64::max).saturating_add(margin))
 }
 
-/// Whether the masters may open with different parts of a transaction. They open one after the other, so that
-/// can also happen while such transactions still arrive.
+/// Whether the masters may have different parts of a transaction when they begin to accept writes. The
+/// masters are opened one after the other, so this can also happen if transactions that span masters are
+/// still arriving.
 fn may_tear(side: &Side, lag: &Lag) -> bool {
     let mut shards = side.masters.iter().flat_map(|it| it.state.progress.shards.values());
     lag.is_torn || lag.is_source_alive() && shards.any(|it| it.spread_lsn > 0)
@@ -98,7 +101,7 @@ pub fn end(mut side: Side, yes: bool, partial: bool) -> Result<()> {
     Ok(())
 }
 
-/// Says what the cluster has, asks, and opens it.
+/// Reports what data the cluster has, asks for confirmation, and opens the cluster to writes.
 pub fn promote(mut side: Side, yes: bool, partial: bool, is_dry: bool) -> Result<()> {
     let name = side.name.clone();
     let check = |is_complete| check_complete(is_complete, partial);
@@ -185,7 +188,7 @@ pub fn promote(mut side: Side, yes: bool, partial: bool, is_dry: bool) -> Result
         closed.standing().phase == Phase::Superseded || lag.as_ref().is_some_and(Lag::is_source_alive);
     ask(&if is_in_use { format!("fence {source}") } else { "yes".to_owned() })?;
     if !yes {
-        // The answer may have taken long.
+        // Poll the cluster again, because the operator may have taken long to answer.
         look(&mut side)?;
         check(lag.is_none() || is_complete(&side, &Lag::of(&side)))?;
     }

@@ -24,21 +24,22 @@ use crate::runtime::{Instant, sleep};
 const PERIOD: Duration = Duration::from_millis(20);
 /// Most slots in a request for snapshots.
 const SLOTS_MAX: usize = 4096;
-/// Digests that are asked for at once, and the time for each megabyte of their data, and at least for each
-/// request. So 10 GB take about five hours. A standby whose data are in doubt is compared faster.
+/// The pace of the comparison: the number of slot digests that are requested at once, and the pause per
+/// megabyte of compared data, which is also the minimum pause per request. So comparing 10 GB takes about
+/// five hours. A standby whose data is in doubt is compared faster.
 const COMPARISON: (u16, Duration) = (512, Duration::from_secs(1));
 const URGENT_COMPARISON: (u16, Duration) = (4096, Duration::from_millis(30));
 
 /// What a reader needs of its session.
 pub trait Outlet {
-    /// Hands news to all masters of the standby. Waits while they are behind.
+    /// Passes what was read to all masters of the standby. Blocks while the masters are behind.
     fn deliver(&self, delivery: Delivery) -> Result<()>;
-    /// The least position that the masters have stored for the shard, and the greatest that their data
-    /// reflect.
+    /// The lowest position that the standby's masters have stored for the shard, and the highest position
+    /// that their data reflects.
     fn positions(&self, shard: Id) -> Option<(Position, Position)>;
-    /// The slots that the masters want from the shard, as found after `since`.
+    /// The slots whose snapshots the standby's masters need from the shard, as determined after `since`.
     fn wanted(&self, shard: Id, since: Instant) -> Vec<u16>;
-    /// The highest format level that this program and the standby both take.
+    /// The highest format level that both this program and the standby support.
     fn format_level(&self) -> u16;
     /// The source's users may have changed.
     fn note_users(&self);
@@ -175,7 +176,8 @@ impl Reader<'_> {
     }
 }
 
-/// Appends the chunk to the open one, and returns them if they end with a group.
+/// Appends the chunk to the incomplete chunk in `open`, and returns the result if it ends with a complete
+/// group of records.
 fn join(open: &mut Option<Chunk>, mut chunk: Chunk) -> Option<Chunk> {
     if let Some(Chunk { mut records, .. }) = open.take() {
         records.append(&mut chunk.records);

@@ -16,13 +16,14 @@ use crate::print::print_line;
 use crate::runtime::{Instant, in_parallel, sleep};
 
 const TICK: Duration = Duration::from_millis(100);
-/// How often the clusters are asked while all is well. The standby has the operator's requests.
+/// How often the clusters are polled while all is well. The operator's requests are stored at the standby.
 const LOOK_AT_STANDBY: Duration = Duration::from_millis(300);
 const LOOK_AT_SOURCE: Duration = Duration::from_secs(2);
 /// Errors of the standby that recur, and are reported for this long after each time.
 const LASTING: [&str; 4] = ["OOM", "MISCONF", "DIFFERS", "NEWER"];
 const LASTING_SHOWN: Duration = Duration::from_secs(5);
-/// Errors of a login. A service waits until the user exists; an operator should hear of them.
+/// Error codes of a failed login. The service keeps waiting until the user exists, but an operator should be
+/// told about these errors.
 const LOGIN: [&str; 3] = ["NOAUTH", "WRONGPASS", "NOPERM"];
 /// How long after the beginning of a switch any service may report it.
 const REPORT_MS: u64 = 4000;
@@ -33,19 +34,20 @@ const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
 struct Service {
     pair: Pair,
     copies_again: bool,
-    /// It has seen the pair work. Only a service that has just been started may replace a superseded
-    /// cluster's data.
+    /// Whether this service has seen the standby follow the source. Only a service that has just been started
+    /// may replace a superseded cluster's data.
     has_seen_standby: bool,
     /// The running session, and the index of its standby.
     session: Option<(usize, Session)>,
     /// When each cluster is asked next.
     looks: [Instant; 2],
-    /// When this process last had a session. For a moment the masters still count it as attached.
+    /// When this process last had a session. For a short time afterwards, the masters still count this
+    /// process as attached.
     tended: Option<Instant>,
     lasting: Option<(Failure, String, Instant)>,
     /// The request that is being worked on, the attempts that have failed, and when the next may be made.
     attempts: Option<(Asked, u32, Instant)>,
-    /// The line about this process's last switch, until the operator has got it.
+    /// The summary line of this process's last switch. It is kept until the operator has received it.
     summary: Option<String>,
     warning: Option<String>,
     pause: switch::Pause,
@@ -196,7 +198,7 @@ impl Service {
         for side in 0..2 {
             let is_own = self.session.as_ref().is_some_and(|(running, _)| *running == side);
             let first = self.pair.sides[side].first().filter(|it| self.pair.is_paired(side, it));
-            // A switch that another service is making is left to it.
+            // Leave a switch alone if another service is carrying it out.
             let idle = first.filter(|it| is_own || !it.state.is_attached);
             if let Some(standing) = idle.and_then(|first| rules::aborted(first.standing())) {
                 done.push(self.pair.sides[side].change_first(|role| role.standing = standing));
@@ -259,7 +261,7 @@ impl Service {
                         "another service copies {source} to {standby}; this service takes over if the other stops"
                     ));
                 }
-                // A switch may have frozen the source since it was asked.
+                // Poll the source again now, because a switch may have frozen it since the last poll.
                 self.looks[1 - side] = Instant::now();
                 let trouble = lasting.clone().unwrap_or_default();
                 let is_full = self.lasting.as_ref().is_some_and(|(failure, ..)| failure.has_code(&["OOM"]));
@@ -317,7 +319,7 @@ impl Service {
         }
     }
 
-    /// Once the old source follows, tells the operator who has asked for the switch.
+    /// Once the old source follows the new one, reports the result to the operator who requested the switch.
     fn report_switch(&mut self, side: usize) -> Result<()> {
         let (standby, source) = self.pair.split(side);
         let Some(State { role, now_ms, .. }) = source.first().map(|it| &it.state) else { return Ok(()) };
@@ -384,7 +386,7 @@ impl Service {
         *due = Instant::now() + ATTEMPT_PAUSE;
         let is_last = is_late || *failed >= ATTEMPTS;
         print_line(format!("not switched: {error:#}"));
-        // At once, because the source may be frozen.
+        // Apply the rules immediately, because the source may be frozen and reject writes.
         self.settle()?;
         // A source that has not answered may be frozen without this service knowing it.
         self.pair.sides[1 - side].look();

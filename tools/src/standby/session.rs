@@ -26,8 +26,8 @@ use crate::runtime::{Instant, JoinHandle, in_parallel, receive, send, sleep, spa
 
 /// An idle master stores its progress this often.
 const HEARTBEAT: Duration = Duration::from_millis(400);
-/// A master that has sent nothing for this long is given up. A master of the source answers four times a
-/// second; one of the standby waits for its replicas.
+/// A connection to a master that has sent nothing for this long is closed. A master of the source answers
+/// four times a second, whereas a master of the standby has to wait for its replicas.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Deliveries that may wait for a master of the standby, of up to 8 MiB each.
@@ -158,7 +158,8 @@ impl Session {
             }
             Ok((client, follower))
         };
-        // The first master alone decides between two services.
+        // Attach to the first master before the others. If two services compete, that master alone decides
+        // which one wins.
         let (first, others) =
             standby.masters.split_first().ok_or(anyhow!("{} has no master", standby.name))?;
         let first = attach(first)?;
@@ -292,8 +293,8 @@ impl Session {
         })
     }
 
-    /// Runs `copy` if the users, settings or scripts of either side may have changed since it last succeeded.
-    /// Not while the source may have lost some.
+    /// Runs `copy` if the users, settings or scripts of either cluster may have changed since `copy` last
+    /// succeeded. Does nothing while the source may have lost some of them.
     pub fn if_users_changed(
         &self,
         standby: &mut Side,

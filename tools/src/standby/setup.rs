@@ -9,7 +9,7 @@ use super::users;
 use crate::client::nodes::NodeClient;
 use crate::runtime::in_parallel;
 
-/// Copies all of it. Returns the warning of [`users::copy`].
+/// Copies users, settings and loaded scripts. Returns the warning of [`users::copy`].
 pub fn copy(source: &Side, standby: &mut Side) -> Result<Option<String>> {
     let warning = users::copy(source, standby).context("users are not copied")?;
     let connect_to = |side: &Side| {

@@ -50,8 +50,9 @@ impl Master {
         self.state.role.standing
     }
 
-    /// Whether it has its role because of this cluster. A recovered cluster is superseded as its ancestor
-    /// would be. But it cannot be a source yet: a closed master may have writes that the recovery has lost.
+    /// Whether the master got its role from being paired with `cluster`. A cluster that was recovered from
+    /// one of the `ancestors` is superseded just as that ancestor would be. But it cannot be a source yet,
+    /// because a master that rejects writes may have writes that the recovery has lost.
     pub fn has_peer(&self, cluster: Id, ancestors: &[Id]) -> bool {
         let peer = self.state.role.peer;
         peer == cluster || self.standing().phase == Phase::Open && ancestors.contains(&peer)
@@ -64,7 +65,7 @@ pub type Change = (usize, Role, Vec<u8>);
 #[derive(Default)]
 struct Link {
     client: Option<NodeClient>,
-    /// The cluster's nodes as this one lists them, and the version of its registry at that time.
+    /// The cluster's nodes as this node lists them, and the version of the node's registry at that time.
     members: Option<(u64, Vec<String>)>,
 }
 
@@ -75,7 +76,7 @@ pub struct Side {
     pub login: Login,
     /// The cluster's ID, once it is known. Nodes of other clusters are ignored from then on.
     pub cluster: Option<Id>,
-    /// The clusters from which it was recovered.
+    /// The clusters from which this cluster was recovered.
     pub ancestors: Vec<Id>,
     /// The masters with slots that have answered, in the order of their slots.
     pub masters: Vec<Master>,
@@ -83,8 +84,8 @@ pub struct Side {
     pub idle: Vec<Master>,
     /// All shards of the cluster, including those that have not answered.
     pub shards: Vec<Id>,
-    /// A master of another cluster that has answered, if it was recovered from this one or no node of this
-    /// one has answered.
+    /// The state of a master of another cluster that has answered. It is set if that cluster was recovered
+    /// from this cluster, or if no node of this cluster has answered.
     pub stranger: Option<State>,
     /// Why a node has not answered.
     error: Option<anyhow::Error>,
@@ -126,14 +127,14 @@ impl Side {
         format!("holdfast standby {verb} --to {}{}", self.name, self.login.options(""))
     }
 
-    /// As [`Self::command`], for a verb that needs the source, too. Without `login` it is taken to have this
-    /// cluster's user.
+    /// As [`Self::command`], for a verb that also needs the source. Without `login`, the source is assumed to
+    /// have the same user as this cluster.
     pub fn command_from(&self, verb: &str, source: &str, login: Option<&Login>) -> String {
         let guessed = Login { user: self.login.user.clone(), ..Login::default() };
         self.command(&format!("{verb} --from {source}{}", login.unwrap_or(&guessed).options("from-")))
     }
 
-    /// The addresses of its nodes.
+    /// The addresses of the cluster's nodes.
     pub fn addresses(&self) -> Vec<String> {
         self.links.keys().cloned().collect()
     }
@@ -227,13 +228,15 @@ impl Side {
             self.shards.clone_from(&newest.state.shards);
             self.ancestors.clone_from(&newest.state.ancestors);
         }
-        // The ancestor's lost machines may be back, and must not hide the recovered cluster.
+        // The lost machines of the cluster from which this one was recovered may have come back, and must not
+        // hide the recovered cluster.
         let is_recovered = |it: &State| self.cluster.is_some_and(|own| it.ancestors.contains(&own));
         strangers.retain(|it| answers.is_empty() || is_recovered(it));
         self.stranger = strangers.into_iter().max_by_key(|it| it.role.peer);
         let mut masters =
             Vec::from_iter(answers.into_iter().map(|(it, _)| it).filter(|it| it.state.is_master));
-        // Of two addresses of one node, use the one that was named: it may be the only way across.
+        // If a node has two addresses, use the one that the operator named, because it may be the only one
+        // that is reachable from here.
         masters.sort_by_key(|it| (it.state.end.epoch, self.seeds.contains(&it.address)));
         let by_shard = BTreeMap::from_iter(masters.into_iter().map(|it| (it.state.shard, it)));
         (self.masters, self.idle) = by_shard.into_values().partition(|it| it.state.slots.count() > 0);
@@ -241,7 +244,8 @@ impl Side {
         self.error = error;
     }
 
-    /// Checks that a master has answered for each slot, and no recovered cluster in this one's place.
+    /// Checks that a master has answered for each slot, and that no cluster recovered from this one has
+    /// answered in its place.
     pub fn check_whole(&self) -> Result<()> {
         let served: usize = self.masters.iter().map(|it| it.state.slots.count()).sum();
         match &self.error {
@@ -256,15 +260,15 @@ impl Side {
         self.masters.iter().chain(&self.idle)
     }
 
-    /// Whether the masters that have opened with their slots have had all of them. Otherwise the cluster may
-    /// lack data that it had as a standby.
+    /// Whether every master that was opened to writes had a complete copy of its slots at that time.
+    /// Otherwise the cluster may lack data that it had as a standby.
     pub fn has_opened_whole(&self) -> bool {
         let opened = self.all().filter_map(|it| it.state.opened.as_ref());
         opened.map(|it| it.slots.count()).sum::<usize>() >= SLOT_COUNT.into()
     }
 
-    /// A master that does not follow, although others do and no switch or promotion is under way. It has got
-    /// its slots by hand, or has missed a change of the roles.
+    /// A master that does not follow the source, although other masters do and no switch or promotion is
+    /// under way. Such a master was assigned its slots by hand, or has missed a change of the roles.
     pub fn stray(&self) -> Option<&Master> {
         let term = self.masters.iter().map(Master::standing).find(|it| it.phase == Phase::Following)?.term;
         let is_opening = self.all().any(|it| it.standing().phase == Phase::Open && it.standing().term > term);

@@ -13,8 +13,8 @@ use crate::print::grouped;
 use crate::runtime::Instant;
 use crate::wait::wait_until;
 
-/// How long the attempts for one switch have stopped the writes. After a failed attempt that goes on until
-/// the service reaches the source again.
+/// How long the attempts for one switch have stopped the writes. After a failed attempt, the pause continues
+/// until the service reaches the source again.
 #[derive(Default)]
 pub struct Pause {
     ended: Duration,
@@ -45,13 +45,14 @@ impl Pause {
 pub fn check_ready(pair: &Pair, side: usize, session: &Session, max_pause: Duration) -> Result<()> {
     let source = &pair.sides[1 - side];
     source.check_whole()?;
-    // Afterwards the source has to read what the standby writes.
+    // After the switch, the old source has to be able to read what the standby writes.
     ensure!(
         !pair.has_older_formats(1 - side),
         "{} has older formats: upgrade it, and run holdfast upgrade finish there",
         source.name
     );
-    // The standby has a copy of both passwords. As the source it would give them back for ever.
+    // During a password change, the standby has a copy of both passwords. Once it is the source, it would
+    // keep copying both of them back to the other cluster.
     let mut masters = pair.sides.iter().flat_map(|side| &side.masters);
     if let Some(Master { address, .. }) = masters.find(|it| it.state.has_previous_password) {
         bail!("{address} has requirepass-previous: first finish the change of the password");
@@ -100,11 +101,12 @@ pub fn attempt(
     let changes = source.masters.iter().enumerate().map(freeze).collect::<Option<_>>();
     let began = Instant::now();
     pause.since.get_or_insert(began);
-    // The rest of the pause is for opening the standby, or the source again.
+    // The remaining quarter of the pause is reserved for opening the standby to writes, or for reopening the
+    // source.
     let deadline = began + max_pause * 3 / 4;
     let left = || deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1));
     source.change(changes.context("a master of the source takes no writes")?, left())?;
-    // The answers have the slots as they are now, and none can move any more.
+    // The masters' answers show the slots as they are now, and no slot can migrate any more.
     source.check_whole()?;
     let has_caught_up =
         || Ok(source.masters.iter().all(|it| session.has_all_of(it.state.shard, it.state.end.lsn)));

@@ -27,9 +27,10 @@ fn users_of(side: &Side, timeout: Duration) -> Result<(NodeClient, BTreeMap<Stri
     Ok((client, users))
 }
 
-/// Gives the standby the source's users, and deletes those that the source had and has deleted. Its other
-/// users stay. So does the one as whom the service is logged in, or the service might lock itself out; and so
-/// does a password of `default`, if the source has none. Returns a warning if one of these two differs.
+/// Gives the standby the source's users, and deletes the users that the source has deleted. The standby's
+/// other users stay. The user with which the service is logged in is not changed, or the service might lock
+/// itself out. A password of the `default` user also stays if the source has none. Returns a warning if one
+/// of these two users differs from the source's.
 pub fn copy(source: &Side, standby: &mut Side) -> Result<Option<String>> {
     let (_, mut wanted) = users_of(source, Duration::from_secs(5))?;
     let (mut client, present) = users_of(standby, TIMEOUT)?;
@@ -48,11 +49,11 @@ pub fn copy(source: &Side, standby: &mut Side) -> Result<Option<String>> {
     }) {
         client.call::<()>(&["ACL", "DELUSER", name])?;
     }
-    // Noted before they are made, so that none is left behind if the service ends in between.
+    // Record the users before they are created, so that none is left behind if the service ends in between.
     if !copied.iter().eq(wanted.keys()) {
         standby.change_first(|role| role.users = wanted.keys().cloned().collect())?;
     }
-    // One user that is refused must not keep another one's old password valid.
+    // Continue after a refusal, so that one refused user does not keep another user's old password valid.
     let mut refusal = None;
     for (name, rules) in wanted.iter().filter(|(name, rules)| present.get(*name) != Some(rules)) {
         let rules = Vec::from_iter(rules.split(' ').map(str::as_bytes));

@@ -12,7 +12,8 @@
 //! }
 //! ```
 //!
-//! A replica set has one master with two replicas, and `"replica_set": "main"` before `formed`.
+//! For a replica set, the file lists one master with two replicas, and has `"replica_set": "main"` before
+//! `formed`.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -120,7 +121,7 @@ pub(super) fn config_for(arguments: &UpArguments) -> Result<LocalClusterConfig> 
     Ok(wanted)
 }
 
-/// Refuses a layout that `up` does not make, and says what it is called here.
+/// Refuses a layout that `up` does not create, and tells the user what holdfast calls the equivalent layout.
 pub(super) fn check_layout(arguments: &UpArguments) -> Result<()> {
     const SET: &str = "holdfast up --replica-set";
     let UpArguments { replica_set, masters, replicas, sentinel, .. } = arguments;

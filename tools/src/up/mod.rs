@@ -65,7 +65,8 @@ pub fn up(arguments: &UpArguments) -> Result<()> {
         config.first_port
     );
     let running = running_nodes(&arguments.dir, &config);
-    // Otherwise some nodes would have a new password, for example, and the others an old one or none.
+    // Nodes that are already running would keep their old options. Then some nodes would have a new password,
+    // for example, and the others an old one or none.
     let changed = Vec::from_iter(changed_names(&earlier, &options)).join(", ");
     ensure!(
         running.is_empty() || changed.is_empty(),
@@ -139,7 +140,8 @@ anyhow!("{error:#}\nThe change of {changed} is kept. If that is the cause, give 
         let nodes = config.ports().map(|port| NodeToJoin::ask(&address_text(&config.host, port), login()));
         let formed =
             nodes.collect::<Result<Vec<_>>>().and_then(|mut nodes| form(&mut nodes, &config.shards()));
-        // A node that has ended explains a failure better than what the others say about it.
+        // If a node has exited, report that first, because it explains a failure better than the other nodes'
+        // errors.
         cluster.check_alive().and(formed)?;
         config.formed = true;
         config.save(&arguments.dir)?;
@@ -163,8 +165,8 @@ anyhow!("{error:#}\nThe change of {changed} is kept. If that is the cause, give 
     cluster.stop()
 }
 
-/// Lets only this process start nodes in the directory, until the file is dropped or the process ends. Two at
-/// once would each take the other's nodes for their own.
+/// Locks the directory, so that only this process may start nodes in it until the returned file is dropped or
+/// the process ends. Two concurrent `up` commands would each mistake the other's nodes for their own.
 fn lock_directory(dir: &Path) -> Result<File> {
     let path = dir.join("up.lock");
     let file = File::create(&path).with_context(|| format!("cannot create {}", path.display()))?;
@@ -204,7 +206,8 @@ fn start_nodes(
     for node in &mut cluster.nodes {
         let mut answers = node.wait_until_answers(&config.host, progress);
         if matches!(node.process, Process::Adopted(_)) && node.ended()?.is_some() {
-            // Start the node after all: it had just been killed, and was adopted while still exiting.
+            // Start the node after all. Its previous process had just been killed, and was mistaken for a
+            // running node while it was still exiting.
             *node = LocalNode::start(arguments, config, configuration, node.port)?;
             answers = node.wait_until_answers(&config.host, progress);
         }

@@ -48,14 +48,14 @@ pub(super) fn kept_options(dir: &Path) -> Result<String> {
     }
 }
 
-/// What a line sets; empty for a comment. A new line replaces the kept lines of the same name. The name holds
-/// no password, so it may be shown.
+/// The name of the setting in a configuration line; empty for a comment. A new line replaces the kept lines
+/// with the same name. The name contains no password, so it may be shown.
 fn name_of(line: &str) -> String {
     let mut words = line.split([' ', '\t', '\n', '"', '\'']).filter(|word| !word.is_empty());
     let first = words.next().filter(|word| !word.starts_with('#')).and_then(|word| word.split('=').next());
     let name = first.unwrap_or_default().to_ascii_lowercase();
     let name = find(&name).map_or(&*name, |index| DIRECTIVES[index].name);
-    // These have a line for each user, file, or list of classes of clients.
+    // These directives have one line for each user, file, or list of client classes.
     let which = match name {
         "user" | "include" => Vec::from_iter(words.next()),
         "client-output-buffer-limit" => words.filter(|word| word.starts_with(char::is_alphabetic)).collect(),
@@ -100,7 +100,7 @@ fn lines_of(words: &[String]) -> Result<String> {
     let mut text = String::new();
     for line in &options {
         match &*line.words[0].to_ascii_lowercase() {
-            // The nodes would accept it, and could never form a cluster.
+            // The nodes would accept this option, but could then never form a cluster.
             "witness" => bail!(
                 "options after -- are for every node, and a cluster of only witnesses would hold no data. To \
                  try a witness, start one with holdfast server, and run holdfast cluster add"
@@ -118,7 +118,7 @@ fn lines_of(words: &[String]) -> Result<String> {
                 )
             }
             name if name.contains('=') => bail!("--{}: write a space before the value, not =", name_of(name)),
-            // The nodes read the file.
+            // The included file is not checked here; the nodes read it.
             "include" => {}
             _ => drop(SharedConfig::load(None, std::slice::from_ref(line))?),
         }

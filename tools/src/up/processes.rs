@@ -58,8 +58,8 @@ impl LocalNode {
         let log = directory.join("node.log");
         let output = File::options().create(true).append(true).open(&log)?;
         let log_from = output.metadata()?.len();
-        // The node reads its configuration from a file that is complete before it starts. From a pipe it
-        // would read nothing if this process were killed first, and so run without its password.
+        // Pass the configuration in a file that is complete before the node starts. With a pipe, the node
+        // would read nothing if this process were killed first, and would then run without its password.
         let unnamed_file = || -> std::io::Result<File> {
             let mut file = tempfile::tempfile_in(&directory)?;
             file.write_all(configuration.as_bytes())?;
@@ -133,7 +133,8 @@ impl LocalNode {
     pub(super) fn wait_until_answers(&mut self, host: &str, progress: &Progress) -> Result<()> {
         let mut deadline = Instant::now() + TIMEOUT;
         let mut error_line = None;
-        // After `--forget requirepass` the nodes keep their password until all have told the cluster.
+        // After `--forget requirepass`, the nodes keep requiring their password until all of them have
+        // reported the change to the cluster.
         let opens_by = Instant::now() + Duration::from_secs(30);
         wait_until(NO_TIMEOUT, Duration::from_millis(50), || {
             self.check_alive()?;

@@ -83,7 +83,7 @@ pub(super) fn wait_until_joined(
             let [alone] = &state.nodes[..] else { return Ok(true) };
             let Some(obstacle) = alone.obstacle else { return Ok(!alone.slots.is_empty()) };
             let why = format!("port {port} waits to join: {obstacle}. What to do: {}", obstacle.remedy());
-            // Every join begins with this obstacle.
+            // Do not show `NoAnswer`, because every node reports it when it begins to join.
             if obstacle != Obstacle::NoAnswer {
                 progress.show(&why);
             }
@@ -111,7 +111,7 @@ pub(super) fn wait_until_serves(
 ) -> Result<()> {
     keep_members(config, ports, progress)?;
     wait_for_voters(cluster, config, ports, progress)?;
-    // A node that was removed while it was down has learned that by now.
+    // A node that was removed from the cluster while it was down has learned of its removal by now.
     keep_members(config, ports, progress)?;
     let ports = &*ports;
     let unanswering: Vec<u16> = cluster.unanswering.iter().map(|node| node.port).collect();

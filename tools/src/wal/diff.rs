@@ -45,9 +45,9 @@ pub(super) struct DiffArguments {
 struct OfWriter {
     changes: u64,
     deleted: u64,
-    /// The times of its first and its last deletion.
+    /// The times of this writer's first and last deletion.
     deleted_ms: Option<(u64, u64)>,
-    /// The range of LSNs that covers its deletions, in each timeline.
+    /// The range of LSNs that covers this writer's deletions, in each timeline.
     places: BTreeMap<TimelineId, Range<Lsn>>,
 }
 

@@ -14,8 +14,8 @@ use holdfast_storage::log::{EpochHistory, QUARANTINE, RecordView, VisitError, re
 pub(super) struct ShardEpochs(Vec<EpochHistory>);
 
 impl ShardEpochs {
-    /// Reads the epochs of these logs. Quarantined logs are left out: the shard has discarded their ends, so
-    /// they do not say what it has kept.
+    /// Reads the epochs of these logs. Quarantined logs are left out, because the shard has discarded their
+    /// ends, so they do not show which records the shard has kept.
     pub fn read(directories: &[&Path]) -> Self {
         if directories.len() < 2 {
             return Self::default();

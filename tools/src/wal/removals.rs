@@ -31,8 +31,8 @@ const COMMAND_LASTS_MS_MAX: u64 = 60_000;
 
 pub(super) type Who = Option<Arc<Writer>>;
 
-/// Prints the undo commands. Holds the options that point them to the same archive and cluster, wherever they
-/// are run; `None` without an archive.
+/// Prints the undo commands. Holds the options that point these commands to the same archive and cluster,
+/// wherever they are run; `None` if there is no archive.
 pub(super) struct Remedy(pub Option<String>);
 
 impl Remedy {

@@ -41,7 +41,7 @@ pub(super) struct Span {
 pub(super) enum Logs {
     /// Folders with segments, and whether damage is skipped.
     Directories(Vec<PathBuf>, bool),
-    /// An archive, and whether the node that was asked is of its cluster.
+    /// An archive, and whether the node that was asked belongs to the archived cluster.
     Archive(Catalog, bool),
 }
 
@@ -53,7 +53,7 @@ fn url_of(place: &Path) -> Option<String> {
     place.to_str().filter(|text| text.contains("://")).map(str::to_owned)
 }
 
-/// The archive, if this is a URL.
+/// Opens the archive if `place` is a URL.
 pub(super) fn archive_at(place: &Path, keys: &KeyOption) -> Result<Option<Archive>> {
     url_of(place)
         .map(|url| {

@@ -33,7 +33,8 @@ pub(super) fn verify(root: &Path, directory: &Path, out: &mut dyn Write) -> Resu
             if is_of_node { ": name the node's directory to check its slot snapshots, too" } else { "" };
         return Ok(writeln!(out, "only this log was checked{hint}")?);
     }
-    // The log first: its errors say more. A running node's log may grow beyond it, but never shrinks.
+    // Check the log first, because its errors are more informative. A running node's log may later grow
+    // beyond the end found here, but never shrinks.
     let mut end = verify_log(directory, out)?;
     let (data, snapshots) = verify_snapshots(root).map_err(|error| {
         if format!("{error:#}").contains(NEEDS_NEWER) {
@@ -76,8 +77,8 @@ pub(super) fn verify(root: &Path, directory: &Path, out: &mut dyn Write) -> Resu
     Ok(writeln!(out, "the snapshots of {slots} with {keys} are valid, and the log continues from them")?)
 }
 
-/// A running node replaces slot snapshot files, so an error counts only if no file has come or gone
-/// meanwhile.
+/// Verifies the slot snapshots. A running node replaces snapshot files, so an error counts only if no file
+/// was added or removed meanwhile.
 fn verify_snapshots(root: &Path) -> Result<(DataDir, SlotSnapshotRows)> {
     const TRIES: usize = 5;
     for _ in 0..TRIES {
@@ -93,7 +94,7 @@ fn verify_snapshots(root: &Path) -> Result<(DataDir, SlotSnapshotRows)> {
     )
 }
 
-/// Returns the end of the log.
+/// Verifies the log, and returns the LSN at which it ends.
 fn verify_log(directory: &Path, out: &mut dyn Write) -> Result<Lsn> {
     let mut sequences = SequenceCheck::default();
     let mut records = 0u64;

@@ -119,7 +119,8 @@ impl<'s> Sender<'s> {
         let target = self.target.database(entry.database);
         let end = Piece::End { expiry_ms: entry.expiry_ms.unwrap_or(0), replaces: entry.replaces };
         let mut refusal = pieces::restore(target, &entry.name, value, end)?;
-        // Redis, and a user who may only RESTORE, get the value whole.
+        // If the target refuses the pieces, send the value whole. This happens with Redis, and with a user
+        // who may only run RESTORE.
         if refusal.as_ref().is_some_and(|answer| matches!(answer.code(), "ERR" | "NOPERM"))
             && let Some(payload) = Payload::of(value, wall_clock_ms(), Dialect::Redis)
             && payload.length <= target.limits.longest
@@ -150,7 +151,8 @@ impl<'s> Sender<'s> {
         }
         let is_done = target.run(&commands)?.is_ok();
         for ((name, is_there), restore) in due.into_iter().zip(commands) {
-            // If a command of the batch failed, only running each one alone shows which.
+            // If a command of the batch failed, the only way to find out which one is to run each command
+            // alone.
             let refusal = if is_done { None } else { target.run(&[restore])?.err() };
             self.report.add(&name, outcome_of(refusal, is_there)?)?;
         }
@@ -277,7 +279,7 @@ impl<'s> Sender<'s> {
         }
         let present: BTreeSet<ShardId> = all.iter().filter_map(|(_, shard)| *shard).collect();
         for (mut master, shard) in all {
-            // A library of a shard that is gone is loaded on all masters.
+            // A library whose shard no longer exists is loaded on all masters.
             let is_meant = |shards: &BTreeSet<ShardId>| {
                 !shards.is_subset(&present) || shard.is_some_and(|shard| shards.contains(&shard))
             };

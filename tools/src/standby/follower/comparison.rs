@@ -20,7 +20,8 @@ pub struct Round {
 }
 
 impl Round {
-    /// Notes an equal slot. If it is the last of `count`, returns when the round began, and begins the next.
+    /// Records that a slot was found equal. If it is the last of `count` slots, this returns the time at
+    /// which the round began, and begins the next round.
     pub fn note_equal(&mut self, sent: &Sent, count: usize) -> Option<u64> {
         if self.equal.is_empty() {
             self.began_ms = sent.at_ms;

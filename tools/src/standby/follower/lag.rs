@@ -8,24 +8,26 @@ use holdfast_storage::standby::format::Head;
 
 use crate::runtime::Instant;
 
-/// Most ends of the log that are remembered. With more, the lag only falls in larger steps.
+/// Maximum number of past end positions of the shard's log that are remembered. If there are more, the only
+/// effect is that the reported lag falls in larger steps.
 const ENDS_MAX: usize = 4096;
 
-/// A moment of the source.
+/// A point in time at the source.
 #[derive(Clone, Copy)]
 pub struct Moment {
-    /// By the source's clock, ms since 1970. It is only shown to people.
+    /// The time by the source's clock, in ms since 1970. It is used only for display.
     pub wall_ms: u64,
-    /// Its age at the instant `at`.
+    /// How long before the instant `at` this point in time was.
     pub age: Duration,
     pub at: Instant,
 }
 
-/// The ends that a shard's log has had, as long as the standby has not reached them.
+/// Tracks the past end positions of a shard's log that the standby has not reached yet, in order to measure
+/// the lag.
 #[derive(Default)]
 pub struct Lag {
     ends: VecDeque<(u64, Moment)>,
-    /// The standby has every write from before this.
+    /// The standby has every write from before this point in time.
     pub reached: Option<Moment>,
 }
 
@@ -37,14 +39,16 @@ impl Lag {
         self.ends.push_back((head.end_lsn, Moment { wall_ms: head.now_ms, age: Duration::ZERO, at }));
     }
 
-    /// The log is applied up to `lsn`. Unless `has_all_slots`, that says nothing about the writes.
+    /// Records that the log is applied up to `lsn`. Unless `has_all_slots` is set, this does not prove that
+    /// the standby has all writes up to that LSN.
     pub fn advance(&mut self, lsn: u64, has_all_slots: bool) {
         while let Some((_, moment)) = self.ends.pop_front_if(|(end, _)| *end <= lsn) {
             self.reached = Some(moment).filter(|_| has_all_slots).or(self.reached);
         }
     }
 
-    /// The log does not continue, so its former ends will not be reached.
+    /// Forgets the log's past end positions. Called when the log does not continue, so that these positions
+    /// will never be reached.
     pub fn forget_ends(&mut self) {
         self.ends.clear();
     }

@@ -40,19 +40,20 @@ use crate::runtime::Instant;
 
 /// A batch of slot snapshots ends at this length.
 const BATCH_BYTES: usize = 256 << 10;
-/// As [`Progress::loss_epoch`], it equals none of the source's. A source that has gone back in time may not
-/// know of its loss.
+/// A value for [`Progress::loss_epoch`] that never equals the source's value. It is needed because a source
+/// that has gone back in time may not know that it has lost data.
 const WENT_BACK: u64 = u64::MAX;
-/// A new owner of a slot is reported when no log has explained it for this long.
+/// A slot's change of owner is reported as a problem when no migration in the logs has explained it for this
+/// long.
 const UNEXPLAINED: Duration = Duration::from_secs(3);
 
 /// Steps that load a slot's snapshot, or a part of it.
 pub struct SlotSnapshotPart {
     pub slot: u16,
-    /// The slot snapshot begins here.
+    /// Whether this is the first part of the slot's snapshot.
     pub is_first: bool,
     pub steps: Vec<u8>,
-    /// Set in the last part.
+    /// The source shard that the slot follows after the snapshot. It is set only in the last part.
     pub origin: Option<Origin>,
 }
 
@@ -60,17 +61,18 @@ pub struct SlotSnapshotPart {
 pub enum News {
     /// Whole groups of records from this position on.
     Records(Position, Head, Vec<Chunk>),
-    /// Log has been released; the records continue at this position.
+    /// The source has deleted a part of the log that the standby needs; the records continue at this
+    /// position.
     Gap(Position),
     /// The shard lacks records that the standby has; its new records continue at this position.
     WentBack(Position),
-    /// Slot snapshots, and the position that they have reached at most.
+    /// Slot snapshots, and an upper bound for the log position that they reflect.
     SlotSnapshots(Vec<SlotSnapshotPart>, Position),
-    /// The texts of its function libraries.
+    /// The code of the shard's function libraries.
     Libraries(Vec<Vec<u8>>),
 }
 
-/// News of a shard, and when the request for them was sent.
+/// What was read from a shard, and when the request for it was sent.
 pub struct Delivery {
     pub shard: Id,
     pub asked: Instant,
@@ -85,21 +87,22 @@ pub enum Batch {
     Functions(Vec<u8>),
 }
 
-/// The slots for which a shard's log and the standby do not fit together.
+/// The slots for which the standby's data does not match a shard's log.
 #[derive(Clone, Debug)]
 pub struct Lacking {
-    /// When the records were asked for after which this was found.
+    /// When the request was sent whose records led to this result.
     pub as_of: Instant,
-    /// There are such slots, so the standby may lack acknowledged writes.
+    /// Whether there are any mismatched slots, in which case the standby may lack acknowledged writes.
     pub has_any: bool,
-    /// Those that only a slot snapshot can mend.
+    /// The mismatched slots that only a slot snapshot can repair.
     pub wanted: Vec<u16>,
 }
 
 #[derive(Clone, Default)]
 struct Slot {
     state: SlotState,
-    /// When it got its origin, if that was during this follower's life.
+    /// When the slot got its origin (the source shard that it follows), if that happened since this follower
+    /// was created.
     changed: Option<Instant>,
 }
 
@@ -109,15 +112,18 @@ pub struct Follower {
     /// By slot number; `None` for the slots of other masters.
     slots: Vec<Option<Slot>>,
     pub progress: Progress,
-    /// By shard. An entry without lacking slots is valid until an origin or that shard's slots change.
+    /// The mismatched slots, by shard. An entry without such slots stays valid until a slot's origin changes,
+    /// or the slots of that shard change.
     pub lacking: BTreeMap<Id, Lacking>,
     lags: BTreeMap<Id, Lag>,
     evidence: Evidence,
     /// The highest [`Head::loss_epoch`] that was heard.
     loss_epoch: u64,
-    /// By shard: its [`Head::loss_epoch`] when the standby last had all of its slots and its log.
+    /// For each shard, its [`Head::loss_epoch`] at the last time that the standby had all of the shard's
+    /// slots and its whole log.
     confirmed: BTreeMap<Id, u64>,
-    /// By shard: slots that it owns and that it may not replace, and since when there have been any.
+    /// For each shard, the slots that it owns at the source but whose data it may not replace at the standby,
+    /// and since when there have been such slots.
     unexplained: BTreeMap<Id, (Vec<u16>, Instant)>,
     /// [`Progress::stopped`] may be outdated.
     is_stopped_due: bool,
@@ -200,7 +206,7 @@ impl Follower {
         }
     }
 
-    /// Brings the moments and their ages in the progress up to date.
+    /// Updates the times up to which the standby has all writes, and their ages, in the progress.
     pub fn measure_lag(&mut self) {
         for (shard, own) in &mut self.progress.shards {
             if let Some(Moment { wall_ms, age, at }) = self.lags.get(shard).and_then(|lag| lag.reached) {
@@ -219,7 +225,8 @@ impl Follower {
                 _ => {}
             }
         }
-        // What an earlier service has stored holds until every owner has been heard.
+        // A report of stopped slots that an earlier service has stored stays valid until every shard that
+        // owns slots has answered.
         let was_any = !self.progress.stopped.is_empty();
         let lasting = self.unexplained.values().filter(|(_, since)| was_any || since.elapsed() > UNEXPLAINED);
         stopped.reassigned.extend(lasting.flat_map(|(slots, _)| slots));
@@ -240,7 +247,7 @@ impl Follower {
         std::mem::take(&mut self.batches)
     }
 
-    /// Ends a batch with the progress.
+    /// Ends the current batch by adding the follower's progress to it.
     pub fn end_batch(&mut self) {
         self.measure_lag();
         if self.is_stopped_due {
@@ -276,7 +283,8 @@ impl Follower {
         }
     }
 
-    /// Makes the batches for a delivery. News without changes make none, but may advance the progress.
+    /// Makes the batches for a delivery. A delivery without changes makes no batch, but may advance the
+    /// progress.
     ///
     /// # Errors
     /// When records cannot be read, or some are missing before them. The follower must not be used then.
@@ -323,7 +331,8 @@ impl Follower {
         own.snapshotted = position;
     }
 
-    /// Has the master compare the slot, which has exactly the shard's records below the digest's LSN.
+    /// Makes the standby's master compare the slot with the source's digest. At this point the slot reflects
+    /// exactly the shard's records below the digest's LSN.
     fn send_digest(&mut self, shard: Id, head: &Head, &SlotDigest { slot, digest, .. }: &SlotDigest) {
         let origin = self.state(slot).and_then(|state| state.origin);
         if let Some(origin) = origin.filter(|it| (it.shard, it.link) == (shard, Link::Follows)) {
@@ -452,7 +461,7 @@ impl Follower {
                 self.discard(slot, shard);
                 self.edit(slot, |state| _ = state.arriving.insert(shard, Arrival { from, token: None }));
             }
-            // The slot has left before, and has come back without its data.
+            // The slot had left this shard earlier, and has come back to it without a migration of its data.
             MigrationEvent::Leaving
                 if !is_arriving
                     && self.evidence.has_losses
@@ -507,8 +516,9 @@ impl Follower {
         }
     }
 
-    /// Replaces the slot by what is staged from this shard, which owns it here in its log. Returns `false` if
-    /// that is not whole, the slot has the data of a later owner, or it must not be replaced.
+    /// Replaces the slot with the data that was staged from this shard, which owns the slot at this point of
+    /// its log. Returns `false` if the staged data is incomplete, the slot already has the data of a later
+    /// owner, or the slot must not be replaced.
     fn arrive(&mut self, slot: u16, shard: Id) -> bool {
         let Some(state) = self.state(slot) else { return false };
         let Some(&Arrival { from, token }) = state.arriving.get(&shard) else { return false };
@@ -527,7 +537,7 @@ impl Follower {
         false
     }
 
-    /// Stops the slot for good, whatever its origin does.
+    /// Permanently stops replicating the slot, whatever its source shard does.
     fn lose(&mut self, slot: u16) {
         if let Some(origin) = self.state(slot).and_then(|it| it.origin).filter(|it| it.link != Link::Differs)
         {
@@ -546,7 +556,8 @@ impl Follower {
             None => self.progress.uncopied -= 1,
         }
         let now = shards.entry(origin.shard).or_default();
-        // A shard that had no slots has no moment of its own yet.
+        // A shard that had no slots has no lag measurement of its own yet, so it takes over that of the
+        // slot's previous shard.
         if now.slots == 0 {
             now.moment_ms = 0;
             let reached = before.and_then(|before| self.lags.get(&before)?.reached);
@@ -563,7 +574,8 @@ impl Follower {
         let slot = part.slot;
         let is_whole = part.is_first && part.origin.is_some();
         let Some(Some(own)) = self.slots.get(usize::from(slot)) else { return };
-        // An origin that the slot has got since the request may be a later owner.
+        // Ignore the snapshot if the slot has got a new origin since the request, because that origin may be
+        // a later owner.
         let origin = part.origin.filter(|_| own.changed.is_none_or(|changed| changed < asked));
         let origin = origin.filter(|_| self.evidence.allows_snapshot(&own.state, shard));
         if part.is_first {
@@ -619,7 +631,7 @@ impl Follower {
         }
     }
 
-    /// Compares the slots that come from the shard with those that it owns.
+    /// Compares the standby's slots that follow the shard with the slots that the shard owns.
     fn compare(
         &mut self,
         shard: Id,
@@ -639,8 +651,8 @@ impl Follower {
             }
             let Some(state) = self.state(slot) else { continue };
             match state.origin {
-                // Until the log has reached the snapshot, the slot is ahead of the other slots of a
-                // transaction.
+                // Until the applied log has reached the slot's snapshot, the slot is ahead of the other
+                // slots, so a transaction may be only partly visible.
                 Some(origin) if origin.shard == shard && origin.link == Link::Follows => {
                     lacking.has_any |= !is_owned || origin.snapshot_lsn > at.lsn;
                 }
@@ -650,7 +662,7 @@ impl Follower {
                     lacking.has_any = true;
                     match origin.map(|origin| origin.link) {
                         Some(Link::Lost | Link::Differs) => {}
-                        // Further on, the log may have the slot's migration.
+                        // The part of the log that has not been read yet may contain the slot's migration.
                         Some(_) if !is_at_head => {}
                         _ if self.evidence.allows_snapshot(state, shard) => lacking.wanted.push(slot),
                         _ => unexplained.push(slot),

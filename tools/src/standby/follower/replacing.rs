@@ -12,8 +12,8 @@ const RANGES_SHOWN: usize = 4;
 /// What is known about the source's losses.
 #[derive(Default)]
 pub struct Evidence {
-    /// The source may have lost data since every slot was last known to follow its owner. Until it has, each
-    /// new owner of a slot has got the slot's data by a migration.
+    /// Whether the source may have lost data since every slot was last known to follow its owner. As long as
+    /// the source has lost nothing, each new owner of a slot has received the slot's data by a migration.
     pub has_losses: bool,
     /// The shards whose logs have been read to their ends since the newest loss.
     pub read_since: BTreeSet<Id>,
@@ -42,7 +42,7 @@ impl Evidence {
     }
 }
 
-/// The slots that have stopped, by the reason.
+/// The slots that have stopped following the source, grouped by reason.
 #[derive(Default)]
 pub struct Stopped {
     pub lost: Vec<u16>,

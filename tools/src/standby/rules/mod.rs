@@ -25,63 +25,68 @@ pub fn new_term(known: impl IntoIterator<Item = Standing>, now_ms: u64, is_odd: 
     above.saturating_add(u64::from((above % 2 == 1) != is_odd))
 }
 
-/// The standby's first master, once the switch with this term has begun.
+/// The new standing of the standby's first master when the switch with this term begins.
 pub fn begun(first: Standing, term: u64) -> Option<Standing> {
     let may_begin = first.phase == Phase::Following && !first.is_switching;
     may_begin.then_some(Standing { switch: term, is_switching: true, ..first })
 }
 
-/// A master of the source, during the switch with this term. It never forgets a later switch for an earlier
-/// one: masters that are frozen for the later one learn only from that record that it has ended.
+/// The new standing of a master of the source, which stops accepting writes during the switch with this term.
+/// The master never replaces its record of a later switch with an earlier one, because masters that are
+/// frozen for the later switch learn only from that record that the switch has ended.
 pub fn frozen(own: Standing, term: u64) -> Option<Standing> {
     let is_due = own.takes_writes() && own.term < term && own.switch <= term;
     is_due.then_some(Standing { switch: term, is_switching: true, ..own })
 }
 
-/// The standby's first master, after its undecided switch was given up. That is safe at any time.
+/// The new standing of the standby's first master when its undecided switch is aborted. Aborting is safe at
+/// any time.
 pub fn aborted(first: Standing) -> Option<Standing> {
     (first.phase == Phase::Following && first.is_switching)
         .then_some(Standing { is_switching: false, ..first })
 }
 
-/// The standby's first master, after the switch with this term. All masters of the source must be
-/// [`frozen`] for it, and the standby must have their logs.
+/// The new standing of the standby's first master when the switch with this term is committed. All masters of
+/// the source must be [`frozen`] for this switch, and the standby must have their complete logs.
 pub fn switched(first: Standing, term: u64) -> Option<Standing> {
     let opened = Standing { phase: Phase::Open, term, switch: term, is_switching: false };
     aborted(first).filter(|_| first.switch == term && first.term < term).and(Some(opened))
 }
 
-/// A master of a cluster that was promoted with this term.
+/// The standing of a master of a cluster that was promoted with this term.
 pub fn promoted(term: u64) -> Standing {
     Standing { phase: Phase::Open, term, switch: 0, is_switching: false }
 }
 
-/// Which of two clusters was opened last, and by which of its masters that is known. `masters` are those
-/// that were seen, each with its cluster's index.
+/// Returns which of the two clusters was opened to writes last, and the master whose standing shows this.
+/// `masters` are the masters that were seen, each with its cluster's index.
 pub fn winner(masters: impl IntoIterator<Item = (usize, Standing)>) -> Option<(usize, Standing)> {
     let opened = masters.into_iter().filter(|(_, one)| one.phase == Phase::Open && one.term > 0);
     opened.max_by_key(|(_, one)| one.term)
 }
 
-/// How a master stands to the newest opening of either cluster.
+/// How a master relates to the newest switch or promotion of either cluster. The cluster that this has opened
+/// to writes is called the winner.
 #[derive(Clone, Copy)]
 enum Case {
-    /// It knows of that opening, or there was none.
+    /// The master knows of the newest switch or promotion, or there was none.
     UpToDate,
-    /// It was added to the winner, so it has no term yet, and is frozen for the next switch.
+    /// The master was added to the winning cluster, so it has no term yet, and it is frozen for the next
+    /// switch.
     AddedAndFrozen,
-    /// It belongs to the winner, and has recorded a later switch. The masters that are frozen for that switch
-    /// must learn that it has ended.
+    /// The master belongs to the winning cluster, and has recorded a later switch. The masters that are
+    /// frozen for that switch must learn that it has ended.
     WinnerWithLaterSwitch,
-    /// It belongs to the winner, and has not opened yet.
+    /// The master belongs to the winning cluster, and has not opened to writes yet.
     Winner,
-    /// It was frozen for the switch that has opened the winner, so the winner has all of its writes.
+    /// The master was frozen for the switch that has opened the winning cluster, so the winning cluster has
+    /// all of the master's writes.
     SwitchedOver,
-    /// It may have writes that the winner lacks.
+    /// The master may have writes that the winning cluster lacks.
     Superseded,
-    /// It is the winner's standby, and has begun a later switch.
+    /// The master belongs to the winning cluster's standby, and has begun a later switch.
     StandbyWithLaterSwitch,
-    /// It is the winner's standby.
+    /// The master belongs to the winning cluster's standby.
     Standby,
 }
 
@@ -122,7 +127,7 @@ pub fn next(
     }
 }
 
-/// A frozen master takes writes again once its switch can no longer be decided.
+/// A frozen master accepts writes again once its switch can no longer be committed.
 fn thawed(own: Standing, other_first: Option<Standing>) -> Option<Standing> {
     let first = other_first.filter(|first| first.term < own.switch)?;
     let is_aborted = first.switch > own.switch || first.switch == own.switch && !first.is_switching;

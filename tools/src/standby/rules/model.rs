@@ -29,7 +29,7 @@ struct World {
     has_promotion: bool,
     /// The term and the cluster of the newest opening.
     newest: (u64, usize),
-    /// The highest term so far, which a good clock exceeds.
+    /// The highest term so far. A correct clock shows a higher value.
     clock: u64,
 }
 
@@ -68,7 +68,7 @@ impl World {
             let first = 2 * side;
             let own = masters_of(side).map(|master| self.now[master]);
             let others = masters_of(1 - side);
-            // The clock is good, or far behind.
+            // Try both a correct clock and a clock that is far behind.
             for now_ms in [self.clock + 1, 0].into_iter().filter(|_| self.commands_left > 0) {
                 let is_standby = own.iter().all(|one| one.phase == Phase::Following);
                 if is_standby && others.iter().all(|&master| self.now[master].takes_writes()) {
@@ -116,7 +116,7 @@ impl World {
         all
     }
 
-    /// The standings after everything has returned, and one service has run until nothing changes.
+    /// The standings after all failed parts have returned, and one service has run until nothing changes.
     fn settled(&self, next: Next) -> [Standing; 4] {
         let mut now = self.now;
         for _ in 0..4 {
@@ -184,7 +184,8 @@ fn the_model_notices_rules_that_are_too_simple() {
     }
 }
 
-/// The search needs four commands to get here, so only a long run does.
+/// The exhaustive search needs four operator commands to reach this state, so only a long run of the search
+/// covers it.
 #[test]
 fn a_late_freeze_does_not_keep_the_other_cluster_frozen() {
     let waiting = frozen(promoted(2), 5).unwrap();
