@@ -140,39 +140,37 @@ const COMMAND: &str = "cargo run --release -p holdfast-raft --features simulatio
 const HEAD: &str = "\
 # Gossip and failure detection, from 6 to 1,000 nodes
 
-A program writes this page. It runs the real cluster core of every node (`replication/cluster`) and encodes the real bytes of every
-message (`replication/net/src/wire/gossip.rs` and the frame around it, without TCP/IP's headers), in virtual time and from one seed. Messages
-take 1 to 4 ms, drivers tick every 100 ms. Half of the nodes are replicas of the others, each on another machine than its master. There
-are three machines; from 40 nodes on there is one for every ten nodes. The metadata group decides nothing and no node owns a slot, so no
-replica is promoted, and a node that comes back counts as alive at once.
+A program writes this page. The program runs the real cluster logic of every node (`replication/cluster`), in virtual time and from one seed. It encodes the real
+bytes of every message (`replication/net/src/wire/gossip.rs` and the frame around it), without TCP/IP's headers. Messages take 1 to 4 ms, and each node's timer ticks
+every 100 ms. Half of the nodes are replicas of the others, and no replica is on its master's machine. There are three machines, or one machine for every ten nodes
+in clusters of 40 nodes or more. In this part the nodes' Raft group decides nothing and no node owns a slot. So no replica is promoted, and a node that comes back
+counts as alive at once.
 
-A cluster is started and watched without failures for half a node timeout. Then it loses up to five nodes within a few seconds (at most a
-sixth of all; each is timed on its own) and gets them back. Then a third of the machines, with a minority of the voters, are cut off from
-the rest until all nodes have noticed, and for half a node timeout more. Then the cut is repaired. CPU is the time spent in
-`Cluster::step` on the machine that ran the program, including the cache misses of a thousand nodes in one process. All other values are
-the same on every machine.
+Each run starts a cluster, and watches it without failures for half a node timeout. Then up to five nodes (at most a sixth of all) are killed within a few seconds,
+and are started again. The detection of each killed node is timed separately. Then a third of the machines, with a minority of the voters, are cut off from the rest.
+The network is repaired half a node timeout after all nodes have noticed the cut. CPU is the time spent in `Cluster::step` on the machine that ran the program,
+including the cache misses of a thousand nodes in one process. All other values do not depend on the machine.
 ";
 
 const FOOT: &str = "
 ## How it grows
 
-* **Time to detect** is the node timeout plus the time to the next ping by the voters. Each voter pings every node at an interval of 4 ms
-  times the number of nodes, but not less than 250 ms and not more than half the timeout. So a voter sends at most about 250 pings a
-  second. The majority agrees within a round trip, and the voters tell all nodes at once.
-* **Messages** without failures: a node that is no voter pings only nodes of which it has heard nothing for half the timeout, neither
-  directly nor from other nodes. Up to some hundred nodes, news from other nodes saves most of these pings, and their number grows slower
-  than the cluster. At a thousand nodes it still saves more than half: the limit is two pings and two pongs per other node and timeout,
-  800 a second. A longer node timeout makes it smaller. The voters (at most seven) send and receive most.
-* **Bytes per message** grow until a message carries 30 reports, and stay there. Redis puts a tenth of the node table into each ping, at
-  104 bytes an entry and with a header of 2 kB. That is 12 kB a message at 1,000 nodes, since its failure reports and membership travel
-  that way. Here the registry has the membership, and only the voters' suspicions count. Voters add those to their messages (at most 100
-  a message, in turn).
-* **Leases** do not show in this table, because no node owns a slot there. In the next one they do. Each master of slots asks each voter
-  four times in the time that a lease lasts (`cluster-lease-time`, 0.9 s), with 200 nodes and more twice. Question and answer report only
-  on suspected nodes and take about 190 bytes each. With 500 masters a voter answers 1,100 questions a second, 0.2 MB in each direction. A
-  master sends two a second to each of seven voters.
-* **While many nodes are silent** each of them is pinged again every second; if more than a hundred are silent, a hundred of them a second.
-  These pings carry three reports. Only the voters broadcast FAIL.
+* **The time to detect a failure** is the node timeout plus the time to the next ping by the voters. Each voter pings every node at an interval of 4 ms times the
+  number of nodes, but not less than 250 ms and not more than half the timeout. So a voter sends at most about 250 pings a second. The majority agrees within a round
+  trip, and the voters tell all nodes at once.
+* **The number of messages** without failures depends on the pings. A node that is not a voter pings only those nodes of which it has heard nothing for half the
+  timeout, neither directly nor from other nodes. Up to a few hundred nodes, reports from other nodes save most of these pings, so their number grows more slowly
+  than the cluster. At a thousand nodes the reports still save more than half. Without them, a node would send two pings and two pongs to each other node in each
+  timeout, which is 800 messages a second. A longer node timeout reduces that number. The voters (at most seven) send and receive the most messages.
+* **The size of a message** grows until the message carries reports on 30 nodes, and then stays constant. Redis puts a tenth of the node table into each ping, at 104
+  bytes an entry and with a header of 2 kB. That is 12 kB a message at 1,000 nodes, because Redis spreads failure reports and membership in its pings. In holdfast,
+  Raft spreads the membership, and only the voters' suspicions count. Voters add their suspicions to their messages, at most 100 in each message.
+* **Leases** (the voters' permission for a master to answer reads) are missing from the table above, because no node owns a slot in those runs. The next table
+  includes them. Each master with slots asks each voter four times during one lease (`cluster-lease-time`, 0.9 s), or twice in clusters of 200 nodes or more. The
+  request and its answer report only on suspected nodes, and take about 190 bytes each. With 500 masters a voter answers 1,100 requests a second, which is 0.2 MB in
+  each direction. A master sends two requests a second to each of seven voters.
+* **While many nodes are silent**, each of them is pinged again every second, up to a total of a hundred pings a second. These pings carry reports on only three
+  nodes. Only the voters broadcast FAIL.
 * **CPU** grows linearly for each node, because every node keeps a table of all nodes. Over the whole cluster it grows with the square of
   the number of nodes.
 ";
@@ -180,31 +178,32 @@ const FOOT: &str = "
 const CHANGES_TITLE: &str = "\n## Changes of the registry\n";
 
 const CHANGES_HEAD: &str = "
-Up to MEMBERS nodes are all members of the metadata group (Raft). A larger cluster has MEMBERS members in it, voters and learners, and they send the registry to all other
-nodes: each of these asks one member for news, and gets what has changed as soon as it has changed (`replication/raft/src/registry_sync/schedule.rs`
-and `registry_sync/source.rs`).
+The *registry* is the state that all nodes agree on, and the *metadata group* is the Raft group that changes it. In a cluster of up to MEMBERS nodes, all nodes are
+members of that group. In a larger cluster the group has MEMBERS members (voters and non-voting learners), which send the registry to all other nodes. Each of the other
+nodes keeps a request open at one member, and gets each change as soon as it is made (`replication/raft/src/registry_sync/schedule.rs` and
+`registry_sync/source.rs`).
 
-For this part, the program runs the whole metadata group of every node (`replication/raft`): Raft, its log, registry sync, and the bus's
-encrypted connections. Network, disks and clocks are simulated. The nodes begin with what a stopped cluster has on its disks, and elect a leader. In
-these clusters the masters own all slots. All bytes are counted that the nodes send over these connections, with the hellos of new ones and without
-TCP/IP's headers. The simulated disks take no time. On a real machine, each change also waits until the leader and a majority of the voters have synced
-it. Times and counts differ a little from run to run.
+For these measurements, the program runs the whole metadata group of every node (`replication/raft`): Raft, its log, registry sync, and the bus's encrypted
+connections. Network, disks and clocks are simulated. The nodes begin with what a stopped cluster has on its disks, and elect a leader. In these clusters the masters
+own all slots. The program counts all bytes that the nodes send over these connections, including the handshakes of new connections, but not TCP/IP's headers. The
+simulated disks take no time. On a real machine, each change also waits until the leader and a majority of the voters have synced it. Times and counts differ a
+little from run to run.
 
-The two rows about a cluster in which nothing changes have the number of messages and their bytes. Each cell below them has the time until every node
-has the result, the number of messages, their bytes, and the bytes that the metadata leader sends. Gossip is not counted there. The last two rows are
-for comparison.
+In the table below, the two rows that begin with *nothing changes* show the number of messages and their bytes. Each cell in the later rows shows four values: the
+time until every node has the result, the number of messages, their bytes, and the bytes that the Raft leader sends. These rows do not include gossip. For
+comparison, the last two rows show the cost if all nodes were members of the Raft group.
 ";
 
 /// Placeholder text for a table that has not been measured.
 pub const NOT_MEASURED: &str = "Not measured yet: run the command above.\n";
 
 const CHANGES_FOOT: &str = "
-* **A change** costs each node outside the group an answer and its next question. The leader sends to the other members of the group, and to the
-  nodes that it served already when it was elected: they stay with it. A node that does not lead opens a connection to the leader for each change that
-  it proposes, and the hello takes two round trips.
-* **A failover** takes two changes at least: an election begins, and a replica is promoted. Before the second one, the old master's lease must have
-  run out (`cluster-lease-time`).
+* **A change of the registry** costs each node outside the Raft group two messages: the answer to its open request, and its next request. The leader sends the change
+  to the other members of the group. It also sends the change to the outside nodes that were already fetching the registry from it when it was elected. A node that
+  is not the leader opens a connection to the leader for each change that it proposes, and the handshake takes two round trips.
+* **A failover** takes at least two changes: one begins an election, and the other promotes a replica. Before the second one, the old master's lease must have run
+  out (`cluster-lease-time`).
 * **A new node** gets the whole registry from one member. If all nodes were in the group, each of them would also get an entry of Raft's log that names
   all nodes.
-* **While nothing changes**, a node outside the group asks once in a fifth of the node timeout (0.2 to 2.5 s).
+* **While nothing changes**, a node outside the group repeats its request after each fifth of the node timeout (0.2 to 2.5 s).
 ";
