@@ -2,7 +2,7 @@
 //! written unchanged to snapshot files. The log begins at the LSN at which the copy began. The snapshots are
 //! taken at different times, so the data is consistent only once the log has reached the newest snapshot.
 
-use holdfast_ids::{Epoch, Lsn, SLOT_COUNT, ShardId};
+use holdfast_ids::{Epoch, Lsn, SLOT_COUNT, ShardId, SlotId};
 use holdfast_net::wire::log_stream::CopyProgress;
 use holdfast_storage::checkpoint::receive::SlotSnapshotReceiver;
 use holdfast_storage::log::{AppendError, EpochHistory};
@@ -18,6 +18,9 @@ pub enum CopyInError {
     /// A slot snapshot is invalid, or cannot be stored.
     #[error(transparent)]
     Copy(#[from] CopyError),
+    /// The slots do not ascend, so an interrupted copy could not be resumed.
+    #[error("the master sent the data of slot {0} out of order")]
+    OutOfOrder(SlotId),
     /// The data directory cannot be changed.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -118,10 +121,9 @@ impl CopyIn {
         self.received_bytes += chunk.len() as u64;
         let received = store.receive_snapshot(&mut self.receiver, chunk)?;
         if received.last {
-            debug_assert!(
-                received.slot.number() >= self.next_slot,
-                "a copy can be resumed because slots ascend"
-            );
+            if received.slot.number() < self.next_slot {
+                return Err(CopyInError::OutOfOrder(received.slot));
+            }
             self.newest = self.newest.max(received.lsn);
             self.next_slot = received.slot.number() + 1;
             if self.receiver.pending_bytes() > PENDING_BYTES_MAX {

@@ -38,7 +38,10 @@ pub fn rejoin(master: &LogSpan, replica: &LogSpan) -> Rejoin {
     if at < master.first_lsn || at < replica.first_lsn {
         return Rejoin::FullCopy;
     }
-    debug_assert!(at <= master.end.lsn.min(replica.end.lsn), "two logs agree only where both have records");
+    // A history in which an epoch begins after the end of its log proves nothing.
+    if at > master.end.lsn.min(replica.end.lsn) {
+        return Rejoin::FullCopy;
+    }
     if at == replica.end.lsn { Rejoin::Continue(at) } else { Rejoin::TruncateTo(at) }
 }
 
@@ -132,6 +135,12 @@ mod tests {
             assert_eq!(rejoin(&master, &replica), Rejoin::TruncateTo(Lsn(500)));
             assert_eq!(rejoin(&replica, &master), Rejoin::TruncateTo(Lsn(500)));
         }
+    }
+
+    #[test]
+    fn a_replica_whose_history_contradicts_its_end_gets_a_full_copy() {
+        let master = span(&[(1, 0), (3, 500)], 0, 900);
+        assert_eq!(rejoin(&master, &span(&[(1, 0), (2, 400)], 0, 100)), Rejoin::FullCopy);
     }
 
     #[test]

@@ -30,6 +30,9 @@ pub enum RebuildError {
         /// The newest LSN that the slot snapshots cover.
         snapshotted: Lsn,
     },
+    /// The log ends before the LSN at which it was to be truncated.
+    #[error("the log cannot be truncated at LSN {0}, because it ends before that LSN")]
+    PastEnd(Lsn),
     /// The slot snapshots cannot be loaded.
     #[error(transparent)]
     Load(#[from] LoadError),
@@ -69,11 +72,14 @@ impl Store {
     /// that the tail has changed. Returns that directory's path.
     ///
     /// # Errors
-    /// When snapshots cover a part of the tail, or the disk has no space to keep the tail; in these cases
-    /// nothing was changed. Also when the snapshots or the log cannot be read or written; in that case the
-    /// node must not serve clients.
+    /// When the log ends before `lsn`, snapshots cover a part of the tail, or the disk has no space to keep
+    /// the tail; in these cases nothing was changed. Also when the snapshots or the log cannot be read or
+    /// written; in that case the node must not serve clients.
     pub fn truncate_at(&self, lsn: Lsn) -> Result<PathBuf, RebuildError> {
         let _maintaining = self.maintaining.lock();
+        if lsn > self.log.end().lsn {
+            return Err(RebuildError::PastEnd(lsn));
+        }
         // A checkpoint that ended just now may have made slot snapshots of the tail.
         if !self.can_truncate_at(lsn) && !sabotage::is_on(Switch::TruncatedBelowSlotSnapshots) {
             return Err(RebuildError::Snapshotted { lsn, snapshotted: newest_snapshotted(self.manifest()) });

@@ -574,10 +574,7 @@ impl FollowTask {
 
     async fn append(&mut self, at: Lsn, bytes: Bytes) -> Result<(), FollowError> {
         debug_assert!(!self.has_other_data(), "a log has the records of one shard");
-        debug_assert!(
-            !self.store().slots().are_open_to_commands(),
-            "only the master changes a replica's data"
-        );
+        debug_assert!(!self.store().slots().are_open_to_commands(), "no command changes a replica's data");
         self.wait_for_backlog().await?;
         if self.context.member.store.must_writes_wait() {
             self.pause(CHECKPOINT_PAUSE_MS).await?;
@@ -637,6 +634,9 @@ impl FollowTask {
                 self.copy = None;
                 self.replace_data(Store::quarantine_discarded_data).await??;
                 Err(FollowError::CannotTruncate(lsn))
+            }
+            Err(RebuildError::PastEnd(_)) => {
+                Err(PeerError::UnexpectedMessage("the master asked to truncate the log after its end").into())
             }
             Err(RebuildError::Append(error)) => Err(FollowError::Append(error)),
             Err(error) => {

@@ -478,7 +478,8 @@ impl Replicas {
         connection
     }
 
-    /// Notes an acknowledgement.
+    /// Notes an acknowledgement. One that claims to have synced or applied more than it has written is
+    /// ignored. One that is lower than an earlier one replaces it, so that writes wait for the replica again.
     pub fn on_ack(&self, node: NodeId, connection: u64, progress: ReplicaProgress) {
         let (end, is_durable) = (self.store.log().positions().written_lsn(), self.is_durable());
         self.change(node, connection, |replica| {
@@ -486,15 +487,9 @@ impl Replicas {
             if replica.truncates_at.is_some_and(|lsn| progress.written > lsn) {
                 return;
             }
-            debug_assert!(
-                progress.durable.max(progress.applied) <= progress.written,
-                "a replica syncs and applies only what it has written: {progress:?}"
-            );
-            debug_assert!(
-                replica.truncates_at.is_some() || progress.written >= replica.progress.written,
-                "on one connection no acknowledgement is taken back: {progress:?} after {:?}",
-                replica.progress
-            );
+            if progress.durable.max(progress.applied) > progress.written {
+                return;
+            }
             replica.truncates_at = None;
             if let Stage::Copying(start_lsn) = replica.stage
                 && progress.written >= start_lsn

@@ -117,6 +117,21 @@ async fn a_replica_is_not_late_while_it_gets_a_long_group_and_keeps_none_of_that
 }
 
 #[tokio::test(flavor = "current_thread")]
+async fn an_impossible_acknowledgement_is_ignored_and_a_lower_one_replaces_a_higher_one() {
+    let master = master_of(&[2], &[1, 2]).await;
+    let replica = NodeId([2; 20]);
+    master.fill(0..10);
+    let connection = master.replicas.begin_streaming(replica, Lsn::ZERO);
+    let impossible = ReplicaProgress { durable: master.end().advance(1), ..progress_at(master.end()) };
+    master.replicas.on_ack(replica, connection, impossible);
+    assert_eq!(master.committed(), Lsn::ZERO);
+    master.replicas.on_ack(replica, connection, progress_at(master.end()));
+    assert_eq!(master.committed(), master.end());
+    master.replicas.on_ack(replica, connection, progress_at(Lsn(100)));
+    assert_eq!(master.committed(), Lsn(100));
+}
+
+#[tokio::test(flavor = "current_thread")]
 async fn acknowledgements_before_the_replica_truncated_its_log_are_ignored() {
     let master = master_of(&[2], &[1, 2]).await;
     let replica = NodeId([2; 20]);

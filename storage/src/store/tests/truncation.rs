@@ -24,6 +24,7 @@ fn a_truncation_removes_later_changes_unless_a_snapshot_has_them() {
     // A checkpoint may run between `can_truncate_at` and `truncate_at`, so `truncate_at` has to check again.
     let (digest, end) = (store.digest(), store.log().end().lsn);
     assert!(matches!(store.truncate_at(at), Err(RebuildError::Snapshotted { .. })));
+    assert!(matches!(store.truncate_at(end.advance(1)), Err(RebuildError::PastEnd(_))));
     assert_eq!((store.digest(), store.log().end().lsn), (digest, end), "a refused truncation changed data");
 }
 
