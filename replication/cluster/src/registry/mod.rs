@@ -196,7 +196,7 @@ impl Registry {
         };
         let epoch = self.current_epoch;
         let is_lossy = self.may_lose_writes(change);
-        let before = cfg!(debug_assertions).then(|| self.counters());
+        let before = self.before_change();
         let outcome = self.try_apply(change).unwrap_or_else(Outcome::Refused);
         if matches!(outcome, Outcome::Done | Outcome::Joined { .. } | Outcome::Epoch(_)) {
             self.version += 1;

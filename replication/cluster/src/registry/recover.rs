@@ -115,6 +115,10 @@ pub fn recover(known: &Registry, me: NodeId, kept: &BTreeSet<NodeId>, cluster: C
     if known.learners.is_some() {
         registry.learners = desired_learners(&registry, |_| true);
     }
+    debug_assert!(
+        known.consistency().is_err() || registry.consistency().is_ok(),
+        "recovery keeps the registry consistent"
+    );
     Recovered { registry, shards }
 }
 

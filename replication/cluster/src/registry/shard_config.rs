@@ -162,7 +162,6 @@ impl ShardConfig {
     /// Begins an election at `epoch`, which fences the present epoch. It replaces a handover or an older
     /// election under way.
     pub fn begin_election(&mut self, epoch: Epoch, candidate: Option<NodeId>) -> Result<(), Refusal> {
-        debug_assert!(epoch > self.epoch);
         if let Some(node) = candidate
             && !self.replicas.contains(&node)
         {
@@ -176,7 +175,6 @@ impl ShardConfig {
     /// Begins an election at `epoch` that `node` may win although it lacks acknowledged writes. That can be
     /// the master, too, when its own data are incomplete.
     pub fn accept_loss(&mut self, epoch: Epoch, node: NodeId) -> Result<(), Refusal> {
-        debug_assert!(epoch > self.epoch);
         if !self.has_member(node) {
             return Err(Refusal::NotAMember(node));
         }
@@ -196,7 +194,6 @@ impl ShardConfig {
     /// gets a new epoch anyway, and a shard's only member asks for one if it needs one
     /// (`Change::SkipEpochs`).
     pub fn begin_epoch_after_restart(&mut self, node: NodeId, epoch: Epoch) -> bool {
-        debug_assert!(epoch > self.epoch);
         if self.master != node || self.replicas.is_empty() || self.is_electing() {
             return false;
         }
@@ -220,7 +217,6 @@ impl ShardConfig {
 
     /// Asks the master to hold writes until `to` has caught up.
     pub fn begin_handover(&mut self, shard: ShardId, epoch: Epoch, to: NodeId) -> Result<(), Refusal> {
-        debug_assert!(epoch > self.epoch);
         if self.pending.is_some() {
             return Err(Refusal::ElectionUnderWay(shard));
         }
@@ -275,7 +271,6 @@ impl ShardConfig {
             }
             self.in_sync.insert(winner);
         }
-        debug_assert!(pending.epoch() > self.epoch);
         self.epoch = pending.epoch();
         self.pending = None;
         self.begin_generation();
@@ -353,7 +348,6 @@ impl ShardConfig {
         let in_sync = self.replicas.intersection(&self.in_sync).next();
         let Some(successor) = in_sync.or(self.replicas.first()).copied() else { return false };
         self.replicas.remove(&successor);
-        debug_assert!(epoch > self.epoch);
         self.master = successor;
         self.in_sync.insert(successor);
         self.epoch = epoch;

@@ -96,7 +96,7 @@ pub enum Decision {
 impl Election<'_> {
     /// Decides what to do now. While no member may win, the election waits, for as long as it takes.
     pub fn decide(&self, rules: &Rules, members: &[MemberState]) -> Decision {
-        match self.choose(rules, members) {
+        let decision = match self.choose(rules, members) {
             Decision::Promote(winner) | Decision::PromoteUnclean(winner)
                 if !self.only_winner_serves(members, winner) =>
             {
@@ -109,6 +109,39 @@ impl Election<'_> {
                 if is_safe { decision } else { Decision::Wait }
             }
             decision => decision,
+        };
+        if cfg!(debug_assertions) {
+            self.check_decision(decision, members);
+        }
+        decision
+    }
+
+    /// Panics if `decision` breaks a rule that all ways of choosing a winner must keep. These rules hold
+    /// whatever the members have reported.
+    fn check_decision(&self, decision: Decision, members: &[MemberState]) {
+        let (Decision::Promote(winner) | Decision::PromoteUnclean(winner)) = decision else { return };
+        let report =
+            members.iter().filter(|member| member.node == winner).find_map(|member| self.reported(member));
+        let report = report.expect("a winner has stopped accepting records of the old epoch");
+        assert!(report.can_write, "a winner can write its log");
+        assert!(
+            self.candidate.is_none_or(|node| node == winner),
+            "only the candidate wins a forced election"
+        );
+        if decision == Decision::PromoteUnclean(winner) {
+            assert!(
+                self.shard_config.unclean_failover || self.shard_config.loss_is_accepted(),
+                "acknowledged writes are lost only if an operator has allowed it"
+            );
+            return;
+        }
+        assert!(report.whole, "a winner has complete data");
+        if self.shard_config.write_ack == WriteAck::InSync {
+            assert!(self.shard_config.in_sync.contains(&winner), "a winner is in the in-sync set");
+            assert!(
+                report.trusted || report.synced || self.has_every_write(members),
+                "a member that may have lost the end of its log wins only after the others have reported"
+            );
         }
     }
 
