@@ -268,9 +268,17 @@ impl RoleKeeper {
 
     /// Lets commands change the slots, unless a CLUSTER RESET is under way.
     fn open_slots(&self) {
+        debug_assert!(
+            self.mastership.borrow().is_some() && self.receiver.is_none(),
+            "only a master opens its slots to commands"
+        );
         if !self.is_resetting {
             self.context.member.store.slots().open_to_commands();
         }
+    }
+
+    fn are_slots_closed(&self) -> bool {
+        !self.context.member.store.slots().are_open_to_commands()
     }
 
     fn report_settled(&self) {
@@ -316,6 +324,10 @@ impl RoleKeeper {
             Ok(())
         })
         .await?;
+        debug_assert!(
+            self.context.member.fence() >= epoch && (is_ignored || self.are_slots_closed()),
+            "a member accepts no more records of the old epoch when it reports where its log ends"
+        );
         self.report_settled();
         self.sync_for_election();
         Ok(())
@@ -408,6 +420,7 @@ impl RoleKeeper {
                 Ok(end)
             })
             .await?;
+        debug_assert!(self.are_slots_closed(), "no command writes after the end that a successor must reach");
         self.replicas.count_as_acknowledged(end.lsn);
         self.last_handover = Some((epoch, end));
         self.done.send(RoleDone::Paused { epoch, end: end.numbered() }).ok();
@@ -474,6 +487,10 @@ pub(crate) fn become_master(
     // Apply only after raising the fence: work for the old master may outlive its connection.
     if !sabotage::is_on(Switch::PromotedBeforeApply) {
         store.apply_all()?;
+        debug_assert!(
+            !store.has_waiting_records() || sabotage::is_on(Switch::FenceIgnored),
+            "a node has applied all its records when it becomes master"
+        );
     }
     member.write_appended()?;
     if store.log().epoch() < epoch {

@@ -31,6 +31,12 @@ impl Log {
     /// to the active one is unfinished. The next sync makes the watermark durable.
     pub(super) fn write_watermark(&self, durable: Lsn) -> io::Result<()> {
         let mut writer = self.writer.lock();
+        // The next start would report the missing records as damage. A truncation that has failed may have
+        // moved the end of the log without the positions.
+        assert!(
+            durable <= writer.active.end_lsn || self.is_poisoned(),
+            "the durable watermark is never after the end of the log"
+        );
         writer.watermark =
             Watermark { counter: writer.watermark.counter + 1, durable_lsn: durable, boot: self.boot };
         writer.watermark_file().write_all_at(&writer.watermark.encode(), writer.watermark.offset())?;

@@ -261,6 +261,7 @@ impl Log {
         if self.until_watermark_allowed().is_zero() {
             self.write_watermark_or_fail(target)?;
         }
+        debug_assert!(target <= self.positions.written_lsn(), "only written records become durable");
         self.positions.set_durable(target);
         self.prepare_next();
         Ok(target)

@@ -483,6 +483,10 @@ pub fn finish_old_migrations(
                 return Ok(WriterNumber::MOVING);
             }
             if cleanup == MigrationCleanup::Drop {
+                assert!(
+                    matches!(owner, SlotOwner::Another(_)) || matches!(noted, Some(MigrationNote::In(_))),
+                    "a slot's keys are deleted only if another shard owns it, or if they have not all arrived"
+                );
                 set.flush_moving_data(id)?;
                 emptied += 1;
             }

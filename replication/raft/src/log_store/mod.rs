@@ -587,6 +587,12 @@ impl LogStore {
                 Err(error) => return Err(io::Error::other(error)),
             }
         }
+        debug_assert!(
+            !durable
+                || self.inner.log.positions().durable_lsn() >= end
+                || platform::sabotage::is_on(platform::sabotage::Switch::MetadataNotFlushed),
+            "a vote or an entry is on the disk before Raft relies on it"
+        );
         let mut state = self.inner.state.lock();
         records.into_iter().for_each(|record| state.apply(record));
         Ok(())

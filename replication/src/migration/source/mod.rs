@@ -480,6 +480,10 @@ impl OutgoingMigration<'_> {
         let rest = async {
             if !sabotage::is_on(Switch::SlotsMovedTooEarly) {
                 *at = self.send_records(*at, end).await?;
+                debug_assert!(
+                    *at >= end,
+                    "the target gets all records of the slots before it gets the slots"
+                );
             }
             self.send(&Message::Last { number: closing, tokens: by_number(tokens) }).await
         };

@@ -31,6 +31,8 @@ mod backlog;
 mod delays;
 /// How many replicas must have a write before it is acknowledged.
 mod minimum;
+/// Asserts the rules for acknowledging writes and for changing the in-sync set.
+mod invariants;
 /// Determines which replica the writes are waiting for.
 mod waits;
 /// Status of the replicas and the in-sync set, for clients.
@@ -359,16 +361,10 @@ impl Replicas {
         self.update(&mut state);
         let may_ask = |change: &SetChange| state.keeper.may_ask(change, &replicas, positions.durable_lsn());
         let wanted = state.keeper.proposal(change.filter(may_ask)?);
+        if cfg!(debug_assertions) {
+            state.check_proposal(&wanted, positions.durable_lsn());
+        }
         let InSyncChange { from, to, generation, .. } = &wanted;
-        debug_assert!(
-            from.union(to).all(|node| state.keeper.waits_for(*node)),
-            "while a proposal is open, writes wait for the members of both sets"
-        );
-        debug_assert!(
-            to.difference(from)
-                .all(|node| state.replicas[node].progress.written >= state.keeper.acknowledged_lsn),
-            "a replica enters the in-sync set with every acknowledged write"
-        );
         if to.len() < from.len() {
             let why =
                 |node: &NodeId| Some((*node, self.out_of_sync_reason(*node, state.replicas.get(node)?)));
@@ -681,6 +677,9 @@ impl Replicas {
         state.keeper.note_acknowledged(told);
         state.release_up_to(told);
         log.positions().set_lacks_replicas(state.lacks_good_replicas());
+        if cfg!(debug_assertions) {
+            state.check_committed(log.positions());
+        }
     }
 
     /// Re-evaluates the state after outside changes: the log's `appendfsync`, and the passing of time.

@@ -249,6 +249,7 @@ impl Output {
             && lsn <= reached
             && !self.is_broken
         {
+            debug_assert!(self.open <= end, "replies are released in order");
             self.open = end;
             self.gates.pop_front();
         }
@@ -283,6 +284,7 @@ impl Output {
                 }
             }
         }
+        debug_assert!(self.sent <= self.open, "only released replies are sent");
         self.probe.bytes_sent(self.sent.bytes_since(before));
         self.free_sent();
         self.sent.bytes_since(before)

@@ -56,6 +56,7 @@ impl Run<'_> {
         let blocked = self.queue_if_blocked(&mut data, &next)?;
         let reply_period = data.reply_period();
         let as_master = data.may_change();
+        debug_assert!(as_master || !data.has_changes(), "a request changes only slots that are open to it");
         let waits_for_disk = matches!(self.request.call.handler, Handler::Durable(_)) && data.has_changes();
         let keys_lsn = if data.has_changes() {
             self.stamp_records(&mut data);

@@ -31,6 +31,7 @@ impl Run<'_> {
             Committed::Answered(answered) => answered,
             Committed::Blocked(blocked) => return Ok(Outcome::Blocked(blocked)),
         };
+        debug_assert!(keys_lsn <= Some(point.lsn), "no key has a newer record than its slot");
         let Request { call, needs, .. } = self.request;
         let outcome = match next? {
             Next::Reply => Outcome::Done,

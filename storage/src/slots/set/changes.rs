@@ -471,11 +471,13 @@ fn append_group(
         for (held, records) in &mut changed {
             records.finish_into(&mut group, held.id, &mut held.slot.sequence, stamp, &mut left);
         }
+        debug_assert_eq!(left, 0, "the last record of a command ends its group");
         return log.append_long(Arc::new(group));
     }
     for (held, records) in &mut changed {
         records.finish(held.id, &mut held.slot.sequence, stamp, &mut left);
     }
+    debug_assert_eq!(left, 0, "the last record of a command ends its group");
     let mut length = 0;
     let finished = changed.iter_mut().flat_map(|(_, records)| records.finished());
     let finished = finished.inspect(|record| length += record.len() as u64);
