@@ -165,8 +165,8 @@ impl ShardMember {
         self.awaits_master.store(awaits_master, Ordering::Relaxed);
     }
 
-    /// Whether this replica could store more of the log without a slow wait. If so, and its master still waits
-    /// for it, the network between them is the cause. Waits briefly for a message that is being stored.
+    /// Whether this replica could store more of the log without a slow wait. If so, and its master still
+    /// waits for it, the network between them is the cause. Waits briefly for a message that is being stored.
     pub async fn is_ready_for_log(&self) -> bool {
         if self.store.log().busy_ms() > SLOW_OPERATION_MS {
             return false;

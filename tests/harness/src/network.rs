@@ -34,8 +34,8 @@ pub enum Packets {
     LargerThan(u16),
     /// The same, but only on connections that the packets' receiver has opened.
     ToDialerLargerThan(u16),
-    /// The packets with more than 1,400 bytes, on connections that have carried more than this many bytes since
-    /// the fault began.
+    /// The packets with more than 1,400 bytes, on connections that have carried more than this many bytes
+    /// since the fault began.
     LargeAfterBytes(u32),
 }
 

@@ -21,8 +21,8 @@ pub enum Sickness {
     /// Outgoing packets above 1,400 bytes are lost, but only on the connections that the machine has
     /// accepted. The log flows on those. This sickness has a test of its own, and is not in [`Self::ALL`].
     LargeAnswersLost,
-    /// Outgoing packets above 1,400 bytes are lost on each connection that has carried 300 KB, so echoes pass.
-    /// This sickness has a test of its own, and is not in [`Self::ALL`].
+    /// Outgoing packets above 1,400 bytes are lost on each connection that has carried 300 KB, so echoes
+    /// pass. This sickness has a test of its own, and is not in [`Self::ALL`].
     OldConnectionsStall,
     OutgoingLost,
     IncomingLost,

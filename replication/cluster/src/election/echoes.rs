@@ -203,8 +203,8 @@ impl Echoes {
         self.passes_in_a_row > 0 && self.is_recent(now_ms)
     }
 
-    /// Whether echoes fail often, or whether one has failed and none has passed for a while. A single late echo
-    /// among others that pass means nothing.
+    /// Whether echoes fail often, or whether one has failed and none has passed for a while. A single late
+    /// echo among others that pass means nothing.
     pub fn do_fail(&self, now_ms: u64) -> bool {
         let is_running_late = self.passes_until_ms.is_some_and(|until_ms| now_ms > until_ms);
         let has_just_failed = self.has_last_failed && now_ms <= self.ended_ms + VALID_MS;

@@ -21,8 +21,8 @@
 //! for every kind of blame, and also when the replica shuts down cleanly. `retreat.rs` describes what a
 //! master does when the fault is its own.
 //!
-//! If the echoes to the third machine and to the replica all pass, neither machine is to blame. New connections
-//! work then, so the master asks the replica to reconnect.
+//! If the echoes to the third machine and to the replica all pass, neither machine is to blame. New
+//! connections work then, so the master asks the replica to reconnect.
 
 use alloc::vec::Vec;
 
