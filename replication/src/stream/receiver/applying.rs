@@ -7,7 +7,8 @@ use holdfast_net::platform;
 use holdfast_storage::platform::threads;
 use holdfast_storage::slots::ReplayError;
 
-use super::{FollowError, FollowTask};
+use super::FollowTask;
+use super::error::FollowError;
 use crate::status::replication::LinkState;
 
 /// The pause between two checks while the backlog of records to apply is full.

@@ -15,17 +15,21 @@ use holdfast_net::wire::frame::FrameKind;
 use holdfast_net::wire::log_stream::Message;
 use holdfast_storage::log::{AppendError, record_length};
 use holdfast_storage::slots::ReplayError;
-use holdfast_storage::store::{RebuildError, ReceiveError, Store, StoreError};
+use holdfast_storage::store::{RebuildError, ReceiveError, Store};
 use tokio::sync::{Notify, watch};
 use tokio::task::{JoinError, JoinHandle};
 
 use super::copy_in::{CopyIn, CopyInError};
-use super::member::{Fenced, ShardMember};
+use super::member::ShardMember;
 use crate::status::Status;
 use crate::status::replication::{LinkState, MasterLink};
 
+/// Why a connection to the master fails or ends.
+mod error;
 /// Applies records in the background.
 mod applying;
+
+use error::FollowError;
 
 /// Pause between two attempts to reach the master: first and longest.
 const PAUSE_MS: u64 = 50;
@@ -88,45 +92,6 @@ impl ReceiverContext {
         let wake = durable.clone();
         member.store.log().positions().subscribe(move || wake.notify_one());
         Arc::new(Self { me, member, status, book, node_timeout_ms, data_port, durable })
-    }
-}
-
-/// Why a connection to the master failed or ended.
-#[derive(Debug, thiserror::Error)]
-enum FollowError {
-    #[error(transparent)]
-    Peer(PeerError),
-    #[error(transparent)]
-    Fenced(#[from] Fenced),
-    #[error("the log cannot be truncated at LSN {0}, because a snapshot is newer: a full copy is needed")]
-    CannotTruncate(Lsn),
-    #[error("the master's records could not be written: {0}")]
-    Append(AppendError),
-    #[error("the data do not match the master's records ({0}): a full copy is needed")]
-    DataMismatch(String),
-    #[error("{0}")]
-    Newer(String),
-    #[error("this node's role has changed")]
-    Interrupted,
-    #[error("the connection has become slow, although new connections to the master are fast")]
-    Degraded,
-    #[error("the copy failed: {0}")]
-    Copy(#[from] CopyInError),
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    #[error("a task failed: {0}")]
-    Task(#[from] tokio::task::JoinError),
-}
-
-holdfast_net::from_peer_errors!(FollowError);
-
-impl FollowError {
-    /// Whether the network may have ended the connection, rather than one of the two nodes.
-    fn is_of_network(&self) -> bool {
-        matches!(
-            self,
-            Self::Degraded | Self::Peer(PeerError::Ended | PeerError::Frame(_) | PeerError::Silent(_))
-        )
     }
 }
 
