@@ -45,6 +45,11 @@ use crate::platform::locks::{Mutex, MutexGuard};
 use crate::platform::sabotage::{self, Switch};
 use crate::types::value_format;
 
+/// Reverts a change of rows that could not be written.
+mod undo;
+
+use undo::Undo;
+
 /// Why the manifest cannot be opened or changed.
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
@@ -420,45 +425,6 @@ impl Manifest {
             files::remove_file(&path).map_err(slot_snapshot_files::io_error("remove", &path))?;
         }
         Ok(())
-    }
-}
-
-/// Reverts a change of rows that could not be written.
-struct Undo {
-    rows: Vec<(SlotSnapshotOf, Option<SlotSnapshotRow>)>,
-    newest_file: u64,
-    generation: u64,
-}
-
-impl Undo {
-    fn change(
-        rows: &mut SlotSnapshotRows,
-        changes: &[(SlotSnapshotOf, SlotSnapshotRow)],
-        newest_file: u64,
-    ) -> Self {
-        let replaced = if rows.rows.is_empty() {
-            // Built in one step, because single insertions in order would leave the tree's nodes half empty.
-            rows.rows = changes.iter().copied().collect();
-            changes.iter().map(|&(of, _)| (of, None)).collect()
-        } else {
-            changes.iter().map(|&(of, row)| (of, rows.rows.insert(of, row))).collect()
-        };
-        let undo = Self { rows: replaced, newest_file: rows.newest_file, generation: rows.generation };
-        rows.newest_file = rows.newest_file.max(newest_file);
-        rows.generation += 1;
-        undo
-    }
-
-    fn revert(self, rows: &mut SlotSnapshotRows) {
-        // In reverse order, because a row may have been changed twice.
-        for (of, row) in self.rows.into_iter().rev() {
-            match row {
-                Some(row) => rows.rows.insert(of, row),
-                None => rows.rows.remove(&of),
-            };
-        }
-        rows.newest_file = self.newest_file;
-        rows.generation = self.generation;
     }
 }
 
