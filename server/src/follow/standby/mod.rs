@@ -1,5 +1,5 @@
 //! HF.STANDBY, which `holdfast standby` uses to read from a source and write to its standby. Arguments and
-//! answers are the values of `storage/src/standby/format.rs`. The standby service makes all decisions. A
+//! answers are the values of `storage/src/standby/format/mod.rs`. The standby service makes all decisions. A
 //! master only ensures that each change is atomic, and that only one service at a time sends batches. Modules
 //! in layer order.
 
