@@ -16,6 +16,8 @@ pub mod stored_users;
 pub mod lineage;
 /// The reasons why an empty node does not join automatically.
 pub mod obstacle;
+/// The addresses and ports that a node announces.
+mod node_address;
 /// The changes that can be proposed to the metadata group, their outcomes and refusals.
 pub mod change;
 /// A shard's epoch, master, replicas and in-sync set, changed by compare-and-set.
