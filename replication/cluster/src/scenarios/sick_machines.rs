@@ -81,6 +81,20 @@ fn a_replica_that_passes_its_own_echoes_is_asked_to_reconnect_instead_of_being_b
 }
 
 #[test]
+fn a_replica_in_sync_takes_over_however_long_its_stream_has_been_down() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    for n in 1..=6 {
+        let settings = Settings { replica_validity_factor: 1, ..w.nodes[&node_id(n)].settings };
+        w.command(n, Input::Settings(settings));
+    }
+    w.nodes.get_mut(&node_id(4)).unwrap().stalled = true;
+    w.run(13_000);
+    w.kill(1);
+    w.run(3 * TIMEOUT_MS);
+    assert_eq!(w.master_of(1, 2), 4);
+}
+
+#[test]
 fn a_master_whose_echoes_are_lost_blames_no_replica_steps_down_and_gets_no_shard_back() {
     for replicas in [1, 2] {
         let mut w = on_three_machines(replicas, FormatLevel::ECHOES);

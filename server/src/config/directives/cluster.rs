@@ -100,7 +100,8 @@ directives! {
             master may have replaced it. Replicas in that situation do answer clients that have sent \
             READONLY."),
     /// A replica that has been without its master for more than this many node timeouts is too stale to be
-    /// promoted. 0 means no limit. Only the time before the master failed counts.
+    /// promoted. 0 means no limit. Only the time before the master failed counts. A replica that is known to
+    /// have every acknowledged write is never too stale.
     cluster_replica_validity_factor: u64 = count("cluster-replica-validity-factor", "10")
         .alias("cluster-slave-validity-factor"),
     /// Whether this node is promoted only by `CLUSTER FAILOVER`, or when no other node has all acknowledged

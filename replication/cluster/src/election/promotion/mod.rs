@@ -311,7 +311,12 @@ impl Election<'_> {
 
     fn may_be_master(&self, rules: &Rules, member: &MemberState, positions: &LogReport) -> bool {
         let is_master = member.node == self.shard_config.master;
-        !self.is_barred(member) && (is_master || positions.stream_down_ms <= rules.staleness_ms_max())
+        // No write was acknowledged without such a member, however long its stream has been down.
+        let is_never_stale = self.shard_config.write_ack == WriteAck::InSync
+            && self.shard_config.in_sync.contains(&member.node)
+            && positions.trusted;
+        !self.is_barred(member)
+            && (is_master || is_never_stale || positions.stream_down_ms <= rules.staleness_ms_max())
     }
 
     /// Whether the member must not become master (`cluster-replica-no-failover`). That does not apply to the
