@@ -441,7 +441,7 @@ impl Stream {
 
     async fn heartbeat(&self, writer: &mut Writer) -> Result<(), SendError> {
         let committed_lsn = self.sender.replicas.acknowledged_lsn().0;
-        self.send(writer, &Message::Heartbeat { epoch: self.mastership.epoch.0, committed_lsn }).await
+        self.send(writer, &Message::Heartbeat { epoch: self.mastership.epoch.0, lsn: committed_lsn }).await
     }
 
     async fn send_data(
@@ -599,9 +599,8 @@ impl Stream {
                 }
                 // An acknowledgement of another epoch says nothing about this one; it only shows that the
                 // replica is alive.
-                Message::Ack { .. } | Message::Heartbeat { .. } => {
-                    replicas.on_heartbeat(self.peer, connection)
-                }
+                Message::Ack { .. } => replicas.on_heartbeat(self.peer, connection, Lsn::ZERO),
+                Message::Heartbeat { lsn, .. } => replicas.on_heartbeat(self.peer, connection, Lsn(lsn)),
                 Message::Leaves { .. } => {
                     replicas.on_leave(self.peer, connection);
                     self.request_removal();

@@ -13,6 +13,10 @@ pub const STEP_MS: u64 = 10;
 const UNKNOWN_TRIP_MS: u64 = 250;
 /// The lowest speed that is tolerated while a replica stores a long group of records: 10 MB per second.
 const SLOWEST_BYTES_PER_MS: u64 = 10_000;
+/// A replica that reports its progress in a long group may receive it this slowly: 200 KB a second.
+const SLOWEST_RECEIVED_BYTES_PER_MS: u64 = 200;
+/// One such report gives the replica at most this much time.
+const PIECE_MS_MAX: u64 = 5000;
 
 /// The pace of a replica on one connection.
 #[derive(Clone, Copy, Default, Debug)]
@@ -32,6 +36,8 @@ pub struct Pace {
     /// The position up to which a long group of records has been sent, and the time until which the replica
     /// need not acknowledge the group.
     grace: Option<(Lsn, u64)>,
+    /// How far the replica has reported to have received a long group.
+    received: Lsn,
     /// When the replica was last slow.
     pub slow_at_ms: u64,
 }
@@ -48,6 +54,21 @@ impl Pace {
     pub fn on_send_piece(&mut self, piece: core::ops::Range<Lsn>, now_ms: u64) {
         let more_ms = piece.end.since(piece.start) / SLOWEST_BYTES_PER_MS;
         self.grace = Some((piece.end, self.grace_until_ms().max(now_ms) + more_ms));
+    }
+
+    /// Notes that the replica has received this much of a long group, which gives it time for the next piece.
+    /// The master's socket cannot show that progress, because it accepts megabytes at once and then blocks for
+    /// seconds on a slow link.
+    pub fn on_piece_received(&mut self, received: core::ops::Range<Lsn>, now_ms: u64) {
+        let piece_start = self.received.max(received.start);
+        if let Some((sent, until_ms)) = &mut self.grace
+            && piece_start < received.end
+            && received.end <= *sent
+        {
+            let more_ms = received.end.since(piece_start) / SLOWEST_RECEIVED_BYTES_PER_MS;
+            *until_ms = (*until_ms).max(now_ms + more_ms.min(PIECE_MS_MAX));
+            self.received = received.end;
+        }
     }
 
     /// The time until which the replica does not count as late, because it is receiving a long group of

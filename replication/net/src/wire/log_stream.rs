@@ -107,8 +107,9 @@ pub enum Message<'a> {
     Heartbeat {
         /// The sender's epoch.
         epoch: u64,
-        /// As `committed_lsn` in Chunk; zero from a replica.
-        committed_lsn: u64,
+        /// From a master: as `committed_lsn` in Chunk. From a replica: how far it has received a long group of
+        /// records, which it can acknowledge only as a whole, or zero. A master of version 1.0 ignores that.
+        lsn: u64,
     },
     /// The sender ends the connection.
     Refused {
@@ -262,7 +263,7 @@ mod tests {
             Message::Image { epoch: 4, bytes: vec![1; 300] },
             Message::CopyEnds { epoch: 4 },
             Message::Ack { epoch: 4, written: u64::MAX, durable: 2, applied: 1, waits_for_sync: true },
-            Message::Heartbeat { epoch: 4, committed_lsn: 7 },
+            Message::Heartbeat { epoch: 4, lsn: 7 },
             Message::Refused { reason: "another shard".to_owned() },
             Message::AskLog {
                 shard: vec![7; 20],

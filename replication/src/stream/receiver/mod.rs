@@ -114,6 +114,7 @@ impl LogReceiver {
             last_logged: None,
             failing_since_ms: None,
             failed_copies: 0,
+            received_lsn: None,
         };
         Self { stop, task: platform::spawn(task.run()) }
     }
@@ -151,6 +152,8 @@ struct FollowTask {
     failing_since_ms: Option<u64>,
     /// Copies that have failed since the last one was complete.
     failed_copies: u32,
+    /// The end of the latest chunk of the log, until the master has been told.
+    received_lsn: Option<u64>,
 }
 
 /// The replica was told to stop.
@@ -351,7 +354,7 @@ impl FollowTask {
         let mut is_agreed = false;
         let mut last_sent_ms = heard_ms;
         let mut received_bytes = reader.received_bytes();
-        let sign_of_life = Message::Heartbeat { epoch: self.target.epoch.0, committed_lsn: 0 }.encode()?;
+        let sign_of_life = Message::Heartbeat { epoch: self.target.epoch.0, lsn: 0 }.encode()?;
         loop {
             self.apply_waiting();
             let durable = self.context.durable.clone();
@@ -404,6 +407,10 @@ impl FollowTask {
                 return Err(PeerError::Silent(silent_ms).into());
             }
             let (ack, now_ms) = (self.ack(), platform::now_ms());
+            // Inside a long group the acknowledgement does not move, so this shows the master the progress.
+            if let Some(lsn) = self.received_lsn.take().filter(|lsn| *lsn > ack[0]) {
+                writer.send(&Message::Heartbeat { epoch: self.target.epoch.0, lsn }.encode()?).await?;
+            }
             let waits_for_sync = member.store.directory().acks_wait_for_sync();
             // Repeat an unchanged acknowledgement as a heartbeat.
             let is_due = now_ms.saturating_sub(last_sent_ms) >= heartbeat_ms;
@@ -464,7 +471,7 @@ impl FollowTask {
                 )
                 .into())
             }
-            Message::Heartbeat { committed_lsn, .. } => {
+            Message::Heartbeat { lsn: committed_lsn, .. } => {
                 self.on_streaming().await?;
                 self.trust_if_complete(Lsn(committed_lsn)).await
             }
@@ -472,6 +479,7 @@ impl FollowTask {
                 self.on_streaming().await?;
                 // `bytes` borrows from `body`, so this copies nothing.
                 self.append(Lsn(at), body.slice_ref(&bytes)).await?;
+                self.received_lsn = Some(at.saturating_add(bytes.len() as u64));
                 self.trust_if_complete(Lsn(committed_lsn)).await
             }
             Message::Sync { .. } => {

@@ -28,6 +28,7 @@ async fn an_error_about_data_that_were_replaced_does_not_count_for_the_new_data(
         last_logged: None,
         failing_since_ms: None,
         failed_copies: 0,
+        received_lsn: None,
     };
     for how in ["truncated", "thrown away", "copied"] {
         let slot = SlotId::new(1).unwrap();

@@ -3,11 +3,30 @@
 
 use holdfast_cluster::in_sync::WriteAck;
 use holdfast_cluster::in_sync::evidence::ReplicaDelay;
+use holdfast_ids::{Lsn, NodeId};
 use holdfast_net::platform;
 
-use super::{Replica, Replicas, ReplicationRole};
+use super::{Replica, Replicas, ReplicationRole, State};
 
 impl Replicas {
+    /// Notes a sign of life from a replica, which has received a long group up to `received`, or zero.
+    pub fn on_heartbeat(&self, node: NodeId, connection: u64, received: Lsn) {
+        // A replica that is behind another one gets no more time, because the other one shows what the
+        // master's link can carry.
+        let is_behind_another = {
+            let state = self.state.lock();
+            let mut in_sync = state.replicas.iter().filter(|(other, _)| state.keeper.in_sync.contains(other));
+            in_sync.any(|(other, replica)| *other != node && replica.counted >= received)
+        };
+        self.change(node, connection, |replica| {
+            replica.heard_ms = platform::now_ms();
+            replica.pace.on_ack(Lsn::ZERO, replica.heard_ms);
+            if !is_behind_another {
+                replica.pace.on_piece_received(replica.progress.written..received, replica.heard_ms);
+            }
+        });
+    }
+
     /// How each replica of the in-sync set has held up writes. Empty unless this node is a master whose
     /// writes wait for replicas.
     pub fn delays(&self) -> Vec<ReplicaDelay> {
@@ -17,6 +36,10 @@ impl Replicas {
         }
         self.note_unacked(&mut state);
         let now_ms = platform::now_ms();
+        let State { replicas, keeper, .. } = &mut *state;
+        for (_, replica) in replicas.iter_mut().filter(|(node, _)| keeper.in_sync.contains(node)) {
+            replica.note_wait_for_long_group(now_ms);
+        }
         let in_sync = state.replicas.iter().filter(|(node, _)| state.keeper.in_sync.contains(node));
         let delay = |(node, replica): (&_, &Replica)| ReplicaDelay {
             node: *node,

@@ -503,14 +503,6 @@ impl Replicas {
         });
     }
 
-    /// Notes a sign of life.
-    pub fn on_heartbeat(&self, node: NodeId, connection: u64) {
-        self.change(node, connection, |replica| {
-            replica.heard_ms = platform::now_ms();
-            replica.pace.on_ack(Lsn::ZERO, replica.heard_ms);
-        });
-    }
-
     /// Notes that a replica announced its departure, so that it is dropped from the in-sync set. If it is
     /// still here after `LEAVES_MS` (the cluster refused its departure), it may join the set again.
     pub fn on_leave(&self, node: NodeId, connection: u64) {

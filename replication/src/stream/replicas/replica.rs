@@ -27,6 +27,8 @@ pub(super) struct Delays {
     pub blame: Blame,
     /// The bytes that the replica owed when its present wait began.
     pub owed_bytes: u64,
+    /// When its present wait began. Unlike the time in [`Replica::unacked`], a long group does not move it.
+    pub wait_began_ms: u64,
     /// The extra time that is allowed for an acknowledgement that waits for the replica's disk. A replica
     /// does not count as unhealthy if its disk is only as slow as its master's.
     pub sync_allowance_ms: u64,
@@ -115,6 +117,17 @@ impl Replica {
     pub fn begin_to_owe(&mut self, end: Lsn, now_ms: u64) {
         self.unacked = Some((end, now_ms));
         self.delays.owed_bytes = end.since(self.counted);
+        self.delays.wait_began_ms = now_ms;
+    }
+
+    /// Counts the time that writes spend behind a long group, which is not the replica's fault. Call it at
+    /// each tick.
+    pub fn note_wait_for_long_group(&mut self, now_ms: u64) {
+        let waited_ms = now_ms.saturating_sub(self.delays.wait_began_ms);
+        let is_in_group = self.unacked.is_some() && self.pace.grace_until_ms() >= now_ms;
+        if is_in_group && waited_ms > self.slow_after_ms(0, 0) {
+            self.delays.waits_with_backlog.note(now_ms, waited_ms);
+        }
     }
 
     pub fn is_leaving(&self, now_ms: u64) -> bool {
@@ -236,6 +249,15 @@ mod tests {
             assert!(!replica.has_connection_degraded(first_ack_ms + 200, 50));
             assert_eq!(replica.has_connection_degraded(first_ack_ms + 300, 50), expected);
         }
+    }
+
+    #[test]
+    fn the_whole_wait_for_a_long_group_is_counted() {
+        let mut replica = Replica::away(0);
+        replica.begin_to_owe(Lsn(1), 0);
+        replica.pace.on_send_piece(Lsn::ZERO..Lsn(150_000_000), 0);
+        (1..=170).for_each(|tick| replica.note_wait_for_long_group(100 * tick));
+        assert_eq!(replica.delays.waits_with_backlog.total_ms(17_000), 15_000);
     }
 
     #[test]

@@ -121,8 +121,8 @@ impl Replicas {
                 owes_bytes: replica
                     .map_or(0, |replica| end.since(acked_lsn(replica, self.is_durable()).min(end))),
                 owes_ms: replica
-                    .and_then(|replica| replica.unacked)
-                    .map_or(0, |(_, ms)| now_ms.saturating_sub(ms)),
+                    .filter(|replica| replica.unacked.is_some())
+                    .map_or(0, |replica| now_ms.saturating_sub(replica.delays.wait_began_ms)),
                 waited_ms: state.waited_ms.get(node).copied().unwrap_or(0),
                 absent: absent.filter(|_| !in_sync),
             }

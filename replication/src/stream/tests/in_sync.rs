@@ -117,6 +117,24 @@ async fn a_replica_is_not_late_while_it_gets_a_long_group_and_keeps_none_of_that
 }
 
 #[tokio::test(flavor = "current_thread")]
+async fn the_only_replica_is_not_stalled_while_it_reports_pieces_of_a_long_group() {
+    for reports_piece in [true, false] {
+        let master = master_of(&[2], &[1, 2]).await;
+        let replica = NodeId([2; 20]);
+        let start = master.end();
+        let connection = master.replicas.begin_streaming(replica, start);
+        master.fill(0..10);
+        let piece_end = start.advance(1 << 20);
+        master.replicas.on_send(replica, piece_end);
+        master.replicas.on_send_piece(replica, start..piece_end);
+        master.replicas.on_heartbeat(replica, connection, if reports_piece { piece_end } else { Lsn::ZERO });
+        master.plan(&limits(60_000, 60_000));
+        platform::sleep_ms(600).await;
+        assert_eq!(master.replicas.delays()[0].stalled_ms == 0, reports_piece);
+    }
+}
+
+#[tokio::test(flavor = "current_thread")]
 async fn an_impossible_acknowledgement_is_ignored_and_a_lower_one_replaces_a_higher_one() {
     let master = master_of(&[2], &[1, 2]).await;
     let replica = NodeId([2; 20]);
