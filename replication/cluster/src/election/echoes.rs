@@ -40,6 +40,10 @@ const FAILURES_MIN: usize = 3;
 /// A link is broken if this many echoes in a row were lost. They go to different voters, if there are
 /// several.
 const LOSSES_MIN: u32 = 2;
+/// The bytes that one fetch of an echo carries.
+pub const FETCH_BYTES: u64 = 64 << 10;
+/// Each further fetch of a long echo may take this long, plus a usual round trip. That is a link of 500 KB/s.
+const FETCH_MS: u64 = 130;
 
 /// An echo to send.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,6 +54,13 @@ pub struct Echo {
     pub timeout_ms: u64,
     /// What the other node is asked to do.
     pub purpose: EchoPurpose,
+    /// How often the other node fetches [`FETCH_BYTES`] on one connection. An echo with more than one fetch
+    /// is *long*.
+    pub fetches: u8,
+    /// The time in which the echo passes. In an echo to a replica, the replica has this much time to accept
+    /// the request, and the same time again for its fetches. The time that it needs to connect to the master
+    /// does not count, because the master's machine may be what limits new connections.
+    pub pass_ms: u64,
 }
 
 /// What an echo tests.
@@ -71,7 +82,8 @@ pub enum EchoOutcome {
     Answered,
     /// The echo was not answered in time, or its connection broke.
     Lost,
-    /// The other node's process does not run, so the echo says nothing about the link.
+    /// The echo says nothing about the link: the voter's process does not run, or the replica could not
+    /// connect to the master.
     Refused,
 }
 
@@ -83,6 +95,10 @@ pub struct Echoes {
     began_ms: u64,
     ended_ms: u64,
     passed_ms: Option<u64>,
+    /// The number of fetches in the latest echo.
+    fetches: u8,
+    /// When the present series of refused echoes began, and when the latest of them ended.
+    refused_ms: Option<core::ops::RangeInclusive<u64>>,
     sent: usize,
     passes_in_a_row: u32,
     losses_in_a_row: u32,
@@ -121,6 +137,7 @@ impl Echoes {
         now_ms: u64,
         voters: &[NodeId],
         purpose: EchoPurpose,
+        fetches: u8,
         usual_round_trip_ms: impl Fn(NodeId) -> u64,
     ) -> Option<Echo> {
         let to = voters[self.sent.checked_rem(voters.len())?];
@@ -128,11 +145,16 @@ impl Echoes {
             self.passes_in_a_row = 0;
             self.losses_in_a_row = 0;
         }
-        let pass_ms = PASS_MS + ROUND_TRIPS * usual_round_trip_ms(to);
+        let trip_ms = usual_round_trip_ms(to);
+        let pass_ms = PASS_MS + ROUND_TRIPS * trip_ms + u64::from(fetches - 1) * (FETCH_MS + trip_ms);
         self.sent += 1;
         self.began_ms = now_ms;
-        self.passes_until_ms = Some(now_ms + pass_ms);
-        Some(Echo { to, timeout_ms: pass_ms + LOST_AFTER_MS, purpose })
+        self.fetches = fetches;
+        let timeout_ms = pass_ms + LOST_AFTER_MS;
+        // The steps of an echo to a replica are timed by its sender, so any answer counts as in time.
+        self.passes_until_ms =
+            Some(if purpose == EchoPurpose::OwnLink { now_ms + pass_ms } else { u64::MAX });
+        Some(Echo { to, timeout_ms, purpose, fetches, pass_ms })
     }
 
     /// Notes the outcome of the running echo.
@@ -198,18 +220,27 @@ impl Echoes {
             && !self.are_crowded_out(now_ms)
     }
 
-    /// Whether the last echo that has ended has passed, and is recent.
-    pub fn has_last_passed(&self, now_ms: u64) -> bool {
-        self.passes_in_a_row > 0 && self.is_recent(now_ms)
+    /// The number of fetches of the last echo, if that echo has passed and no other one is running.
+    pub fn passed_fetches(&self, now_ms: u64) -> Option<u8> {
+        let has_passed = self.passes_in_a_row > 0 && self.passes_until_ms.is_none() && self.is_recent(now_ms);
+        has_passed.then_some(self.fetches)
+    }
+
+    /// Notes the outcome of an echo to a voter. Returns whether echoes have been refused for so long that a
+    /// voter whose process had ended would no longer be heard.
+    pub fn are_refused_for_long(&mut self, now_ms: u64, outcome: EchoOutcome) -> bool {
+        let series = self.refused_ms.take().filter(|series| now_ms <= series.end() + 2 * WATCH_INTERVAL_MS);
+        let began_ms = series.map_or(now_ms, |series| *series.start());
+        self.refused_ms = (outcome == EchoOutcome::Refused).then_some(began_ms..=now_ms);
+        self.refused_ms.is_some() && now_ms > began_ms + 2 * VALID_MS
     }
 
     /// Whether echoes fail often, or whether one has failed and none has passed for a while. A single late
     /// echo among others that pass means nothing.
     pub fn do_fail(&self, now_ms: u64) -> bool {
-        let is_running_late = self.passes_until_ms.is_some_and(|until_ms| now_ms > until_ms);
         let has_just_failed = self.has_last_failed && now_ms <= self.ended_ms + VALID_MS;
         let has_just_passed = self.passed_ms.is_some_and(|passed_ms| now_ms <= passed_ms + VALID_MS);
-        self.is_link_unreliable(now_ms) || (is_running_late || has_just_failed) && !has_just_passed
+        self.is_link_unreliable(now_ms) || has_just_failed && !has_just_passed
     }
 
     /// Whether the last echo is recent and was not lost. It may have been late.
@@ -258,7 +289,7 @@ mod tests {
         for took_ms in times_ms {
             *now_ms += INTERVAL_MS;
             assert!(echoes.is_due(*now_ms, true));
-            let echo = echoes.begin(*now_ms, &[node_id(3)], EchoPurpose::OwnLink, |_| 1).unwrap();
+            let echo = echoes.begin(*now_ms, &[node_id(3)], EchoPurpose::OwnLink, 1, |_| 1).unwrap();
             *now_ms += took_ms.unwrap_or(echo.timeout_ms);
             echoes.end(*now_ms, if took_ms.is_some() { EchoOutcome::Answered } else { EchoOutcome::Lost });
         }
@@ -274,7 +305,7 @@ mod tests {
         assert!(!echoes.have_passed(now_ms, 3), "the link may flap");
         send(&mut echoes, &mut now_ms, &[Some(5); 70]);
         assert!(echoes.have_passed(now_ms, 3));
-        echoes.begin(now_ms, &[node_id(3)], EchoPurpose::OwnLink, |_| 1);
+        echoes.begin(now_ms, &[node_id(3)], EchoPurpose::OwnLink, 1, |_| 1);
         assert!(!echoes.have_passed(now_ms + 2 * PASS_MS, 3), "the running echo is late already");
     }
 

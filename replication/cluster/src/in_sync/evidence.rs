@@ -42,6 +42,8 @@ pub struct ReplicaDelay {
     /// Its present connection was fast at first, and now makes no progress for longer than its backlog
     /// explains. A new connection may help.
     pub has_connection_degraded: bool,
+    /// How much of the master's log the replica has yet to write.
+    pub owed_bytes: u64,
 }
 
 /// What has held up this node's writes and acknowledgements.

@@ -30,7 +30,7 @@ use holdfast_ids::{FormatLevel, NodeId, ShardId, Zone};
 
 use super::Cluster;
 use super::under_way::Diagnosis;
-use crate::election::echoes::{EchoOutcome, EchoPurpose};
+use crate::election::echoes::{EchoOutcome, EchoPurpose, FETCH_BYTES};
 use crate::gossip::view::Health;
 use crate::in_sync::WriteAck;
 use crate::in_sync::evidence::{Blame, CommitDelays, Verdict, Verdicts};
@@ -50,6 +50,11 @@ const ECHOES_FOR_RELAPSES: u32 = 8;
 /// This many echoes to the replica must pass before it is asked to reconnect. On a link that loses packets,
 /// a new connection would only add to the wait.
 const ECHOES_FOR_RECONNECT: u32 = 2;
+/// If the log has stalled for this long although the replica fails no echo, then reconnecting has not helped.
+/// The next record may be larger than any connection can carry, so the echoes become as large as the backlog.
+const LONG_ECHOES_FROM_MS: u64 = 5000;
+/// A voter that was heard within this time is running.
+const RUNNING_HEARD_MS: u64 = 1000;
 /// Echoes are sent while writes have waited at least this long for all replicas lately.
 const ECHO_FROM_WAITED_MS: u64 = FREQUENT_MS / 4;
 /// A master that has heard no voter on a third machine for this long counts as cut off. This is less than the
@@ -76,17 +81,17 @@ impl Cluster {
         if self.is_own_link_at_fault(now_ms) {
             self.diagnosis.echoes.distrust(now_ms);
         }
+        // An echo to a replica only repeats a test that has just passed with a third machine.
+        if let Some(fetches) = self.diagnosis.echoes.passed_fetches(now_ms)
+            && self.diagnosis.replica_echoes.is_due(now_ms, are_replicas_slow)
+        {
+            self.send_replica_echo(now_ms, fetches, out);
+        }
         let echoes = &self.diagnosis.echoes;
         if echoes.is_due(now_ms, are_replicas_slow)
             || echoes.is_due_while_alone(now_ms) && self.is_alone_beside_healthy_replica()
         {
             self.send_echo(now_ms, &self.healthy_echo_voters(), out);
-        }
-        // While its own link is in doubt, the master adds no further traffic to it.
-        if self.diagnosis.echoes.has_last_passed(now_ms)
-            && self.diagnosis.replica_echoes.is_due(now_ms, are_replicas_slow)
-        {
-            self.send_replica_echo(now_ms, out);
         }
     }
 
@@ -97,7 +102,7 @@ impl Cluster {
     }
 
     /// Sends an echo to a replica of the in-sync set, preferably to one whose connection has degraded.
-    fn send_replica_echo(&mut self, now_ms: u64, out: &mut Outputs) {
+    fn send_replica_echo(&mut self, now_ms: u64, fetches: u8, out: &mut Outputs) {
         let delays = self.diagnosis.delays.replicas.iter();
         let Some(delay) = delays.max_by_key(|delay| delay.has_connection_degraded) else { return };
         let replica = delay.node;
@@ -107,15 +112,15 @@ impl Cluster {
             EchoPurpose::Replica
         };
         let usual_ms = self.table.get(replica).and_then(|peer| peer.round_trip.ms()).unwrap_or(0);
-        if let Some(echo) = self.diagnosis.replica_echoes.begin(now_ms, &[replica], purpose, |_| usual_ms) {
+        if let Some(echo) =
+            self.diagnosis.replica_echoes.begin(now_ms, &[replica], purpose, fetches, |_| usual_ms)
+        {
             self.diagnosis.replica_echo_job = Some(self.start_work(Work::Echo(echo), out));
         }
     }
 
     pub(super) fn on_replica_echo_done(&mut self, now_ms: u64, done: &Done) {
-        // A refused connection means that the replica's process does not run, which is evidence here.
-        let is_answered = *done == Done::Echoed(EchoOutcome::Answered);
-        let outcome = if is_answered { EchoOutcome::Answered } else { EchoOutcome::Lost };
+        let outcome = if let Done::Echoed(outcome) = done { *outcome } else { EchoOutcome::Refused };
         self.diagnosis.replica_echoes.end(now_ms, outcome);
     }
 
@@ -170,11 +175,24 @@ impl Cluster {
 
     /// Sends an echo to the next of `partners`.
     fn send_echo(&mut self, now_ms: u64, partners: &[NodeId], out: &mut Outputs) {
+        let fetches = self.fetches_of_next_echo(now_ms);
         let table = &self.table;
         let usual_ms = |voter| table.get(voter).and_then(|peer| peer.round_trip.ms()).unwrap_or(0);
-        if let Some(echo) = self.diagnosis.echoes.begin(now_ms, partners, EchoPurpose::OwnLink, usual_ms) {
+        if let Some(echo) =
+            self.diagnosis.echoes.begin(now_ms, partners, EchoPurpose::OwnLink, fetches, usual_ms)
+        {
             self.diagnosis.echo_job = Some(self.start_work(Work::Echo(echo), out));
         }
+    }
+
+    /// One fetch, unless [`LONG_ECHOES_FROM_MS`] applies.
+    fn fetches_of_next_echo(&self, now_ms: u64) -> u8 {
+        let Diagnosis { delays, replica_echoes, .. } = &self.diagnosis;
+        if delays.all_stalled_ms() <= LONG_ECHOES_FROM_MS || replica_echoes.do_fail(now_ms) {
+            return 1;
+        }
+        let owed_bytes = delays.replicas.iter().map(|delay| delay.owed_bytes).min().unwrap_or(0);
+        u8::try_from(1 + owed_bytes.div_ceil(FETCH_BYTES)).unwrap_or(u8::MAX)
     }
 
     fn hears_no_other_machine(&self, now_ms: u64) -> bool {
@@ -184,7 +202,16 @@ impl Cluster {
     }
 
     pub(super) fn on_echo_done(&mut self, now_ms: u64, done: &Done) {
-        let outcome = if let Done::Echoed(outcome) = done { *outcome } else { EchoOutcome::Refused };
+        let mut outcome = if let Done::Echoed(outcome) = done { *outcome } else { EchoOutcome::Refused };
+        // If the voters are running, then a firewall refuses the connections, and it may be this machine's.
+        if self.diagnosis.echoes.are_refused_for_long(now_ms, outcome) {
+            let is_running = |voter: &NodeId| {
+                self.table.get(*voter).is_some_and(|peer| peer.heard_within(now_ms, RUNNING_HEARD_MS))
+            };
+            if self.echo_voters().iter().any(is_running) {
+                outcome = EchoOutcome::Lost;
+            }
+        }
         let Diagnosis { echoes, link_load, delays, .. } = &mut self.diagnosis;
         if link_load.is_heavy(now_ms) && delays.all_stalled_ms() <= FULL_LINK_STALL_MS_MAX {
             echoes.end_under_load(now_ms, outcome);

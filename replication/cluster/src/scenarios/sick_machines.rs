@@ -37,6 +37,7 @@ fn delay_replicas(w: &mut World, stalled_ms: u64, waited_ms: u64) {
         waited_ms,
         waited_with_backlog_ms: waited_ms,
         has_connection_degraded: stalled_ms > 0,
+        owed_bytes: 500_000,
     });
     w.nodes.get_mut(&node_id(1)).unwrap().delays.replicas = delays.collect();
 }
@@ -92,6 +93,30 @@ fn a_replica_in_sync_takes_over_however_long_its_stream_has_been_down() {
     w.kill(1);
     w.run(3 * TIMEOUT_MS);
     assert_eq!(w.master_of(1, 2), 4);
+}
+
+#[test]
+fn long_echoes_show_at_which_end_no_connection_carries_a_large_record() {
+    for (sick, master, blame) in [(1, 4, Blame::Unproven), (4, 1, Blame::Proven)] {
+        let mut w = on_three_machines(1, FormatLevel::ECHOES);
+        w.nodes.get_mut(&node_id(sick)).unwrap().loses_long_echoes = true;
+        delay_replicas(&mut w, 4000, 0);
+        w.run(3000);
+        assert_eq!((w.master_of(1, 2), blame_of_replica_4(&w)), (1, Blame::Unproven));
+        delay_replicas(&mut w, 6000, 0);
+        w.run_until(5000, |w| w.master_of(1, 2) != 1 || blame_of_replica_4(w) != Blame::Unproven);
+        assert_eq!((w.master_of(1, 2), blame_of_replica_4(&w)), (master, blame));
+    }
+}
+
+#[test]
+fn a_master_steps_down_if_its_echoes_are_refused_although_the_voters_run() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    w.nodes.get_mut(&node_id(1)).unwrap().refuses_connections = true;
+    delay_replicas(&mut w, 3000, 0);
+    w.run(1500);
+    assert_eq!(w.master_of(1, 2), 1, "a voter may have just stopped");
+    assert!(w.run_until(4000, |w| w.master_of(1, 2) == 4).is_some());
 }
 
 #[test]

@@ -3,10 +3,14 @@
 //! and little comes back. So the tested node asks another node to *fetch* 64 KB from it, and to report when
 //! the data has arrived. In a *two-way echo* the whole message is sent back, because forwarded clients need
 //! large messages in both directions.
+//!
+//! A request to fetch consists of its kind and the number of fetches, one byte each. A replica sends three
+//! empty messages in return: when it is ready for more of the log, when it has connected, and when it has
+//! fetched everything. A voter sends only the last of them.
 
 use std::net::SocketAddr;
 
-use holdfast_cluster::election::echoes::{Echo, EchoOutcome, EchoPurpose};
+use holdfast_cluster::election::echoes::{Echo, EchoOutcome, EchoPurpose, FETCH_BYTES};
 
 use super::connect::{BusConnection, connect};
 use crate::platform;
@@ -27,64 +31,106 @@ const FETCH_AS_REPLICA: u8 = 4;
 const FETCH_AND_RECONNECT: u8 = 5;
 /// The body of a two-way echo. It is longer than a jumbo frame.
 static TWO_WAY_BODY: [u8; 10 << 10] = [TWO_WAY; 10 << 10];
-/// A node spends at most this long on another node's echo.
-const ANSWER_MS_MAX: u64 = 10_000;
+/// A node spends at most this long on another node's echo, which may have 255 fetches.
+const ANSWER_MS_MAX: u64 = 120_000;
+/// A node abandons another node's echo if one step of it takes this long.
+const STEP_MS_MAX: u64 = 10_000;
+
+const _: () = assert!(BODY.len() as u64 == FETCH_BYTES);
 
 /// Sends an echo on connections of its own, so that it neither waits behind other messages nor delays them.
 pub async fn send(me: &Identity, address: SocketAddr, echo: Echo) -> EchoOutcome {
+    let kind = match echo.purpose {
+        EchoPurpose::OwnLink => return send_to_voter(me, address, echo).await,
+        EchoPurpose::Replica => FETCH_AS_REPLICA,
+        EchoPurpose::Reconnect => FETCH_AND_RECONNECT,
+    };
+    let asking = async {
+        let (mut connection, _) = connect(me, address, FrameKind::Echo, Some(echo.to)).await.ok()?;
+        is_answered(&mut connection, &[kind, echo.fetches]).await.then_some(connection)
+    };
+    let Some(Some(mut connection)) = platform::within_ms(echo.pass_ms, asking).await else {
+        return EchoOutcome::Lost;
+    };
+    if platform::within_ms(echo.timeout_ms, has_answer(&mut connection)).await != Some(true) {
+        return EchoOutcome::Refused;
+    }
+    let has_fetched = platform::within_ms(echo.pass_ms, has_answer(&mut connection)).await == Some(true);
+    if has_fetched { EchoOutcome::Answered } else { EchoOutcome::Lost }
+}
+
+async fn send_to_voter(me: &Identity, address: SocketAddr, echo: Echo) -> EchoOutcome {
     let exchange = async {
-        let connection = match connect(me, address, FrameKind::Echo, Some(echo.to)).await {
+        let mut connection = match connect(me, address, FrameKind::Echo, Some(echo.to)).await {
             Ok((connection, _)) => connection,
             Err(error) if error.is_final() => return EchoOutcome::Refused,
             Err(_) => return EchoOutcome::Lost,
         };
-        let request = match echo.purpose {
-            EchoPurpose::OwnLink => FETCH_FROM_ME,
-            EchoPurpose::Replica => FETCH_AS_REPLICA,
-            EchoPurpose::Reconnect => FETCH_AND_RECONNECT,
-        };
-        if is_answered(connection, &[request]).await { EchoOutcome::Answered } else { EchoOutcome::Lost }
+        if is_answered(&mut connection, &[FETCH_FROM_ME, echo.fetches]).await {
+            EchoOutcome::Answered
+        } else {
+            EchoOutcome::Lost
+        }
     };
     platform::within_ms(echo.timeout_ms, exchange).await.unwrap_or(EchoOutcome::Lost)
 }
 
 /// Sends a two-way echo on a new connection of the kind [`FrameKind::Echo`], and returns whether it has come
 /// back. The caller bounds the time.
-pub async fn comes_back(connection: BusConnection) -> bool {
-    is_answered(connection, &TWO_WAY_BODY).await
+pub async fn comes_back(mut connection: BusConnection) -> bool {
+    is_answered(&mut connection, &TWO_WAY_BODY).await
 }
 
-async fn is_answered(mut connection: BusConnection, message: &[u8]) -> bool {
-    connection.writer.send(message).await.is_ok() && matches!(connection.reader.next().await, Ok(Some(_)))
+async fn is_answered(connection: &mut BusConnection, message: &[u8]) -> bool {
+    connection.writer.send(message).await.is_ok() && has_answer(connection).await
+}
+
+async fn has_answer(connection: &mut BusConnection) -> bool {
+    matches!(connection.reader.next().await, Ok(Some(_)))
 }
 
 /// Does this node's part in another node's echo. `peer_address` is that node's bus address, if it is known.
-/// After a fetch, `confirms` decides whether this node confirms the echo. A failure closes the connection
-/// without an answer.
-pub async fn answer<Confirms: Future<Output = bool>>(
+/// In an echo to a replica, `is_ready` says whether this node is waiting for more of the log. A failure closes
+/// the connection without an answer.
+pub async fn answer<IsReady: Future<Output = bool>>(
     me: Identity,
     mut connection: BusConnection,
     peer_address: Option<SocketAddr>,
-    confirms: impl FnOnce(EchoPurpose) -> Confirms,
+    is_ready: impl FnOnce(EchoPurpose) -> IsReady,
 ) {
     let peer = connection.peer;
     let answering = async {
-        let message = connection.reader.next().await.ok()??;
+        let message = platform::within_ms(STEP_MS_MAX, connection.reader.next()).await?.ok()??;
         let purpose = match *message.first()? {
             TWO_WAY => return connection.writer.send(&message).await.ok(),
-            SEND_BODY => return connection.writer.send(&BODY).await.ok(),
+            SEND_BODY => return send_bodies(&mut connection).await,
             FETCH_FROM_ME => EchoPurpose::OwnLink,
             FETCH_AS_REPLICA => EchoPurpose::Replica,
             FETCH_AND_RECONNECT => EchoPurpose::Reconnect,
             _ => return None,
         };
-        let (back, _) = connect(&me, peer_address?, FrameKind::Echo, Some(peer)).await.ok()?;
-        if !is_answered(back, &[SEND_BODY]).await || !confirms(purpose).await {
-            return None;
+        let reports_steps = purpose != EchoPurpose::OwnLink;
+        if reports_steps {
+            is_ready(purpose).await.then_some(())?;
+            connection.writer.send(&[]).await.ok()?;
+        }
+        let connecting = connect(&me, peer_address?, FrameKind::Echo, Some(peer));
+        let (mut back, _) = platform::within_ms(STEP_MS_MAX, connecting).await?.ok()?;
+        if reports_steps {
+            connection.writer.send(&[]).await.ok()?;
+        }
+        for _ in 0..*message.get(1)? {
+            platform::within_ms(STEP_MS_MAX, is_answered(&mut back, &[SEND_BODY])).await?.then_some(())?;
         }
         connection.writer.send(&[]).await.ok()
     };
     if platform::within_ms(ANSWER_MS_MAX, answering).await.flatten().is_none() {
         tracing::debug!(%peer, "an echo was not answered");
     }
+}
+
+/// Answers the fetch that has just arrived, and all further ones, until the other node disconnects.
+async fn send_bodies(connection: &mut BusConnection) -> Option<()> {
+    while platform::within_ms(STEP_MS_MAX, is_answered(connection, &BODY)).await? {}
+    Some(())
 }

@@ -118,10 +118,7 @@ impl Driver {
     pub(super) fn answer_echo(&self, connection: BusConnection) {
         let member = self.stream.member.clone();
         let stream_thread = self.services.thread.clone();
-        let confirms = move |purpose| async move {
-            if purpose == EchoPurpose::OwnLink {
-                return true;
-            }
+        let is_ready = move |purpose| async move {
             let check = async move {
                 let is_ready = member.is_ready_for_log().await;
                 if is_ready && purpose == EchoPurpose::Reconnect {
@@ -133,7 +130,7 @@ impl Driver {
             stream_thread.enter(|| platform::spawn(check)).await.unwrap_or(false)
         };
         let peer_address = self.book.bus_of(connection.peer);
-        platform::spawn(echo::answer(self.me.identity(), connection, peer_address, confirms));
+        platform::spawn(echo::answer(self.me.identity(), connection, peer_address, is_ready));
     }
 
     fn report(&self, job: Job, work: impl Future<Output = Done> + Send + 'static) {

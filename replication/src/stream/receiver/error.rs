@@ -42,7 +42,10 @@ impl FollowError {
     pub fn is_of_network(&self) -> bool {
         matches!(
             self,
-            Self::Degraded | Self::Peer(PeerError::Ended | PeerError::Frame(_) | PeerError::Silent(_))
+            Self::Degraded
+                | Self::Peer(
+                    PeerError::Connect(_) | PeerError::Ended | PeerError::Frame(_) | PeerError::Silent(_)
+                )
         )
     }
 }

@@ -41,6 +41,7 @@ impl Replicas {
             replica.note_wait_for_long_group(now_ms);
         }
         let in_sync = state.replicas.iter().filter(|(node, _)| state.keeper.in_sync.contains(node));
+        let end = self.store.log().positions().written_lsn();
         let delay = |(node, replica): (&_, &Replica)| ReplicaDelay {
             node: *node,
             stalled_ms: if replica.is_stalled(now_ms, state.slow_wait_ms) {
@@ -50,6 +51,7 @@ impl Replicas {
             },
             waited_ms: replica.delays.waits.total_ms(now_ms),
             waited_with_backlog_ms: replica.delays.waits_with_backlog.total_ms(now_ms),
+            owed_bytes: end.since(replica.progress.written.min(end)),
             has_connection_degraded: replica.has_connection_degraded(now_ms, state.slow_wait_ms),
         };
         in_sync.map(delay).collect()

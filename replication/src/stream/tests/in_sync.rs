@@ -128,7 +128,7 @@ async fn the_only_replica_is_not_stalled_while_it_reports_pieces_of_a_long_group
         master.replicas.on_send(replica, piece_end);
         master.replicas.on_send_piece(replica, start..piece_end);
         master.replicas.on_heartbeat(replica, connection, if reports_piece { piece_end } else { Lsn::ZERO });
-        master.plan(&limits(60_000, 60_000));
+        master.plan(&LagLimits { slow_wait_ms: 50, ..limits(60_000, 60_000) });
         platform::sleep_ms(600).await;
         assert_eq!(master.replicas.delays()[0].stalled_ms == 0, reports_piece);
     }

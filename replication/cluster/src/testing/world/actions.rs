@@ -82,11 +82,14 @@ impl World {
                 let answers = self.is_up(other) && self.connected(id, other);
                 Done::Probed(answers.then(|| Incarnation(self.nodes[&other].incarnation)))
             }
+            Work::Echo(_) if self.nodes[&id].refuses_connections => Done::Echoed(EchoOutcome::Refused),
             Work::Echo(echo) => {
                 let passes = self.is_up(echo.to)
                     && self.connected(id, echo.to)
                     && !self.nodes[&id].loses_large_packets
                     && !self.nodes[&echo.to].loses_large_packets
+                    && (echo.fetches == 1
+                        || [id, echo.to].iter().all(|end| !self.nodes[end].loses_long_echoes))
                     && (echo.purpose == EchoPurpose::OwnLink || !self.nodes[&echo.to].is_held_up);
                 if passes && echo.purpose == EchoPurpose::Reconnect {
                     self.nodes.get_mut(&echo.to).unwrap().reconnects += 1;

@@ -54,6 +54,10 @@ pub struct Node {
     pub is_held_up: bool,
     /// How often its master has asked it to reconnect.
     pub reconnects: u32,
+    /// Its connections carry one fetch of an echo, but not more.
+    pub loses_long_echoes: bool,
+    /// Its old connections work, but its firewall refuses new ones.
+    pub refuses_connections: bool,
     /// What its log stream reports at each tick.
     pub delays: CommitDelays,
     /// What its core last told its log stream about the replicas.
@@ -205,6 +209,8 @@ impl World {
             loses_large_packets: false,
             is_held_up: false,
             reconnects: 0,
+            loses_long_echoes: false,
+            refuses_connections: false,
             delays: CommitDelays::default(),
             verdicts: Verdicts::new(),
             disk_is_full: false,
