@@ -8,7 +8,7 @@ use holdfast_net::links::connect::{BusConnection, connect};
 use holdfast_net::links::echo;
 use holdfast_net::platform;
 use holdfast_net::wire::frame::FrameKind;
-use holdfast_storage::log::FsyncPolicy;
+use holdfast_storage::log::{FsyncPolicy, SLOW_OPERATION_MS};
 use holdfast_storage::slots::{MigrationPhase, Slot};
 use holdfast_storage::store::Store;
 use tokio::sync::oneshot;
@@ -97,7 +97,11 @@ impl Driver {
                 };
                 // Run the echo on the thread that sends the log, because if that thread is stuck, the echo
                 // must fail too.
-                self.services.thread.enter(|| self.report(job, sending));
+                let sent = self.services.thread.enter(|| platform::spawn(sending));
+                self.report(job, async move {
+                    let outcome = platform::within_ms(wanted.timeout_ms + 2 * wanted.pass_ms, sent).await;
+                    outcome.and_then(Result::ok).unwrap_or(Done::Echoed(EchoOutcome::Lost))
+                });
             }
             Work::CloseSlots => {
                 let (done, are_closed) = oneshot::channel();
@@ -127,7 +131,10 @@ impl Driver {
                 is_ready
             };
             // If the thread that receives the log is stuck, the echo must fail, too.
-            stream_thread.enter(|| platform::spawn(check)).await.unwrap_or(false)
+            let checked = stream_thread.enter(|| platform::spawn(check));
+            platform::within_ms(SLOW_OPERATION_MS, checked)
+                .await
+                .is_some_and(|result| result.unwrap_or(false))
         };
         let peer_address = self.book.bus_of(connection.peer);
         platform::spawn(echo::answer(self.me.identity(), connection, peer_address, is_ready));
