@@ -54,6 +54,8 @@ pub struct ShardMember {
     pub reconnect_requested: Notify,
     /// This replica is waiting for the network: for the master's next message, or for a new connection.
     awaits_master: AtomicBool,
+    /// For how long writes have waited for a sync that has not begun.
+    unstarted_sync_ms: AtomicU64,
 }
 
 impl ShardMember {
@@ -72,6 +74,7 @@ impl ShardMember {
             leave_requested: Notify::new(),
             reconnect_requested: Notify::new(),
             awaits_master: AtomicBool::new(false),
+            unstarted_sync_ms: AtomicU64::new(0),
         })
     }
 
@@ -224,11 +227,17 @@ impl ShardMember {
         }
     }
 
+    /// Notes for how long writes have waited for a sync that has not begun. That counts like a running sync.
+    pub fn set_unstarted_sync_ms(&self, waited_ms: u64) {
+        self.unstarted_sync_ms.store(waited_ms, Ordering::Relaxed);
+    }
+
     /// Whether the disk has been busy with one write or sync of the log for too long.
     pub fn has_hanging_disk(&self) -> bool {
         // At the end of a segment one sync covers two files and their directory.
         let log = self.store.log();
-        log.busy_ms() >= self.disk_timeout_ms.saturating_add(3 * log.slow_sync_ms())
+        log.busy_ms().max(self.unstarted_sync_ms.load(Ordering::Relaxed))
+            >= self.disk_timeout_ms.saturating_add(3 * log.slow_sync_ms())
     }
 
     /// The point up to which the log is written to the kernel.

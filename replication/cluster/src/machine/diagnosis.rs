@@ -274,9 +274,11 @@ impl Cluster {
             return Blame::Proven;
         }
         let Diagnosis { echoes, replica_echoes, .. } = &self.diagnosis;
-        let do_echoes_accuse =
-            |count| is_only_replica && echoes.have_passed(now_ms, count) && replica_echoes.do_fail(now_ms);
         let delay = self.diagnosis.delays.replicas.iter().find(|delay| delay.node == replica);
+        // A replica that has written the whole log is waiting for its own sync, and not for the network.
+        let awaits_own_sync = delay.is_some_and(|delay| delay.stalled_ms > 0 && delay.owed_bytes == 0);
+        let is_at_fault = awaits_own_sync || replica_echoes.do_fail(now_ms);
+        let do_echoes_accuse = |count| is_only_replica && is_at_fault && echoes.have_passed(now_ms, count);
         let holds_writes_up = self.are_waits_caused_outside(now_ms, delay.map_or(0, |delay| delay.waited_ms));
         let admits_stalls = report.is_some_and(|report| report.stalls) && !echoes.is_link_unreliable(now_ms);
         if holds_writes_up && (admits_stalls || do_echoes_accuse(ECHOES_FOR_RELAPSES)) {

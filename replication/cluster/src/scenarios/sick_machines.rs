@@ -120,6 +120,15 @@ fn a_master_steps_down_if_its_echoes_are_refused_although_the_voters_run() {
 }
 
 #[test]
+fn a_replica_that_passes_its_echoes_is_still_blamed_if_it_owes_only_a_sync() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    delay_replicas(&mut w, 3000, 0);
+    w.nodes.get_mut(&node_id(1)).unwrap().delays.replicas[0].owed_bytes = 0;
+    w.run(1500);
+    assert_eq!(blame_of_replica_4(&w), Blame::Proven);
+}
+
+#[test]
 fn a_master_whose_echoes_are_lost_blames_no_replica_steps_down_and_gets_no_shard_back() {
     for replicas in [1, 2] {
         let mut w = on_three_machines(replicas, FormatLevel::ECHOES);

@@ -1,13 +1,16 @@
 //! Detects when writes or acknowledgements wait for this node's disk. Log writes are sampled at each tick, so
 //! that the writes themselves need no additional clock reading.
 
-use holdfast_storage::log::{Log, SLOW_OPERATION_MS};
+use holdfast_ids::Lsn;
+use holdfast_storage::log::{FsyncPolicy, Log, SLOW_OPERATION_MS};
 
 /// What was seen of the disk at the last tick.
 #[derive(Default)]
 pub(super) struct DiskPauses {
     running_write_ms: u64,
     slow_syncs_ms: u64,
+    /// The durable position at which a sync is due but none is running, and for how long that has been so.
+    unstarted_sync: Option<(Lsn, u64)>,
 }
 
 impl DiskPauses {
@@ -24,14 +27,38 @@ impl DiskPauses {
             0
         };
         let sync_ms = slow_syncs_ms.saturating_sub(self.slow_syncs_ms);
-        *self = Self { running_write_ms, slow_syncs_ms };
+        self.running_write_ms = running_write_ms;
+        self.slow_syncs_ms = slow_syncs_ms;
         write_ms.max(sync_ms)
+    }
+
+    /// For how long writes have waited for a sync that has not even begun, which means that the log's thread
+    /// is stuck. Call it every `tick_ms`. Ticks are counted, so that a pause of the whole process is not.
+    pub fn unstarted_sync_ms(&mut self, log: &Log, tick_ms: u64) -> u64 {
+        let durable = log.positions().durable_lsn();
+        let is_due = log.fsync_policy() == FsyncPolicy::Always && durable < log.positions().written_lsn();
+        self.count_unstarted((is_due && log.running_sync_ms() == 0).then_some(durable), tick_ms)
+    }
+
+    fn count_unstarted(&mut self, stuck_at: Option<Lsn>, tick_ms: u64) -> u64 {
+        let earlier = self.unstarted_sync.filter(|(lsn, _)| Some(*lsn) == stuck_at);
+        let waited_ms = earlier.map_or(0, |(_, waited_ms)| waited_ms + tick_ms);
+        self.unstarted_sync = stuck_at.map(|lsn| (lsn, waited_ms));
+        waited_ms
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_wait_for_an_unstarted_sync_ends_with_any_progress() {
+        let mut pauses = DiskPauses::default();
+        let ticks = [Some(1), Some(1), Some(1), Some(2), Some(2), None, Some(2)];
+        let waited_ms = ticks.map(|stuck_at| pauses.count_unstarted(stuck_at.map(Lsn), 100));
+        assert_eq!(waited_ms, [0, 100, 200, 0, 100, 0, 0]);
+    }
 
     #[test]
     fn a_slow_write_or_sync_counts_once_when_it_has_ended() {

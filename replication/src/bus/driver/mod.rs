@@ -187,6 +187,9 @@ impl Driver {
         self.stream.sync_mark.follow_policy(self.cluster.view());
         self.stream.member.acknowledged.note(&self.store, self.cluster.view());
         self.feed(Input::HoldsKeys(self.store.slots().key_count() > 0)).await;
+        self.stream
+            .member
+            .set_unstarted_sync_ms(self.disk_pauses.unstarted_sync_ms(self.store.log(), TICK_MS));
         let delays = CommitDelays {
             disk_pause_ms: self.disk_pauses.take_ms(self.store.log()),
             sent_bytes_per_second: self.status.sent_bytes_per_second.load(Ordering::Relaxed),
