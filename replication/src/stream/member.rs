@@ -30,6 +30,8 @@ pub struct Fenced {
 const STREAM_IS_UP: u64 = 0;
 /// How often [`ShardMember::is_ready_for_log`] looks at the receiver.
 const READY_POLL_MS: u64 = 10;
+/// A master that cannot read its uncommitted log tries to step down for this long.
+const UNREADABLE_MS: u64 = 60_000;
 
 /// This node as a member of its shard.
 pub struct ShardMember {
@@ -56,6 +58,8 @@ pub struct ShardMember {
     awaits_master: AtomicBool,
     /// For how long writes have waited for a sync that has not begun.
     unstarted_sync_ms: AtomicU64,
+    /// See [`Self::note_unreadable_log`].
+    unreadable_until_ms: AtomicU64,
 }
 
 impl ShardMember {
@@ -75,6 +79,7 @@ impl ShardMember {
             reconnect_requested: Notify::new(),
             awaits_master: AtomicBool::new(false),
             unstarted_sync_ms: AtomicU64::new(0),
+            unreadable_until_ms: AtomicU64::new(0),
         })
     }
 
@@ -197,7 +202,8 @@ impl ShardMember {
             // holding.
             applied_lsn = applied_lsn.min(durable_lsn);
         }
-        let disk_fails = log.health() != LogHealth::Good || self.has_hanging_disk();
+        let disk_fails =
+            log.health() != LogHealth::Good || self.has_hanging_disk() || self.is_log_unreadable(now_ms);
         LogReport {
             shard: self.store.shard_id(),
             fence,
@@ -225,6 +231,19 @@ impl ShardMember {
             can_write: !disk_fails,
             disk_fails,
         }
+    }
+
+    /// Notes that this master cannot read records that a replica of the in-sync set needs. The node then
+    /// reports a failed disk, so that the replica takes over. If no election has replaced the master after
+    /// [`UNREADABLE_MS`], a full copy is the only way left to resume writes.
+    pub fn note_unreadable_log(&self, now_ms: u64) {
+        self.unreadable_until_ms.store(now_ms + UNREADABLE_MS, Ordering::Relaxed);
+        self.changed.notify_one();
+    }
+
+    /// See [`Self::note_unreadable_log`].
+    pub fn is_log_unreadable(&self, now_ms: u64) -> bool {
+        now_ms < self.unreadable_until_ms.load(Ordering::Relaxed)
     }
 
     /// Notes for how long writes have waited for a sync that has not begun. That counts like a running sync.

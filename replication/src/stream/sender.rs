@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::mem::{Discriminant, discriminant};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use holdfast_ids::{Epoch, LogPoint, Lsn, NodeId, SLOT_COUNT, ShardId, SlotId};
@@ -75,6 +76,8 @@ enum SendError {
         "{fault}; no other member supplied the bytes ({why}): a replica that needs them gets a full copy"
     )]
     Damaged { fault: ReadError, why: String },
+    #[error("this master cannot read its log, and is stepping down")]
+    SteppingDown,
     #[error("the log was truncated")]
     Truncated,
     #[error("a slot snapshot could not be made: {0}")]
@@ -277,7 +280,9 @@ impl Sender {
     }
 
     /// Repairs the unreadable log at `at`. If that fails, replicas that need this part get a full copy.
-    async fn repair(&self, at: Lsn, fault: ReadError) -> Result<(), SendError> {
+    /// But a full copy would discard the data of a replica in the in-sync set, and leave the only copy on this
+    /// faulty disk. So if `peer` is such a replica, this node steps down instead.
+    async fn repair(&self, peer: NodeId, at: Lsn, fault: ReadError) -> Result<(), SendError> {
         tracing::warn!(%fault, lsn = at.0, "the log cannot be read for a replica; its segment is verified and repaired first");
         let store = self.member.store.clone();
         let byte_source = self.byte_source.clone();
@@ -287,6 +292,12 @@ impl Sender {
             Ok(()) => Ok(()),
             Err(why) => {
                 *self.unreadable.lock() = Some(at);
+                let is_uncommitted = self.member.store.log().positions().committed_lsn() <= at;
+                if is_uncommitted && self.replicas.in_sync_flag(peer).load(Ordering::SeqCst) {
+                    tracing::warn!(%fault, why, "stepping down as master: records that a replica needs cannot be read. Check this machine's disk");
+                    self.member.note_unreadable_log(platform::now_ms());
+                    return Err(SendError::SteppingDown);
+                }
                 Err(SendError::Damaged { fault, why })
             }
         }
@@ -375,6 +386,9 @@ impl Stream {
     ) -> Result<(u64, StartPoint), SendError> {
         let peer = self.peer;
         let epoch = self.mastership.epoch;
+        if self.sender.member.is_log_unreadable(platform::now_ms()) {
+            return Err(SendError::SteppingDown);
+        }
         let mine = LogSpan::of(self.log());
         if let Some(copy) = copy
             && copy.epoch == epoch.0
@@ -491,7 +505,7 @@ impl Stream {
                     // The log is repaired only once at this position. If it still cannot be read after that,
                     // there is another problem.
                     Err(SendError::Read(fault @ ReadError::File { .. })) if repaired != Some(at) => {
-                        self.sender.repair(at, fault).await?;
+                        self.sender.repair(self.peer, at, fault).await?;
                         repaired = Some(at);
                         continue;
                     }

@@ -38,14 +38,9 @@ pub(super) enum FollowError {
 holdfast_net::from_peer_errors!(FollowError);
 
 impl FollowError {
-    /// Whether the network may have ended the connection, rather than one of the two nodes.
-    pub fn is_of_network(&self) -> bool {
-        matches!(
-            self,
-            Self::Degraded
-                | Self::Peer(
-                    PeerError::Connect(_) | PeerError::Ended | PeerError::Frame(_) | PeerError::Silent(_)
-                )
-        )
+    /// Whether the network or the master may have ended the connection, rather than this replica.
+    pub fn is_caused_outside(&self) -> bool {
+        use PeerError::{Connect, Ended, Frame, Refused, Silent};
+        matches!(self, Self::Degraded | Self::Peer(Connect(_) | Ended | Frame(_) | Refused(_) | Silent(_)))
     }
 }

@@ -181,7 +181,7 @@ impl FollowTask {
                 Err(error) => error,
             };
             self.context.member.set_stream(false, platform::now_ms());
-            self.context.member.set_awaits_master(error.is_of_network());
+            self.context.member.set_awaits_master(error.is_caused_outside());
             self.context.member.store.forget_open_group();
             if let Some(copy) = &mut self.copy {
                 copy.drop_partial_snapshot();

@@ -8,6 +8,7 @@ use holdfast_cluster::registry::shard_config::ShardConfig;
 use holdfast_ids::SlotSequence;
 use holdfast_storage::slots::Slot;
 
+use super::repair::flip_in_sealed;
 use super::*;
 
 const LAG_MAX_MS: u64 = 100;
@@ -132,6 +133,22 @@ async fn the_only_replica_is_not_stalled_while_it_reports_pieces_of_a_long_group
         platform::sleep_ms(600).await;
         assert_eq!(master.replicas.delays()[0].stalled_ms == 0, reports_piece);
     }
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn a_master_that_cannot_read_what_an_in_sync_replica_needs_reports_a_failed_disk() {
+    let master = master_of(&[2], &[1, 2]).await;
+    let mut replica = node(2, 1 << 30).await;
+    master.fill(0..2000);
+    flip_in_sealed(master.store.log(), 1);
+    replica.follows(&master, 1).await;
+    let disk_fails = || master.member.positions(platform::now_ms()).disk_fails;
+    assert!(platform::within_ms(30_000, platform::wait_until(10, disk_fails)).await.is_some());
+    platform::sleep_ms(500).await;
+    assert!(
+        replica.store.is_complete() && replica.store.log().first_lsn() == Lsn::ZERO,
+        "it got a full copy"
+    );
 }
 
 #[tokio::test(flavor = "current_thread")]

@@ -16,7 +16,7 @@ use crate::repair::answer::answer;
 use crate::repair::at_start::open_store;
 use crate::repair::question::LogDescription;
 
-fn flip_in_sealed(log: &Log, segment: usize) -> (std::path::PathBuf, Vec<u8>) {
+pub(super) fn flip_in_sealed(log: &Log, segment: usize) -> (std::path::PathBuf, Vec<u8>) {
     let path = log.sealed_segments()[segment].path.clone();
     let whole = fs::read(&path).unwrap();
     let file = fs::File::options().write(true).open(&path).unwrap();
