@@ -279,8 +279,8 @@ impl Sender {
         }
     }
 
-    /// Repairs the unreadable log at `at`. If that fails, replicas that need this part get a full copy.
-    /// But a full copy would discard the data of a replica in the in-sync set, and leave the only copy on this
+    /// Repairs the unreadable log at `at`. If that fails, replicas that need this part get a full copy. But a
+    /// full copy would discard the data of a replica in the in-sync set, and leave the only copy on this
     /// faulty disk. So if `peer` is such a replica, this node steps down instead.
     async fn repair(&self, peer: NodeId, at: Lsn, fault: ReadError) -> Result<(), SendError> {
         tracing::warn!(%fault, lsn = at.0, "the log cannot be read for a replica; its segment is verified and repaired first");

@@ -71,7 +71,7 @@ pub enum EchoPurpose {
     /// The path to the sender's replica, and the replica itself. The replica confirms the echo only if it is
     /// waiting for more of the log, and not for its own disk or process.
     Replica,
-    /// Like [`Self::Replica`]. If the echo passes, the replica also replaces its connection for the log.
+    /// Like [`Self::Replica`]. If the replica is ready, it also replaces its connection for the log.
     Reconnect,
 }
 

@@ -57,8 +57,8 @@ impl Pace {
     }
 
     /// Notes that the replica has received this much of a long group, which gives it time for the next piece.
-    /// The master's socket cannot show that progress, because it accepts megabytes at once and then blocks for
-    /// seconds on a slow link.
+    /// The master's socket cannot show that progress, because it accepts megabytes at once and then blocks
+    /// for seconds on a slow link.
     pub fn on_piece_received(&mut self, received: core::ops::Range<Lsn>, now_ms: u64) {
         let piece_start = self.received.max(received.start);
         if let Some((sent, until_ms)) = &mut self.grace

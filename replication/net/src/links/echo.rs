@@ -90,8 +90,8 @@ async fn has_answer(connection: &mut BusConnection) -> bool {
 }
 
 /// Does this node's part in another node's echo. `peer_address` is that node's bus address, if it is known.
-/// In an echo to a replica, `is_ready` says whether this node is waiting for more of the log. A failure closes
-/// the connection without an answer.
+/// In an echo to a replica, `is_ready` says whether this node is waiting for more of the log. A failure
+/// closes the connection without an answer.
 pub async fn answer<IsReady: Future<Output = bool>>(
     me: Identity,
     mut connection: BusConnection,

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! replica → master   Follow, then Ack whenever a position moves, Heartbeat when nothing does, Leaves before it goes away
-//! master → replica   Refused, or: [CutTo] Chunk…, or: CopyBegins Slot snapshot… CopyEnds Chunk…; Heartbeat when idle; Sync
+//! master → replica   Refused, or: [CutTo] Chunk…, or: CopyBegins Image… CopyEnds Chunk…; Heartbeat when idle; Sync
 //!
 //! member → member    AskLog, repeatedly: asks for records that are damaged in its own log
 //! member → member    LogBytes to each AskLog, or OtherHistory or Refused, which end the connection
-//! member → member    AskImage, for a snapshot that is damaged; it is answered by Snapshot… CopyEnds, or Refused
+//! member → member    AskImage, for a snapshot that is damaged; it is answered by Image… CopyEnds, or Refused
 //! ```
 //!
 //! Variants are written by name and fields by position: new ones go to the end. A node that receives a
@@ -107,8 +107,9 @@ pub enum Message<'a> {
     Heartbeat {
         /// The sender's epoch.
         epoch: u64,
-        /// From a master: as `committed_lsn` in Chunk. From a replica: how far it has received a long group of
-        /// records, which it can acknowledge only as a whole, or zero. A master of version 1.0 ignores that.
+        /// From a master: as `committed_lsn` in Chunk. From a replica: how far it has received a long group
+        /// of records, which it can acknowledge only as a whole, or zero. A master of version 1.0 ignores
+        /// that.
         lsn: u64,
     },
     /// The sender ends the connection.
