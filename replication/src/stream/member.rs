@@ -223,6 +223,7 @@ impl ShardMember {
             synced: self.store.directory().identity().synced,
             // Only the core knows.
             stalls: false,
+            fills_link: false,
             stream_down_ms: match down_since_ms {
                 _ if self.store.directory().is_log_new() => u64::MAX,
                 STREAM_IS_UP => 0,

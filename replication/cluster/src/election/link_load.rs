@@ -9,7 +9,7 @@
 use holdfast_ids::Lsn;
 
 use crate::in_sync::evidence::CommitDelays;
-use crate::in_sync::pauses::Pauses;
+use crate::in_sync::pauses::{Pauses, WINDOW_MS};
 
 /// Less traffic than this never counts as filling a link. It is about twice the rate that an echo needs.
 const BYTES_PER_SECOND_MIN: u64 = 400 << 10;
@@ -36,6 +36,8 @@ pub struct LinkLoad {
     log_end: Lsn,
     log_grew_ms: u64,
     heavy_until_ms: u64,
+    /// Until this time, the waits that this node's traffic has caused are still remembered.
+    filled_until_ms: u64,
     /// The periods during which this node's own traffic has delayed its pings, and therefore also its writes.
     congestion: Pauses,
 }
@@ -55,6 +57,9 @@ impl LinkLoad {
         self.present_bytes_per_second = averaged(self.present_bytes_per_second, PRESENT_MS);
         let has_writes = now_ms < self.log_grew_ms + WRITE_COUNTS_MS;
         let is_congested = queue_ms > CONGESTED_MS;
+        if is_congested && self.is_heavy(now_ms) {
+            self.filled_until_ms = now_ms + WINDOW_MS;
+        }
         if has_writes && is_congested && self.is_heavy(now_ms) {
             self.congestion.note(now_ms, elapsed_ms);
         }
@@ -69,6 +74,11 @@ impl LinkLoad {
     /// For how long this node's own traffic has delayed its writes lately.
     pub fn congested_ms(&self, now_ms: u64) -> u64 {
         self.congestion.total_ms(now_ms)
+    }
+
+    /// Whether this node's traffic has delayed its pings lately, whether it has writes or not.
+    pub fn has_filled_link(&self, now_ms: u64) -> bool {
+        now_ms < self.filled_until_ms
     }
 
     /// Whether the traffic is so much higher than usual that it explains late echoes.
@@ -93,6 +103,7 @@ mod tests {
                 };
                 load.observe(100 * tick, &report, false, queue_ms);
             }
+            assert_eq!(load.has_filled_link(30_000), sent_bytes_per_second > 1000 && queue_ms > 100);
             load.congested_ms(30_000)
         };
         assert!(congested_ms(2 << 20, 200, 1) > 19_000);

@@ -277,7 +277,8 @@ impl Cluster {
         let delay = self.diagnosis.delays.replicas.iter().find(|delay| delay.node == replica);
         // A replica that has written the whole log is waiting for its own sync, and not for the network.
         let awaits_own_sync = delay.is_some_and(|delay| delay.stalled_ms > 0 && delay.owed_bytes == 0);
-        let is_at_fault = awaits_own_sync || replica_echoes.do_fail(now_ms);
+        let is_at_fault =
+            awaits_own_sync || replica_echoes.do_fail(now_ms) && !self.is_behind_full_link(now_ms, replica);
         let do_echoes_accuse = |count| is_only_replica && is_at_fault && echoes.have_passed(now_ms, count);
         let holds_writes_up = self.are_waits_caused_outside(now_ms, delay.map_or(0, |delay| delay.waited_ms));
         let admits_stalls = report.is_some_and(|report| report.stalls) && !echoes.is_link_unreliable(now_ms);
@@ -289,6 +290,17 @@ impl Cluster {
             return Blame::Proven;
         }
         Blame::Unproven
+    }
+
+    /// Whether the traffic of another master on the replica's machine explains the replica's late echoes. Load
+    /// is not a fault, so it must not cost the shard its second copy.
+    fn is_behind_full_link(&self, now_ms: u64, replica: NodeId) -> bool {
+        let zone = self.zone_of(replica);
+        let mut neighbours = self.registry.nodes.values().filter(|record| Some(&record.zone) == zone);
+        self.diagnosis.delays.all_stalled_ms() <= FULL_LINK_STALL_MS_MAX
+            && neighbours.any(|record| {
+                self.positions_if_healthy(now_ms, record.id).is_some_and(|report| report.fills_link)
+            })
     }
 
     /// Whether waits that add up to `waited_ms` count as frequent, and are not explained by this node's own

@@ -242,6 +242,7 @@ impl Cluster {
         let mut positions = self.positions?;
         positions.can_write &= !self.is_cut_off(now_ms);
         positions.stalls = self.is_poor_master(now_ms);
+        positions.fills_link |= self.diagnosis.link_load.has_filled_link(now_ms);
         if positions.whole && self.is_older_than_remembered() {
             positions.whole = false;
             positions.outdated = true;

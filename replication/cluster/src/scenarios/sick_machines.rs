@@ -296,6 +296,19 @@ fn a_master_stays_if_its_replies_fill_its_link_but_not_if_its_log_stalls_for_goo
 }
 
 #[test]
+fn a_replica_is_not_blamed_while_the_replies_of_its_neighbour_fill_their_link() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    // Master 2 shares the machine of replica 4.
+    w.nodes.get_mut(&node_id(2)).unwrap().fills_link = true;
+    w.nodes.get_mut(&node_id(4)).unwrap().loses_large_packets = true;
+    w.run(2000);
+    delay_replicas(&mut w, 400, 12_000);
+    assert_eq!(w.run_until(10_000, |w| blame_of_replica_4(w) != Blame::Unproven), None);
+    w.nodes.get_mut(&node_id(2)).unwrap().fills_link = false;
+    assert!(w.run_until(5000, |w| blame_of_replica_4(w) == Blame::Chronic).is_some());
+}
+
+#[test]
 fn replies_do_not_excuse_a_link_that_has_carried_them_while_writes_were_fast() {
     for (written_bytes, hands_over) in [(100, true), (0, false)] {
         let mut w = on_three_machines(1, FormatLevel::ECHOES);

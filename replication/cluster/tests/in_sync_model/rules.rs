@@ -291,6 +291,7 @@ fn positions(reported: &ReportedPositions, fence: u8) -> LogReport {
         trusted: reported.trusted,
         synced: reported.synced,
         stalls: false,
+        fills_link: false,
         disk_fails: false,
         stream_down_ms: 0,
         can_write: true,

@@ -51,6 +51,9 @@ struct LogReportDef {
     stalls: bool,
     #[serde(default)]
     disk_fails: bool,
+    // Only the last field may be left out. Remove `skip_serializing_if` when another field is appended.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    fills_link: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -314,6 +317,7 @@ mod tests {
                 damaged: false,
                 synced: true,
                 stalls: false,
+                fills_link: false,
                 disk_fails: false,
                 trusted: true,
                 stream_down_ms: 12,

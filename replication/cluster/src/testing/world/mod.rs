@@ -54,6 +54,8 @@ pub struct Node {
     pub is_held_up: bool,
     /// How often its master has asked it to reconnect.
     pub reconnects: u32,
+    /// It reports that its replies fill its link.
+    pub fills_link: bool,
     /// Its connections carry one fetch of an echo, but not more.
     pub loses_long_echoes: bool,
     /// Its old connections work, but its firewall refuses new ones.
@@ -209,6 +211,7 @@ impl World {
             loses_large_packets: false,
             is_held_up: false,
             reconnects: 0,
+            fills_link: false,
             loses_long_echoes: false,
             refuses_connections: false,
             delays: CommitDelays::default(),

@@ -182,6 +182,7 @@ impl World {
             damaged: false,
             synced: false,
             stalls: false,
+            fills_link: node.fills_link,
             disk_fails: false,
             trusted: node.positions.trusted,
             stream_down_ms,
