@@ -50,8 +50,8 @@ pub struct LogReport {
     /// The node would be a poor master, because its process or its disk has often stalled recently, or its
     /// network link has delayed writes.
     pub stalls: bool,
-    /// The node's replies or full copies have lately filled its machine's link, which delays all nodes on that
-    /// machine. The core fills this in.
+    /// The node's replies or full copies have lately filled its machine's link, which delays all nodes on
+    /// that machine. The core fills this in.
     pub fills_link: bool,
     /// The node's disk is full, has failed or hangs. This is one of several reasons for `can_write` to be
     /// false.

@@ -292,8 +292,8 @@ impl Cluster {
         Blame::Unproven
     }
 
-    /// Whether the traffic of another master on the replica's machine explains the replica's late echoes. Load
-    /// is not a fault, so it must not cost the shard its second copy.
+    /// Whether the traffic of another master on the replica's machine explains the replica's late echoes.
+    /// Load is not a fault, so it must not cost the shard its second copy.
     fn is_behind_full_link(&self, now_ms: u64, replica: NodeId) -> bool {
         let zone = self.zone_of(replica);
         let mut neighbours = self.registry.nodes.values().filter(|record| Some(&record.zone) == zone);
