@@ -339,6 +339,12 @@ mod tests {
         }
     }
 
+    /// A header with all the fields that may be left out.
+    fn whole_header() -> Header {
+        let header = header_with_clocks();
+        Header { positions: header.positions.map(|at| LogReport { fills_link: true, ..at }), ..header }
+    }
+
     fn record() -> NodeRecord {
         NodeRecord {
             id: NodeId([9; 20]),
@@ -398,14 +404,16 @@ mod tests {
         let mut written = samples::of_each(&one_of_each(), |body| {
             // A later version writes all fields of a header before it appends one.
             let whole = match body {
-                Body::PassedOn(_) => Body::PassedOn(header_with_clocks()),
+                Body::PassedOn(_) => Body::PassedOn(whole_header()),
                 other => other.clone(),
             };
-            samples::check_growth(&MessageForm(GOSSIP_VERSION, header_with_clocks(), whole), body::decode);
+            samples::check_growth(&MessageForm(GOSSIP_VERSION, whole_header(), whole), body::decode);
             encode(Message { header: header(), body: body.clone() }).unwrap()
         });
         let pong = Message { header: header_with_clocks(), body: Body::Pong(Vec::new()) };
         written.push(("Pong with clocks".to_owned(), encode(pong).unwrap()));
+        let pong = Message { header: whole_header(), body: Body::Pong(Vec::new()) };
+        written.push(("Pong with a full link".to_owned(), encode(pong).unwrap()));
         samples::check("gossip", &written);
     }
 
