@@ -41,6 +41,6 @@ mod tests {
         for maxmemory in [0, 961 << 20, 4 << 30] {
             assert!(warning(limit, maxmemory).unwrap().contains("set maxmemory 960mb or less"));
         }
-        assert!(warning(100 << 20, 1).unwrap().ends_with("kills it: raise the limit"));
+        assert!(warning(100 << 20, 1).unwrap().ends_with("kills the process: raise the limit"));
     }
 }

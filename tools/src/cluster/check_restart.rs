@@ -247,6 +247,6 @@ mod tests {
         }
         assert!(refusal("b", "c b a").starts_with("c would be restarted while b is not healthy"));
         assert!(refusal("c", "b a").starts_with("b would be restarted while c is not healthy"));
-        assert!(refusal("", "b a").ends_with("first: holdfast cluster remove c"));
+        assert!(refusal("", "b a").ends_with("first run: holdfast cluster remove c"));
     }
 }

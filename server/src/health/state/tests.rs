@@ -98,7 +98,7 @@ fn after_a_power_cut_a_loss_is_proposed_only_without_a_synced_member() {
         let answers = vec![Ok(master), Err(NoAnswer::Silent)];
         ClusterState::of(&Fields::new(), parse_nodes(NODES), answers).problems[1].remedy.concat()
     };
-    assert!(remedy("synced").starts_with("nothing"));
+    assert!(remedy("synced").starts_with("no action is needed"));
     assert!(remedy("unsynced").ends_with("power cut: holdfast cluster accept-loss 10.0.0.1:7000"));
 }
 
