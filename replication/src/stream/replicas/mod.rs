@@ -299,7 +299,7 @@ impl Replicas {
     /// See [`holdfast_cluster::in_sync::pace::Pace::on_send_piece`].
     pub fn on_send_piece(&self, node: NodeId, piece: std::ops::Range<Lsn>) {
         if let Some(replica) = self.state.lock().replicas.get_mut(&node) {
-            replica.pace.on_send_piece(piece, platform::now_ms());
+            replica.on_send_piece(piece, platform::now_ms());
         }
     }
 
@@ -462,7 +462,7 @@ impl Replicas {
             completes_copy_at,
             truncates_at,
             connection,
-            delays: before.map(|replica| replica.delays.clone()).unwrap_or_default(),
+            delays: before.map(Replica::delays_for_next_connection).unwrap_or_default(),
             is_late: before.is_some_and(|replica| replica.is_late),
             known_ms: before.map_or(now_ms, |replica| replica.known_ms),
             ..Replica::away(now_ms)

@@ -29,6 +29,8 @@ pub(super) struct Delays {
     pub owed_bytes: u64,
     /// When its present wait began. Unlike the time in [`Replica::unacked`], a long group does not move it.
     pub wait_began_ms: u64,
+    /// How many connections have ended in the middle of a long group since the replica last made progress.
+    interrupted_groups: u32,
     /// The extra time that is allowed for an acknowledgement that waits for the replica's disk. A replica
     /// does not count as unhealthy if its disk is only as slow as its master's.
     pub sync_allowance_ms: u64,
@@ -120,6 +122,23 @@ impl Replica {
         self.delays.wait_began_ms = now_ms;
     }
 
+    /// What the master remembers of this replica when the replica connects again.
+    pub fn delays_for_next_connection(&self) -> Delays {
+        let is_interrupted = self.pace.grace_until_ms() > 0;
+        Delays {
+            interrupted_groups: self.delays.interrupted_groups + u32::from(is_interrupted),
+            ..self.delays.clone()
+        }
+    }
+
+    /// Notes that a piece of a long group is sent. A group that has been interrupted twice gives the replica no
+    /// more time. Otherwise it could be sent again and again, and the stall would never be noticed.
+    pub fn on_send_piece(&mut self, piece: std::ops::Range<Lsn>, now_ms: u64) {
+        if self.delays.interrupted_groups < 2 {
+            self.pace.on_send_piece(piece, now_ms);
+        }
+    }
+
     /// Counts the time that writes spend behind a long group, which is not the replica's fault. Call it at
     /// each tick.
     pub fn note_wait_for_long_group(&mut self, now_ms: u64) {
@@ -183,6 +202,7 @@ impl Replica {
                 self.was_connection_fast = waited_ms <= self.slow_after_ms(0, 0);
             }
             self.delays.furthest_lsn = acked;
+            self.delays.interrupted_groups = 0;
             self.delays.advanced_ms = now_ms;
         }
     }
@@ -258,6 +278,19 @@ mod tests {
         replica.pace.on_send_piece(Lsn::ZERO..Lsn(150_000_000), 0);
         (1..=170).for_each(|tick| replica.note_wait_for_long_group(100 * tick));
         assert_eq!(replica.delays.waits_with_backlog.total_ms(17_000), 15_000);
+    }
+
+    #[test]
+    fn a_long_group_gives_time_on_two_connections_but_not_on_a_third() {
+        let mut replica = Replica::away(0);
+        for gets_time in [true, true, false, false] {
+            replica = Replica { delays: replica.delays_for_next_connection(), ..Replica::away(0) };
+            replica.on_send_piece(Lsn::ZERO..Lsn(1 << 20), 1000);
+            assert_eq!(replica.pace.grace_until_ms() > 0, gets_time);
+        }
+        replica.note_progress(Lsn(1), 2000);
+        replica.on_send_piece(Lsn(1)..Lsn(1 << 20), 2000);
+        assert!(replica.pace.grace_until_ms() > 2000);
     }
 
     #[test]
