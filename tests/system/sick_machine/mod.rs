@@ -67,6 +67,16 @@ fn timed_a_master_keeps_its_only_replica_if_only_its_old_connections_stall() {
     );
 }
 
+#[test]
+#[ignore = "it takes 20 s: .ci/stress real-sick-machines-1"]
+fn timed_three_shards_survive_a_machine_that_cannot_open_connections() {
+    destroy_sick_master(
+        Sickness::CannotConnect,
+        Layout::ShardsWithOneReplica,
+        Destruction::WhenWritesAreServed,
+    );
+}
+
 /// Prints one row for each combination. Returns the rows of those that have failed.
 fn run_all<S: Store>(combinations: Vec<(usize, Combination)>) -> Vec<String> {
     require_programs(&["ip", "nft", "tc", "fsfreeze"]);

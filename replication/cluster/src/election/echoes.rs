@@ -226,13 +226,19 @@ impl Echoes {
         has_passed.then_some(self.fetches)
     }
 
-    /// Notes the outcome of an echo to a voter. Returns whether echoes have been refused for so long that a
-    /// voter whose process had ended would no longer be heard.
-    pub fn are_refused_for_long(&mut self, now_ms: u64, outcome: EchoOutcome) -> bool {
+    /// Notes whether the running echo was refused. Call it for every outcome.
+    pub fn note_refusal(&mut self, now_ms: u64, outcome: EchoOutcome) {
         let series = self.refused_ms.take().filter(|series| now_ms <= series.end() + 2 * WATCH_INTERVAL_MS);
         let began_ms = series.map_or(now_ms, |series| *series.start());
         self.refused_ms = (outcome == EchoOutcome::Refused).then_some(began_ms..=now_ms);
-        self.refused_ms.is_some() && now_ms > began_ms + 2 * VALID_MS
+    }
+
+    /// Whether all recent echoes were refused, for so long that a node whose process had ended would no longer
+    /// be heard.
+    pub fn are_refused_for_long(&self, now_ms: u64) -> bool {
+        self.refused_ms.as_ref().is_some_and(|series| {
+            now_ms <= series.end() + WATCH_INTERVAL_MS && *series.end() > series.start() + 2 * VALID_MS
+        })
     }
 
     /// Whether echoes fail often, or whether one has failed and none has passed for a while. A single late

@@ -121,6 +121,7 @@ impl Cluster {
 
     pub(super) fn on_replica_echo_done(&mut self, now_ms: u64, done: &Done) {
         let outcome = if let Done::Echoed(outcome) = done { *outcome } else { EchoOutcome::Refused };
+        self.diagnosis.replica_echoes.note_refusal(now_ms, outcome);
         self.diagnosis.replica_echoes.end(now_ms, outcome);
     }
 
@@ -203,8 +204,9 @@ impl Cluster {
 
     pub(super) fn on_echo_done(&mut self, now_ms: u64, done: &Done) {
         let mut outcome = if let Done::Echoed(outcome) = done { *outcome } else { EchoOutcome::Refused };
+        self.diagnosis.echoes.note_refusal(now_ms, outcome);
         // If the voters are running, then a firewall refuses the connections, and it may be this machine's.
-        if self.diagnosis.echoes.are_refused_for_long(now_ms, outcome) {
+        if self.diagnosis.echoes.are_refused_for_long(now_ms) {
             let is_running = |voter: &NodeId| {
                 self.table.get(*voter).is_some_and(|peer| peer.heard_within(now_ms, RUNNING_HEARD_MS))
             };
@@ -235,6 +237,11 @@ impl Cluster {
             [self.me].into_iter().chain(only_replica).all(|node| self.zone_of(node) != self.zone_of(*voter))
         };
         self.registry.other_voters(self.me).filter(is_elsewhere).collect()
+    }
+
+    /// A healthy voter that is neither on this node's machine nor on that of `master`.
+    pub fn voter_on_third_machine(&self, master: NodeId) -> Option<NodeId> {
+        self.healthy_echo_voters().into_iter().find(|voter| self.zone_of(*voter) != self.zone_of(master))
     }
 
     /// The verdict on each replica of this master.

@@ -48,8 +48,12 @@ impl Cluster {
         let stalled_ms = self.diagnosis.delays.all_stalled_ms();
         let have_all_failed =
             shard_config.replicas.len() > 1 && stalled_ms > self.settings.last_replica_wait_ms;
+        // The replica can connect to a third machine, but not to this one. This node can connect to the
+        // replica, so the log can flow once the two have changed roles.
+        let is_unreachable = stalled_ms > self.settings.last_replica_wait_ms
+            && self.diagnosis.replica_echoes.are_refused_for_long(now_ms);
         stalled_ms > self.settings.replica_lag_max_ms
-            && (self.diagnosis.echoes.is_link_broken(now_ms) || have_all_failed)
+            && (self.diagnosis.echoes.is_link_broken(now_ms) || have_all_failed || is_unreachable)
     }
 
     fn hand_over(&mut self, now_ms: u64, shard_config: &ShardConfig, culprit: Culprit, out: &mut Outputs) {

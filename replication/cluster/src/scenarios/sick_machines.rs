@@ -129,6 +129,17 @@ fn a_replica_that_passes_its_echoes_is_still_blamed_if_it_owes_only_a_sync() {
 }
 
 #[test]
+fn a_master_changes_roles_with_a_replica_that_cannot_connect_to_it() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    w.nodes.get_mut(&node_id(4)).unwrap().cannot_connect_back = true;
+    delay_replicas(&mut w, 4000, 0);
+    w.run(4000);
+    assert_eq!((w.master_of(1, 2), blame_of_replica_4(&w)), (1, Blame::Unproven));
+    delay_replicas(&mut w, 11_000, 0);
+    assert!(w.run_until(3000, |w| w.master_of(1, 2) == 4).is_some());
+}
+
+#[test]
 fn a_master_whose_echoes_are_lost_blames_no_replica_steps_down_and_gets_no_shard_back() {
     for replicas in [1, 2] {
         let mut w = on_three_machines(replicas, FormatLevel::ECHOES);

@@ -122,7 +122,17 @@ impl Driver {
     pub(super) fn answer_echo(&self, connection: BusConnection) {
         let member = self.stream.member.clone();
         let stream_thread = self.services.thread.clone();
+        let me = self.me.identity();
+        let is_disconnected = member.positions(platform::now_ms()).stream_down_ms > 0;
+        let third_voter = self.cluster.voter_on_third_machine(connection.peer).filter(|_| is_disconnected);
+        let third_voter = third_voter.and_then(|voter| Some((voter, self.book.bus_of(voter)?)));
         let is_ready = move |purpose| async move {
+            // A replica that can connect neither to its master nor to a third machine is the faulty side.
+            if let Some((voter, address)) = third_voter
+                && connect(&me, address, FrameKind::Echo, Some(voter)).await.is_err()
+            {
+                return false;
+            }
             let check = async move {
                 let is_ready = member.is_ready_for_log().await;
                 if is_ready && purpose == EchoPurpose::Reconnect {

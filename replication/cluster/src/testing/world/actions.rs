@@ -82,7 +82,11 @@ impl World {
                 let answers = self.is_up(other) && self.connected(id, other);
                 Done::Probed(answers.then(|| Incarnation(self.nodes[&other].incarnation)))
             }
-            Work::Echo(_) if self.nodes[&id].refuses_connections => Done::Echoed(EchoOutcome::Refused),
+            Work::Echo(echo)
+                if self.nodes[&id].refuses_connections || self.nodes[&echo.to].cannot_connect_back =>
+            {
+                Done::Echoed(EchoOutcome::Refused)
+            }
             Work::Echo(echo) => {
                 let passes = self.is_up(echo.to)
                     && self.connected(id, echo.to)

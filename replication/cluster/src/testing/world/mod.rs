@@ -54,6 +54,8 @@ pub struct Node {
     pub is_held_up: bool,
     /// How often its master has asked it to reconnect.
     pub reconnects: u32,
+    /// As a replica, it answers its master's echoes, but cannot connect to its master.
+    pub cannot_connect_back: bool,
     /// It reports that its replies fill its link.
     pub fills_link: bool,
     /// Its connections carry one fetch of an echo, but not more.
@@ -211,6 +213,7 @@ impl World {
             loses_large_packets: false,
             is_held_up: false,
             reconnects: 0,
+            cannot_connect_back: false,
             fills_link: false,
             loses_long_echoes: false,
             refuses_connections: false,
