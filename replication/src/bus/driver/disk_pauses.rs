@@ -11,6 +11,8 @@ pub(super) struct DiskPauses {
     slow_syncs_ms: u64,
     /// The durable position at which a sync is due but none is running, and for how long that has been so.
     unstarted_sync: Option<(Lsn, u64)>,
+    /// The length of the last such wait, from its end until it has been reported.
+    ended_wait_ms: u64,
 }
 
 impl DiskPauses {
@@ -29,7 +31,7 @@ impl DiskPauses {
         let sync_ms = slow_syncs_ms.saturating_sub(self.slow_syncs_ms);
         self.running_write_ms = running_write_ms;
         self.slow_syncs_ms = slow_syncs_ms;
-        write_ms.max(sync_ms)
+        write_ms.max(sync_ms).max(std::mem::take(&mut self.ended_wait_ms))
     }
 
     /// For how long writes have waited for a sync that has not even begun, which means that the log's thread
@@ -43,6 +45,11 @@ impl DiskPauses {
     fn count_unstarted(&mut self, stuck_at: Option<Lsn>, tick_ms: u64) -> u64 {
         let earlier = self.unstarted_sync.filter(|(lsn, _)| Some(*lsn) == stuck_at);
         let waited_ms = earlier.map_or(0, |(_, waited_ms)| waited_ms + tick_ms);
+        if let (None, Some((_, ended_ms))) = (earlier, self.unstarted_sync)
+            && ended_ms > SLOW_OPERATION_MS
+        {
+            self.ended_wait_ms = ended_ms;
+        }
         self.unstarted_sync = stuck_at.map(|lsn| (lsn, waited_ms));
         waited_ms
     }
@@ -58,6 +65,7 @@ mod tests {
         let ticks = [Some(1), Some(1), Some(1), Some(2), Some(2), None, Some(2)];
         let waited_ms = ticks.map(|stuck_at| pauses.count_unstarted(stuck_at.map(Lsn), 100));
         assert_eq!(waited_ms, [0, 100, 200, 0, 100, 0, 0]);
+        assert_eq!([pauses.sample(0, 0), pauses.sample(0, 0)], [200, 0], "the slow wait is reported once");
     }
 
     #[test]
