@@ -24,8 +24,8 @@ pub enum Sickness {
     /// Outgoing packets above 1,400 bytes are lost on each connection that has carried 300 KB, so echoes
     /// pass. This sickness has a test of its own, and is not in [`Self::ALL`].
     OldConnectionsStall,
-    /// Only the connections that the machine has accepted work. This sickness has a test of its own, and is not
-    /// in [`Self::ALL`].
+    /// Only the connections that the machine has accepted work. This sickness has a test of its own, and is
+    /// not in [`Self::ALL`].
     CannotConnect,
     OutgoingLost,
     IncomingLost,

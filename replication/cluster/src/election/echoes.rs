@@ -233,8 +233,8 @@ impl Echoes {
         self.refused_ms = (outcome == EchoOutcome::Refused).then_some(began_ms..=now_ms);
     }
 
-    /// Whether all recent echoes were refused, for so long that a node whose process had ended would no longer
-    /// be heard.
+    /// Whether all recent echoes were refused, for so long that a node whose process had ended would no
+    /// longer be heard.
     pub fn are_refused_for_long(&self, now_ms: u64) -> bool {
         self.refused_ms.as_ref().is_some_and(|series| {
             now_ms <= series.end() + WATCH_INTERVAL_MS && *series.end() > series.start() + 2 * VALID_MS

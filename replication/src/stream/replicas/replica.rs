@@ -131,8 +131,8 @@ impl Replica {
         }
     }
 
-    /// Notes that a piece of a long group is sent. A group that has been interrupted twice gives the replica no
-    /// more time. Otherwise it could be sent again and again, and the stall would never be noticed.
+    /// Notes that a piece of a long group is sent. A group that has been interrupted twice gives the replica
+    /// no more time. Otherwise it could be sent again and again, and the stall would never be noticed.
     pub fn on_send_piece(&mut self, piece: std::ops::Range<Lsn>, now_ms: u64) {
         if self.delays.interrupted_groups < 2 {
             self.pace.on_send_piece(piece, now_ms);
