@@ -37,8 +37,8 @@ pub enum Packets {
     /// The packets with more than 1,400 bytes, on connections that have carried more than this many bytes
     /// since the fault began.
     LargeAfterBytes(u32),
-    /// All packets of the connections that the packets' sender has opened.
-    FromDialer,
+    /// The packets that open a connection.
+    Opening,
 }
 
 /// The machines and the bridge. They are removed when this is dropped.
@@ -156,7 +156,7 @@ impl Network {
             // Linux gives outgoing connections these ports, and no node of a test listens there.
             Packets::ToDialerLargerThan(bytes) => format!("tcp dport >= 32768 meta length > {bytes} "),
             Packets::LargeAfterBytes(bytes) => format!("ct bytes > {bytes} meta length > 1400 "),
-            Packets::FromDialer => "tcp sport >= 32768 ".to_owned(),
+            Packets::Opening => "tcp flags == syn ".to_owned(),
         };
         let mut command = String::from("nft add table inet loss ; ");
         command += "add chain inet loss arriving { type filter hook input priority 0 ; }";

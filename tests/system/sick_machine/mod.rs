@@ -29,8 +29,15 @@ use store::Store;
 const SUITE: Suite = crate::suite("sick_machine");
 
 fn destroy_sick_master(sickness: Sickness, layout: Layout, destruction: Destruction) {
+    destroy_sick_machine(
+        Combination { sickness, place: Place::Master, load: Load::Light, layout },
+        destruction,
+    );
+}
+
+fn destroy_sick_machine(combination: Combination, destruction: Destruction) {
     require_programs(&["ip", "nft"]);
-    let combination = Combination { sickness, place: Place::Master, load: Load::Light, layout };
+    let Combination { sickness, layout, .. } = combination;
     let directory = SUITE.empty_directory(&format!("{sickness:?}-{layout:?}"));
     if let Err(error) = run::<Holdfast>(&directory, combination, destruction) {
         panic!("{error:#}\nThe logs are in {}", directory.display());
@@ -69,12 +76,14 @@ fn timed_a_master_keeps_its_only_replica_if_only_its_old_connections_stall() {
 
 #[test]
 #[ignore = "it takes 20 s: .ci/stress real-sick-machines-1"]
-fn timed_three_shards_survive_a_machine_that_cannot_open_connections() {
-    destroy_sick_master(
-        Sickness::CannotConnect,
-        Layout::ShardsWithOneReplica,
-        Destruction::WhenWritesAreServed,
-    );
+fn timed_a_master_drops_its_only_replica_if_that_replica_cannot_open_connections() {
+    let combination = Combination {
+        sickness: Sickness::CannotConnect,
+        place: Place::Replica,
+        load: Load::Light,
+        layout: Layout::WithWitness,
+    };
+    destroy_sick_machine(combination, Destruction::WhenWritesAreServed);
 }
 
 /// Prints one row for each combination. Returns the rows of those that have failed.

@@ -24,8 +24,8 @@ pub enum Sickness {
     /// Outgoing packets above 1,400 bytes are lost on each connection that has carried 300 KB, so echoes
     /// pass. This sickness has a test of its own, and is not in [`Self::ALL`].
     OldConnectionsStall,
-    /// Only the connections that the machine has accepted work. This sickness has a test of its own, and is
-    /// not in [`Self::ALL`].
+    /// The machine cannot open connections, and large packets to it are lost, which ends its log stream. Its
+    /// pings pass. This sickness has a test of its own, and is not in [`Self::ALL`].
     CannotConnect,
     OutgoingLost,
     IncomingLost,
@@ -90,7 +90,10 @@ impl Sickness {
             Self::LargePacketsLost => patient.lose_both_ways(Packets::LargerThan(1400))?,
             Self::LargeAnswersLost => patient.lose_outgoing(Packets::ToDialerLargerThan(1400))?,
             Self::OldConnectionsStall => patient.lose_outgoing(Packets::LargeAfterBytes(300_000))?,
-            Self::CannotConnect => patient.lose_outgoing(Packets::FromDialer)?,
+            Self::CannotConnect => {
+                patient.lose_outgoing(Packets::Opening)?;
+                network.lose(&patient.others(), machine, Packets::LargerThan(1400))?;
+            }
             Self::OutgoingLost => patient.lose_outgoing(Packets::All)?,
             Self::IncomingLost => network.lose(&patient.others(), machine, Packets::All)?,
             Self::LowBandwidth => network.limit_bandwidth(machine, 8, Duration::from_millis(50))?,
