@@ -236,7 +236,7 @@ fn two_lost_disks_wait_for_a_recovery_and_then_join() {
     for member in [0, 1] {
         start_empty(&mut set, member);
     }
-    wait_until_status_says(&set, 0, &["not a majority", "holdfast cluster recover"]);
+    wait_until_status_says(&set, 0, &["voters is not available", "holdfast cluster recover"]);
     assert_has(
         &tool(&format!("cluster create {}", addresses[..2].join(" "))).unwrap_err(),
         &["waits to join"],
