@@ -37,6 +37,8 @@ pub enum Packets {
     /// The packets with more than 1,400 bytes, on connections that have carried more than this many bytes
     /// since the fault began.
     LargeAfterBytes(u32),
+    /// The packets with more than 1,400 bytes that exceed this many KiB per second from one machine to another.
+    LargeAboveRate(u32),
     /// The packets that open a connection.
     Opening,
 }
@@ -156,6 +158,9 @@ impl Network {
             // Linux gives outgoing connections these ports, and no node of a test listens there.
             Packets::ToDialerLargerThan(bytes) => format!("tcp dport >= 32768 meta length > {bytes} "),
             Packets::LargeAfterBytes(bytes) => format!("ct bytes > {bytes} meta length > 1400 "),
+            Packets::LargeAboveRate(kib) => {
+                format!("meta length > 1400 limit rate over {kib} kbytes/second ")
+            }
             Packets::Opening => "tcp flags == syn ".to_owned(),
         };
         let mut command = String::from("nft add table inet loss ; ");

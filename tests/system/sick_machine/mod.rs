@@ -86,6 +86,18 @@ fn timed_a_master_drops_its_only_replica_if_that_replica_cannot_open_connections
     destroy_sick_machine(combination, Destruction::WhenWritesAreServed);
 }
 
+#[test]
+#[ignore = "it takes a minute: .ci/stress real-sick-machines-1"]
+fn timed_a_master_keeps_its_only_replica_if_its_traffic_to_each_destination_is_limited() {
+    let combination = Combination {
+        sickness: Sickness::LimitPerDestination,
+        place: Place::Master,
+        load: Load::Bulk,
+        layout: Layout::WithWitness,
+    };
+    destroy_sick_machine(combination, Destruction::AfterMeasuring);
+}
+
 /// Prints one row for each combination. Returns the rows of those that have failed.
 fn run_all<S: Store>(combinations: Vec<(usize, Combination)>) -> Vec<String> {
     require_programs(&["ip", "nft", "tc", "fsfreeze"]);

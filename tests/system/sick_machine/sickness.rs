@@ -27,6 +27,9 @@ pub enum Sickness {
     /// The machine cannot open connections, and large packets to it are lost, which ends its log stream. Its
     /// pings pass. This sickness has a test of its own, and is not in [`Self::ALL`].
     CannotConnect,
+    /// The machine sends at most 250 KiB per second to each other machine, which is enough for short echoes.
+    /// This sickness has a test of its own, and is not in [`Self::ALL`].
+    LimitPerDestination,
     OutgoingLost,
     IncomingLost,
     /// The link carries 8 Mbit/s, which is half of what the bulk writers offer.
@@ -94,6 +97,7 @@ impl Sickness {
                 patient.lose_outgoing(Packets::Opening)?;
                 network.lose(&patient.others(), machine, Packets::LargerThan(1400))?;
             }
+            Self::LimitPerDestination => patient.lose_outgoing(Packets::LargeAboveRate(250))?,
             Self::OutgoingLost => patient.lose_outgoing(Packets::All)?,
             Self::IncomingLost => network.lose(&patient.others(), machine, Packets::All)?,
             Self::LowBandwidth => network.limit_bandwidth(machine, 8, Duration::from_millis(50))?,

@@ -101,6 +101,8 @@ pub struct Echoes {
     refused_ms: Option<core::ops::RangeInclusive<u64>>,
     sent: usize,
     passes_in_a_row: u32,
+    /// The largest number of fetches among the echoes that `passes_in_a_row` counts.
+    longest_pass: u8,
     losses_in_a_row: u32,
     /// When echoes were late or lost.
     failures_ms: VecDeque<u64>,
@@ -167,6 +169,8 @@ impl Echoes {
         self.ended_ms = now_ms;
         self.losses_in_a_row = if outcome == EchoOutcome::Lost { self.losses_in_a_row + 1 } else { 0 };
         if outcome == EchoOutcome::Answered && now_ms <= passes_until_ms {
+            self.longest_pass =
+                if self.passes_in_a_row == 0 { self.fetches } else { self.longest_pass.max(self.fetches) };
             self.passes_in_a_row += 1;
             self.passed_ms = Some(now_ms);
             self.has_last_failed = false;
@@ -218,6 +222,11 @@ impl Echoes {
             && self.passes_until_ms.is_none_or(|until_ms| now_ms <= until_ms)
             && self.recent_failures(now_ms) == 0
             && !self.are_crowded_out(now_ms)
+    }
+
+    /// Whether an echo with at least this many fetches has passed since the last failure.
+    pub fn have_carried(&self, fetches: u8) -> bool {
+        self.passes_in_a_row > 0 && self.longest_pass >= fetches
     }
 
     /// The number of fetches of the last echo, if that echo has passed and no other one is running.

@@ -66,6 +66,11 @@ impl CommitDelays {
         self.replicas.iter().map(|replica| replica.stalled_ms).min().unwrap_or(0)
     }
 
+    /// How much of the log no replica of the in-sync set has written yet.
+    pub fn all_owed_bytes(&self) -> u64 {
+        self.replicas.iter().map(|replica| replica.owed_bytes).min().unwrap_or(0)
+    }
+
     /// For how long even the fastest replica of the in-sync set has held writes up lately.
     pub fn all_waited_ms(&self) -> u64 {
         self.replicas.iter().map(|replica| replica.waited_ms).min().unwrap_or(0)

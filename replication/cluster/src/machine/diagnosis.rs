@@ -21,6 +21,10 @@
 //! for every kind of blame, and also when the replica shuts down cleanly. `retreat.rs` describes what a
 //! master does when the fault is its own.
 //!
+//! An echo to the replica competes with the log, and an echo to a third machine does not. If the master's
+//! machine limits the traffic to each destination, only the echo to the replica fails. So the master blames
+//! the replica only after the third machine has fetched as much as the replica has yet to receive.
+//!
 //! If the echoes to the third machine and to the replica all pass, neither machine is to blame. New
 //! connections work then, so the master asks the replica to reconnect.
 
@@ -53,6 +57,9 @@ const ECHOES_FOR_RECONNECT: u32 = 2;
 /// If the log has stalled for this long although the replica fails no echo, then reconnecting has not helped.
 /// The next record may be larger than any connection can carry, so the echoes become as large as the backlog.
 const LONG_ECHOES_FROM_MS: u64 = 5000;
+/// The most fetches (1 MiB) that an echo needs before a replica is blamed, however large the backlog is.
+/// Longer echoes would keep writes waiting for a faulty replica.
+const FETCHES_TO_BLAME_MAX: u8 = 16;
 /// A voter that was heard within this time is running.
 const RUNNING_HEARD_MS: u64 = 1000;
 /// Echoes are sent while writes have waited at least this long for all replicas lately.
@@ -85,6 +92,8 @@ impl Cluster {
         if let Some(fetches) = self.diagnosis.echoes.passed_fetches(now_ms)
             && self.diagnosis.replica_echoes.is_due(now_ms, are_replicas_slow)
         {
+            // A long echo would only delay the next result of a replica that is failing already.
+            let fetches = if self.diagnosis.replica_echoes.do_fail(now_ms) { 1 } else { fetches };
             self.send_replica_echo(now_ms, fetches, out);
         }
         let echoes = &self.diagnosis.echoes;
@@ -186,14 +195,23 @@ impl Cluster {
         }
     }
 
-    /// One fetch, unless [`LONG_ECHOES_FROM_MS`] applies.
+    /// How many fetches the next echo to a third machine needs. One is enough, unless the replica may have to
+    /// be blamed or [`LONG_ECHOES_FROM_MS`] applies.
     fn fetches_of_next_echo(&self, now_ms: u64) -> u8 {
         let Diagnosis { delays, replica_echoes, .. } = &self.diagnosis;
-        if delays.all_stalled_ms() <= LONG_ECHOES_FROM_MS || replica_echoes.do_fail(now_ms) {
+        if replica_echoes.do_fail(now_ms) {
+            return if self.only_replica().is_some() { self.fetches_to_blame() } else { 1 };
+        }
+        if delays.all_stalled_ms() <= LONG_ECHOES_FROM_MS {
             return 1;
         }
-        let owed_bytes = delays.replicas.iter().map(|delay| delay.owed_bytes).min().unwrap_or(0);
-        u8::try_from(1 + owed_bytes.div_ceil(FETCH_BYTES)).unwrap_or(u8::MAX)
+        u8::try_from(1 + delays.all_owed_bytes().div_ceil(FETCH_BYTES)).unwrap_or(u8::MAX)
+    }
+
+    /// How many fetches an echo to a third machine must have carried before the only replica is blamed.
+    fn fetches_to_blame(&self) -> u8 {
+        let for_backlog = self.diagnosis.delays.all_owed_bytes().div_ceil(FETCH_BYTES);
+        u8::try_from(for_backlog).unwrap_or(u8::MAX).clamp(1, FETCHES_TO_BLAME_MAX)
     }
 
     fn hears_no_other_machine(&self, now_ms: u64) -> bool {
@@ -284,8 +302,10 @@ impl Cluster {
         let delay = self.diagnosis.delays.replicas.iter().find(|delay| delay.node == replica);
         // A replica that has written the whole log is waiting for its own sync, and not for the network.
         let awaits_own_sync = delay.is_some_and(|delay| delay.stalled_ms > 0 && delay.owed_bytes == 0);
-        let is_at_fault =
-            awaits_own_sync || replica_echoes.do_fail(now_ms) && !self.is_behind_full_link(now_ms, replica);
+        let is_worse_than_third_machine = replica_echoes.do_fail(now_ms)
+            && echoes.have_carried(self.fetches_to_blame())
+            && !self.is_behind_full_link(now_ms, replica);
+        let is_at_fault = awaits_own_sync || is_worse_than_third_machine;
         let do_echoes_accuse = |count| is_only_replica && is_at_fault && echoes.have_passed(now_ms, count);
         let holds_writes_up = self.are_waits_caused_outside(now_ms, delay.map_or(0, |delay| delay.waited_ms));
         let admits_stalls = report.is_some_and(|report| report.stalls) && !echoes.is_link_unreliable(now_ms);

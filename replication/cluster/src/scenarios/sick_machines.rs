@@ -110,6 +110,20 @@ fn long_echoes_show_at_which_end_no_connection_carries_a_large_record() {
 }
 
 #[test]
+fn a_master_that_limits_the_traffic_to_each_destination_does_not_blame_its_replica() {
+    let mut w = on_three_machines(1, FormatLevel::ECHOES);
+    // The log uses up the limit for the replica. The limit for the third machine allows a short echo.
+    hold_up_replica_4(&mut w);
+    w.nodes.get_mut(&node_id(1)).unwrap().loses_long_echoes = true;
+    delay_replicas(&mut w, 3000, 12_000);
+    let has_new_master = |w: &World| {
+        assert_eq!(blame_of_replica_4(w), Blame::Unproven);
+        w.master_of(1, 2) == 4
+    };
+    assert!(w.run_until(10_000, has_new_master).is_some());
+}
+
+#[test]
 fn a_master_steps_down_if_its_echoes_are_refused_although_the_voters_run() {
     let mut w = on_three_machines(1, FormatLevel::ECHOES);
     w.nodes.get_mut(&node_id(1)).unwrap().refuses_connections = true;
