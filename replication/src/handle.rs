@@ -114,8 +114,8 @@ impl Handle {
         self.status.hangs()
     }
 
-    /// Whether this node's lease lets it serve as master at this moment. If so, no other node can have
-    /// changed the data that was read before this call.
+    /// Whether this node currently holds a lease, which is the voters' time-limited permission to serve as
+    /// master. If so, no other node can have changed the data that was read before this call.
     pub fn has_lease(&self) -> bool {
         self.had_lease_at(platform::monotonic_ns())
     }
@@ -174,7 +174,8 @@ impl Handle {
         self.cluster.replicas.expected(lag_max_ms)
     }
 
-    /// How this master's replicas caught up with its log.
+    /// Counts how often this master's replicas caught up by a full copy, and how often by receiving only the
+    /// missing log.
     pub fn catch_ups(&self) -> CatchUps {
         self.status.catch_ups()
     }
@@ -288,8 +289,8 @@ impl Handle {
     /// Notes what this node has sent in the last second, in bytes: to clients on other machines, and to its
     /// replicas.
     pub fn note_traffic(&self, to_clients: u64, to_replicas: u64) {
-        // The clients' writes do not count as traffic. A pipeline stays fast on a link that delays packets,
-        // so its traffic would hide that fault.
+        // Bytes that clients send to this node are not counted. Pipelined writes stay fast on a link that
+        // delays packets, so their volume would make such a faulty link look healthy.
         let is_copying = self.status.replicas().iter().any(|replica| !replica.online);
         let is_migrating = self.status.migrations.list().iter().any(|migration| !migration.stage.is_over());
         let to_other_shards = self.status.migrated_bytes.swap(0, Ordering::Relaxed);
@@ -297,8 +298,8 @@ impl Handle {
         self.status.sent_bytes_per_second.store(bytes, Ordering::Relaxed);
     }
 
-    /// Whether this node does not serve yet, because its clock disagrees with the only other one that it
-    /// knows.
+    /// Whether this node does not serve yet, because it knows only one other node's clock and disagrees with
+    /// that clock. A third clock is needed to decide which one is right.
     pub fn awaits_third_clock(&self) -> bool {
         self.status.awaits_third_clock.load(Ordering::Relaxed)
     }
@@ -372,7 +373,7 @@ impl Handle {
         }
     }
 
-    /// Returns when no node uses an older version of the users than `version`.
+    /// Waits until every node uses version `version` of the ACL users, or a newer version.
     pub async fn await_users(&self, version: u64) -> Result<(), String> {
         self.ask(AdminRequest::AwaitUsers { version }).await
     }

@@ -150,7 +150,7 @@ async fn answer_of(
     answered.await.unwrap_or_else(|_| Err(RequestFailure::OutcomeUnknown(STOPPING.into())))
 }
 
-/// The requests that wait for an answer of the core.
+/// The callers whose requests are waiting for an answer from the cluster core.
 #[derive(Default)]
 pub struct Askers {
     waiting: BTreeMap<Ticket, Answer>,

@@ -113,8 +113,9 @@ impl Standalone {
         }
     }
 
-    /// Each start begins an epoch, because the directory may be one of several copies. The epoch gets a new
-    /// number only if clients may have seen records that were lost in a power cut.
+    /// Chooses the epoch for this run of the node. Each run begins an epoch with its own identity, because
+    /// the directory may be one of several copies. The epoch's number is increased only if clients may have
+    /// seen records that were lost in a power cut.
     fn epoch_at_start(&self) -> io::Result<Epoch> {
         let end = self.member.store.log().end();
         let is_new = self.member.store.directory().identity().earlier == EarlierStarts::default();
@@ -141,7 +142,10 @@ impl Standalone {
             match self.take_master_role(epoch) {
                 Err(RoleError::Append(AppendError::NoSpace)) => {}
                 Ok(()) | Err(RoleError::Append(AppendError::Ended)) => return,
-                Err(error) => return tracing::error!(%error, "this node takes no writes: restart it"),
+                Err(error) => {
+                    return tracing::error!(%error, "this node takes no writes, because it could \
+                        not become master after its disk was full: restart it");
+                }
             }
         }
     }

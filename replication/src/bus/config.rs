@@ -34,7 +34,8 @@ pub struct BusConfig {
     pub certificates: Certificates,
     /// The directives that the cluster core uses.
     pub settings: Settings,
-    /// Called with each new view of the cluster, before the events of the same step are logged.
+    /// Called with each new view of the cluster. The call comes before the events that led to this view are
+    /// logged.
     pub on_view: fn(&View),
 }
 
@@ -85,7 +86,10 @@ pub enum StartError {
     DetachedDirectory,
     /// A formerly standalone node founded a cluster, but could not record its epoch or its slots in the
     /// registry.
-    #[error("this lone node could not become a member ({0}); its data are unchanged. Start it again")]
+    #[error(
+        "this lone node could not become a member of a cluster or replica set ({0}); its data are \
+        unchanged. Start it again"
+    )]
     NotGrown(ProposalError),
     /// The configured `replica-set` differs from the one that this data directory was used with.
     #[error(
@@ -96,7 +100,7 @@ pub enum StartError {
         now = directive(now.as_deref())
     )]
     OtherReplicaSet {
-        /// The name that the registry has.
+        /// The `replica-set` name that the registry has recorded for this node.
         before: Option<String>,
         /// The name in the configuration.
         now: Option<String>,
@@ -131,7 +135,10 @@ pub enum StartError {
         source: io::Error,
     },
     /// A joining node could not fetch the member key.
-    #[error("no member has sent the cluster's key: {0}")]
+    #[error(
+        "this node cannot join, because no member has sent the cluster's key, with which members \
+        authenticate each other: {0}"
+    )]
     NoMemberKey(String),
     /// The data directory's header cannot be written.
     #[error(transparent)]
@@ -158,8 +165,8 @@ pub fn check_secret(secrets: &Secrets, registry: &Registry) -> Result<(), StartE
     }
 }
 
-/// Checks that the registry will record this node's `replica-set` and `witness`. Otherwise the node would run
-/// and never serve.
+/// Checks that the registry will accept this node's `replica-set` and `witness` settings. Without this check,
+/// a node with rejected settings would keep running but never serve clients.
 ///
 /// # Errors
 /// When the registry would reject these settings.

@@ -46,7 +46,9 @@ pub fn start(config: BusConfig, store: Arc<Store>, callbacks: ServerCallbacks) -
             }
         });
     })?;
-    start.recv().unwrap_or_else(|_| Err(io::Error::other("it ended at once").into()))
+    start
+        .recv()
+        .unwrap_or_else(|_| Err(io::Error::other("the thread ended before it had finished starting").into()))
 }
 
 /// Starts the bus as a task of the running node.

@@ -118,8 +118,8 @@ impl Services {
 
     /// Cancels all slot migrations, except one whose change of owner is already being decided.
     pub fn cancel_migrations(&self) {
-        // Because of this order, a migration that begins in the meantime is either refused or sees the new
-        // count of cancellations.
+        // Cancel the waiting migrations before incrementing the count of cancellations. With this order, a
+        // migration that begins in the meantime is either refused or sees the new count.
         self.migration_context.status.migrations.cancel_waiting_arrivals();
         self.migration_context.cancellations.send_modify(|count| *count += 1);
     }

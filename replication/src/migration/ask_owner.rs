@@ -149,7 +149,12 @@ async fn conclude(
         Err(PeerError::Refused(reason)) => {
             return Err(refused(reason.strip_prefix("ERR ").unwrap_or(&reason)));
         }
-        Err(error) => return Err(refused(&format!("the slots' master cannot be asked: {error}"))),
+        Err(error) => {
+            return Err(refused(&format!(
+                "the request could not be sent to the master that owns \
+                 the slots, or was not answered: {error}"
+            )));
+        }
     }
     let is_known = || {
         let registry = context.registry();

@@ -36,8 +36,8 @@ const RETRY_MS_MAX: u64 = 4000;
 pub struct QueueKeeper {
     context: Arc<MigrationContext>,
     queue: MigrationRunner,
-    /// The mastership under which the queue was loaded from the slots' notes. Locked while the queue is
-    /// changed.
+    /// The term as master during which the queue was loaded from the migrations that are stored in the slots.
+    /// This mutex is held while the queue is changed.
     read_in: Mutex<Option<Mastership>>,
 }
 
@@ -228,7 +228,8 @@ impl QueueKeeper {
         }
     }
 
-    /// Locks the queue. Reloads it from the slots first if the mastership has changed since the last load.
+    /// Locks the queue. If this node has begun a new term as master since the queue was last loaded, the
+    /// queue is first reloaded from the slots.
     async fn lock(&self) -> Result<Locked<'_>, RequestFailure> {
         let mut guard = self.read_in.lock().await;
         let mastership = *self.context.mastership.borrow();
@@ -243,7 +244,7 @@ impl QueueKeeper {
         Ok(Locked { mastership: mastership.ok_or_else(|| refused(SourceError::NotMaster))?, _guard: guard })
     }
 
-    /// Waits until `look` finds something in the queue, or the mastership ends.
+    /// Waits until `look` finds something in the queue, or until this node stops being master.
     async fn wait_for<T>(
         &self,
         mastership: Mastership,

@@ -36,7 +36,7 @@ pub enum AnswerError {
     #[error(transparent)]
     Read(#[from] ReadError),
     /// This node's log was truncated while the answer was prepared, so it may not be the same log any more.
-    #[error("this node's log was truncated meanwhile")]
+    #[error("this node's log was truncated while the answer was being prepared")]
     Truncated,
     /// The slot snapshot cannot be made.
     #[error(transparent)]
@@ -75,8 +75,9 @@ pub fn answer(
         }
     };
     if from >= same {
-        // Only a master of a later epoch can declare the records void, because it has everything that was
-        // acknowledged under older epochs. A replica may just be lagging.
+        // Only a master of a later epoch may tell the asking node to discard its records, because such a
+        // master holds everything that was acknowledged in older epochs. A replica that lacks the records may
+        // just be lagging.
         return match master_epoch
             .filter(|epoch| common.is_some() && *epoch > description.span.end.epoch.number())
         {

@@ -47,7 +47,7 @@ const WAITING_STATUS: &str =
 
 /// This node's shard, as far as the node's own metadata knows it.
 struct KnownShard {
-    /// This node's identity for hellos.
+    /// The identity that this node presents in handshakes.
     me: Identity,
     /// The shard's newest epoch. The log contains no newer epoch, not even in its unreadable parts.
     epoch: Epoch,
@@ -70,7 +70,8 @@ pub fn open_without_repair(root: &Path, config: &StoreConfig) -> Result<(Arc<Sto
     match DataDir::open_read_only(root) {
         Ok(directory) if directory.identity().outdated => {
             tracing::warn!(
-                "these data are from before this node's last start: this node cannot become master until it has \
+                "these data are from before this node's last start, so they may lack acknowledged writes: \
+                 this node cannot become master until it has \
                  copied everything from another member of its shard. If no other member has the data, run \
                  holdfast salvage {}",
                 root.display()
@@ -131,7 +132,8 @@ pub fn open_store(
             Damage::Log => error,
             Damage::SlotSnapshots => match Store::open_damaged(root, config.clone(), &error) {
                 Ok((store, restart)) => {
-                    // After any other error it is not known which slot snapshots the node should have.
+                    // Replace single slot snapshots only if a snapshot file failed to load. After any other
+                    // error it is not known which slot snapshots the node should have.
                     if matches!(error, StoreError::Load(LoadError::File(_))) && replaced.is_none() {
                         match replace_snapshots(&store, &shard) {
                             Ok(()) => {
@@ -139,7 +141,11 @@ pub fn open_store(
                                 continue;
                             }
                             Err(why) => {
-                                tracing::info!(why, "the damaged slot snapshots cannot be fetched one by one")
+                                tracing::info!(
+                                    why,
+                                    "the damaged slot snapshots cannot be fetched one by \
+                                    one from other members, so this node needs a full copy"
+                                )
                             }
                         }
                     }
@@ -249,14 +255,15 @@ fn repair_with_members(
     loop {
         match repair_log(root, extent, &mut members) {
             Ok(repaired) if repaired.places.is_empty() && abandoned_from.is_none() => {
-                return Err("a second check found no damage".to_owned());
+                return Err("a second check found no damage in the log, so nothing was repaired".to_owned());
             }
             Ok(repaired) => {
                 for place in &repaired.places {
                     tracing::warn!(damage = %place, "damage in the log was repaired with another member's bytes, and verified");
                 }
                 for kept in &repaired.kept {
-                    tracing::warn!(damaged_file = %kept.display(), "the damaged file is kept");
+                    tracing::warn!(damaged_file = %kept.display(), "the damaged file is kept for \
+                        inspection; the log now uses the repaired file");
                 }
                 return Ok(repaired.places);
             }

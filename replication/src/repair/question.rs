@@ -36,7 +36,7 @@ impl LogDescription {
         self.ask_for(Wanted::Records(from))
     }
 
-    /// The request for this.
+    /// Builds the message that requests `wanted` from another member.
     pub fn ask_for(&self, wanted: Wanted) -> Message<'static> {
         let LogSpan { history, first_lsn, end } = &self.span;
         let history = history.iter().map(|(epoch, lsn)| (epoch.0, lsn.0)).collect();

@@ -56,7 +56,8 @@ impl LogByteSource {
             };
             match asked.await {
                 Ok(bytes) => {
-                    tracing::info!(member = %node, from_lsn = range.start.0, bytes = bytes.len(), "another member has sent the damaged bytes of the log");
+                    tracing::info!(member = %node, from_lsn = range.start.0, bytes = bytes.len(), "another \
+                        member has sent an intact copy of the damaged bytes of the log");
                     return Ok(bytes);
                 }
                 Err(error) => refusals.push(format!("{node}: {error}")),

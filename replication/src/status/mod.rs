@@ -37,7 +37,7 @@ pub struct Status {
     routes: Arc<ArcSwap<Routes>>,
     is_replica: AtomicBool,
     lease_until_ms: AtomicU64,
-    /// Until when this node's ACL users are known to be current, on the same clock as its lease.
+    /// The time until which this node's ACL users are known to be current, in the time of `platform::now_ms`.
     pub(crate) users_known_until_ms: AtomicU64,
     hangs: AtomicBool,
     memory_left: AtomicU64,
@@ -47,7 +47,8 @@ pub struct Status {
     pub(crate) sent_bytes_per_second: AtomicU64,
     /// Bytes that slot migrations have sent since `sent_bytes_per_second` was last set.
     pub(crate) migrated_bytes: AtomicU64,
-    /// This node does not serve yet, because its clock disagrees with the only other one that it knows.
+    /// This node does not serve yet, because it knows only one other node's clock and disagrees with that
+    /// clock.
     pub(crate) awaits_third_clock: AtomicBool,
     catch_ups: Mutex<CatchUps>,
     /// Bytes of the messages that this node has sent to its replicas, and received from its master.
@@ -279,7 +280,8 @@ impl Status {
         self.replicas_changed.notified().await;
     }
 
-    /// How this master's replicas caught up with its log.
+    /// Counts how often this master's replicas caught up by a full copy, and how often by receiving only the
+    /// missing log.
     pub fn catch_ups(&self) -> CatchUps {
         *self.catch_ups.lock()
     }

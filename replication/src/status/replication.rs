@@ -14,8 +14,8 @@ pub struct ReplicaInfo {
     pub address: SocketAddr,
     /// Whether the replica receives the log: it is connected and not getting a full copy.
     pub online: bool,
-    /// The replica owes an acknowledgement, and has made no progress for more than `replica-lag-max`. It may
-    /// still be in the in-sync set.
+    /// The replica has not acknowledged all of the log, and has made no progress for more than
+    /// `replica-lag-max`. It may still be in the in-sync set.
     pub is_late: bool,
     /// The LSN up to which the replica has written its log to the kernel.
     pub written_lsn: Lsn,

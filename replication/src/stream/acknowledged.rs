@@ -38,7 +38,9 @@ impl Acknowledged {
     pub fn new(root: &Path) -> Self {
         let this = Self { path: root.join("acknowledged"), newest: Mutex::default(), saved: Arc::default() };
         let saved = this.read().unwrap_or_else(|error| {
-            tracing::warn!(%error, path = %this.path.display(), "cannot read the file that records acknowledged writes: after a restart this node may not notice a fork");
+            tracing::warn!(%error, path = %this.path.display(), "cannot read the file that records \
+                acknowledged writes: after a restart this node may not notice that its master's log lacks \
+                acknowledged writes (a fork)");
             None
         });
         Self { newest: Mutex::new(saved), ..this }
@@ -67,14 +69,17 @@ impl Acknowledged {
         platform::spawn_blocking(move || {
             let written = files::open_read_write(&path).and_then(|it| it.write_all_at(&bytes, 0));
             if let (Err(error), false) = (&written, saved.1) {
-                tracing::warn!(%error, path = %path.display(), "cannot read the file that records acknowledged writes: after a restart this node may not notice a fork");
+                tracing::warn!(%error, path = %path.display(), "cannot read the file that records \
+                    acknowledged writes: after a restart this node may not notice that its master's log \
+                    lacks acknowledged writes (a fork)");
             }
             *saved = (Some(newest), written.is_err());
         });
     }
 
-    /// Whether this node's log has acknowledged writes that a master with this history lacks, although no
-    /// loss was accepted after `loss_epoch`. Waits for the disk.
+    /// Whether this node has acknowledged writes that are missing from the log of a master with the epochs in
+    /// `history`. Writes whose loss the cluster has already accepted do not count; `loss_epoch` is the epoch
+    /// of the last accepted loss. Waits for the disk.
     ///
     /// # Errors
     /// When the file cannot be read.

@@ -26,9 +26,10 @@ pub struct Fenced {
     pub fence: Epoch,
 }
 
-/// Value of [`ShardMember::stream_down_since_ms`] while the stream is up, and on a master, which has none.
+/// The value of [`ShardMember::stream_down_since_ms`] while replication from the master works. A master
+/// always has this value.
 const STREAM_IS_UP: u64 = 0;
-/// How often [`ShardMember::is_ready_for_log`] looks at the receiver.
+/// How often [`ShardMember::is_ready_for_log`] polls the state of the task that receives the log.
 const READY_POLL_MS: u64 = 10;
 /// A master that cannot read its uncommitted log tries to step down for this long.
 const UNREADABLE_MS: u64 = 60_000;
@@ -63,8 +64,8 @@ pub struct ShardMember {
 }
 
 impl ShardMember {
-    /// Creates the member at startup. Its fence is the epoch of its log. If one write or sync takes longer
-    /// than `disk_timeout_ms`, this node reports that its log cannot be written.
+    /// Creates the member at startup. It accepts no messages from epochs older than its log's epoch. If one
+    /// write or sync takes longer than `disk_timeout_ms`, this node reports that its log cannot be written.
     pub fn new(store: Arc<Store>, now_ms: u64, disk_timeout_ms: u64) -> Arc<Self> {
         let fence = Mutex::new((store.shard_id(), store.log().epoch().number()));
         Arc::new(Self {
@@ -132,7 +133,8 @@ impl ShardMember {
                 && history.iter().any(|theirs| Epoch(theirs.0).number() == own.number())
         };
         let is_missing = self.acknowledged.is_missing_in(&self.store, history, loss_epoch).unwrap_or_else(|error| {
-            tracing::warn!(%error, "this node cannot tell whether it has acknowledged the writes that it quarantines");
+            tracing::warn!(%error, "this node is moving writes that its master lacks into quarantine, and \
+                cannot tell whether it had acknowledged any of them");
             false
         });
         if is_missing || self.store.log().epoch_history().iter().any(is_lost) {
@@ -151,7 +153,8 @@ impl ShardMember {
     /// wait for the disk.
     pub fn set_trusted(&self) {
         if let Err(error) = self.store.directory().mark_log_complete() {
-            tracing::warn!(%error, "the log is complete, but this state could not be saved: after a restart this node will not trust its log");
+            tracing::warn!(%error, "could not record on disk that this node's log is complete: after a \
+                restart this node will assume that its log may lack acknowledged writes");
         }
     }
 
@@ -188,8 +191,9 @@ impl ShardMember {
         false
     }
 
-    /// The log's positions, for the cluster core. It never blocks, because the bus thread calls it often.
-    /// Once a fence is reported, no master of an older epoch can change the log any more.
+    /// The log's positions, for the cluster core. This never blocks, because the bus thread calls it often.
+    /// The report includes the fence, which is the oldest epoch that this node accepts. Once that is
+    /// reported, no master of an older epoch can change the log any more.
     pub fn positions(&self, now_ms: u64) -> LogReport {
         // The fence is read first, so that the other values are never older than it.
         let fence = self.fence();
@@ -221,7 +225,7 @@ impl ShardMember {
             damaged: self.store.is_damaged(),
             trusted: self.is_trusted(),
             synced: self.store.directory().identity().synced,
-            // Only the core knows.
+            // Only the cluster core knows whether this node stalls writes, so `false` is a placeholder.
             stalls: false,
             fills_link: false,
             stream_down_ms: match down_since_ms {
@@ -247,7 +251,8 @@ impl ShardMember {
         now_ms < self.unreadable_until_ms.load(Ordering::Relaxed)
     }
 
-    /// Notes for how long writes have waited for a sync that has not begun. That counts like a running sync.
+    /// Notes for how long writes have waited for a sync that has not begun. When deciding whether the disk
+    /// hangs, this time counts like the time of a running sync.
     pub fn set_unstarted_sync_ms(&self, waited_ms: u64) {
         self.unstarted_sync_ms.store(waited_ms, Ordering::Relaxed);
     }

@@ -4,11 +4,11 @@
 mod acknowledged;
 /// How a replica continues with a master.
 pub mod rejoin;
-/// This node as a member of its shard: its log positions and its fence.
+/// This node as a member of its shard: its log positions, and the oldest epoch that it accepts.
 pub mod member;
 /// A master's state of its replicas, which determines the commit limit and log retention.
 pub mod replicas;
-/// The directory's mark that every acknowledgement has waited for the disk.
+/// Maintains a flag in the data directory which says that every write was synced before it was acknowledged.
 pub(crate) mod sync_mark;
 /// At the master: sends the log and full copies to one replica.
 pub mod sender;
@@ -18,7 +18,7 @@ pub mod copy_in;
 pub mod receiver;
 /// Makes this node master or replica, as the cluster core decides.
 pub mod role;
-/// All of these parts of a node, connected.
+/// Creates the components above and connects them to each other.
 pub mod shard_stream;
 
 #[cfg(test)]

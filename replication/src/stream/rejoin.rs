@@ -25,8 +25,8 @@ pub enum Rejoin {
 /// A master whose end (epoch, LSN) is below the replica's is never followed. A node that was rightly promoted
 /// has begun a newer epoch in its log, so its end is ahead, however long the replica's log is.
 pub fn rejoin(master: &LogSpan, replica: &LogSpan) -> Rejoin {
-    // Two different epochs with the same number come from a fork. The master's side has won, however short
-    // its log is.
+    // If the two logs have different epochs with the same number, their histories have diverged (a fork). The
+    // master's history prevails, however short its log is.
     let is_fork =
         replica.end.epoch != master.end.epoch && replica.end.epoch.number() == master.end.epoch.number();
     if replica.end > master.end && !is_fork {
@@ -38,7 +38,8 @@ pub fn rejoin(master: &LogSpan, replica: &LogSpan) -> Rejoin {
     if at < master.first_lsn || at < replica.first_lsn {
         return Rejoin::FullCopy;
     }
-    // A history in which an epoch begins after the end of its log proves nothing.
+    // If the common position lies beyond the end of either log, the epoch histories are inconsistent, and do
+    // not prove that the logs match.
     if at > master.end.lsn.min(replica.end.lsn) {
         return Rejoin::FullCopy;
     }

@@ -28,8 +28,8 @@ pub enum RoleAction {
         /// The election's epoch.
         epoch: Epoch,
     },
-    /// Be neither master nor replica until the next role is assigned, because the cluster has not recorded
-    /// this process's incarnation yet.
+    /// Be neither master nor replica until the next role is assigned, because the cluster has not yet
+    /// recorded this run of the node.
     StepDown,
     /// Take this role.
     Role {
@@ -39,7 +39,8 @@ pub enum RoleAction {
         epoch: Epoch,
         /// Its role.
         role: Role,
-        /// The base of a master's fencing tokens.
+        /// The starting value for the fencing tokens that this node issues with locks (`HF.LOCK`) as a
+        /// master.
         tokens: TokenBase,
     },
     /// Hold all writes for a handover.
@@ -84,7 +85,8 @@ pub enum RoleDone {
         /// The log's end.
         end: LogPoint,
     },
-    /// A role change or a fence was carried out, and this node's log positions now reflect it.
+    /// This node has changed its role, or has stopped accepting older epochs. Its reported log positions now
+    /// reflect that.
     Settled,
 }
 
@@ -296,7 +298,8 @@ impl RoleKeeper {
         let member = self.context.member.clone();
         let closed = platform::spawn_blocking(move || member.store.slots().close_to_commands()).await;
         if let Err(error) = closed {
-            tracing::error!(%error, "closing the slots failed");
+            tracing::error!(%error, "could not close this node's slots to client commands during a change \
+                of role");
         }
     }
 
@@ -430,10 +433,13 @@ impl RoleKeeper {
     async fn reset_to_empty(&mut self, node: NodeId, shard: ShardId) -> Result<(), RoleError> {
         self.run_blocking(move |member| {
             if let Err(error) = member.write_appended() {
-                tracing::warn!(%error, "the log cannot be written: its newest records are not among the data that are quarantined");
+                tracing::warn!(%error, "the log cannot be written: this node is quarantining its data to \
+                    start empty, and the quarantined files will lack the newest records");
             }
             if let Err(error) = member.store.apply_waiting() {
-                tracing::warn!(%error, "the newest records are only in the log that is quarantined");
+                tracing::warn!(%error, "the newest records could not be applied before this node's data \
+                    were quarantined: they are in the quarantined log, but not in the quarantined slot \
+                    snapshots");
             }
             member.store.leave_shard(node, shard)?;
             member.store.mark_complete()?;
@@ -470,21 +476,26 @@ pub(crate) fn become_master(
     }
     if store.use_outdated()? {
         tracing::warn!(
-            "becoming master with data from before this node's last start, because an operator has accepted the loss"
+            "becoming master with data from before this node's last start, because an operator has accepted \
+             the loss of the newer writes"
         );
     }
     if store.is_damaged() {
         return Err(RoleError::Damaged);
     }
     if !store.is_complete() && store.log().end().lsn > Lsn::ZERO {
-        tracing::error!("this node is master with the data of an unfinished full copy");
+        tracing::error!(
+            "this node is a master, but its data are incomplete because a full copy from \
+            another node did not finish"
+        );
         store.keep_unfinished_copy()?;
     } else if !store.is_complete() {
         store.mark_complete()?;
     }
     let epoch = epoch_after(store.log().epoch());
     member.raise_fence(shard, epoch.number());
-    // Apply only after raising the fence: work for the old master may outlive its connection.
+    // Apply the records only after older epochs have been blocked (the fence). Until then, a task may still
+    // append records of the old master, even though its connection has ended.
     if !sabotage::is_on(Switch::PromotedBeforeApply) {
         store.apply_all()?;
         debug_assert!(

@@ -66,7 +66,7 @@ enum SendError {
     Peer(PeerError),
     #[error("the peer is no longer a replica of this shard, or has opened a newer connection")]
     NotServed,
-    #[error("the peer's request was answered")]
+    #[error("the peer only asked for repair data, and its request was answered")]
     Answered,
     #[error("this node is not the master")]
     NotMaster,
@@ -165,12 +165,12 @@ impl Sender {
             }
             // This error is normal during every change of roles. If it persists, the replica logs a warning.
             SendError::NotMaster => {
-                tracing::debug!(replica = %peer, %error, "the log stream to a replica ends")
+                tracing::debug!(replica = %peer, %error, "stopped sending the log to a replica")
             }
             _ if self.is_new_refusal(peer, &error) => {
-                tracing::warn!(replica = %peer, %error, "the log stream to a replica ends")
+                tracing::warn!(replica = %peer, %error, "stopped sending the log to a replica")
             }
-            _ => tracing::debug!(replica = %peer, %error, "the log stream to a replica ends"),
+            _ => tracing::debug!(replica = %peer, %error, "stopped sending the log to a replica"),
         }
         if let Ok(bytes) = (Message::Refused { reason: error.to_string() }).encode() {
             // If this fails, the other node has disconnected already.
@@ -252,8 +252,9 @@ impl Sender {
     ) -> Result<std::convert::Infallible, SendError> {
         loop {
             let store = self.member.store.clone();
-            // Without a lease, another node may have been master of the shard in the meantime. That may even
-            // be the asking node, whose metadata can be older than its log.
+            // Answer as master only while holding a lease from the voters. Without one, another node may have
+            // been master of the shard in the meantime. That may even be the asking node, whose metadata can
+            // be older than its log.
             let mastership = (*self.mastership.borrow())
                 .filter(|own| own.shard == store.shard_id() && self.replicas.has_lease());
             let master_epoch = mastership.map(|own| own.epoch);
@@ -266,7 +267,8 @@ impl Sender {
                     }
                 }
                 Err(error) => {
-                    tracing::info!(member = %peer, %error, "a member asked for damaged bytes of its log or slot snapshots, and this node does not have them");
+                    tracing::info!(member = %peer, %error, "another member asked for an intact copy of a \
+                        damaged part of its log or slot snapshots, and this node cannot supply it");
                     writer.send(&Message::Refused { reason: error.to_string() }.encode()?).await?;
                     return Err(SendError::Answered);
                 }
@@ -283,7 +285,8 @@ impl Sender {
     /// full copy would discard the data of a replica in the in-sync set, and leave the only copy on this
     /// faulty disk. So if `peer` is such a replica, this node steps down instead.
     async fn repair(&self, peer: NodeId, at: Lsn, fault: ReadError) -> Result<(), SendError> {
-        tracing::warn!(%fault, lsn = at.0, "the log cannot be read for a replica; its segment is verified and repaired first");
+        tracing::warn!(%fault, lsn = at.0, "the log cannot be read for a replica; this master will verify \
+            and repair the affected log segment before it continues");
         let store = self.member.store.clone();
         let byte_source = self.byte_source.clone();
         let repaired =
@@ -413,7 +416,9 @@ impl Stream {
                 Ok((connection, StartPoint::Log(from)))
             }
             Rejoin::TruncateTo(from) => {
-                tracing::info!(replica = %peer, from_lsn = from.0, their_end = theirs.end.lsn.0, "a replica follows after it has truncated its log");
+                tracing::info!(replica = %peer, from_lsn = from.0, their_end = theirs.end.lsn.0, "a replica \
+                    follows after it has truncated its log to the last position that it shares with this \
+                    master's log");
                 let connection = self.sender.replicas.begin_truncating(peer, from);
                 let history = mine.history.iter().map(|(epoch, lsn)| (epoch.0, lsn.0)).collect();
                 self.send(writer, &Message::CutTo { epoch: epoch.0, lsn: from.0, history }).await?;

@@ -39,7 +39,7 @@ pub struct ShardStream {
     pub member: Arc<ShardMember>,
     /// What this node knows of its replicas.
     pub replicas: Arc<Replicas>,
-    /// Follows `appendfsync`.
+    /// Keeps the data directory's record of the sync policy consistent with `appendfsync`.
     pub sync_mark: SyncMark,
     /// Serves replicas, and members that ask for log bytes.
     pub sender: Arc<Sender>,

@@ -17,7 +17,8 @@ use super::replicas::Replicas;
 /// Pause after the mark could not be changed.
 const AGAIN_MS: u64 = 10_000;
 
-/// Sets and clears the mark.
+/// Sets and clears the data directory's mark, which says that every write was synced before it was
+/// acknowledged.
 pub struct SyncMark {
     store: Arc<Store>,
     replicas: Arc<Replicas>,
@@ -30,7 +31,8 @@ impl SyncMark {
         Self { store, replicas, changing: None }
     }
 
-    /// Begins to change the mark if it does not fit `appendfsync`. Does not wait for the disk.
+    /// Starts to set or clear the data directory's mark if the mark does not match `appendfsync`. Does not
+    /// wait for the disk.
     pub fn follow_policy(&mut self, view: &View) {
         let directory = self.store.directory();
         // If the master has a different `appendfsync`, a mark on this replica would make the master's writes
@@ -43,7 +45,8 @@ impl SyncMark {
         };
         let is_wanted = self.store.log().fsync_policy() == FsyncPolicy::Always && master_agrees();
         let is_due = if is_wanted { !directory.identity().synced } else { directory.acks_wait_for_sync() };
-        // After a power cut the election needs the mark, whatever `appendfsync` is at this start.
+        // After a power cut, keep the mark for now, because the election needs it, even if the node was
+        // restarted with a different `appendfsync`.
         if !is_due
             || !directory.is_log_complete()
             || self.changing.as_ref().is_some_and(|task| !task.is_finished())

@@ -9,14 +9,14 @@ use crate::contents::Tip;
 use crate::timeline::Timeline;
 
 impl Timeline {
-    /// The timeline's current tip.
+    /// The position at which this timeline currently ends.
     pub(crate) fn tip(&self) -> Tip {
         let (lsn, turn) = self.complete.as_ref().map_or((0, 0), |said| (said.lsn, said.claim.turn));
         let last_ms = self.had_ms().map_or(0, |_| self.last_ms());
         Tip { number: self.id.number, lsn: lsn.max(self.end().0), turn, last_ms }
     }
 
-    /// Whether this timeline follows `other` up to its current tip.
+    /// Whether this timeline continues `other` from the position at which `other` currently ends.
     pub fn succeeds(&self, other: &Self) -> bool {
         let now = other.tip();
         let is_as_noted =
@@ -26,7 +26,7 @@ impl Timeline {
     }
 }
 
-/// The heads among these timelines of one shard, from old to new.
+/// Returns the timelines of one shard that no other timeline continues (the heads), from old to new.
 pub fn heads<'s>(timelines: impl IntoIterator<Item = &'s Timeline>) -> Vec<&'s Timeline> {
     // A timeline with only slot snapshots is left over from an interrupted deletion.
     let counts = |timeline: &&Timeline| {
@@ -35,12 +35,12 @@ pub fn heads<'s>(timelines: impl IntoIterator<Item = &'s Timeline>) -> Vec<&'s T
     let all: Vec<&Timeline> = timelines.into_iter().filter(counts).collect();
     let heads: Vec<&Timeline> =
         all.iter().copied().filter(|timeline| !all.iter().any(|other| other.succeeds(timeline))).collect();
-    // There is no head only if timelines succeed each other in a cycle, which happens only if an old
-    // `complete` object was put back.
+    // Every timeline has a successor only if the timelines form a cycle, which happens only if an old
+    // `complete` object was put back. In that case return all of them.
     if heads.is_empty() { all } else { heads }
 }
 
-/// Replaces or adds the tip of a timeline.
+/// Stores `tip` as the end position of its timeline, replacing any earlier entry for that timeline.
 pub(crate) fn note(tips: &mut Vec<Tip>, tip: Tip) {
     tips.retain(|noted| noted.number != tip.number);
     tips.push(tip);

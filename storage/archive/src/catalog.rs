@@ -22,7 +22,7 @@ pub enum Occurrence {
     Last,
 }
 
-/// The listing of one cluster.
+/// The contents of one cluster's archive, as found by listing its objects.
 pub struct Catalog {
     /// The storage.
     pub objects: Arc<dyn Objects>,
@@ -76,8 +76,8 @@ impl Catalog {
             .collect();
         catalog.timelines = timelines;
         catalog.find_overruled();
-        // Use only the head timelines' lists of corrupt objects, because objects that an older timeline lists
-        // may have been repaired since.
+        // Use only the lists of corrupt objects from the timelines that have no successor (the heads),
+        // because objects that an older timeline lists may have been repaired since.
         let heads = catalog.shards().into_keys().flat_map(|shard| catalog.heads(shard));
         let garbled: Vec<String> =
             heads.flat_map(|head| &head.complete).flat_map(|said| &said.garbled).cloned().collect();

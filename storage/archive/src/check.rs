@@ -58,7 +58,8 @@ pub struct Findings {
     /// Number of listed objects.
     pub(crate) listed: usize,
     pub(crate) pruned: Pruned,
-    /// The shard's other timelines, and the numbers of those that have no successor.
+    /// The end positions of the shard's other timelines. The next field has the numbers of those timelines
+    /// that have no successor.
     pub(crate) others: Vec<Tip>,
     pub(crate) rivals: Vec<u64>,
     /// Predecessors of this timeline that are gone, although their points in time should still be restorable.
@@ -73,7 +74,8 @@ pub struct Findings {
     pub(crate) holes: Vec<(Lsn, Lsn)>,
     /// The slot snapshots of the newest index that are missing.
     pub(crate) lost_snapshots: Vec<SlotSnapshotObject>,
-    /// The newest stored setup, and whether the setup that the master wrote last is missing.
+    /// The newest stored copy of the users and the configuration. The next field says whether the copy that
+    /// the master wrote last is missing.
     pub(crate) setup: Option<SetupName>,
     pub(crate) lacks_setup: bool,
     /// Why the newest point in time cannot be restored from the newest index.
@@ -180,7 +182,11 @@ impl Check {
         timelines.iter_mut().for_each(|timeline| timeline.forget_named(fresh.keys()));
         for (object, what) in fresh {
             if !self.complete.garbled.contains(&object) {
-                tracing::error!(object, what, "an object of the archive is garbled");
+                tracing::error!(
+                    object,
+                    what,
+                    "an object of the archive is garbled: its contents failed verification"
+                );
             }
             garbled.insert(object);
         }
@@ -238,7 +244,8 @@ impl Check {
 
     fn find_damage(&self, timeline: &Timeline, found: &mut Findings) {
         let (name, snapshots) = &self.index;
-        // Without `archive-keep`, a bucket rule may delete the oldest log.
+        // Without `archive-keep`, a lifecycle rule of the bucket may delete the oldest log, so missing old
+        // log is not damage.
         let oldest = match self.complete.keep_ms {
             Some(_) => timeline.indexes.iter().map(|index| index.from).min(),
             None => timeline.chunks.first().map(|chunk| chunk.first),

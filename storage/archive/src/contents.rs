@@ -114,13 +114,13 @@ pub struct Complete {
     /// All shards of the cluster that were seen with slots, each with the time when it lost its last slot, if
     /// it has.
     pub shards: Vec<(ShardBytes, Option<u64>)>,
-    /// The claim of the timeline's writer.
+    /// Identifies the node that currently has the right to write to the timeline.
     pub claim: Claim,
     /// The shard's timelines that this one follows, each with its tip (its end) at the time when it was
     /// recorded. See `branches.rs`.
     pub succeeds: Vec<Tip>,
-    /// Set if the writer lost another timeline to a second writer: the time, ms since 1970, from which that
-    /// timeline no longer holds this writer's log.
+    /// Set if a second writer took over the timeline that this writer used before. The value is the time, in
+    /// ms since 1970, from which that timeline no longer holds this writer's log.
     pub displaced_ms: Option<u64>,
     /// The earliest point in time that the timeline could ever restore, ms since 1970.
     pub first_ms: Option<u64>,
@@ -144,7 +144,7 @@ pub struct Claim {
     pub epoch: u64,
     /// Counts the claims to the timeline: one more than in the previous claim.
     pub turn: u64,
-    /// A random number of the writer.
+    /// A random number that identifies the writer.
     pub writer: u64,
 }
 
@@ -169,7 +169,7 @@ pub struct RestorePoint {
     pub at_ms: u64,
     /// Each shard with slots, the LSN at which its log ended, and the epoch of the record before that.
     pub shards: Vec<(ShardBytes, u64, u64)>,
-    /// Set if the restore point has timelines of its own.
+    /// Set if the restore point is a backup, which has timelines of its own.
     pub backup: Option<Backup>,
 }
 
@@ -201,12 +201,15 @@ pub fn decode<T: DeserializeOwned>(name: &str, bytes: &[u8]) -> Result<T> {
     let body = match valid.ok_or_else(|| damaged(name, "its CRC is wrong"))?.0 {
         [VERSION, body @ ..] => body,
         [version, ..] if *version > VERSION => return Err(ArchiveError::Newer(name.to_owned())),
-        _ => return Err(damaged(name, "it has no version")),
+        _ => return Err(damaged(name, "it does not begin with a valid format version")),
     };
     let refused = |error| newer_or_damaged(matches!(error, Unreadable::Newer(_)), name, error);
     match message_pack::decode::<(String, T)>(body).map_err(refused)? {
         (own, fields) if own == name => Ok(fields),
-        (own, _) => Err(damaged(name, format!("it was written under the name {own}"))),
+        (own, _) => Err(damaged(
+            name,
+            format!("it was written under the name {own}, and has since been renamed or copied"),
+        )),
     }
 }
 

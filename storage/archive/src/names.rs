@@ -37,7 +37,8 @@ pub struct TimelineId {
 const OPEN: &str = "-open";
 /// Prefix of the name of a backup's timeline.
 const BACKUP: &str = "backup-";
-/// A pass's number is its time in ms multiplied by this constant, plus a random number below it.
+/// Each pass that uploads slot snapshots has a number: its start time in ms multiplied by this constant, plus
+/// a random number below this constant.
 pub(crate) const PASSES_PER_MS: u64 = 1_000_000;
 
 /// The name of a chunk of log.
@@ -51,7 +52,7 @@ pub struct LogName {
     pub end: Lsn,
     /// The latest time of its records, ms since 1970.
     pub newest_ms: u64,
-    /// The chunk is a piece of one long group of records, which continues in the next chunk.
+    /// The chunk ends in the middle of a large group of records, which continues in the next chunk.
     pub is_open: bool,
 }
 
@@ -64,7 +65,7 @@ pub struct IndexName {
     pub from: Lsn,
     /// The epoch of the record before `end`.
     pub epoch: Epoch,
-    /// When the log ended at `end`, ms since 1970.
+    /// The time at which the shard's log ended at the LSN `end`, ms since 1970.
     pub at_ms: u64,
 }
 

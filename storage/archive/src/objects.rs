@@ -30,7 +30,7 @@ pub trait Objects: Send + Sync {
     /// All objects below a folder whose names are greater than `after`, in the order of their names.
     fn list(&self, folder: &str, after: &str) -> Result<Vec<Listed>>;
 
-    /// The folders at the top.
+    /// The names of the top-level folders.
     fn folders(&self) -> Result<Vec<String>>;
 
     /// Deletes an object, if it exists.

@@ -54,16 +54,17 @@ pub struct Cut {
     pub index: Index,
     /// The log to replay, from the index up to the cut.
     pub log: Vec<Chunk>,
-    /// For a restore to a time: the log just after the cut, within the possible clock skew between shards.
+    /// For a restore to a time: the log just after the restored position, as far as the clocks of the shards
+    /// may differ.
     pub later_log: Vec<Chunk>,
     /// The LSN at which the replay ends.
     pub lsn: Lsn,
     /// The shard's newest epoch in the archive.
     pub newest_epoch: Epoch,
-    /// The time of the cut, ms since 1970.
+    /// The time at which the restored log ends, ms since 1970.
     pub at_ms: u64,
-    /// The shard no longer had slots at the cut. It contributes only slots that were migrating away at that
-    /// time.
+    /// The shard no longer had slots at the restored point in time. It contributes only slots that were
+    /// migrating away at that time.
     pub is_gone: bool,
     /// Some log after the cut has a timestamp before the point in time to restore, which shows that a
     /// master's clock went back.
@@ -72,7 +73,7 @@ pub struct Cut {
     pub only_shards: Option<Vec<ShardId>>,
 }
 
-/// Finds each shard's cut for `point_in_time`.
+/// For each shard, finds the cut: the log position at which a restore to `point_in_time` stops.
 ///
 /// # Errors
 /// When a shard that had slots at this point in time cannot be restored to it.
@@ -267,7 +268,8 @@ fn at_restore_point(
     Ok(cut_at(catalog, timeline.ok_or(PlanError::Lacks(shard))?, lsn, restore_point.at_ms)?)
 }
 
-/// The cut at this LSN, from the best index that reaches it.
+/// Plans a restore that stops at `lsn`, starting from the best index of slot snapshots from which `lsn` can
+/// be reached.
 ///
 /// # Errors
 /// When objects that it needs are missing or damaged.
@@ -286,11 +288,17 @@ pub fn cut_at(catalog: &Catalog, timeline: &Timeline, lsn: Lsn, at_ms: u64) -> R
         }
     }
     Err(failure.unwrap_or_else(|| {
-        damaged(&timeline.id.folder(), format!("the timeline has no index before LSN {lsn}"))
+        damaged(
+            &timeline.id.folder(),
+            format!(
+                "the timeline has no index before LSN {lsn}, so there are no \
+                 slot snapshots to start the restore from"
+            ),
+        )
     }))
 }
 
-/// The cut at this LSN, from this index.
+/// Plans a restore that starts from the given index of slot snapshots and stops at the given LSN.
 pub(crate) fn cut_from(
     catalog: &Catalog,
     timeline: &Timeline,

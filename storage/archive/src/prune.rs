@@ -17,7 +17,7 @@ use crate::timeline::{CLOCKS_DIFFER_MS_MAX, ShardListing, Timeline};
 /// predecessor, but when two masters have overlapped, either one's index may be that predecessor.
 const INDEXES_READ: usize = 3;
 
-/// What a pass has done.
+/// The result of one run of deleting expired objects.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Pruned {
     /// Number of objects that it has deleted.
@@ -55,7 +55,8 @@ pub(crate) fn prune_listed(
     let listed = objects.list(&names::complete_folder(own.cluster), "")?;
     let own_name = own.name(Object::Complete);
     let complete: Complete = contents::read(objects, &own_name)?;
-    // Cap the time by the storage's clock: a master whose clock is years ahead would delete everything.
+    // Do not use a time later than the storage's own clock. Otherwise a master whose clock is years ahead
+    // would delete everything.
     let written_ms =
         listed.iter().find(|object| object.name == own_name).and_then(|object| object.written_ms);
     let now_ms = now_ms.min(written_ms.unwrap_or(now_ms));

@@ -44,7 +44,8 @@ pub struct Restored {
     pub next_token: i64,
     /// Slots that were migrating from a shard that the archive lacks at this point in time.
     pub on_their_way: Vec<SlotId>,
-    /// The cluster was a standby whose copy was not complete. Only slot 0 shows that.
+    /// The archived cluster was a standby that had not finished copying its source. That state is stored in
+    /// slot 0, so it is detected only if slot 0 is restored.
     pub is_partial_copy: bool,
 }
 
@@ -64,14 +65,14 @@ enum Ownership {
     Serving,
 }
 
-/// One slot of one shard.
+/// One shard's copy of a slot during the replay, with what the log has shown about the slot's ownership.
 #[derive(Default)]
 struct Traced {
     data: Slot,
     /// The last time at which the shard is known to have owned the slot, unless the slot has migrated away
     /// since.
     owned_ms: Option<u64>,
-    /// The log proves this ownership, not only the index.
+    /// Whether the log proves that the shard owned the slot. Otherwise only the index says so.
     is_proven: bool,
     /// The slot's keys when it last migrated away, and the time of that migration.
     left: Option<(Box<Slot>, u64)>,
@@ -169,8 +170,8 @@ pub fn restore(
     let mut restored = Restored::default();
     let mut claims = BTreeMap::new();
     for cut in cuts {
-        // Any master that the archive does not know of began before now, so the current time gives a high
-        // enough token base.
+        // The restored fencing tokens must exceed those of masters that the archive does not know. Any such
+        // master began before now, so a base that is derived from the current time is high enough.
         let base = TokenBase::of(cut.newest_epoch).at(holdfast_storage::platform::clock::wall_clock_ms());
         for (slot, traced) in slots.iter().copied().zip(replay(objects, cut, slots, None, advance)?) {
             restored.next_token = restored.next_token.max(traced.data.next_token(base));
@@ -226,7 +227,8 @@ pub fn restore(
     Ok(restored)
 }
 
-/// Adds to `found` the slots that begin to arrive from one of `sources` shortly after the cut.
+/// Adds to `found` the slots that begin to migrate to this shard from one of `sources` shortly after the
+/// restored position.
 fn find_arrivals(
     objects: &Arc<dyn Objects>,
     cut: &Cut,
@@ -267,7 +269,8 @@ pub fn shard_at(objects: &Arc<dyn Objects>, cut: &Cut, slots: &[SlotId]) -> Resu
     Ok(replay(objects, cut, slots, None, &mut |_| ())?.into_iter().map(|traced| traced.data).collect())
 }
 
-/// One shard's slots at its cut. With `up_to`, each slot ends at its newest record in that index.
+/// Rebuilds one shard's slots as of the position at which `cut` stops. If the index `up_to` is given, each
+/// slot is replayed only up to the newest record that its snapshot in that index contains.
 fn replay(
     objects: &Arc<dyn Objects>,
     cut: &Cut,
@@ -405,14 +408,15 @@ fn load_snapshots(
 
 /// A trial restore from a timeline's second newest index to its newest.
 pub struct Rehearsal {
-    /// The cut that replays from the older index to the end of the newer index.
+    /// The plan that replays the log from the older index to the end of the newer index.
     pub cut: Cut,
     newer: Index,
     name: String,
 }
 
 impl Rehearsal {
-    /// `None` if the timeline has only one index, or has lost something between its last two.
+    /// Prepares a trial restore. Returns `None` if the timeline has only one index, or if objects between its
+    /// last two indexes are missing.
     ///
     /// # Errors
     /// When the storage does not answer, or the newest index is damaged.

@@ -30,7 +30,7 @@ pub struct Setup {
     pub configured: BTreeSet<String>,
 }
 
-/// A setup in a listing.
+/// One stored copy of the users and the configuration, as found in a listing.
 #[derive(Clone, Debug)]
 pub struct Entry {
     /// The object.
@@ -58,7 +58,7 @@ fn folder(timeline: TimelineId) -> String {
     format!("{}/setup", timeline.folder())
 }
 
-/// The setups of a timeline, from old to new.
+/// Lists a timeline's stored copies of the users and the configuration, from old to new.
 ///
 /// # Errors
 /// When the storage does not answer.

@@ -17,9 +17,9 @@ use crate::error::{ArchiveError, Result, damaged, if_valid};
 use crate::names::{self, IndexName, LogName, Object, SetupName, TimelineId};
 use crate::objects::{Listed, Objects};
 
-/// Clocks are assumed to differ by less than this. Pruning keeps, and a restore prefers, an index at least
-/// this much older than the point in time to restore, so that the replayed log includes any slot migration
-/// near the cut.
+/// The clocks of different nodes are assumed to differ by less than this. A restore prefers to start from an
+/// index that is at least this much older than the requested point in time, and pruning keeps such an index.
+/// The replayed log then includes any slot migration that happened near that point in time.
 pub const CLOCKS_DIFFER_MS_MAX: u64 = 60_000;
 
 /// A record gets its timestamp before its LSN, so timestamps are slightly out of order. A step back of more
@@ -273,7 +273,7 @@ impl Timeline {
         self.spans_from(&mut |_| true)
     }
 
-    /// As [`Self::spans`], but each span begins with an index that `is_whole` accepts.
+    /// As [`Self::spans`], but a span may begin only at an index for which `is_whole` returns `true`.
     pub(crate) fn spans_from(&self, is_whole: &mut dyn FnMut(IndexName) -> bool) -> Vec<(u64, u64)> {
         let runs = self.chunks.chunk_by(|one, next| one.end == next.first);
         let mut runs: Vec<_> = runs

@@ -170,8 +170,8 @@ impl Timeline {
         Ok(found)
     }
 
-    /// Replaces rows whose objects are missing by the rows of `lender`, if those hold the same state of the
-    /// slot.
+    /// Repairs `index`: each slot whose snapshot object is missing gets the snapshot from the index `lender`
+    /// instead, if that snapshot holds the same state of the slot.
     fn borrow(&self, index: &mut Index, lender: &Index, lost: &SlotSnapshotObject) {
         let mut rows = Vec::with_capacity(index.rows.len());
         for row in &index.rows {
@@ -249,7 +249,7 @@ impl Timeline {
         Ok(None)
     }
 
-    /// Whether the setup that `complete` names is missing from the listing.
+    /// Whether the copy of the users and the configuration that `complete` names is missing from the listing.
     pub(crate) fn lacks_newest_setup(&self) -> bool {
         let said = self.complete.as_ref().and_then(|complete| complete.setup);
         said.is_some_and(|said| !self.setups.contains(&said))
@@ -270,7 +270,8 @@ impl Timeline {
             return Ok(None);
         }
         if newest.keep_ms.is_none() {
-            // Without `archive-keep`, a bucket rule may delete the oldest objects. Only a hole is a loss.
+            // Without `archive-keep`, a lifecycle rule of the bucket may delete the oldest objects. So only a
+            // gap between existing objects counts as a loss.
             let has_log = |index: &&IndexName| index.from >= self.first();
             let oldest_ms =
                 self.first_whole(objects, self.indexes.iter().filter(has_log), &mut KnownIndexes::new())?;

@@ -34,5 +34,5 @@ pub mod vectors;
 pub mod threads;
 /// Locks, and the check of their order.
 pub mod locks;
-/// Locks and atomics of the modules that `tests/threads` checks in every order of steps.
+/// Locks and atomics for the modules that `tests/threads` checks under every interleaving of threads.
 pub(crate) mod sync;

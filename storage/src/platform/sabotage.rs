@@ -34,7 +34,8 @@ pub enum Switch {
     PromotionOutsideInSyncSet,
     /// The metadata group's votes and entries are acknowledged before they are durable.
     MetadataNotFlushed,
-    /// A node continues to serve after its lease has ended or it has lost contact with the voters.
+    /// A master continues to serve after the voters' time-limited permission (its lease) has ended, or after
+    /// it has lost contact with the voters.
     LeaseIgnored,
     /// Replies to reads are sent before the data that they return are committed.
     ReadsNotGated,
@@ -42,10 +43,10 @@ pub enum Switch {
     ChangedKeysForgotten,
     /// Replies that waited for a commit are sent although their node has become a replica.
     RepliesSentAfterDemotion,
-    /// A node continues as before when an election fences its epoch, and accepts records from the master of
-    /// the old epoch.
+    /// A node ignores that an election has ended its epoch, and still accepts records from the master of the
+    /// old epoch.
     FenceIgnored,
-    /// Every start of a node counts as its first.
+    /// Restarts of a node are not counted, so every run of the node looks like its first run.
     IncarnationIgnored,
     /// Slot snapshots may contain records that are not committed, and the log is truncated although snapshots
     /// contain records of the removed part.
@@ -73,7 +74,8 @@ pub enum Switch {
     MovingSlotsServed,
     /// The old master of slots still answers reads while it does not know whether they have been handed over.
     ReadsDuringHandOver,
-    /// A slot's old contents reappear when it migrates back from another shard.
+    /// Data that a shard still holds from an earlier time of owning a slot reappear when the slot migrates
+    /// back.
     LeftoversKept,
     /// A request to migrate slots takes effect although a shard config has changed since the request was
     /// made.
@@ -120,8 +122,8 @@ pub enum Switch {
     UncommittedArchived,
     /// The archive treats an old epoch's records as valid beyond the LSN at which a newer epoch began.
     OlderEpochArchived,
-    /// A restore drops the keys of a migrated slot from the source shard, although the target shard's cut is
-    /// before their arrival.
+    /// A restore drops the keys of a migrated slot from the source shard, although the target shard is
+    /// restored to a position before these keys arrived.
     MovedSlotNotRestored,
     /// Archive objects are deleted although a retained index refers to them.
     NeededSlotSnapshotsDeleted,
@@ -140,7 +142,7 @@ pub enum Switch {
     /// When a connection's output buffer is emptied, the markers that hold replies back until a commit keep
     /// their old buffer offsets.
     GatesOutliveBuffer,
-    /// A request that reads without declared keys needs no lease.
+    /// A master answers a read that declares no keys even if it does not hold a lease from the voters.
     KeylessReadsUnleased,
     /// Nodes whose copies of the metadata group's log have diverged (forked) continue to talk to each other.
     ForksIgnored,

@@ -7,7 +7,8 @@
     )
 )]
 
-/// Runs `work`, compiled for AVX2 if this processor has it. Only code that is inlined into `work` gains.
+/// Runs `work`, compiled for AVX2 if this processor supports it. Only code that is inlined into `work`
+/// becomes faster.
 #[inline]
 pub fn with_wide_vectors<R>(work: impl FnOnce() -> R) -> R {
     #[cfg(target_arch = "x86_64")]

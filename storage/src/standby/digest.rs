@@ -18,7 +18,8 @@ use crate::slots::{Slot, Slots};
 use crate::types::digest::Mix;
 use crate::types::value_format;
 
-/// The digest of a slot as of one moment.
+/// A computation of a slot's digest that has been started. The result describes the slot as it was at the
+/// start.
 #[must_use = "the slot saves old data until `finish` is called"]
 pub struct BegunDigest(State);
 

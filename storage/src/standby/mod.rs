@@ -2,13 +2,14 @@
 //! `holdfast standby follow` reads each shard of the source, and sends steps to the masters of the standby
 //! (`docs/design/decisions/0023-the-standby.md`). Modules in layer order, lowest first.
 
-/// FORMAT: the notes of source and standby, and what they exchange with the service.
+/// FORMAT: the state that a source and its standby store, and the messages that they exchange with the
+/// standby service.
 pub mod format;
 /// FORMAT: the digest of a slot.
 pub mod digest;
-/// Reads and writes the notes, and applies steps.
+/// Reads and writes the stored state, and applies the changes that the standby service sends.
 pub mod steps;
-/// A copy of the role, for a salvage.
+/// A second copy of the node's role, which survives the salvage of a damaged log.
 pub mod saved_role;
 /// Reads the log for a standby, and keeps what a standby never received.
 pub mod source;

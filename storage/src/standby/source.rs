@@ -117,7 +117,9 @@ pub fn keep_unsent(
         while cursor.lsn() < end {
             let records = cursor.read(log, end, CHUNK_BYTES).map_err(io::Error::other)?;
             if records.bytes.is_empty() {
-                return Err(io::Error::other("the log was truncated meanwhile"));
+                return Err(io::Error::other(
+                    "the log was truncated while it was being read for the standby",
+                ));
             }
             file.write_all_at(records.bytes, offset_of(records.first_lsn, first_lsn))?;
             records.iter().for_each(|record| changed.add(&mut reader, &record));
@@ -158,7 +160,8 @@ fn check_space(store: &Store, bytes: u64) -> io::Result<()> {
         return Ok(());
     }
     let text = format!(
-        "{free} bytes are free on its disk. The quarantine needs {bytes}, and the log and the next checkpoint need {needed}"
+        "{free} bytes are free on this node's disk. The quarantine needs {bytes}, and the log and the next \
+         checkpoint need {needed}"
     );
     Err(io::Error::new(io::ErrorKind::StorageFull, text))
 }

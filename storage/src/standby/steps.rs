@@ -66,12 +66,12 @@ impl StepError {
     }
 }
 
-/// A shard's notes, except for those of single slots.
+/// The standby-related state that a shard stores in slot 0, without the states of the individual slots.
 #[derive(Clone, Default, Debug)]
 pub struct Notes {
     /// Its role.
     pub role: Role,
-    /// When it was opened.
+    /// The point at which the shard began to accept writes after a switch or a promotion.
     pub opened: Option<Opened>,
     /// How far the shard has replicated the source.
     pub progress: Progress,
@@ -133,7 +133,7 @@ pub(super) fn slot_states_in(notes: &Keyspace) -> Result<BTreeMap<u16, SlotState
     hash(notes, SLOTS, |field| str::from_utf8(field).ok()?.parse().ok())
 }
 
-/// The change of slot 0's notes that stores this encoded [`SlotState`].
+/// The mutation of slot 0 that stores the encoded [`SlotState`] of `slot`.
 pub(super) fn slot_note(slot: SlotId, state: Vec<u8>) -> Mutation<'static> {
     Mutation::HashSet {
         key: SLOTS.into(),
@@ -185,7 +185,7 @@ pub fn set_role(data: &mut LockedSlots<'_>, role: &Role) -> Result<(), Refusal> 
     role_notes(role).iter().try_for_each(|mutation| note(data, mutation))
 }
 
-/// The changes of slot 0's notes that give a node this role.
+/// The mutations of slot 0 that store `role` as the node's role.
 pub(super) fn role_notes(role: &Role) -> [Mutation<'static>; 2] {
     let string = |key: &'static [u8], value: Vec<u8>| Mutation::SetString {
         key: key.into(),
@@ -237,8 +237,8 @@ pub fn slots_of(mut steps: &[u8]) -> Result<Vec<SlotId>, UnknownFormat> {
     Ok(slots)
 }
 
-/// Checks that a node whose data take `used` bytes may apply these steps. Steps that add nothing always pass,
-/// so that the service can store its report, and make room.
+/// Checks that a node whose data take `used` bytes may apply these steps. Steps that add no data always pass,
+/// so that the standby service can still store its status and delete keys.
 ///
 /// # Errors
 /// [`StepError::Memory`].
@@ -400,9 +400,9 @@ pub enum MigrationEvent {
     NearlyWhole(i64),
     /// The slot is migrating away, so this shard owns it.
     Leaving,
-    /// The migration has ended, one way or the other.
+    /// The migration has ended, whether it succeeded or not.
     Ends,
-    /// Nothing of these.
+    /// The record is none of the events above.
     Other,
 }
 

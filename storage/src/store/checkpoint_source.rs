@@ -142,7 +142,8 @@ impl SlotSource for Source<'_> {
         let mut dirty: Vec<SlotId> =
             SlotId::all().filter(|&id| self.store.slots.with(id, |slot| needs_snapshot(slot))).collect();
         if self.stage_bytes().is_some() {
-            // Slots that pin the oldest part of the log come first.
+            // Snapshot the slots with the oldest unsaved changes first, because they prevent the oldest part
+            // of the log from being deleted.
             dirty.sort_by_cached_key(|&id| self.store.slots.with(id, |slot| slot.unsnapshotted_from()));
         }
         dirty
@@ -192,7 +193,10 @@ impl SlotSource for Source<'_> {
         }
         let durable = log.positions().durable_lsn();
         if durable < lsn {
-            return Err(format!("the log is durable only up to {durable}"));
+            return Err(format!(
+                "the log is durable only up to {durable}, which is not far enough for this \
+                checkpoint"
+            ));
         }
         if self.must_be_committed { self.wait_until_committed(lsn) } else { Ok(()) }
     }

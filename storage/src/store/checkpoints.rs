@@ -121,7 +121,7 @@ impl Store {
         clock::monotonic_ms() < self.checkpoint_pause.lock().until_ms
     }
 
-    /// Whether checkpoints are made without being asked for.
+    /// Whether automatic checkpoints are enabled.
     pub(super) fn has_checkpoints(&self) -> bool {
         self.checkpoint_log_size.load(Ordering::Relaxed) > 0
     }

@@ -26,7 +26,7 @@ pub enum DatasetSnapshotError {
     #[error("slots are moving")]
     Moving,
     /// A slot was emptied before the snapshot had read it.
-    #[error("the data were flushed or replaced meanwhile")]
+    #[error("the data were flushed or replaced while the snapshot was being taken")]
     Replaced,
     /// Memory may have changes that the log lacks.
     #[error(transparent)]
@@ -35,7 +35,7 @@ pub enum DatasetSnapshotError {
     #[error(transparent)]
     Value(#[from] ValueFault),
     /// The temporary file cannot be written.
-    #[error("a temporary file in the node's directory: {0}")]
+    #[error("cannot write a temporary file in the node's directory: {0}")]
     File(#[from] io::Error),
 }
 
@@ -60,8 +60,9 @@ impl Store {
     /// When the data are incomplete, a slot is migrating, or the log has failed.
     pub fn dataset_snapshot(&self) -> Result<DatasetSnapshot<'_>, DatasetSnapshotError> {
         let (all, mut scratch): (Vec<SlotId>, _) = (SlotId::all().collect(), Scratch::default());
-        // Lock once just to wait for long commands. The second `lock` runs with `receiving` held, which
-        // stalls a replica's log.
+        // Lock and unlock all slots once, only to wait until long commands have finished. The second `lock`
+        // should not have to wait, because it runs with `receiving` held, which stops a replica from
+        // appending to its log.
         drop(self.lock(&all, 0, &mut scratch));
         let received = self.receiving.lock();
         let mut held = self.lock(&all, 0, &mut scratch);

@@ -37,7 +37,8 @@ impl Store {
                 free_bytes = of_disk.free,
                 log_bytes = of_disk.log,
                 image_bytes = of_disk.snapshots,
-                "the log has grown faster than checkpoints free it: writes wait for a checkpoint, which needs the rest of the disk"
+                "the log has grown faster than checkpoints free it: writes wait for a checkpoint to finish, \
+                 because the checkpoint needs all remaining disk space"
             );
         }
         match decision {

@@ -50,7 +50,8 @@ impl DiskUse {
 /// The newest decision.
 #[derive(Default)]
 pub(super) struct NewestDecision {
-    /// Writes go on while the log ends below this LSN. Then the decision is made again.
+    /// Writes are allowed while the log ends below this LSN. When the log reaches it, the free disk space is
+    /// checked again.
     pub(super) holds_up_to: AtomicU64,
     /// 0 while writes are allowed. Otherwise writes wait, and this is the time at which the decision is made
     /// again, in ms on the monotonic clock.

@@ -61,7 +61,7 @@ pub enum StoreError {
     #[error(transparent)]
     Checkpoint(#[from] PassError),
     /// A thread could not be started.
-    #[error("start a thread to replay the log: {0}")]
+    #[error("cannot start a thread to replay the log: {0}")]
     Thread(#[source] std::io::Error),
 }
 

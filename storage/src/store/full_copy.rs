@@ -37,7 +37,10 @@ pub enum CopyError {
     #[error("received slot snapshot: {0}")]
     Header(#[source] SlotSnapshotError),
     /// The chunk belongs to another shard.
-    #[error("received snapshot of slot {slot} is of shard {shard}, which is not this node's")]
+    #[error(
+        "the received snapshot of slot {slot} belongs to shard {shard}, but this node is in another \
+        shard"
+    )]
     Foreign {
         /// The slot.
         slot: SlotId,
@@ -48,7 +51,7 @@ pub enum CopyError {
     #[error(transparent)]
     Receive(#[from] ReceiveError),
     /// An entry of the chunk cannot be loaded.
-    #[error("received snapshot of slot {slot}: {source}")]
+    #[error("cannot use the received snapshot of slot {slot}: {source}")]
     Entry {
         /// The slot.
         slot: SlotId,
@@ -121,7 +124,8 @@ impl Store {
         first_lsn: Lsn,
         history: EpochHistory,
     ) -> Result<(), StoreError> {
-        // Keep all of an outdated or forked directory: it may hold the only copy of its newest writes.
+        // If the directory is outdated, or its history has diverged from the shard's, quarantine all of its
+        // data and not only the log. It may hold the only copy of its newest writes.
         let is_forked = self.directory.fork_note().is_some() && self.is_complete();
         let keeps_all = self.directory.identity().outdated || is_forked;
         self.start_over(node, shard, first_lsn, history, keeps_all)
@@ -182,8 +186,8 @@ impl Store {
         Ok(())
     }
 
-    /// Marks the data as outdated, because the cluster has recorded a later incarnation of this node,
-    /// `recorded`. They are treated as damaged from now on.
+    /// Marks the data as outdated, because the cluster knows of a later run of this node (`recorded`) than
+    /// the run that wrote these data. The data are treated as damaged from now on.
     ///
     /// # Errors
     /// When the data directory's header cannot be written.

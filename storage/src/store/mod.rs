@@ -5,7 +5,7 @@
 
 /// Whether the node has its shard's data.
 mod data_state;
-/// The first records of a group that a master sends in several pieces.
+/// Buffers a large group of records that a master sends in several messages, until the group is complete.
 mod open_group;
 /// Records from a master that are in the log, and wait for a slot's lock.
 mod waiting_records;

@@ -27,8 +27,8 @@ pub struct NewDirectory {
     /// The slot that `records` belong to, and the approximate size of these records in bytes.
     open: (SlotId, usize),
     records: SlotRecords,
-    /// The lowest format level that the keys need. Using it keeps a downgrade possible after a restore during
-    /// an upgrade.
+    /// The lowest format level (version of the stored formats) that the keys need. The directory uses this
+    /// level, so that a downgrade stays possible if the restore happens during an upgrade.
     level: FormatLevel,
 }
 

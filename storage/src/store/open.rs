@@ -102,7 +102,8 @@ impl Store {
         let manifest = Arc::new(open_manifest(directory.clone())?);
         if directory.identity().incomplete {
             tracing::warn!(
-                "the copy of a master's data was not finished; its parts are quarantined, and the copy begins anew"
+                "the copy of a master's data was not finished; the data received so far are quarantined, \
+                 and the copy starts again"
             );
             if Log::has_segments(&directory.wal())? {
                 directory.quarantine(&directory.wal(), INCOMPLETE_WAL)?;

@@ -102,7 +102,7 @@ impl Store {
         waiting.announce(start);
         let end = self.log.append_long_from_master(start, group.clone()).inspect_err(|_| waiting.settle())?;
         threads::yield_in_simulation();
-        // As in `append_groups`.
+        // The records are applied at once under the same condition as in `append_groups`.
         let applies_now = waiting.is_empty() && !self.is_complete();
         let applied =
             if applies_now { self.slots.apply_long_group(&group, start, SLOT_TIMEOUT) } else { Ok(false) };
@@ -114,8 +114,8 @@ impl Store {
         Ok(end)
     }
 
-    /// Whether even a short next piece may cause long work: the master has sent the first part of a group of
-    /// records, or too many records wait.
+    /// Whether receiving the master's next message may take long, even if the message is short. That is the
+    /// case if it may complete a large group of records, or if too many records are waiting to be applied.
     pub fn may_take_long(&self) -> bool {
         let received = self.receiving.lock();
         received.open_group.is_some() || received.waiting.is_full()
@@ -192,7 +192,11 @@ impl Store {
             let unreadable = |why: String| ReplayError::Unreadable { lsn, why };
             let end = self.log.read_records(lsn, length - bytes.len(), &mut bytes);
             if end.map_err(|error| unreadable(error.to_string()))? == lsn {
-                return Err(unreadable("the log ends there".into()));
+                return Err(unreadable(
+                    "the log ends at this LSN, although more records were \
+                    expected"
+                        .into(),
+                ));
             }
         }
         self.apply(at, &bytes, 0, Duration::MAX).map(drop)

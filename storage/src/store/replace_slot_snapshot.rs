@@ -53,7 +53,8 @@ impl Store {
         let refuse = |why| Err(ReplaceSlotSnapshotError::Unavailable(why));
         let positions = self.log.positions();
         let slots = Slots::default();
-        // Taken before the slot snapshot, which therefore covers at least this much.
+        // Read the covered LSN before the slot snapshot, so that the snapshot includes at least all records
+        // below this LSN.
         let covered = self.manifest().covered_lsn();
         let end = end.min(positions.committed_lsn()).min(positions.written_lsn());
         let bytes = self.slots.with(id, |slot| slot.memory_bytes()) as u64;

@@ -105,7 +105,8 @@ pub struct Store {
     /// Number of keys that were loaded at startup, and number of records that were replayed then.
     pub(super) keys_at_start: u64,
     pub(super) changes_at_start: u64,
-    /// Number of changes, those replayed at the start included, when the newest complete checkpoint began.
+    /// The total number of changes at the time when the newest complete checkpoint began. The number includes
+    /// the changes that were replayed at startup.
     pub(super) changes_at_checkpoint: AtomicU64,
     /// The pause after a checkpoint that failed.
     pub(super) checkpoint_pause: Mutex<CheckpointPause>,

@@ -52,7 +52,7 @@ pub enum RebuildError {
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     /// A thread could not be started.
-    #[error("start a thread to replay the log: {0}")]
+    #[error("cannot start a thread to replay the log: {0}")]
     Thread(#[source] std::io::Error),
 }
 

@@ -107,8 +107,8 @@ impl WaitingRecords {
             || self.queued_ms > QUEUED_MS_MAX
     }
 
-    /// Call this before writing records to the log at `at`. Call [`Self::settle`] once they are applied or
-    /// queued here.
+    /// Announces records that are about to be written to the log at `at`, so that they count as not applied
+    /// yet. Call [`Self::settle`] once they are applied or queued here.
     pub(super) fn announce(&self, at: Lsn) {
         if self.batches.is_empty() {
             self.unapplied_from.set(at);

@@ -133,7 +133,7 @@ fn a_member_whose_repair_is_hindered_gets_its_data_when_it_is_not() {
     set.restart(2);
     let obstacle = Obstacle::at(&set.nodes[2], &["node.new"]);
     (0..2).for_each(|member| set.resume(member));
-    sees("this node's directory is older than its node's last start, and", || set.nodes[2].log());
+    sees("could not mark this node's data directory as outdated", || set.nodes[2].log());
     drop(obstacle);
     set.wait_until_settled();
     answers(&set.nodes[2], "DEBUG DIGEST", &digest);

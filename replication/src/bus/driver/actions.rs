@@ -22,7 +22,8 @@ use crate::stream::role::RoleAction;
 const PROBE_MS_MIN: u64 = 2000;
 
 impl Driver {
-    /// Carries out an action, or passes it to the task that does. Returns the next input for the core.
+    /// Carries out an action, or passes it to the task that is responsible for it. Returns the next input for
+    /// the core, if there is one.
     pub(super) async fn carry_out(&mut self, action: Action) -> Option<Input> {
         if action.is_news() {
             tracing::info!("{action}");
@@ -95,8 +96,8 @@ impl Driver {
                     let Some(bus) = bus else { return Done::Echoed(EchoOutcome::Refused) };
                     Done::Echoed(echo::send(&me, bus, wanted).await)
                 };
-                // Run the echo on the thread that sends the log, because if that thread is stuck, the echo
-                // must fail too.
+                // The echo tests the network path from this master. Run it on the thread that sends the log,
+                // because if that thread is stuck, the test must fail too.
                 let sent = self.services.thread.enter(|| platform::spawn(sending));
                 self.report(job, async move {
                     let outcome = platform::within_ms(wanted.timeout_ms + 2 * wanted.pass_ms, sent).await;
@@ -118,7 +119,7 @@ impl Driver {
         }
     }
 
-    /// Does this node's part in another node's echo.
+    /// Takes part in an echo (a test of a network path) that another node has started.
     pub(super) fn answer_echo(&self, connection: BusConnection) {
         let member = self.stream.member.clone();
         let stream_thread = self.services.thread.clone();
@@ -127,7 +128,8 @@ impl Driver {
         let third_voter = self.cluster.voter_on_third_machine(connection.peer).filter(|_| is_disconnected);
         let third_voter = third_voter.and_then(|voter| Some((voter, self.book.bus_of(voter)?)));
         let is_ready = move |purpose| async move {
-            // A replica that can connect neither to its master nor to a third machine is the faulty side.
+            // If this replica can connect neither to its master nor to a third machine, then the fault is
+            // with this replica and not with the master.
             if let Some((voter, address)) = third_voter
                 && connect(&me, address, FrameKind::Echo, Some(voter)).await.is_err()
             {
@@ -140,7 +142,8 @@ impl Driver {
                 }
                 is_ready
             };
-            // If the thread that receives the log is stuck, the echo must fail, too.
+            // If the thread that receives the log is stuck, the echo (the test of the network path) must
+            // fail, too.
             let checked = stream_thread.enter(|| platform::spawn(check));
             platform::within_ms(SLOW_OPERATION_MS, checked)
                 .await

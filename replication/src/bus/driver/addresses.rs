@@ -66,7 +66,8 @@ impl Driver {
         }
     }
 
-    /// Handles a DNS result: notes a member's addresses, or asks at the addresses of a seed.
+    /// Handles a DNS result. For a member's host name, it records the addresses. For a host in
+    /// `cluster-seeds`, it contacts the addresses to find out which nodes are there.
     pub(super) async fn on_looked_up(&mut self, wanted: &WantedHost, found: io::Result<Vec<SocketAddr>>) {
         self.look_ups.under_way.remove(wanted);
         let (node, host, _) = wanted;

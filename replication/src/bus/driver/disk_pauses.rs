@@ -9,9 +9,10 @@ use holdfast_storage::log::{FsyncPolicy, Log, SLOW_OPERATION_MS};
 pub(super) struct DiskPauses {
     running_write_ms: u64,
     slow_syncs_ms: u64,
-    /// The durable position at which a sync is due but none is running, and for how long that has been so.
+    /// Set while a sync is due but has not started: the log's durable position, and how long the sync has
+    /// been due, in ms.
     unstarted_sync: Option<(Lsn, u64)>,
-    /// The length of the last such wait, from its end until it has been reported.
+    /// How long the last delayed sync waited before it started. The value is kept until it has been reported.
     ended_wait_ms: u64,
 }
 
@@ -35,7 +36,8 @@ impl DiskPauses {
     }
 
     /// For how long writes have waited for a sync that has not even begun, which means that the log's thread
-    /// is stuck. Call it every `tick_ms`. Ticks are counted, so that a pause of the whole process is not.
+    /// is stuck. Call this every `tick_ms`. The time is measured by counting these calls, so a pause of the
+    /// whole process does not count as waiting.
     pub fn unstarted_sync_ms(&mut self, log: &Log, tick_ms: u64) -> u64 {
         let durable = log.positions().durable_lsn();
         let is_due = log.fsync_policy() == FsyncPolicy::Always && durable < log.positions().written_lsn();

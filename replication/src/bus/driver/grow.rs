@@ -29,7 +29,8 @@ fn takes_slots(store: &Store, myself: &OwnRecord) -> bool {
         && SlotId::all().any(is_written)
 }
 
-/// Founds the cluster. Safe to repeat until the directory is marked as a member's.
+/// Founds a cluster that keeps this lone node's data. It is safe to repeat this until the data directory has
+/// been marked as belonging to a cluster member.
 pub(super) async fn found_with_data(
     group: &MetadataGroup,
     me: &SharedIdentity,

@@ -58,7 +58,7 @@ impl Driver {
         if !identity.secrets.uses_member_key() {
             return keep(&self.me, &self.store, Membership { cluster, key: None }).await;
         }
-        let mut why = "no other member is known".to_owned();
+        let mut why = "no other member is known to this node".to_owned();
         for seed in seeds.iter().filter(|seed| seed.id != identity.node) {
             // Without cluster-secret all members are on this machine, whatever name they announce.
             let ip: IpAddr = seed.address.ip.parse().unwrap_or(Ipv4Addr::LOCALHOST.into());

@@ -44,7 +44,7 @@ use crate::stream::shard_stream::ShardStream;
 
 /// Notices when writes wait for this node's disk.
 mod disk_pauses;
-/// Opens the node's part in its cluster, and connects all parts.
+/// Opens this node's cluster components, and connects them to each other.
 mod open;
 /// Handles requests from the server and from other nodes' slot migrations.
 mod on_request;
@@ -58,7 +58,7 @@ mod own_start;
 mod member_key;
 /// How this node joins another cluster, or founds one of its own.
 mod membership;
-/// A lone node's first start as a member.
+/// Handles the first start of a formerly standalone node as a member of a cluster.
 mod grow;
 
 /// Interval at which the core gets the time and the log's positions.
@@ -213,7 +213,8 @@ impl Driver {
             self.status.set_links(self.links.list(), refused_members);
             self.remember_logs();
             if self.group_state.borrow().has_lost_fork {
-                // The last attempt to rejoin the metadata group after a lost fork has failed, so try again.
+                // This node's metadata had diverged from the other members' (a fork), and it must rejoin the
+                // metadata group. The last attempt to rejoin has failed, so try again.
                 self.on_lost_fork().await;
             }
             self.stream.replicas.refresh();
@@ -238,8 +239,8 @@ impl Driver {
     }
 
     fn remember_logs(&self) {
-        // Until this start is recorded, the registry may be outdated and wrong about which masters are alone
-        // in their in-sync set.
+        // Until the cluster has recorded this run of the node, the local registry may be outdated. It could
+        // then be wrong about which masters are alone in their in-sync set.
         if self.is_start_noted {
             let logs = self.cluster.to_remember();
             if *self.remembered_logs.borrow() != logs {
@@ -446,8 +447,9 @@ impl Driver {
         }
         // The deadline is stored after the view, because it applies to the ACL users of that view.
         self.status.users_known_until_ms.store(users_known_until_ms, Ordering::Release);
-        // Until its start is recorded, this node may lack a change of the users made while it was down. It
-        // could then give the member key to a peer whose password was revoked.
+        // Until the cluster has recorded this run of the node, the node may have missed a change of the ACL
+        // users that was made while it was down. It could then give the member key to a peer whose password
+        // was revoked.
         self.secrets.rely_on_users_until(if self.is_start_noted { users_known_until_ms } else { 0 });
         for event in events {
             if event.is_warning() {

@@ -28,7 +28,7 @@ impl Driver {
                 self.feed(Input::Settings(settings)).await;
             }
             Request::Announce(announced) => self.announce(announced).await,
-            // PingDriver needs no more than an answer. `run` handles Stop.
+            // `PingDriver` only needs an answer, and `Stop` is handled in `run`.
             Request::PingDriver | Request::Stop => {}
         }
         answer.send(Ok(Outcome::Done)).ok();

@@ -20,8 +20,8 @@ use crate::bus::config::StartError;
 use crate::stream::role::RoleAction;
 
 impl Driver {
-    /// Notes in the data directory that the cluster has recorded this start. The next start uses the note to
-    /// prove that the directory is not outdated.
+    /// Writes a note to the data directory which says that the cluster has recorded this run of the node.
+    /// After a restart, the node uses the note to prove that the directory is not outdated.
     pub(super) fn note_recorded_start(&mut self, registry: &Registry) {
         let recorded = registry.nodes.get(&self.me.identity().node).map(|record| record.incarnation);
         if self.is_start_noted || recorded != Some(self.cluster.myself().incarnation) {
@@ -33,7 +33,9 @@ impl Driver {
         platform::spawn(async move {
             let noted = platform::spawn_blocking(move || store.directory().note_start_recorded()).await;
             if let Ok(Err(error)) = noted {
-                tracing::warn!(%error, "could not save the fact that the cluster has recorded this start; the node will report this start again after its next restart");
+                tracing::warn!(%error, "could not write to the data directory that the cluster has \
+                    registered this run of the node; the node will report this run to the cluster again \
+                    after its next restart");
             }
         });
     }
@@ -55,10 +57,13 @@ impl Driver {
             match member.store.use_outdated() {
                 Ok(false) => {}
                 Ok(true) => tracing::info!(
-                    "using this directory's data: the later starts of this node acknowledged no writes, so the directory contains all of the node's writes"
+                    "using this directory's data, although the node has since run on another directory: the \
+                     later starts of this node acknowledged no writes, so this directory contains all of \
+                     the node's writes"
                 ),
                 Err(error) => {
-                    tracing::error!(%error, "this directory has all writes of its node, but cannot be loaded")
+                    tracing::error!(%error, "this data directory contains all writes that this node has \
+                        acknowledged, but its data cannot be loaded")
                 }
             }
             member.changed.notify_one();
@@ -97,8 +102,8 @@ impl Driver {
         }
     }
 
-    /// Handles a member's verdict that this process is a copy or outdated. `start` is the incarnation that
-    /// the member judged.
+    /// Handles another member's verdict that this process runs on a copy of a data directory, or on an
+    /// outdated directory. `start` identifies the run of this node that the verdict is about.
     pub(super) async fn on_not_taken(&mut self, start: Incarnation, verdict: Verdict) {
         if self.cluster.is_copy() || start != self.cluster.myself().incarnation {
             return;
@@ -114,21 +119,22 @@ impl Driver {
                 self.links.keep_only(|_| false);
                 self.feed(Input::IsCopy).await;
             }
-            // A majority has recorded this incarnation, so the member that rejects it is on the losing side
-            // of a fork.
+            // A majority of the voters has recorded this run of the node. So the member that rejects this
+            // node must itself have diverged metadata, and its verdict can be ignored.
             Verdict::Outdated { .. } if self.is_backed_by_others() => {}
             Verdict::Outdated { recorded } => {
                 tracing::warn!(
                     "this directory is older than its node's last start, so it may lack acknowledged writes. This node cannot become master until it has copied everything from another member of its shard. If no other member has the data, holdfast status names the command that accepts the loss"
                 );
                 if let Err(error) = self.follow_later_start(recorded).await {
-                    tracing::error!(%error, "this node's directory is older than its node's last start, and that could not be stored; retrying automatically");
+                    tracing::error!(%error, "could not mark this node's data directory as outdated (the \
+                        node has since run on a newer directory); retrying automatically");
                 }
             }
         }
     }
 
-    /// Whether this start is recorded in a group that has other voters and a leader.
+    /// Whether this run of the node has been recorded by a metadata group that has other voters and a leader.
     fn is_backed_by_others(&self) -> bool {
         let (registry, me) = (self.group_state.borrow().registry.clone(), self.me.identity());
         let is_recorded =
@@ -136,8 +142,9 @@ impl Driver {
         is_recorded && registry.voters.len() > 1 && self.group.has_leader()
     }
 
-    /// Continues as the successor of the `recorded` start. The local data are treated as damaged. The
-    /// metadata group's local state is discarded, because its votes may be outdated too.
+    /// Rejoins the cluster as a new run of this node that follows `recorded`, the last run that the cluster
+    /// knows. The local data are older than that run, so they are treated as damaged. The metadata group's
+    /// local state is discarded, because its votes may be outdated too.
     async fn follow_later_start(&mut self, recorded: Incarnation) -> Result<(), StartError> {
         if self.store.is_complete() {
             let claim = own_start(&self.store.directory().identity());
@@ -146,14 +153,15 @@ impl Driver {
         self.join_as_new_start(move |store| store.follow_later_start(recorded)).await
     }
 
-    /// Discards this node's metadata decisions after its side has lost a fork. The shard's data is kept. When
-    /// this node gets its role again, the data is compared with the shard's history, and whatever does not
-    /// match is quarantined.
+    /// Discards this node's copy of the cluster's metadata, because it has diverged from the other members'
+    /// copy (a fork) and their copy prevails. The shard's data is kept. When this node gets its role again,
+    /// the data is compared with the shard's history, and whatever does not match is quarantined.
     pub(super) async fn on_lost_fork(&mut self) {
         let begin =
             |store: &Store| store.directory().note_fork().and_then(|()| store.directory().begin_start());
         if let Err(error) = self.join_as_new_start(begin).await {
-            tracing::error!(%error, "this node cannot join its cluster again after the fork; retrying automatically");
+            tracing::error!(%error, "this node cannot join its cluster again after the fork (its copy of \
+                the cluster's metadata had diverged from the other members' copy); retrying automatically");
         }
     }
 

@@ -26,7 +26,8 @@ use crate::stream::sender::Mastership;
 
 /// Polling interval for conditions that hold almost at once.
 const LOOK_AGAIN_MS: u64 = 1;
-/// Pause between two attempts to make a proposal void, and to end an interrupted migration.
+/// Pause between two attempts to invalidate a pending proposal, and between two attempts to clean up after an
+/// interrupted migration.
 pub(super) const PAUSE_MS: u64 = 50;
 /// Limit on waits for something that should happen soon. The peer waits one node timeout for an answer.
 pub(super) const TIMEOUT_MS: u64 = 3000;
@@ -96,13 +97,14 @@ impl MigrationContext {
         Ok(())
     }
 
-    /// The newest registry. It is not founded while this node has none.
+    /// The newest registry. While this node has not received one, the result is an empty registry for which
+    /// `is_founded` is false.
     pub fn registry(&self) -> Arc<Registry> {
         self.group_state.borrow().registry.clone()
     }
 
-    /// This node's shard with its shard config. `None` if `mastership` has ended, or an election or handover
-    /// is under way.
+    /// This node's shard with its shard config. Returns `None` if this node's term as master (`mastership`)
+    /// has ended, or if an election or handover is under way.
     pub fn shard_as_master(&self, mastership: Mastership) -> Option<(ShardId, Expected)> {
         let registry = self.registry();
         let (shard, shard_config) = registry.shard_of(self.me.identity().node)?;
@@ -131,7 +133,8 @@ impl MigrationContext {
     }
 
     /// Whether the metadata group decided this node's last proposal recently, under its present leader, and
-    /// took at most `within_ms`. Then [`Self::group_decides`] need not ask.
+    /// took at most `within_ms`. If so, the group is known to be responsive, and the test in
+    /// [`Self::group_decides`] can be skipped.
     pub fn has_just_decided(&self, within_ms: u64) -> bool {
         let last = *self.last_decision.lock();
         last.is_some_and(|last| {
@@ -252,7 +255,8 @@ impl MigrationContext {
             if unclean_epoch == store.log().epoch().number() && !lost.is_empty() {
                 tracing::warn!(
                     slots = SlotRange::list(lost),
-                    "these slots have moved to this shard while this node was out of sync: the keys that they had are lost"
+                    "these slots have moved to this shard while this node was out of sync, and this node \
+                     became master without receiving them: the keys in these slots are lost"
                 );
             }
             let slots = registry.moved(shard).filter(|slot| registry.has_moved_out(shard, *slot));
@@ -296,13 +300,16 @@ impl MigrationContext {
                         }
                     }
                     Ok(Err(error @ MigrationError::Quarantine(_))) => {
-                        tracing::error!(%error, "slots cannot move back to this node until its disk has space");
+                        tracing::error!(%error, "slots cannot move back to this node until its disk has \
+                            space to quarantine the old keys that it still holds in these slots; free disk \
+                            space");
                         platform::sleep_ms(QUARANTINE_RETRY_MS).await;
                     }
                     Ok(Err(error)) => {
                         tracing::debug!(%error, "the keys of slots that have moved could not be dropped yet; this will be retried")
                     }
-                    Err(error) => tracing::error!(%error, "ending slot migrations failed"),
+                    Err(error) => tracing::error!(%error, "the task that cleans up after interrupted slot \
+                        migrations failed"),
                 }
             }
             seen = now;

@@ -24,8 +24,8 @@ use crate::requests::RequestFailure;
 use crate::status::migrations::{Migration, MigrationName, MigrationRequest, MigrationStage};
 use crate::stream::sender::Mastership;
 
-/// Slots are moved in parts of about this many bytes of memory. While a part moves, the log since the start
-/// of its copy must be kept.
+/// A large migration is split into batches of slots that each take about this many bytes of memory. While a
+/// batch moves, the log that was written since its copy began must be kept.
 const PART_BYTES: usize = 1 << 30;
 /// Bytes of log that are read at once.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -60,7 +60,8 @@ const CLOSING_PAUSE_MS: u64 = 200;
 /// A migration that waits for its turn.
 struct PendingMigration {
     request: MigrationRequest,
-    /// How often clients had cancelled all migrations before this one was queued.
+    /// The value of the cancellation counter when this migration was queued. If the counter has changed
+    /// since, the migration is cancelled.
     cancelled_before: u64,
     answer: oneshot::Sender<Result<(), RequestFailure>>,
 }
@@ -133,7 +134,7 @@ pub enum SourceError {
     #[error("clients write to the slots faster than the other master can receive the changes")]
     TooFast,
     /// The metadata group did not change the slots' owner.
-    #[error("the metadata group did not hand the slots over: {0}")]
+    #[error("the cluster's voters (the metadata group) did not assign the slots to the target shard: {0}")]
     NotHandedOver(String),
     /// This shard could not commit the migration's records.
     #[error(transparent)]
@@ -161,7 +162,8 @@ struct OutgoingMigration<'a> {
     reader: BusReader,
     writer: BusWriter,
     barriers: u64,
-    /// The target's fastest answer to a barrier. It includes the round trips to the target and its replicas.
+    /// The shortest time that the target has taken to confirm a barrier (a request to commit everything sent
+    /// so far). It includes the round trips to the target and its replicas.
     fastest_ms: Option<u64>,
 }
 
@@ -365,7 +367,8 @@ impl OutgoingMigration<'_> {
                 fastest_sync_ms.min(self.send_barrier(|number| Message::Near { number, tokens }).await?);
             // A single slow sync may be an outlier, so the first attempt ignores the sync time.
             let answer_ms = if closing == 1 { self.fastest_ms.unwrap_or(0) } else { fastest_sync_ms };
-            // Capped, because the target gives up after two node timeouts of silence.
+            // The extra time is capped, because the target aborts the migration after two node timeouts
+            // without a message.
             let slow_ms = (DECISION_ANSWERS * answer_ms).min(self.context.node_timeout_ms);
             // First check that the metadata group responds: once the change of owner is proposed, clients
             // wait until it is decided, however long that takes.
@@ -381,7 +384,7 @@ impl OutgoingMigration<'_> {
                     Err(error) => Err(error.into()),
                 }
             } else {
-                Err(SourceError::NotHandedOver("no decision was made in time".to_owned()))
+                Err(SourceError::NotHandedOver("a test proposal was not decided in time".to_owned()))
             };
             let Err(error) = handed_over else { break };
             departure.open(&self.context.member.store);
@@ -474,8 +477,8 @@ impl OutgoingMigration<'_> {
         closing: u64,
         cancellations: &watch::Receiver<u64>,
     ) -> Result<(), SourceError> {
-        // The shard config as it is now. Since this mastership began, no other node can have changed the
-        // slots.
+        // Use the current shard config. This is safe because no other node can have changed the slots while
+        // this node has been master.
         let own = self.context.shard_as_master(self.mastership).ok_or(SourceError::NotMaster)?;
         let rest = async {
             if !sabotage::is_on(Switch::SlotsMovedTooEarly) {

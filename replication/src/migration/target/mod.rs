@@ -46,9 +46,9 @@ enum TargetError {
     Cancelled,
     #[error("this node is stopping")]
     Stopping,
-    #[error("the slots were not given to this shard")]
+    #[error("the cluster did not assign the migrated slots to the target shard")]
     NotMoved,
-    #[error("this node is not the master of that shard")]
+    #[error("this node is not the master of the shard that should receive the slots")]
     NotMaster,
     #[error("the target's maxmemory leaves {left} bytes free, but the keys need about {bytes}")]
     NoMemory { bytes: u64, left: u64 },
@@ -147,7 +147,10 @@ async fn serve_slot_requests(
 ) -> Result<(), TargetError> {
     loop {
         let Message::Enqueue { slot, to, position } = Message::decode(&body)? else {
-            return Err(invalid("expected a request to queue a slot").into());
+            return Err(invalid(
+                "expected a request to queue the migration of a slot, but received another message",
+            )
+            .into());
         };
         let slot = SlotId::new(slot).ok_or(invalid(NO_SLOT))?;
         move_for_node(context, Request::QueueSlot(SlotRequest { slot, to, position }), writer).await?;
@@ -233,8 +236,8 @@ async fn receive_slots(
     result
 }
 
-/// This node's mastership of the shard. Waits a little, because the source may have learned of it before this
-/// node.
+/// Waits until this node is master of `shard`, and returns that state. It waits only briefly, which is needed
+/// because the source may have learned of this node's promotion before this node did.
 async fn wait_for_mastership(context: &MigrationContext, shard: ShardId) -> Option<Mastership> {
     let began_ms = platform::now_ms();
     loop {
@@ -369,7 +372,10 @@ impl IncomingMigration<'_> {
             self.send_clients_to_source();
         }
         let store = self.context.member.store.clone();
-        let mut arrival = self.arrival.take().ok_or(invalid("the slots have arrived already"))?;
+        let mut arrival = self
+            .arrival
+            .take()
+            .ok_or(invalid("a migration message arrived after the transfer of the slots had ended"))?;
         let work = move || {
             let written = write_message(&store, &mut arrival, &body);
             (arrival, written)
@@ -378,7 +384,8 @@ impl IncomingMigration<'_> {
         self.arrival = Some(arrival);
         let then = written?;
         if let AfterWrite::Nothing = then {
-            // Backpressure. After other messages the caller waits for the whole log to commit.
+            // Apply backpressure. It is not needed for the other kinds of messages, because after those the
+            // caller waits until the whole log is committed.
             let end = self.end_of_log();
             let allowed_bytes = UNCOMMITTED_BYTES_MAX.min(self.context.replicas.backlog_bytes_max());
             self.wait_for_commit(Lsn(end.0.saturating_sub(allowed_bytes))).await?;

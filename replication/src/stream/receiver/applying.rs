@@ -49,7 +49,8 @@ impl FollowTask {
     pub(super) async fn wait_for_upgrade(mut self, what: String) {
         tracing::error!(
             what,
-            "a later version has written the master's log. This replica keeps its data, and follows again after its upgrade"
+            "a later version has written the master's log, so replication has stopped. Upgrade holdfast on \
+             this replica: it keeps its data, and follows again after its upgrade"
         );
         self.set_link_state(LinkState::Connecting);
         self.apply_waiting();
@@ -58,8 +59,8 @@ impl FollowTask {
         self.context.status.needs_newer.store(false, Ordering::Relaxed);
     }
 
-    /// Waits until the backlog of records to apply has room. The store's own wait would last until the whole
-    /// backlog is applied.
+    /// Waits until the backlog of records to apply has room. The wait happens here, because the store itself
+    /// would block until the whole backlog is applied.
     pub(super) async fn wait_for_backlog(&mut self) -> Result<(), FollowError> {
         while self.applying.as_ref().is_some_and(|work| !work.is_finished()) && self.store().is_backlog_full()
         {

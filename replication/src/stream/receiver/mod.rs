@@ -144,7 +144,7 @@ struct FollowTask {
     target: FollowTarget,
     stopped: watch::Receiver<bool>,
     copy: Option<CopyIn>,
-    /// Applies records that take long, or wait for a slot. Meanwhile the log keeps growing.
+    /// The background task that applies records which are slow to apply or wait for a slot's lock.
     applying: Option<Applying>,
     /// The error that was logged last. The same error is not logged again as a warning.
     last_logged: Option<String>,
@@ -407,7 +407,8 @@ impl FollowTask {
                 return Err(PeerError::Silent(silent_ms).into());
             }
             let (ack, now_ms) = (self.ack(), platform::now_ms());
-            // Inside a long group the acknowledgement does not move, so this shows the master the progress.
+            // While a large group of records arrives in several messages, the acknowledged position cannot
+            // advance. So report the received position separately, to show the master that there is progress.
             if let Some(lsn) = self.received_lsn.take().filter(|lsn| *lsn > ack[0]) {
                 writer.send(&Message::Heartbeat { epoch: self.target.epoch.0, lsn }.encode()?).await?;
             }
@@ -518,7 +519,7 @@ impl FollowTask {
     async fn trust_if_complete(&self, master_end: Lsn) -> Result<(), FollowError> {
         let member = self.context.member.clone();
         if !member.is_trusted() && member.store.is_complete() && member.written().lsn >= master_end {
-            tracing::info!("this node's log is complete again");
+            tracing::info!("this node's log is complete again: it has caught up with its master");
             platform::spawn_blocking(move || member.set_trusted()).await?;
         }
         Ok(())
@@ -608,9 +609,10 @@ impl FollowTask {
                 self.replace_data(Store::quarantine_discarded_data).await??;
                 Err(FollowError::CannotTruncate(lsn))
             }
-            Err(RebuildError::PastEnd(_)) => {
-                Err(PeerError::UnexpectedMessage("the master asked to truncate the log after its end").into())
-            }
+            Err(RebuildError::PastEnd(_)) => Err(PeerError::UnexpectedMessage(
+                "the master asked to truncate this replica's log at a position beyond the log's end",
+            )
+            .into()),
             Err(RebuildError::Append(error)) => Err(FollowError::Append(error)),
             Err(error) => {
                 tracing::warn!(%error, "the data could not be rebuilt after the log was truncated; they are copied from the master");

@@ -26,7 +26,8 @@ impl Replicas {
             && !positions.commits_nothing()
             && !sabotage::is_on(Switch::WritersNotSlowed);
         if must_wait {
-            // Without a connected replica, nothing else starts the measurements.
+            // Wake the task that measures how fast writes are committed. Without a connected replica, nothing
+            // else would wake it.
             self.writes_wait.notify_one();
         }
         must_wait

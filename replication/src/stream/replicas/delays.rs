@@ -9,10 +9,11 @@ use holdfast_net::platform;
 use super::{Replica, Replicas, ReplicationRole, State};
 
 impl Replicas {
-    /// Notes a sign of life from a replica, which has received a long group up to `received`, or zero.
+    /// Notes a heartbeat from a replica. If the replica is in the middle of receiving a large group of
+    /// records, `received` says how far it has come. Otherwise `received` is zero.
     pub fn on_heartbeat(&self, node: NodeId, connection: u64, received: Lsn) {
-        // A replica that is behind another one gets no more time, because the other one shows what the
-        // master's link can carry.
+        // Do not extend the timeout of a replica that is behind another replica. The faster replica proves
+        // that the master's network link is not the bottleneck.
         let is_behind_another = {
             let state = self.state.lock();
             let mut in_sync = state.replicas.iter().filter(|(other, _)| state.keeper.in_sync.contains(other));

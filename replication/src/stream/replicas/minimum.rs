@@ -93,7 +93,7 @@ impl Replicas {
         state.release_up_to(end);
     }
 
-    /// [`Self::end_overdue_wait`] at a time that the test chooses.
+    /// For tests: calls [`Self::end_overdue_wait`] as if the current time were `now_ms`.
     #[cfg(test)]
     pub fn end_overdue_wait_at(&self, now_ms: u64) {
         let mut state = self.state.lock();

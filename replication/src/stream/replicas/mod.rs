@@ -238,7 +238,8 @@ impl Replicas {
         let mut state = self.state.lock();
         state.role = role;
         if role == ReplicationRole::Replica && state.relax_at.take().is_some() {
-            // Clients that still wait never get an answer, so there is nothing to protect.
+            // Switch at once: clients that are still waiting will never get a reply, so no write needs the
+            // stricter rule any more.
             state.write_ack = WriteAck::Local;
         }
         let end = self.store.log().end().lsn;
@@ -303,15 +304,15 @@ impl Replicas {
         }
     }
 
-    /// Whether this node's lease lets it serve as master at this moment, so that no other node has been
-    /// master of the shard since its epoch began.
+    /// Whether this node currently holds a lease, which is the voters' time-limited permission to serve as
+    /// master. If so, no other node has been master of the shard since this node's epoch began.
     pub fn has_lease(&self) -> bool {
         platform::now_ms() < self.status.lease_until_ms()
     }
 
-    /// The change of the in-sync set to propose now, if any. From this call on, writes wait for a replica
-    /// that is to be added, until [`Replicas::set_members`] brings a newer generation of the shard config.
-    /// Under `write-ack local` the set is not maintained, and the change records that in the shard config.
+    /// The change of the in-sync set to propose now, if any. If the change adds a replica, writes wait for
+    /// that replica from this call on, until [`Replicas::set_members`] delivers a newer shard config. Under
+    /// `write-ack local` the set is not maintained, and the change records that in the shard config.
     pub fn plan_in_sync_change(&self, limits: &LagLimits, verdicts: &Verdicts) -> Option<InSyncChange> {
         let mut state = self.state.lock();
         if !matches!(state.role, ReplicationRole::Master(_)) {
@@ -326,7 +327,8 @@ impl Replicas {
         for (node, replica) in &mut state.replicas {
             let verdict = verdicts.get(node).copied().unwrap_or_default();
             replica.on_verdict(platform::now_ms(), verdict, limits.slow_wait_ms);
-            // A record may just miss one sync of the replica, and then has to wait for the next.
+            // Allow time for two syncs: a record may arrive just after the replica has started a sync, and
+            // then has to wait for the next one.
             let syncs = if self.is_durable() || replica.progress.waits_for_sync { 2 } else { 0 };
             replica.delays.sync_allowance_ms = syncs * self.store.log().last_sync_ms();
         }
@@ -341,7 +343,8 @@ impl Replicas {
         if may_go_alone && state.keeper.in_sync.len() == 1 && std::mem::take(&mut state.keeps_two_copies) {
             tracing::warn!(
                 waited_ms = limits.last_wait_ms,
-                "no replica has followed within last-replica-wait: this master continues alone, and new writes are only on its disk"
+                "no replica has followed within last-replica-wait: this master continues alone, and \
+                 acknowledges new writes although only its own disk holds them"
             );
         }
         for judged in &replicas {
@@ -451,8 +454,8 @@ impl Replicas {
         let unacked = before.and_then(|replica| replica.unacked);
         let completes_copy_at =
             before.and_then(|replica| replica.completes_copy_at).filter(|_| stage == Stage::Streaming);
-        // Only the replica's first acknowledgement on this connection says whether more of its log counts as
-        // a copy.
+        // Keep the position up to which the replica's log already counted as a copy of the data. It advances
+        // only when the replica acknowledges on this new connection.
         let counted = before.map_or(Lsn::ZERO, |replica| replica.counted.min(progress.written));
         let mut replica = Replica {
             stage,
@@ -467,7 +470,7 @@ impl Replicas {
             known_ms: before.map_or(now_ms, |replica| replica.known_ms),
             ..Replica::away(now_ms)
         };
-        // The answer to the master's first message shows how far away the replica is.
+        // Start a measurement: the replica's answer to the master's first message gives the round-trip time.
         replica.pace.on_send(Lsn::ZERO, now_ms);
         state.replicas.insert(node, replica);
         self.update(&mut state);

@@ -23,13 +23,15 @@ pub struct ReplicaProgress {
 /// replica must not appear healthy merely because it has reconnected.
 #[derive(Clone, Default)]
 pub(super) struct Delays {
-    /// The core's latest verdict.
+    /// The cluster core's latest verdict on whether this replica is to blame for delayed writes.
     pub blame: Blame,
-    /// The bytes that the replica owed when its present wait began.
+    /// The number of unacknowledged bytes when the master began its current wait for this replica.
     pub owed_bytes: u64,
-    /// When its present wait began. Unlike the time in [`Replica::unacked`], a long group does not move it.
+    /// When the master began its current wait for this replica. Unlike the time in [`Replica::unacked`], this
+    /// time is not moved forward while a large group of records is being sent.
     pub wait_began_ms: u64,
-    /// How many connections have ended in the middle of a long group since the replica last made progress.
+    /// How many connections have ended in the middle of a large group of records since the replica last made
+    /// progress.
     interrupted_groups: u32,
     /// The extra time that is allowed for an acknowledgement that waits for the replica's disk. A replica
     /// does not count as unhealthy if its disk is only as slow as its master's.
@@ -87,7 +89,7 @@ pub(super) struct Replica {
     /// When the last change of the in-sync set was planned, the replica had made no progress for more than
     /// `replica-lag-max`.
     pub is_late: bool,
-    /// On its current connection it has made progress without a slow wait at least once.
+    /// On its current connection, the replica has at least once acknowledged records without being slow.
     pub was_connection_fast: bool,
 }
 
@@ -131,16 +133,17 @@ impl Replica {
         }
     }
 
-    /// Notes that a piece of a long group is sent. A group that has been interrupted twice gives the replica
-    /// no more time. Otherwise it could be sent again and again, and the stall would never be noticed.
+    /// Notes that one piece of a large group of records is being sent, which normally extends the replica's
+    /// timeout. The timeout is not extended if sending has already been interrupted twice. Otherwise the
+    /// group could be sent again and again, and the stall would never be noticed.
     pub fn on_send_piece(&mut self, piece: std::ops::Range<Lsn>, now_ms: u64) {
         if self.delays.interrupted_groups < 2 {
             self.pace.on_send_piece(piece, now_ms);
         }
     }
 
-    /// Counts the time that writes spend behind a long group, which is not the replica's fault. Call it at
-    /// each tick.
+    /// Accounts for the time that writes wait because a large group of records is being sent before them.
+    /// That delay is not the replica's fault. Call this at each tick.
     pub fn note_wait_for_long_group(&mut self, now_ms: u64) {
         let waited_ms = now_ms.saturating_sub(self.delays.wait_began_ms);
         let is_in_group = self.unacked.is_some() && self.pace.grace_until_ms() >= now_ms;
@@ -239,7 +242,7 @@ impl Replica {
         }
     }
 
-    /// For how long the replica has owed an acknowledgement without acknowledging any part of it.
+    /// For how long the replica has had unacknowledged log without making any progress, in ms.
     pub fn stalled_ms(&self, now_ms: u64) -> u64 {
         self.unacked.map_or(0, |(_, since_ms)| now_ms.saturating_sub(since_ms.max(self.delays.advanced_ms)))
     }

@@ -60,7 +60,8 @@ impl Replicas {
             owes_sync_only: is_durable && target.is_some_and(|target| replica.progress.written >= target),
             silent_ms: now_ms.saturating_sub(replica.heard_ms),
         });
-        // A replica that is repeatedly slow may owe no acknowledgement at this moment.
+        // Check the replica's history too, because a replica that is repeatedly slow may happen to be caught
+        // up at this moment.
         let is_often_slow = replica.delays.blame == Blame::Chronic || replica.delays.is_on_probation;
         if reason == OutOfSyncReason::CatchingUp && is_often_slow { OutOfSyncReason::Lag } else { reason }
     }

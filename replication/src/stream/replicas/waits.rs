@@ -10,7 +10,8 @@ use tokio::sync::Notify;
 use super::{Replica, Replicas, ReplicationRole, Stage, State, acked_lsn};
 
 impl State {
-    /// The freshest replica outside the in-sync set, if writes wait until the set has more replicas.
+    /// If writes are waiting because the in-sync set has too few replicas, returns the replica outside the
+    /// set whose log is furthest ahead.
     fn awaited_replica(&self, is_durable: bool) -> Option<NodeId> {
         let outside = self.replicas.iter().filter(|(node, _)| !self.keeper.in_sync.contains(node));
         // A replica's log does not count as a copy until the replica's data is complete.
@@ -56,7 +57,8 @@ impl Replicas {
         }
     }
 
-    /// Adds `ms` to the waiting time of everything that keeps the committed position at `committed`.
+    /// Adds `ms` to the waiting time of each replica that has prevented commits beyond `committed`, and
+    /// likewise to the waiting time of this node's own log.
     fn count_wait(&self, state: &mut State, committed: Lsn, ms: u64) {
         let positions = self.store.log().positions();
         let is_durable = self.is_durable();

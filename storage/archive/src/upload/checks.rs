@@ -176,7 +176,8 @@ impl Checks {
                 .unwrap_or_else(|| timeline::Timeline { id, ..Default::default() });
             let read = timeline.read_index(objects, *name);
             if let Err(ArchiveError::Damaged { object, .. }) = &read {
-                // Mark the index as corrupt, or the check would accept the index just because it is listed.
+                // Mark the index as corrupt. Otherwise the next check would accept the index just because it
+                // is listed.
                 master.has_news |= master.complete.garbled.insert(object.clone());
             }
             let whole = read
@@ -308,8 +309,8 @@ impl Checks {
         complete
             .succeeds
             .retain(|tip| found.others.iter().chain(&found.missed).any(|other| other.number == tip.number));
-        // Reclaim the timeline only if the shard owns slots: a master without slots has no lease, and may be
-        // stale.
+        // Take the timeline back from the other writer only if this shard owns slots. A master without slots
+        // has no lease from the voters, so it may have been replaced without knowing it.
         if found.is_succeeded && !role.slots.is_empty() {
             complete.claim.turn = complete.claim.turn.saturating_add(1);
         }
@@ -338,14 +339,16 @@ impl Checks {
         if let Some(damage) = found.damage.as_ref().or(refills.as_ref()) {
             tracing::error!(
                 damage,
-                "the archive lacks something; this master is uploading the missing data again"
+                "data are missing from the archive or damaged; this master is uploading the missing data \
+                 again"
             );
             verdict.repaired.extend(verdict.is_repairing.then(|| format!("{damage}: uploaded afresh")));
         }
         if let Some((_, index)) = master.index.as_mut().filter(|_| found.damage.is_some()) {
             let is_lost = |object: usize| found.lost_snapshots.contains(&index.objects[object]);
             index.rows.retain(|row| !row.parts.iter().any(|part| is_lost(part.object)));
-            // Drop a running pass of slot snapshots, because it may have reused these rows.
+            // A new index is needed. An index that is being built is discarded, because it may refer to the
+            // missing slot snapshots.
             master.needs_index = true;
             *pass = None;
         }
@@ -363,14 +366,18 @@ impl Checks {
         }
         master.has_news |= *complete != before;
         verdict.checked_ms = clock::wall_clock_ms();
-        // A repair ends with a check that has nothing to change.
+        // A repair is finished when a check finds nothing left to change.
         let is_at_rest = !verdict.is_reuploading && !master.has_news && !self.reads_all;
         if verdict.is_repairing
             && verdict.lost_until_ms.is_some()
             && !verdict.is_reuploading
             && !self.reads_all
         {
-            verdict.repaired.push("older points in time are lost, and are no longer reported".to_owned());
+            verdict.repaired.push(
+                "older points in time are lost and cannot be restored; this loss is no \
+                longer reported as damage"
+                    .to_owned(),
+            );
         }
         verdict.is_repairing &= !is_at_rest;
         let requests = 2 + (found.listed / NAMES_PER_REQUEST) as u64;
@@ -387,7 +394,8 @@ impl Checks {
         self.holes.retain(|(from, end)| from < end && *from >= step.store.log().first_lsn());
         let Some((from, end)) = self.holes.last_mut() else { return Ok(false) };
         step.check_claim(master)?;
-        // Split at the index's `from`: a look lists only the chunks that begin there or later.
+        // Begin a new chunk at the index's `from` LSN, because the quick check lists only the chunks that
+        // begin at that LSN or later.
         let border = master.index.as_ref().map(|(name, _)| name.from).filter(|border| *border > *from);
         if let Some(name) = step.upload_chunk(master, *from, border.unwrap_or(*end).min(*end))? {
             *from = name.end;

@@ -39,7 +39,7 @@ const COMPLETE_PERIOD_MS: u64 = 60_000;
 /// Uploads one node's shard, step by step.
 pub struct Uploader {
     objects: Arc<dyn Objects>,
-    /// Distinguishes this uploader's claims from any other writer's.
+    /// A random number that identifies this uploader when it claims the right to write to a timeline.
     writer: u64,
     master: Option<MasterState>,
     /// The state of the timeline that this master had to leave. It is kept until the master has a new
@@ -127,11 +127,13 @@ impl Uploader {
     /// # Errors
     /// When the storage or the node's own disk fails. The next step tries again.
     pub fn step(&mut self, store: &Store, role_now: &dyn Fn() -> Role, settings: Settings) -> Result<bool> {
-        // Read the version first: a node that ceases to be master increments it before its log changes.
+        // Read the log's history version before the role. A node that stops being master increments the
+        // version before its log changes, so such a change is noticed.
         let history_version = store.log().positions().history_version();
         let role = role_now();
         let place = (role.cluster, store.shard_id());
-        // A handover loses no record, so the old master keeps its history version.
+        // A planned change of master loses no record, so the old master's history version does not change.
+        // The role must therefore be checked as well.
         let is_over = |own: &mut MasterState| {
             role.follows || own.history_version != history_version || (own.id.cluster, own.id.shard) != place
         };
@@ -162,8 +164,11 @@ impl Uploader {
             return Ok(self.master.is_some());
         };
         if !step.can_continue(master) {
-            self.checks.verdict.damage =
-                Some("this master cannot continue its timeline, and is looking for another timeline".into());
+            self.checks.verdict.damage = Some(
+                "this master cannot continue its timeline (its unbroken copy of the log in the \
+                    archive), and is looking for another timeline to upload to"
+                    .into(),
+            );
             self.left = self.master.take();
             return Ok(true);
         }

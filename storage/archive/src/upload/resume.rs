@@ -53,7 +53,8 @@ pub(super) fn begin(
     let cluster = role_now().cluster;
     let shard = step.store.shard_id();
     let mut timelines = ShardListing::read(step.objects, cluster, shard)?.timelines;
-    // Check the role after listing: if the lease still holds, no listed claim is from a successor.
+    // Check the role after the listing. If this node is still master then, no timeline in the listing can
+    // have been claimed by a later master.
     let role = role_now();
     if !role.is_master || role.cluster != cluster || log.positions().history_version() != history_version {
         return Ok(None);
@@ -80,7 +81,8 @@ pub(super) fn begin(
         |timeline: &Timeline| relations[timelines.partition_point(|other| other.id < timeline.id)];
     let tops = heads(&timelines);
     if role.slots.is_empty() && tops.iter().any(|head| relation_to(head) == Relation::Diverges) {
-        // A master without slots has no lease, so it may have been replaced without knowing it.
+        // A master without slots has no lease from the voters, so it may have been replaced without knowing
+        // it.
         return Err(ArchiveError::Node(
             "the archive has a newer log of this shard than this node has".into(),
         ));
@@ -152,7 +154,7 @@ pub(super) fn begin(
     } else if let Some(left) = left.filter(|_| continued.is_none())
         && timelines.iter().all(|timeline| timeline.id != left.id)
     {
-        // The previous timeline was deleted as a whole. Record its tip, so that the loss is reported.
+        // The previous timeline was deleted as a whole. Record where it ended, so that the loss is reported.
         let was = &left.complete;
         let now = &mut master.complete;
         let last_ms = was.first_ms.map_or(0, |_| step.progress.complete_ms);
@@ -172,14 +174,20 @@ pub(super) fn begin(
     }
     match (continued, first_ms, timelines.last()) {
         (Some(_), ..) => {
-            tracing::info!(lsn = master.archived.0, restorable_from_ms, "this master continues the archive");
+            tracing::info!(
+                lsn = master.archived.0,
+                restorable_from_ms,
+                "this master continues the archive from where the earlier uploads ended"
+            );
         }
         (None, Some(at_ms), _) => {
             let name = IndexName { end: Lsn::ZERO, from: Lsn::ZERO, epoch: Epoch::ZERO, at_ms };
             let object = id.name(Object::Index(name));
             let index = Index::default();
             step.put(&object, contents::encode(&object, &index))?;
-            tracing::info!("the archive begins with this shard's first record");
+            tracing::info!(
+                "starting to archive this shard: the archive begins with this shard's first record"
+            );
             master.index = Some((name, index));
             master.complete.first_ms = Some(at_ms);
         }
@@ -210,7 +218,7 @@ fn inherited(timelines: &[Timeline], id: TimelineId) -> Complete {
         if let Some(said) = &timeline.complete {
             complete.written_off_ms = complete.written_off_ms.max(said.written_off_ms);
             complete.garbled.extend(said.garbled.iter().cloned());
-            // Keep the tips of timelines that are gone, so that their loss is still reported.
+            // Keep the end positions of timelines that are gone, so that their loss is still reported.
             for tip in
                 said.succeeds.iter().filter(|tip| timelines.iter().all(|own| own.id.number != tip.number))
             {
@@ -249,10 +257,11 @@ fn relation(log: &Log, objects: &dyn Objects, timeline: &Timeline, is_lone: bool
     let of_index = || timeline.indexes.iter().find(|index| index.end == at).map(|index| index.epoch);
     let is_same_epoch =
         chunk.map(|chunk| chunk.name.epoch).or_else(of_index) == Some(epoch_before(&history, at));
-    // A lone node must not cut off the timeline's end: the node that wrote that end is not blocked, and may
-    // still be running.
+    // A node without a cluster must not replace the end of the timeline. Nothing has stopped the node that
+    // wrote that end, so that node may still be running.
     let lacks_end = at < timeline.end();
-    // After a fork, the end of the timeline may hold acknowledged writes.
+    // If the histories of this log and of the timeline have diverged (a fork), the end of the timeline may
+    // hold acknowledged writes.
     let is_fork = history.iter().all(|(own, _)| *own != newest)
         && history.iter().any(|(own, _)| own.number() == newest.number());
     let keeps_end = is_lone || is_fork || chunk.is_none();

@@ -11,7 +11,8 @@ use crate::names::{Object, SetupName};
 use crate::setup::{self, Entry, Setup};
 use crate::timeline::CLOCKS_DIFFER_MS_MAX;
 
-/// An unchanged setup is rewritten after this time, so that a bucket rule never expires the only copy.
+/// The users and the configuration are uploaded again after this time even if they have not changed, so that
+/// a lifecycle rule of the bucket never deletes the only copy.
 const RENEWAL_MS: u64 = 12 * 3_600_000;
 
 /// Whether a setup is recent enough to need no rewrite. A setup dated in the future must be rewritten,
@@ -22,7 +23,8 @@ fn is_recent(name: SetupName) -> bool {
 }
 
 impl Step<'_> {
-    /// Makes `wanted` the timeline's newest setup, if an upload is due.
+    /// Uploads `wanted` as the timeline's newest copy of the users and the configuration, if an upload is
+    /// due.
     pub(super) fn upload_setup(
         &mut self,
         master: &mut MasterState,
@@ -46,7 +48,11 @@ impl Step<'_> {
             stored = if_valid(contents::read::<Setup>(self.objects, &name))?;
             if let Some(known) = master.setup.as_ref().filter(|_| stored.is_none() && newest == said) {
                 if !self.settings.is_backup {
-                    tracing::error!(name, "the archive lacks its users; this master uploads them afresh");
+                    tracing::error!(
+                        name,
+                        "the archive's copy of the ACL users and the configuration is \
+                        missing or damaged; this master is uploading it again"
+                    );
                 }
                 self.put(&name, contents::encode(&name, &**known))?;
                 stored = Some(Setup::clone(known));

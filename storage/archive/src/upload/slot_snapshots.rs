@@ -23,7 +23,7 @@ const OUTDATED_MS_MAX: u64 = 10 * 3_600_000;
 /// much longer than the period that is to stay restorable.
 const REUSED_MS_MAX: u64 = 7 * 86_400_000;
 
-/// Whether an index is due.
+/// Whether it is time to upload the changed slots' snapshots and a new index.
 pub(super) fn is_due(step: &Step<'_>, master: &MasterState) -> bool {
     let Some((name, index)) = master.index.as_ref().filter(|_| !master.needs_index) else { return true };
     let now_ms = clock::wall_clock_ms();
@@ -77,7 +77,8 @@ impl Pass {
             live.retain(|&object, bytes| {
                 let object = &before.objects[object];
                 match began_ms.abs_diff(object.made_ms()) {
-                    // A few live slot snapshots should not keep a large object alive.
+                    // Reuse a large object only if at least a quarter of it is still needed. Otherwise a few
+                    // slot snapshots would prevent the whole object from being deleted.
                     ..=OUTDATED_MS_MAX => *bytes * 4 >= object.bytes || object.bytes < 1 << 20,
                     age_ms => *bytes == object.bytes && age_ms <= REUSED_MS_MAX,
                 }

@@ -29,7 +29,8 @@ pub struct Role {
     pub cluster: ClusterId,
     /// The node is its shard's master now.
     pub is_master: bool,
-    /// The node is a replica. A master that only lacks its lease is neither master nor replica.
+    /// The node is a replica. A master whose lease from the voters has run out counts as neither master nor
+    /// replica.
     pub follows: bool,
     /// The slots of its shard.
     pub slots: Vec<SlotRange>,
@@ -78,10 +79,12 @@ pub struct Progress {
 /// A master's state of its timeline.
 pub(super) struct MasterState {
     pub(super) id: TimelineId,
-    /// The log's history version for which this state is valid.
+    /// This state is valid only while the log has this history version, which changes when the log is
+    /// truncated or replaced, or when the node stops being master.
     pub(super) history_version: u64,
     pub(super) archived: Lsn,
-    /// How far the long group that begins at `archived` has been uploaded.
+    /// If a large group of records begins at `archived` and is uploaded in several chunks, the LSN up to
+    /// which it has been uploaded.
     pub(super) open_end: Option<Lsn>,
     pub(super) index: Option<(IndexName, Index)>,
     /// The index's objects contain slot snapshots that the index does not use.
@@ -102,8 +105,8 @@ pub(super) struct MasterState {
     /// The earliest time at which a changed setup (users and configuration) may be written, monotonic clock,
     /// ms. With 0 the stored setup is checked at once.
     pub(super) next_setup_ms: u64,
-    /// The timeline's `complete` object was missing, so the timeline may have had setups that this master
-    /// does not know.
+    /// The timeline's `complete` object was missing, so the timeline may have had copies of the users and the
+    /// configuration that this master does not know.
     pub(super) was_undescribed: bool,
     /// The index can no longer restore the newest point in time. Its rows with missing slot snapshots were
     /// removed.
@@ -177,7 +180,8 @@ impl Step<'_> {
     /// Checks that the timeline is still this writer's, and sets `master.ended` if not. This also detects an
     /// emptied bucket, or another file system mounted at the path.
     pub(super) fn check_claim(&mut self, master: &mut MasterState) -> Result<()> {
-        // A backup has no claim to read back: its objects go to the client.
+        // A backup needs no such check, because its objects are sent to the client and not to a shared
+        // storage.
         if self.settings.is_backup || master.ended.is_some() {
             return Ok(());
         }
@@ -199,7 +203,9 @@ impl Step<'_> {
             // The stored `complete` object is older than this master's own. Either the previous master's
             // upload arrived late, or the storage has gone back to an earlier state.
             self.put(&name, contents::encode(&name, own))?;
-            master.doubt = Some(format!("{name} was older than the version that this master had written"));
+            master.doubt = Some(format!(
+                "the archive's object {name} was older than the version that this master had written"
+            ));
         }
         Ok(())
     }

@@ -50,7 +50,7 @@ pub(crate) fn may_wait_for_slots() {
     order::may_wait_for(SLOTS, true);
 }
 
-/// For every file operation.
+/// Tells the lock order check that this thread may now wait for the disk. Every file operation calls this.
 #[track_caller]
 pub(crate) fn may_wait_for_disk() {
     order::may_wait_for(DISK, false);

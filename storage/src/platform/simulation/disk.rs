@@ -119,7 +119,8 @@ impl Disk {
         self.note(format_args!("{}: healed", directory.display()));
     }
 
-    /// Whether the changes that [`Faults::changes_left`] allows for this directory are used up.
+    /// Whether this directory has used up the number of changes that [`Faults::changes_left`] allows, so that
+    /// all further operations fail.
     pub fn has_stopped(&self, directory: &Path) -> bool {
         self.state.lock().check_not_stopped(directory).is_err()
     }

@@ -92,7 +92,7 @@ pub enum Step {
     SetSlot = 5,
     /// Stores the [`Progress`].
     SetProgress = 6,
-    /// Deletes all notes but the [`Role`].
+    /// Deletes all of the standby's stored state except the [`Role`].
     Reset = 7,
     /// Compares the slot with the source's [`SlotDigest::digest`], which is the item: u64, little endian.
     Compare = 8,
@@ -164,7 +164,7 @@ pub enum Phase {
     /// The cluster accepts writes, except during a switch to the standby.
     #[default]
     Open,
-    /// It is a standby.
+    /// The cluster is a standby, and rejects writes.
     Following,
     /// The other cluster was promoted. This cluster may have writes that the other cluster lacks.
     #[serde(rename = "Fenced")]
@@ -180,7 +180,8 @@ pub struct Standing {
     pub term: u64,
     /// The term of the newest switch that was begun.
     pub switch: u64,
-    /// Whether the newest switch is still undecided, as far as this master knows.
+    /// Whether the newest planned switch between source and standby has neither completed nor been aborted,
+    /// as far as this master knows.
     pub is_switching: bool,
 }
 
@@ -227,7 +228,7 @@ impl Role {
     }
 }
 
-/// A request for a switch.
+/// An operator's request for a planned switch, in which the standby takes over from the source.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Asked {
     /// The request expires after this time, by the master's clock, in ms since 1970.
@@ -265,10 +266,11 @@ pub struct ShardProgress {
     /// The standby's master has every write that the shard acknowledged before this time, by the source's
     /// clock, in ms since 1970. It is 0 until the first copy is complete.
     pub moment_ms: u64,
-    /// The age of `moment_ms` when this progress was stored, in ms. It is measured with a monotonic clock.
+    /// How long ago `moment_ms` was when this progress was stored, in ms. It is measured with a monotonic
+    /// clock.
     pub age_ms: u64,
-    /// The standby's master has the effect of all records up to this position. This is before `position`
-    /// while slots wait for snapshots.
+    /// The standby's master has applied all records up to this position to all of its slots. This lies before
+    /// `position` while some slots are still waiting for their snapshots.
     pub complete: Position,
     /// Snapshots have replaced only some of the master's slots, so transactions over several slots may be
     /// only partly present.
@@ -308,10 +310,11 @@ pub struct Progress {
     /// The master has lost data, or a slot differs from the source. So the master's slots are not known to
     /// match a past state of the source, until a comparison has found all of them equal.
     pub is_doubtful: bool,
-    /// Each slot was found equal to the source's after this time, by the source's clock, in ms since 1970; 0:
-    /// not yet.
+    /// A comparison that was made after this time found every slot equal to the source's slot. The time is by
+    /// the source's clock, in ms since 1970. 0 means that there has been no such comparison yet.
     pub equal_ms: u64,
-    /// The source's [`Head::loss_epoch`] when every slot was last known to follow its owner; `None` at first.
+    /// The source's [`Head::loss_epoch`] at the last time when every slot was known to replicate the source
+    /// shard that owns it. `None` until that has been the case once.
     pub loss_epoch: Option<u64>,
 }
 
@@ -363,7 +366,7 @@ pub struct Origin {
     /// A fencing token of the slot from the time of its snapshot or its migration. Tokens grow from owner to
     /// owner, so they order the migrations in the logs of different shards.
     pub token: i64,
-    /// Whether the shard's further records continue these data.
+    /// Whether the source shard's later records can be applied to the slot's data.
     pub link: Link,
 }
 
@@ -473,7 +476,7 @@ pub struct State {
     pub ancestors: Vec<Id>,
     /// The format level that the node uses.
     pub format_level: u16,
-    /// It has `requirepass-previous`.
+    /// Whether the node has the setting `requirepass-previous`.
     pub has_previous_password: bool,
     /// Whether the node has the definition of a search index. This field and the next one exist since version
     /// 1.1.
@@ -545,7 +548,7 @@ pub struct Head {
     pub tokens: i64,
     /// A counter on this node that changes when the shard's function libraries change.
     pub libraries_version: u64,
-    /// A counter on this node that changes when the users, the settings or the stored scripts change.
+    /// A counter on this node that changes when the ACL users, the settings or the stored scripts change.
     pub users_version: u64,
     /// A counter that changes whenever the shard's cluster may have lost writes, or has taken slots from
     /// their owner.
