@@ -26,25 +26,25 @@ impl Applied {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ApplyError {
     /// The key holds another type.
-    #[error("{0} was applied to a key that holds another type")]
+    #[error("the mutation {0} was applied to a key that holds another type of value")]
     WrongType(&'static str),
     /// The key is missing.
-    #[error("{0} was applied to a missing key")]
+    #[error("the mutation {0} was applied to a missing key")]
     Missing(&'static str),
     /// An index is beyond the end of the list.
-    #[error("{0} names an element that is not there")]
+    #[error("the mutation {0} refers to an element that does not exist")]
     Index(&'static str),
     /// The string would be longer than the maximum.
-    #[error("{0} makes a string longer than the maximum")]
+    #[error("the mutation {0} makes a string longer than the maximum")]
     TooLong(&'static str),
     /// A score is NaN.
-    #[error("{0} has a score that is not a number")]
+    #[error("the mutation {0} contains a score that is not a number")]
     Score(&'static str),
     /// A text is not JSON, or the document has no such place.
-    #[error("{0} cannot be applied to its JSON document")]
+    #[error("the mutation {0} cannot be applied to the key's JSON document")]
     Document(&'static str),
     /// The value cannot be read.
-    #[error("Restore has a value that cannot be read: {0}")]
+    #[error("the mutation Restore contains a value that cannot be read: {0}")]
     Value(#[from] ValueFault),
     /// The mutation comes from another cluster, which has a higher format level than this node.
     #[error("{0}: {UPGRADE_UNFINISHED}")]

@@ -152,7 +152,7 @@ impl SlotSnapshotRow {
         if is_it {
             Ok(())
         } else {
-            Err(SlotSnapshotError::Order("the manifest has another slot snapshot here"))
+            Err(SlotSnapshotError::Order("the manifest lists a different slot snapshot at this offset"))
         }
     }
 }
@@ -513,7 +513,7 @@ impl SlotSnapshotFile {
             let of = header.stamp.of();
             let (stamp, begin, index) = open.take().unwrap_or((header.stamp, offset, 0));
             if stamp != header.stamp || index != header.index {
-                let source = SlotSnapshotError::Order("chunks before it are missing");
+                let source = SlotSnapshotError::Order("earlier chunks of the slot snapshot are missing");
                 return Err(self.damaged(offset, Some(of), source));
             }
             offset += header.chunk_length();

@@ -62,9 +62,12 @@ const STATE: &str = "state";
 const METADATA: &str = "metadata";
 const FORK_FILE: &str = "FORKED";
 const FORK_TEXT: &str = "\
-The history of this node's cluster has forked, and this node was on the side that lost.
-Acknowledged writes may be only in wal/quarantine and quarantine, which are kept whole while this file exists.
-`holdfast wal dump` shows them, and `holdfast restore --quarantine` brings them back. Then delete this file: that ends the alert.
+The history of this node's cluster has forked, and the cluster has continued without the part of the history that this \
+ node knew.
+Some acknowledged writes may now exist only in the directories wal/quarantine and quarantine.
+Nothing is removed from these directories while this file exists.
+`holdfast wal dump` shows those writes, and `holdfast restore --quarantine` brings them back.
+Afterwards, delete this file to end the alert.
 ";
 
 /// An open data directory. The lock is held until this is dropped.
@@ -355,7 +358,7 @@ impl DataDir {
     pub fn note_fork(&self) -> Result<(), DataDirError> {
         let path = self.root.join(FORK_FILE);
         tracing::error!(
-            "THE CLUSTER'S HISTORY HAS FORKED: a voter's disk has gone back in time, and the cluster has continued without decisions that this node knows. This node is rejoining the cluster. Acknowledged writes may be only in its quarantine: see {}",
+            "THE CLUSTER'S HISTORY HAS FORKED: a voter's disk has gone back in time (for example, to a disk snapshot), and the cluster has continued without some decisions that this node had recorded. This node is rejoining the cluster. Acknowledged writes may exist only in this node's quarantine directories: see {}",
             path.display()
         );
         let write = || {
@@ -616,13 +619,13 @@ fn refuse_data_without_header(root: &Path) -> Result<(), DataDirError> {
 /// A new incarnation above `than`, by a random step.
 fn later_start(than: Incarnation) -> Result<Incarnation, DataDirError> {
     let mut step = [0; 4];
-    random::fill(&mut step).map_err(io_error("draw a number from", Path::new("/dev/urandom")))?;
+    random::fill(&mut step).map_err(io_error("read a random number from", Path::new("/dev/urandom")))?;
     Ok(than.later(u32::from_le_bytes(step)))
 }
 
 fn random_id() -> Result<[u8; 20], DataDirError> {
     let mut id = [0; 20];
-    random::fill(&mut id).map_err(io_error("draw an id from", Path::new("/dev/urandom")))?;
+    random::fill(&mut id).map_err(io_error("read a random id from", Path::new("/dev/urandom")))?;
     Ok(id)
 }
 

@@ -28,7 +28,7 @@ pub(crate) fn keep_within(folder: &Path, prefix: &str, bytes_max: u64) -> io::Re
             tracing::warn!(
                 path = %path.display(),
                 bytes_max,
-                "the quarantined logs take more than wal-retain-size: the oldest are removed"
+                "removing the oldest quarantined logs, because the quarantine is larger than wal-retain-size"
             );
             files::remove_directory(&path)?;
         }

@@ -35,7 +35,7 @@ impl Log {
                 self.note_deleted(&self.directory);
                 self.refusal()
             }
-            _ => self.handle_io_error("keeping a long group of records", &error),
+            _ => self.handle_io_error("writing a large command's records to a temporary file", &error),
         })
     }
 

@@ -63,7 +63,7 @@ pub enum AppendError {
     #[error("{}: the log's disk has no space left; nothing acknowledged is lost", Cause::DiskFull)]
     NoSpace,
     /// The node is stopping. Records that come now are never acknowledged.
-    #[error("this node is stopping and logs nothing more")]
+    #[error("this node is stopping and its log accepts no more writes")]
     Ended,
     /// The log has failed, and stays so until a restart.
     #[error("{cause}: the log accepts no more writes: {0}; restart the node after the disk is repaired or replaced", cause = Cause::DiskFailed)]
@@ -86,7 +86,7 @@ pub enum AppendError {
     },
     /// The bytes from the master end in the middle of a group (the records of one command, transaction or
     /// script). A group is accepted only as a whole.
-    #[error("the received records end at LSN {end}, inside a group")]
+    #[error("the received records end at LSN {end}, inside a group (the records of one command)")]
     OpenGroup {
         /// LSN at which the bytes end.
         end: Lsn,
@@ -122,7 +122,7 @@ pub enum OpenError {
     /// The log is damaged in a part that is known to have been written.
     #[error(
         "{}: damage at offset {offset} (LSN {lsn}, slot {slot}): {what}. The log is known to have been written up to LSN {durable}, \
-         so this is not a torn tail",
+         so this is not a torn tail (an incomplete last write after a crash)",
         path.display()
     )]
     Corrupt {
@@ -165,8 +165,9 @@ pub enum OpenError {
     },
     /// The newest segment is missing.
     #[error(
-        "{}: the segment after this one, which begins at LSN {end}, is missing: a segment is sealed only when \
-         the next one exists. Restore the missing segment; or, if another member of the shard has the data, \
+        "{}: the segment after this one, which begins at LSN {end}, is missing. It must have existed, \
+         because a segment is sealed (marked as full) only after the next one has been created. \
+         Restore the missing segment; or, if another member of the shard has the data, \
          move this node's directory away and let the node copy the data from that member",
         path.display()
     )]

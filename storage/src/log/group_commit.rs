@@ -281,7 +281,7 @@ impl Log {
             // On a file system that cannot reserve space, this write may be the first to find the disk full.
             // The next write of records will report that.
             Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(()),
-            Err(error) => Err(self.fail_for_good("writing ahead in the log", &error)),
+            Err(error) => Err(self.fail_for_good("preparing space after the end of the log", &error)),
         }
     }
 

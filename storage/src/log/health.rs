@@ -106,7 +106,8 @@ impl Log {
         let spares = std::mem::take(&mut self.writer.lock().spares);
         for spare in &spares {
             if let Err(error) = files::remove_file(spare) {
-                tracing::warn!(%error, "a released segment could not be removed; the next start removes it");
+                tracing::warn!(%error, "an old log segment that was kept for reuse could not be removed; \
+                 the next start removes it");
             }
         }
         !spares.is_empty()
@@ -129,7 +130,8 @@ impl Log {
         let mut writer = self.writer.lock();
         let is_there = writer.prepared.is_some();
         if let Err(error) = Self::drop_prepared(&mut writer) {
-            tracing::warn!(%error, "a prepared segment could not be removed; the next start removes it");
+            tracing::warn!(%error, "an empty log segment that was created in advance could not be \
+             removed; the next start removes it");
         }
         is_there
     }
@@ -157,7 +159,11 @@ impl Log {
     pub(crate) fn refuse_until_free(&self, bytes: u64) {
         self.wanted_free_bytes.store(bytes, Ordering::Relaxed);
         if bytes > 0 {
-            self.handle_io_error("keeping space for the next checkpoint", &io::ErrorKind::StorageFull.into());
+            self.handle_io_error(
+                "reserving disk space for the next \
+             checkpoint",
+                &io::ErrorKind::StorageFull.into(),
+            );
         }
     }
 
@@ -183,7 +189,11 @@ impl Log {
     /// disk.
     pub(super) fn refuse_writes_without_reserve(&self) {
         if !self.complete_reserve() {
-            self.handle_io_error("keeping space in reserve", &io::ErrorKind::StorageFull.into());
+            self.handle_io_error(
+                "creating the log's reserve of \
+             disk space",
+                &io::ErrorKind::StorageFull.into(),
+            );
         }
     }
 

@@ -133,7 +133,7 @@ impl LongGroup {
         self.read_beginning(index, record)?;
         if matches!(bytes, RecordBytes::Spilled { crc, .. } if *crc != crc32fast::hash(record)) {
             return Err(io::Error::other(format!(
-                "the record for LSN {lsn} has changed in its temporary file"
+                "the record for LSN {lsn} was damaged while it was in a temporary file"
             )));
         }
         finish_record(record, header);

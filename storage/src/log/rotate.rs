@@ -191,7 +191,8 @@ impl Log {
     fn seal(&self, full: &mut ActiveSegment, pause: &mut dyn FnMut()) {
         if let Err(error) = full.seal_with_pauses(&mut self.seal_buffers.lock(), pause) {
             // The segment is complete without its index. Only the offline tool reads it more slowly.
-            tracing::warn!(path = %full.path.display(), %error, "a full segment could not be sealed");
+            tracing::warn!(path = %full.path.display(), %error, "a full segment could not be sealed with \
+             its index and checksum; its records are not affected");
         }
     }
 
@@ -277,6 +278,6 @@ fn is_half_full(active: &ActiveSegment) -> bool {
 
 fn remove(prepared: PreparedSegment) {
     if let Err(error) = prepared.remove() {
-        tracing::warn!(%error, "a prepared segment that is not needed could not be removed; the next start removes it");
+        tracing::warn!(%error, "an unused log segment that was created in advance could not be removed; the next start removes it");
     }
 }

@@ -98,7 +98,7 @@ impl Log {
     /// later sync would report success even if the failed sync has lost directory entries of segments.
     fn sync_names(&self) -> std::io::Result<()> {
         self.sync_directory().inspect_err(|error| {
-            let _known_to_all = self.fail_for_good("making names of segments durable", error);
+            let _known_to_all = self.fail_for_good("fsync of the log's directory", error);
         })
     }
 

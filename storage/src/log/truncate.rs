@@ -281,7 +281,7 @@ impl Log {
 pub(super) fn quarantine_file(directory: &Path, path: &Path) -> io::Result<()> {
     let kept = unused_directory(&directory.join(QUARANTINE), "surplus")?;
     let name = path.file_name().map(PathBuf::from).unwrap_or_default();
-    tracing::warn!(file = %path.display(), to = %kept.display(), "a segment after the end of the log is quarantined");
+    tracing::warn!(file = %path.display(), to = %kept.display(), "a segment after the end of the log is quarantined, because it is no longer part of the log");
     files::rename(path, &kept.join(name))?;
     files::sync_directory(&kept)?;
     files::sync_directory(directory)

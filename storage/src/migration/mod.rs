@@ -33,7 +33,7 @@ pub enum MigrationError {
     #[error("slot {0} is already being migrated")]
     Busy(SlotId),
     /// The slot does not belong to the shard that offers it.
-    #[error("as far as this node knows, slot {0} does not belong to the shard that offers it")]
+    #[error("as far as this node knows, slot {0} does not belong to the migration's source shard")]
     NotTheirs(SlotId),
     /// The target still has keys in the slot, because an operator once reassigned the slot to another shard
     /// without moving its keys.
@@ -48,7 +48,10 @@ pub enum MigrationError {
     InUse(SlotId),
     /// This node belongs to a standby cluster or is the target of an import, and both need its slots to stay
     /// in place. Or its cluster has been superseded (replaced by another cluster).
-    #[error("slots cannot move while holdfast import runs, or while this cluster is a standby or fenced")]
+    #[error(
+        "slots cannot move while holdfast import runs, or while this cluster is a standby or fenced \
+         (replaced by another cluster)"
+    )]
     ImportRunning,
     /// This node is not the master of its shard, or a new master is being chosen.
     #[error("this node is no longer the master of its shard")]

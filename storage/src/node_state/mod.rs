@@ -204,7 +204,7 @@ impl NodeState {
         let reason = match outcome {
             Some(Ok(value)) => return Ok(value),
             Some(Err(Failure(reason))) => reason,
-            None => "sled hangs, or its thread has ended".to_owned(),
+            None => "sled hangs, or the thread that runs this embedded database has ended".to_owned(),
         };
         let error = failed(&self.path, action, reason);
         *self.failed.lock() = Some(error.clone());
@@ -223,7 +223,8 @@ impl Drop for NodeState {
             && thread.join().is_err()
         {
             tracing::warn!(
-                "sled panicked while it was closed; its state is rebuilt at the next start if necessary"
+                "the state database (sled) panicked while it was being closed; the next start rebuilds it \
+                 if necessary"
             );
         }
     }
@@ -352,21 +353,24 @@ fn read_snapshots<B: AsRef<[u8]>>(
             continue;
         }
         if found.take_group(key.as_ref(), value.as_ref()).is_none() {
-            return Err(inconsistent("slot snapshot rows cannot be read, or are of another version"));
+            return Err(inconsistent(
+                "the manifest's slot snapshot rows cannot be read, or have another \
+             format version",
+            ));
         }
     }
     let Some(stamp) = stamp else {
         return if found.rows.is_empty() {
             Ok(found)
         } else {
-            Err(inconsistent("the stamp of the slot snapshot rows is missing"))
+            Err(inconsistent("the stamp that verifies the manifest's rows is missing"))
         };
     };
     let mut fields = numbers(stamp.as_ref().get(1..).unwrap_or_default());
     found.newest_file = fields.next().unwrap_or_default();
     found.generation = fields.next().unwrap_or_default();
     if found.stamp() != stamp.as_ref() {
-        return Err(inconsistent("the slot snapshot rows do not match their stamp"));
+        return Err(inconsistent("the manifest's rows do not match the stamp that verifies them"));
     }
     Ok(found)
 }

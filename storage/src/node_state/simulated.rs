@@ -31,7 +31,7 @@ impl Rows {
             files::sync_directory(parent)?;
         }
         let entries = match files::read(&path.join(FILE)) {
-            Ok(bytes) => decode(&bytes).ok_or_else(|| io::Error::other("the file of rows is damaged"))?,
+            Ok(bytes) => decode(&bytes).ok_or_else(|| io::Error::other("the state file is damaged"))?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Entries::new(),
             Err(error) => return Err(error),
         };

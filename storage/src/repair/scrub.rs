@@ -143,7 +143,7 @@ impl Scrub {
                 self.stats.unrepaired -= faults.min(self.stats.unrepaired);
                 tracing::warn!(
                     places = faults,
-                    "damaged slot snapshots were replaced by new ones made from memory"
+                    "damaged slot snapshots were replaced by new ones made from the data in memory"
                 );
             }
             Err(reason) => tracing::error!(

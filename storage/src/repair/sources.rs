@@ -69,7 +69,7 @@ pub enum RepairError {
         why: String,
     },
     /// The received bytes are not records of this log.
-    #[error("the bytes received for LSN {lsn} are not those of this log: {why}")]
+    #[error("the bytes received for LSN {lsn} do not belong to this node's log: {why}")]
     Wrong {
         /// LSN of the wrong record.
         lsn: Lsn,

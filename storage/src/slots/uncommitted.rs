@@ -16,7 +16,7 @@ const UNCHECKED_BYTES: usize = 64 << 10;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refusal {
     /// Commands may not change these slots; only records from the master may.
-    #[error("the slots are closed to commands")]
+    #[error("commands cannot change these slots; only records from the master can")]
     Closed,
     /// The node has become a standby or an import target since the command was admitted.
     #[error("this node is a standby or the target of an import")]

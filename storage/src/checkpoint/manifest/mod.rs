@@ -77,7 +77,7 @@ pub enum ManifestError {
     /// All slot snapshot files are missing. This is not treated as a loss: a file system may be unmounted,
     /// and the node must not fill the disk below the mount point.
     #[error(
-        "{path} has no slot snapshot files, but this node has had some; refusing to start without them. Restore the directory (is \
+        "{path} has no slot snapshot files, but this node has written such files before; refusing to start without them. Restore the directory (is \
          its file system mounted?); or, if another node has the data, move this node's whole directory away, start the node \
          empty and add it as a new replica. As a last resort, `holdfast salvage` reports what is lost without the slot snapshot \
          files, and lets the node continue with the remaining data",
@@ -372,7 +372,8 @@ impl Manifest {
         match slot_snapshot_files::list(&self.directory, false) {
             Ok(found) => found.range(..first).for_each(|(number, _)| self.remove(*number)),
             Err(error) => {
-                tracing::warn!(%error, "unused slot snapshot files stay until the next start")
+                tracing::warn!(%error, "unused slot snapshot files could not be listed; the next start \
+                 removes them")
             }
         }
         Ok(())
@@ -577,7 +578,7 @@ fn rebuild_if_stale(
         newest_file = newest,
         newest_known = known.newest_file,
         images = rows.rows.len(),
-        "the manifest was behind the slot snapshot files, which is normal after a crash or a power cut, and was updated from these files"
+        "the manifest (the index of the slot snapshots) was out of date and was updated from the slot snapshot files; this is normal after a crash or a power cut"
     );
     Ok(Some(rows))
 }
@@ -662,7 +663,7 @@ pub fn scan(directory: &Path, snapshots_from: u64) -> Result<SlotSnapshotRows, S
             }
         })?;
         if let Some(offset) = foreign_at {
-            let what = "the preceding slot snapshots are of another shard, so slot snapshot files of two nodes were mixed";
+            let what = "the preceding slot snapshots belong to another shard, so slot snapshot files of two nodes were mixed";
             return Err(file.damaged(offset, None, SlotSnapshotError::Order(what)));
         }
     }

@@ -136,7 +136,7 @@ pub enum PassError {
     #[error(transparent)]
     Manifest(#[from] ManifestError),
     /// The log will not become durable and committed as far as the slot snapshots reach.
-    #[error("checkpoint aborted: the log up to LSN {lsn} is not safe: {reason}")]
+    #[error("checkpoint aborted: the log up to LSN {lsn} could not be synced and committed: {reason}")]
     LogNotSafe {
         /// The LSN up to which the log has to be durable and committed.
         lsn: Lsn,

@@ -141,7 +141,7 @@ impl SlotSnapshotDecoder {
             return Err(SlotSnapshotError::Order("the chunk belongs to another slot snapshot"));
         }
         if header.index != self.next_index || header.raw_offset != self.raw_offset {
-            return Err(SlotSnapshotError::Order("chunks before it are missing"));
+            return Err(SlotSnapshotError::Order("earlier chunks of the slot snapshot are missing"));
         }
         Ok(())
     }

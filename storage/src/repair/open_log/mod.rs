@@ -127,7 +127,7 @@ fn seal_repaired(segment: &SealedSegment, repaired: &SealedSegment) -> Result<()
     if let Some(before) = valid_seal(segment).map_err(io_error)?
         && valid_seal(repaired).map_err(io_error)?.as_ref() != Some(&before)
     {
-        let why = "the records are not at the places that the segment's index names".into();
+        let why = "the positions of the records differ from those in the segment's index".into();
         return Err(RepairError::Wrong { lsn: segment.first_lsn, why });
     }
     Ok(())

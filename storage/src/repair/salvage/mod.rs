@@ -69,7 +69,7 @@ pub enum SalvageError {
     Directory(#[from] DataDirError),
     /// The node was receiving a full copy of a master's data, and the copy was never completed.
     #[error(
-        "the copy of a master's data was not finished: there is nothing to save; start the node, and it will copy all data again automatically"
+        "the copy of a master's data was not finished, so there is nothing to salvage; start the node, and it will copy all data again automatically"
     )]
     Incomplete,
     /// The slot snapshots cannot be read.
